@@ -14,16 +14,17 @@ use pontoon_common::{input, secret};
 use pontoon_net::tls::ca::{Authority, CA_CERT, Issued, LEAF_VALID};
 use pontoon_net::tls::{Identity, files};
 
-/// Which certificates that there are are issued anew.
+/// Which existing certificates are renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renew {
-    /// Those of whose time a third is left.
+    /// Those that expire within [`RENEW_BEFORE`].
     Ending,
     /// All of them.
     All,
 }
 
-/// A certificate is renewed when a third of its time is left: somebody has months to mend what keeps it from being renewed.
+/// A certificate is renewed with a third of its lifetime left, which leaves months to fix a
+/// failure.
 pub const RENEW_BEFORE: Duration = Duration::from_secs(LEAF_VALID.as_secs() / 3);
 
 /// The nodes that have a certificate in `dir`.
@@ -39,7 +40,8 @@ pub fn known_nodes(dir: &Path) -> anyhow::Result<Vec<u64>> {
     Ok(found)
 }
 
-/// Makes what is missing in `dir` for `nodes` of `cluster`, and what is to be renewed; answers the names of what was made.
+/// Creates the missing certificates and password in `dir`, and renews those that `renew` selects.
+/// Returns the names of those that were written.
 ///
 /// # Errors
 /// When a file cannot be written or the CA cannot be used.
@@ -51,58 +53,63 @@ pub fn complete(
     renew: Renew,
 ) -> anyhow::Result<Vec<String>> {
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
-    let mut made = Vec::new();
+    let mut written = Vec::new();
     let authority = if dir.join(CA_CERT).exists() {
         Authority::open(dir)?
     } else {
-        made.push("ca".to_string());
+        written.push("ca".to_string());
         Authority::create(dir, &format!("Pontoon {cluster}"))?
     };
-    let had = files::names(&dir.join("server.pem")).unwrap_or_default();
-    // Of an engine that came later, say.
-    let is_short = names.iter().any(|n| !had.contains(n));
-    // A gateway's: an earlier release, which knows of none, gave the cluster another name and left it as it was.
+
+    let old_names = files::names(&dir.join("server.pem")).unwrap_or_default();
+    // A name can be missing because a Docker host was added, for example.
+    let lacks_name = names.iter().any(|n| !old_names.contains(n));
+    // A release without gateway certificates may have changed the cluster ID and left this one as
+    // it was.
     let gateway = files::names(&dir.join("gateway.pem")).unwrap_or_default();
     let is_foreign = !gateway.contains(&Identity::Gateway.dns_name(cluster));
+
     let mut issue = |name: String,
                      issued: &dyn Fn() -> Result<Issued, pontoon_net::tls::Error>|
      -> anyhow::Result<()> {
         let file = dir.join(format!("{name}.pem"));
-        let is_short = (is_short && name == "server") || (is_foreign && name == "gateway");
-        if !file.exists() || is_short || renew == Renew::All || ends_within(&file, RENEW_BEFORE) {
+        let lacks_name = (lacks_name && name == "server") || (is_foreign && name == "gateway");
+        if !file.exists() || lacks_name || renew == Renew::All || ends_within(&file, RENEW_BEFORE) {
             issued()?.write(dir, &name)?;
-            made.push(name);
+            written.push(name);
         }
         Ok(())
     };
-    // Names that clients use already stay.
+
+    // Keep the existing names, which clients may be using.
     let mut names = names.to_vec();
-    names.extend(had);
+    names.extend(old_names);
     issue("server".into(), &|| authority.issue_server(&names))?;
     issue("admin".into(), &|| authority.issue_admin(cluster))?;
     issue("gateway".into(), &|| authority.issue_gateway(cluster))?;
     for id in nodes {
         issue(format!("node-{id}"), &|| authority.issue_node(cluster, *id))?;
     }
+
     if !dir.join(PASSWORD).exists() {
         let path = dir.join(PASSWORD);
         secret::write(&path, &secret::make()).with_context(|| path.display().to_string())?;
-        made.push(PASSWORD.to_string());
+        written.push(PASSWORD.to_string());
     }
-    Ok(made)
+    Ok(written)
 }
 
-/// Whether the first certificate in a file ends within that time.
+/// Whether the first certificate in `file` expires within `time`.
 pub fn ends_within(file: &Path, time: Duration) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let then = now.unwrap_or_default() + time;
     files::ends(file).is_some_and(|end| end < then.as_secs() as i64)
 }
 
-/// The file of the password.
+/// The name of the password file.
 pub const PASSWORD: &str = "password";
 
-/// Reads the password that `complete` made.
+/// Reads the password that [`complete`] generated.
 ///
 /// # Errors
 /// When it cannot be read or is empty.
@@ -122,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_exists_is_kept_and_what_is_missing_is_made() {
+    fn only_missing_files_are_created() {
         let dir = tempfile::tempdir().unwrap();
         let first = complete(dir.path(), "c-1", &[1], &[], Renew::Ending).unwrap();
         assert_eq!(
@@ -132,27 +139,31 @@ mod tests {
         let ca = std::fs::read(dir.path().join(CA_CERT)).unwrap();
         let pass = password(dir.path()).unwrap();
         assert_eq!(pass.len(), 32);
+
         assert_eq!(
             complete(dir.path(), "c-1", &[1, 2], &[], Renew::Ending).unwrap(),
             ["node-2"]
         );
         assert_eq!(std::fs::read(dir.path().join(CA_CERT)).unwrap(), ca);
         assert_eq!(password(dir.path()).unwrap(), pass);
+
         let names = ["192.0.2.7".to_string()];
-        for made in [vec!["server"], vec![]] {
+        for written in [vec!["server"], vec![]] {
             let again = complete(dir.path(), "c-1", &[], &names, Renew::Ending).unwrap();
-            assert_eq!(again, made);
+            assert_eq!(again, written);
         }
     }
 
     #[test]
-    fn a_folder_of_an_earlier_release_gets_a_gateways_certificate() {
+    fn a_directory_of_an_earlier_release_gets_a_gateway_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let complete = || complete(dir.path(), "c-1", &[1], &[], Renew::Ending).unwrap();
         complete();
         std::fs::remove_file(dir.path().join("gateway.pem")).unwrap();
         assert_eq!(complete(), ["gateway"]);
-        // It gave the cluster another name, and knew of no such file.
+
+        // Simulate an earlier release that changed the cluster ID and left this certificate as it
+        // was.
         let authority = Authority::open(dir.path()).unwrap();
         let before = authority.issue_gateway("c-0").unwrap();
         before.write(dir.path(), "gateway").unwrap();
@@ -161,27 +172,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_renewed_keeps_its_names_and_its_ca() {
+    fn a_renewed_certificate_keeps_its_names_and_its_ca() {
         let dir = tempfile::tempdir().unwrap();
         let names = ["cache.example.com".to_string(), "192.0.2.7".to_string()];
         complete(dir.path(), "c-1", &[1], &names, Renew::Ending).unwrap();
         let file = |name: &str| dir.path().join(name);
         let before =
             ["ca.pem", "server.pem", "node-1.pem"].map(|f| std::fs::read(file(f)).unwrap());
-        let made = complete(
+
+        let written = complete(
             dir.path(),
             "c-1",
             &known_nodes(dir.path()).unwrap(),
             &[],
             Renew::All,
         );
-        assert_eq!(made.unwrap(), ["server", "admin", "gateway", "node-1"]);
+        assert_eq!(written.unwrap(), ["server", "admin", "gateway", "node-1"]);
+
         let after = ["ca.pem", "server.pem", "node-1.pem"].map(|f| std::fs::read(file(f)).unwrap());
         assert_eq!(before[0], after[0]);
         assert!(before[1] != after[1] && before[2] != after[2]);
         let kept = files::names(&file("server.pem")).unwrap();
         assert!(names.iter().all(|n| kept.contains(n)), "{kept:?}");
-        // A new one has all of its time to go.
+
+        // A renewed certificate has its full lifetime.
         assert!(!ends_within(&file("server.pem"), RENEW_BEFORE));
         assert!(!ends_within(
             &file("server.pem"),

@@ -48,7 +48,6 @@ pub struct Cluster {
 /// A new plan for a cluster.
 #[derive(Debug, Clone)]
 pub struct PlanChange {
-    /// The plan.
     pub plan: Plan,
     /// Memory per node, MiB.
     pub memory_mib: u64,
@@ -63,7 +62,6 @@ pub struct PlanChange {
 /// A node that [`Cluster::add_node`] created.
 #[derive(Debug, Clone)]
 pub struct AddedNode {
-    /// Its id.
     pub id: u64,
     /// The address of its client listener.
     pub client_addr: String,
@@ -128,11 +126,12 @@ impl Cluster {
         self.spec()?;
         let mut file = StatusFile::read(&self.dir)?;
         let supervisor = cluster_dir::lock_holder(&self.dir).filter(|_| self.is_locked());
+
         if supervisor.is_none() {
             // The file is stale, and its pids may have been reused.
             file.running = false;
             let left = read_processes(&self.dir);
-            let pid = |name: String| left.get(&name).filter(|i| i.runs()).map(|i| i.pid);
+            let pid = |name: String| left.get(&name).filter(|i| i.is_running()).map(|i| i.pid);
             for node in &mut file.nodes {
                 node.role = "unknown".into();
                 node.pid = pid(node_name(node.id));
@@ -162,6 +161,7 @@ impl Cluster {
         self.spec()?;
         let dir = &self.dir;
         let mut stopped = Stopped::default();
+
         let _lock = loop {
             if let Some(mut supervisor) = self.lock_holder() {
                 stopped.was_running = true;
@@ -187,15 +187,18 @@ impl Cluster {
         orphans.join_all().await;
 
         // Needed even after an orderly stop: a container's proxy may have exited just before.
-        let left = container::halt_left(dir).await.unwrap_or_else(|error| {
-            let warning = format!("containers may still be running: {error:#}");
-            stopped.warnings.push(warning);
-            Vec::new()
-        });
+        let left = container::stop_containers(dir)
+            .await
+            .unwrap_or_else(|error| {
+                let warning = format!("containers may still be running: {error:#}");
+                stopped.warnings.push(warning);
+                Vec::new()
+            });
         for (id, error) in &left {
             let warning = format!("the container of node {id} may still be running: {error:#}");
             stopped.warnings.push(warning);
         }
+
         let left: Vec<u64> = left.iter().map(|(id, _)| *id).collect();
         if let Err(error) = record_stop(dir, &left) {
             let warning = format!("the cluster stopped, but its files were not updated: {error:#}");
@@ -211,7 +214,7 @@ impl Cluster {
     pub async fn add_node(&self, witness: bool) -> Result<AddedNode, Error> {
         let (spec, node) = blocking(&self.dir, move |dir| spec::add_node(dir, witness)).await?;
         let is_listed = |file: &StatusFile| file.nodes.iter().any(|n| n.id == node.id);
-        self.applied(APPLY_TIMEOUT, is_listed).await?;
+        self.wait_until(APPLY_TIMEOUT, is_listed).await?;
         Ok(AddedNode {
             id: node.id,
             client_addr: spec.client_addr(&node),
@@ -229,7 +232,7 @@ impl Cluster {
         self.ensure_not_member(id).await?;
         blocking(&self.dir, move |dir| spec::remove_node(dir, id)).await?;
         let is_gone = |file: &StatusFile| file.nodes.iter().all(|n| n.id != id);
-        self.applied(APPLY_TIMEOUT, is_gone).await
+        self.wait_until(APPLY_TIMEOUT, is_gone).await
     }
 
     /// Restarts a node with the cluster's current memory and binary, and waits for its new process.
@@ -243,15 +246,17 @@ impl Cluster {
             let dir = self.dir.clone();
             return Err(Error::NotRunning { dir });
         }
-        container::ready(&self.dir, id).await?;
+        container::check_restartable(&self.dir, id).await?;
+
         let pid = |file: &StatusFile| file.nodes.iter().find(|n| n.id == id)?.pid;
         let before = pid(&StatusFile::read(&self.dir)?);
         blocking(&self.dir, move |dir| spec::restart_node(dir, id)).await?;
+
         // Meanwhile the node may be removed, or find its data corrupt at startup.
         let is_over = |file: &StatusFile| {
             pid(file).is_some_and(|now| Some(now) != before) || self.ensure_startable(id).is_err()
         };
-        self.applied(APPLY_TIMEOUT, is_over).await?;
+        self.wait_until(APPLY_TIMEOUT, is_over).await?;
         self.ensure_startable(id)
     }
 
@@ -266,13 +271,14 @@ impl Cluster {
         let sizes = (change.memory_mib, change.cpu_percent, change.disk_mib);
         let edit = move |dir: &Path| cluster_dir::set_plan(dir, plan, sizes, program.as_deref());
         blocking(&self.dir, edit).await?;
+
         let program = change.program.clone().unwrap_or_default();
         let is_current = |file: &StatusFile| {
             file.plan == plan.name()
                 && file.memory_mib == change.memory_mib
                 && Path::new(&file.program) == program
         };
-        self.applied(APPLY_TIMEOUT, is_current).await
+        self.wait_until(APPLY_TIMEOUT, is_current).await
     }
 
     /// Changes the password that the status file gives to clients. The caller must make the nodes
@@ -281,10 +287,10 @@ impl Cluster {
     /// # Errors
     /// [`Error::NotApplied`], or the password cannot be written.
     pub async fn publish_password(&self, password: &str) -> Result<(), Error> {
-        let path = self.dir.join(status_file::GIVEN_PASSWORD);
+        let path = self.dir.join(status_file::SERVICE_PASSWORD);
         secret::write(&path, password).with_context(|| path.display().to_string())?;
         let is_current = |file: &StatusFile| file.password == password;
-        self.applied(PASSWORD_TIMEOUT, is_current).await
+        self.wait_until(PASSWORD_TIMEOUT, is_current).await
     }
 
     /// Deletes the containers and volumes of a stopped cluster. The directory is left alone.
@@ -306,7 +312,7 @@ impl Cluster {
     }
 
     /// Waits until the status file satisfies `done`, or no supervisor is running.
-    async fn applied(
+    async fn wait_until(
         &self,
         timeout: Duration,
         done: impl Fn(&StatusFile) -> bool,
@@ -328,8 +334,8 @@ impl Cluster {
             let dir = self.dir.clone();
             return Err(Error::NoSuchNode { dir, id });
         };
-        // The marker itself, not the status file: an operator may have just deleted it.
-        if cluster_dir::damage(&self.dir, &node).exists() {
+        // Check the marker and not the status file, because an operator may have just deleted it.
+        if cluster_dir::corrupt_marker(&self.dir, &node).exists() {
             return Err(Error::NodeCorrupt { id });
         }
         Ok(())
@@ -339,19 +345,21 @@ impl Cluster {
     async fn ensure_not_member(&self, id: u64) -> Result<(), Error> {
         let spec = self.spec()?;
         let files = cluster_dir::credentials(&self.dir);
-        let own = Credentials::open(&spec.cluster_id, files).map_err(anyhow::Error::from)?;
+        let credentials =
+            Credentials::open(&spec.cluster_id, files).map_err(anyhow::Error::from)?;
         let others: Vec<&Node> = spec.nodes.iter().filter(|n| n.id != id).collect();
         if others.is_empty() || others.len() == spec.nodes.len() {
             // The only node, or an unknown one: the edit refuses both.
             return Ok(());
         }
+
         let start = Instant::now();
         loop {
             let mut has_primary = false;
             let mut is_member = false;
             for node in &others {
                 let addr = spec.peer_addr(node);
-                let client = grpc::connect(&own, &addr, Some(node.id), STATUS_TIMEOUT);
+                let client = grpc::connect(&credentials, &addr, Some(node.id), STATUS_TIMEOUT);
                 let Ok(mut client) = client.await else {
                     continue;
                 };
@@ -359,11 +367,13 @@ impl Cluster {
                 let Ok(Ok(reply)) = reply.await else {
                     continue;
                 };
+
                 let reply = reply.into_inner();
                 has_primary |= reply.leader == reply.id;
-                let knows = reply.leader == reply.id || reply.leader == id;
-                is_member |= knows && reply.members.iter().any(|m| m.id == id);
+                let is_authoritative = reply.leader == reply.id || reply.leader == id;
+                is_member |= is_authoritative && reply.members.iter().any(|m| m.id == id);
             }
+
             if has_primary && !is_member {
                 return Ok(());
             }
@@ -393,7 +403,8 @@ fn record_stop(dir: &Path, left: &[u64]) -> anyhow::Result<()> {
     if let Ok(mut file) = StatusFile::read(dir) {
         file.running = false;
         for node in &mut file.nodes {
-            (node.pid, node.role) = (None, "unknown".into());
+            node.pid = None;
+            node.role = "unknown".into();
             node.left = left.contains(&node.id);
         }
         file.gateways.iter_mut().for_each(|g| g.pid = None);
@@ -427,14 +438,16 @@ mod tests {
 
         let held = create(&dir());
         assert_eq!(cluster.purge().await, Err(Error::NotStopped { dir: dir() }));
-        let marker = held.damage(&held.spec.nodes[0]);
+        let marker = held.corrupt_marker(&held.spec.nodes[0]);
         drop(held);
+
         let error = cluster.add_node(false).await.unwrap_err();
         assert_eq!(error, Error::NotFormed { dir: dir() });
         let unknown = Err(Error::NoSuchNode { dir: dir(), id: 9 });
         assert_eq!(cluster.remove_node(9).await, unknown);
         assert_eq!(cluster.restart_node(9).await, unknown);
         assert_eq!(cluster.remove_node(1).await, Err(Error::OnlyNode { id: 1 }));
+
         let stopped = Err(Error::NotRunning { dir: dir() });
         assert_eq!(cluster.restart_node(1).await, stopped);
         std::fs::write(marker, "").unwrap();
@@ -450,6 +463,7 @@ mod tests {
         let recorded = || cluster_dir::lock_holder(top.path());
         assert_eq!(recorded(), Some(std::process::id()));
         assert!(cluster.is_locked() && cluster.lock_holder().is_none());
+
         drop(held);
         assert!(!cluster.stop().await.unwrap().was_running);
         assert_eq!(recorded(), None);

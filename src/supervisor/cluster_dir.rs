@@ -27,30 +27,30 @@ use super::spec::{self, Node, Spec, SpecOverrides, change, edit, read_spec, repl
 use super::status_file::{node_dir, node_name};
 use crate::{Error, certs, limits, replaced, replica_port};
 
-/// What the gateway proves its clients' addresses with.
+/// The file of the key with which the gateway signs its PROXY headers.
 pub const PROXY_KEY: &str = "proxy.key";
 const LOCK: &str = "lock";
 
-/// The folder, held by this process.
+/// A cluster directory that this process has locked.
 #[derive(Debug)]
 pub struct ClusterDir {
     /// Its absolute path.
     pub dir: PathBuf,
-    /// What the cluster is.
+    /// The cluster's definition.
     pub spec: Spec,
-    /// Keys of every node's configuration beyond what the folder decides.
+    /// Configuration overrides forevery node.
     pub settings: Vec<(String, String)>,
     check: Option<spec::ConfigCheck>,
-    /// Held for as long as this exists.
     _lock: DirLock,
 }
 
 impl ClusterDir {
-    /// Makes `dir` as `wanted`, or opens it where it exists and checks that `wanted` fits.
+    /// Creates a cluster in `dir`, or opens the existing one and applies `overrides` to it.
     ///
     /// # Errors
-    /// When another process holds it, when `wanted` is for another cluster, or a file cannot be written.
-    pub fn open(dir: &Path, wanted: &SpecOverrides) -> anyhow::Result<ClusterDir> {
+    /// When the directory is locked, `overrides` conflicts with its cluster, or a file cannot be
+    /// written.
+    pub fn open(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
         refuse_console_dir(dir)?;
         std::fs::DirBuilder::new()
             .recursive(true)
@@ -58,37 +58,42 @@ impl ClusterDir {
             .create(dir)
             .with_context(|| format!("cannot create directory {}", dir.display()))?;
         let dir = dir.canonicalize()?;
+
         let running = || Error::AlreadyRunning { dir: dir.clone() };
         let lock = try_lock(&dir)?.ok_or_else(running)?.with_pid()?;
+
         let found = read_spec(&dir)?;
         let is_new = found.is_none();
         let mut spec = match found {
-            Some(found) => spec::resume(found, wanted, &dir)?,
-            None => spec::create(wanted, &dir)?,
+            Some(found) => spec::resume(found, overrides, &dir)?,
+            None => spec::create(overrides, &dir)?,
         };
-        spec.replica_port = replica_port::choose(&spec, wanted.replica_port, &dir)?;
-        let mut settings = wanted.settings.clone();
-        if wanted.unrestricted {
+        spec.replica_port = replica_port::choose(&spec, overrides.replica_port, &dir)?;
+
+        let mut settings = overrides.settings.clone();
+        if overrides.unrestricted {
             settings.push(("unrestricted".into(), "true".into()));
         }
-        let folder = ClusterDir {
+        let cluster_dir = ClusterDir {
             dir,
             spec,
             settings,
-            check: wanted.check,
+            check: overrides.check,
             _lock: lock,
         };
+
         if is_new {
-            // A first start that was refused or killed issued them for a cluster that never was.
-            folder.forget_certificates()?;
+            // A first start that failed may have left certificates for another cluster ID.
+            cluster_dir.remove_certificates()?;
         }
-        folder.prepare()?;
-        let spec = folder.spec.clone();
-        change(&folder.dir, |_| Ok((spec, ())))?;
-        Ok(folder)
+        cluster_dir.prepare()?;
+        let spec = cluster_dir.spec.clone();
+        change(&cluster_dir.dir, |_| Ok((spec, ())))?;
+        Ok(cluster_dir)
     }
 
-    /// Makes the certificates and the nodes' configurations, and renews certificates that end soon.
+    /// Writes the certificates and the nodes' configuration files, and renews expiring
+    /// certificates.
     pub fn prepare(&self) -> anyhow::Result<()> {
         let ids: Vec<u64> = self.spec.nodes.iter().map(|n| n.id).collect();
         let mut names = Vec::new();
@@ -101,7 +106,7 @@ impl ClusterDir {
             names.push(name.trim().to_string());
         }
         if !self.spec.name.is_empty() {
-            // What is before it, too: `replica.`.
+            // The wildcard covers subdomains such as `replica.`.
             names.extend([self.spec.name.clone(), format!("*.{}", self.spec.name)]);
         }
         if let (Some(host), None) = (&self.spec.service_host, &self.spec.given) {
@@ -110,10 +115,12 @@ impl ClusterDir {
         names.extend(self.spec.hosts());
         let renew = certs::Renew::Ending;
         certs::complete(&self.dir, &self.spec.cluster_id, &ids, &names, renew)?;
+
         let key = self.dir.join(PROXY_KEY);
         if !key.exists() {
             secret::write(&key, &Key::make()).with_context(|| key.display().to_string())?;
         }
+
         if self.spec.console_port != 0 {
             // The console finds this cluster among its services.
             let services = self.console_dir().join("services");
@@ -128,16 +135,19 @@ impl ClusterDir {
                 _ => {}
             }
         }
+
         for node in &self.spec.nodes {
             let dir = self.node_dir(node.id);
             std::fs::create_dir_all(dir.join("log"))?;
             let path = self.config_path(node.id);
             let text = config_text(&self.spec, node, &self.dir, &dir.join("data"))?;
-            // What a node would refuse is refused here, where someone sees it, and what it has stays.
+            // Validate before writing, so that the user sees the error and the node keeps its
+            // previous file.
             let parsed = config::Node::parse(&text, &[], &self.settings)?;
             self.check.map_or(Ok(()), |check| check(&parsed))?;
             replace(&path, text.as_bytes(), false)?;
-            // Where it is to make a cluster of itself it would listen for a second first.
+            // Mark a new single node, which otherwise waits a second for peers before it
+            // bootstraps.
             if !self.spec.formed && self.spec.nodes.len() == 1 && node.home.is_none() {
                 data_dir::make_new(&dir.join("data"))?;
             }
@@ -145,8 +155,8 @@ impl ClusterDir {
         Ok(())
     }
 
-    /// Notes that the cluster exists, and that these of its nodes are members: whatever happens to a disk, no node makes the
-    /// cluster anew, and none comes back without what it had.
+    /// Records that the cluster has formed with these members. From then on, no node bootstraps the
+    /// cluster again, and none of these starts without its data.
     pub fn set_formed(&mut self, members: &[u64]) -> anyhow::Result<()> {
         let known = |n: &Node| n.began || !members.contains(&n.id);
         if self.spec.formed && self.spec.nodes.iter().all(known) {
@@ -159,19 +169,19 @@ impl ClusterDir {
             }
             Ok(spec.clone())
         })?;
-        self.take(spec)
+        self.apply_spec(spec)
     }
 
-    /// Reads `cluster.json` again, and makes what new nodes need. Whether it changed.
-    pub fn reload(&mut self) -> anyhow::Result<bool> {
+    /// Rereads `cluster.json`, and prepares the files of new nodes. Returns whether it has changed.
+    pub(crate) fn reload(&mut self) -> anyhow::Result<bool> {
         match read_spec(&self.dir)? {
-            Some(spec) if spec != self.spec => self.take(spec).map(|()| true),
+            Some(spec) if spec != self.spec => self.apply_spec(spec).map(|()| true),
             _ => Ok(false),
         }
     }
 
-    /// Makes what `cluster.json` asks for now. Where that fails it is tried again.
-    fn take(&mut self, mut spec: Spec) -> anyhow::Result<()> {
+    /// Switches to `spec` and prepares its files. After a failure, the next reload tries again.
+    fn apply_spec(&mut self, mut spec: Spec) -> anyhow::Result<()> {
         if spec.replica_port != self.spec.replica_port {
             // A command of an earlier release drops the field when it edits the file.
             spec = edit(&self.dir, |spec| {
@@ -183,22 +193,22 @@ impl ClusterDir {
         self.prepare().inspect_err(|_| self.spec = before)
     }
 
-    /// The cluster is node `id` alone from now on, under another name: what was issued for the old one goes, and what
-    /// the new one needs is made. The other nodes' folders, and volumes, stay and are never used again.
+    /// Makes node `id` the only node of the new `cluster`, and reissues the certificates. The other
+    /// nodes' directories and volumes are kept, but never used again.
     ///
     /// # Errors
-    /// When a file cannot be written; then it can be done again.
+    /// When a file cannot be written. The call can then be repeated.
     pub fn become_one(mut self, id: u64, cluster: &str) -> anyhow::Result<()> {
         self.spec.nodes.retain(|n| n.id == id);
-        if let Some(ground) = &mut self.spec.engines {
-            // What has the old label is no part of this: it is stopped, and not removed.
-            let before = std::mem::replace(&mut ground.label, cluster.to_string());
-            ground.given_up.push(before);
+        if let Some(placement) = &mut self.spec.engines {
+            // Containers with the old label are stopped, but not removed.
+            let before = std::mem::replace(&mut placement.label, cluster.to_string());
+            placement.given_up.push(before);
         }
-        self.rename(cluster)
+        self.set_cluster_id(cluster)
     }
 
-    /// A node beside those that there are, for [`ClusterDir::become_restored`].
+    /// Allocates the ID and ports of a new node, for [`ClusterDir::become_restored`].
     ///
     /// # Errors
     /// When no port is free.
@@ -210,7 +220,7 @@ impl ClusterDir {
     /// grace period; see [`replaced`].
     ///
     /// # Errors
-    /// When a file cannot be written; then it can be done again.
+    /// When a file cannot be written. The call can then be repeated.
     pub fn become_restored(mut self, mut node: Node, cluster: &str) -> anyhow::Result<()> {
         replaced::record(&self.dir, &self.spec)?;
 
@@ -218,27 +228,28 @@ impl ClusterDir {
         self.spec.nodes = vec![node];
         self.spec.formed = true;
         let dir = self.dir.clone();
-        self.rename(cluster)?;
+        self.set_cluster_id(cluster)?;
 
         replaced::tidy(&dir);
         Ok(())
     }
 
-    fn rename(mut self, cluster: &str) -> anyhow::Result<()> {
+    fn set_cluster_id(mut self, cluster: &str) -> anyhow::Result<()> {
         self.spec.cluster_id = cluster.to_string();
         let spec = self.spec.clone();
-        self.forget_certificates()?;
-        // Before certificates are made: those that are missing are made at the next start, too, for whatever it says.
+        self.remove_certificates()?;
+        // Save the new ID first. After an interruption, the next start issues the certificates for
+        // it.
         change(&self.dir, |_| Ok((spec, ())))?;
         self.prepare()
     }
 
-    /// Removes the certificates that name the cluster: each is made anew for the one that there is now.
-    fn forget_certificates(&self) -> anyhow::Result<()> {
+    /// Removes the certificates that contain the cluster ID, so that they are reissued.
+    fn remove_certificates(&self) -> anyhow::Result<()> {
         let nodes = self.spec.nodes.iter().map(|n| format!("node-{}", n.id));
         for name in nodes.chain(["admin".to_string()]) {
-            for end in ["pem", "key"] {
-                let path = self.dir.join(format!("{name}.{end}"));
+            for extension in ["pem", "key"] {
+                let path = self.dir.join(format!("{name}.{extension}"));
                 match std::fs::remove_file(&path) {
                     Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                         return Err(e).with_context(|| path.display().to_string());
@@ -250,26 +261,26 @@ impl ClusterDir {
         Ok(())
     }
 
-    /// Whether what a node had is gone: of a container, what stands for it found that.
+    /// Whether a node's data is missing. For a container, its proxy detects that.
     pub fn is_gone(&self, node: &Node) -> bool {
         is_gone(&self.dir, node)
     }
 
-    /// The file in which a node, or what stands for its container, says that its disk was found damaged.
-    pub fn damage(&self, node: &Node) -> PathBuf {
-        damage(&self.dir, node)
+    /// The marker file that a node, or its container's proxy, creates if the data is corrupt.
+    pub fn corrupt_marker(&self, node: &Node) -> PathBuf {
+        corrupt_marker(&self.dir, node)
     }
 
-    /// Why the process of that name must not be begun, if it must not: a node that was a member, whose disk is gone, or lost
-    /// something.
-    pub fn lost(&self, name: &str) -> impl Fn() -> Option<&'static str> + use<> {
+    /// Returns a check that gives the reason why the process `name` must not be started, if any: it
+    /// is a node whose data is missing or corrupt.
+    pub(crate) fn data_loss_check(&self, name: &str) -> impl Fn() -> Option<&'static str> + use<> {
         let node = self.spec.nodes.iter().find(|n| node_name(n.id) == name);
-        let files = |n: &Node| (n.id, self.damage(n));
+        let files = |n: &Node| (n.id, self.corrupt_marker(n));
         let dir = self.dir.clone();
         let node = node.map(files);
         move || {
-            let (id, damage) = node.as_ref()?;
-            if damage.exists() {
+            let (id, corrupt_marker) = node.as_ref()?;
+            if corrupt_marker.exists() {
                 return Some("its data is corrupt");
             }
             let gone = |spec: Spec| spec.nodes.iter().any(|n| n.id == *id && is_gone(&dir, n));
@@ -278,22 +289,21 @@ impl ClusterDir {
         }
     }
 
-    /// The process of that name has ended: where it was a node that was taken out, its folder goes.
+    /// Handles the exit of the process `name`: deletes its files if it is a removed node.
     pub fn forget(&self, name: &str) {
         let Some(id) = name.strip_prefix("node ").and_then(|id| id.parse().ok()) else {
             return;
         };
         if self.spec.next_id > id && self.spec.nodes.iter().all(|n| n.id != id) {
-            clear(&self.dir, id);
+            remove_node_files(&self.dir, id);
         }
     }
 
-    /// The folder of the console that comes with it.
-    pub fn console_dir(&self) -> PathBuf {
+    /// The directory of the cluster's bundled console.
+    pub(crate) fn console_dir(&self) -> PathBuf {
         self.dir.join("console")
     }
 
-    /// A node's own folder.
     pub fn node_dir(&self, id: u64) -> PathBuf {
         node_dir(&self.dir, id)
     }
@@ -319,22 +329,29 @@ pub(crate) fn refuse_console_dir(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes the folder and the certificate of a node that is no more. That they stay is in nobody's way.
-pub(crate) fn clear(dir: &Path, id: u64) {
-    let own = node_dir(dir, id);
-    let files = ["pem", "key"].map(|end| std::fs::remove_file(own.with_extension(end)));
-    for removed in files.into_iter().chain([std::fs::remove_dir_all(&own)]) {
+/// Removes the directory and certificate of a removed node. Leftovers are harmless, so a failure is
+/// only logged.
+pub(crate) fn remove_node_files(dir: &Path, id: u64) {
+    let path = node_dir(dir, id);
+    let files =
+        ["pem", "key"].map(|extension| std::fs::remove_file(path.with_extension(extension)));
+    for removed in files.into_iter().chain([std::fs::remove_dir_all(&path)]) {
         if let Err(error) = removed
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "cannot delete all files of {}", own.display());
+            tracing::warn!(%error, "cannot delete all files of {}", path.display());
         }
     }
 }
 
-/// The configuration of `node`, TOML: what it reads is in `base`, what it keeps in `data`.
-pub fn config_text(spec: &Spec, node: &Node, base: &Path, data: &Path) -> anyhow::Result<String> {
-    let path = |name: &str| base.join(name).display().to_string();
+/// The TOML configuration of `node`, with its certificates in `config_dir` and its data in `data`.
+pub fn config_text(
+    spec: &Spec,
+    node: &Node,
+    config_dir: &Path,
+    data: &Path,
+) -> anyhow::Result<String> {
+    let path = |name: &str| config_dir.join(name).display().to_string();
     let members: Vec<config::Member> = spec
         .nodes
         .iter()
@@ -346,65 +363,71 @@ pub fn config_text(spec: &Spec, node: &Node, base: &Path, data: &Path) -> anyhow
             data: !spec.is_witness(n),
         })
         .collect();
-    let mut t = toml::Table::new();
+
+    let mut table = toml::Table::new();
     let number = |n: u64| i64::try_from(n).map(toml::Value::Integer);
-    t.insert("node_id".into(), number(node.id)?);
+    table.insert("node_id".into(), number(node.id)?);
     if spec.is_witness(node) {
-        t.insert("role".into(), "witness".into());
+        table.insert("role".into(), "witness".into());
     }
-    t.insert("cluster_id".into(), spec.cluster_id.clone().into());
-    t.insert("data_dir".into(), data.display().to_string().into());
-    t.insert(
+    table.insert("cluster_id".into(), spec.cluster_id.clone().into());
+    table.insert("data_dir".into(), data.display().to_string().into());
+    table.insert(
         "client_addr".into(),
         spec.client_bind(node).to_string().into(),
     );
-    t.insert("announced".into(), spec.announced(node).into());
-    // In a container both have the same name, whoever made them.
+    table.insert("announced".into(), spec.announced(node).into());
+
+    // In a container, an external certificate is copied to the standard file names.
     let given = spec.given.as_ref().filter(|_| node.home.is_none());
     let (cert, key) = match given {
         Some(g) => (g.cert.display().to_string(), g.key.display().to_string()),
         None => (path("server.pem"), path("server.key")),
     };
-    t.insert("tls_cert".into(), cert.into());
-    t.insert("tls_key".into(), key.into());
-    t.insert("peer_addr".into(), spec.peer_bind(node).to_string().into());
-    t.insert(
+    table.insert("tls_cert".into(), cert.into());
+    table.insert("tls_key".into(), key.into());
+
+    table.insert("peer_addr".into(), spec.peer_bind(node).to_string().into());
+    table.insert(
         "peer_cert".into(),
         path(&format!("node-{}.pem", node.id)).into(),
     );
-    t.insert(
+    table.insert(
         "peer_key".into(),
         path(&format!("node-{}.key", node.id)).into(),
     );
-    t.insert("peer_ca".into(), path("ca.pem").into());
-    t.insert("password_file".into(), path(certs::PASSWORD).into());
-    t.insert("metrics_addr".into(), spec.metrics_addr(node).into());
-    t.insert("proxy_key_file".into(), path(PROXY_KEY).into());
-    t.insert("memory_mib".into(), number(spec.memory_of(node))?);
+    table.insert("peer_ca".into(), path("ca.pem").into());
+    table.insert("password_file".into(), path(certs::PASSWORD).into());
+    table.insert("metrics_addr".into(), spec.metrics_addr(node).into());
+    table.insert("proxy_key_file".into(), path(PROXY_KEY).into());
+
+    table.insert("memory_mib".into(), number(spec.memory_of(node))?);
     // A witness keeps its log for as long as a standby lacks it.
     if spec.disk_mib > 0 && !spec.is_witness(node) {
-        t.insert("disk_mib".into(), number(spec.disk_mib)?);
-        // The store needs room beside the log, and again as much while it merges.
+        table.insert("disk_mib".into(), number(spec.disk_mib)?);
+        // The store needs room beside the log, and as much again during a compaction.
         let log = (spec.disk_mib << 20) / 4;
         let log = log.max(limits::LOG_CAP_LEAST);
-        t.insert("log_disk_cap_bytes".into(), number(log)?);
+        table.insert("log_disk_cap_bytes".into(), number(log)?);
     }
+
     let first = spec.nodes.first().map(|n| n.id);
-    t.insert(
+    table.insert(
         "bootstrap".into(),
         (!spec.formed && first == Some(node.id)).into(),
     );
-    t.insert("members".into(), toml::Value::try_from(members)?);
+    table.insert("members".into(), toml::Value::try_from(members)?);
+
     Ok(format!(
         "# Generated by the supervisor at every start. Manual changes are overwritten.\n{}",
-        toml::to_string(&t)?
+        toml::to_string(&table)?
     ))
 }
 
-/// Gives the cluster of `dir` another plan, memory and program; see [`Spec::take_plan`].
+/// Changes the plan, sizes and binary of the cluster in `dir`; see [`Spec::set_plan`].
 ///
 /// # Errors
-/// Where there is no cluster, the program is none, or a node of these sizes would not start.
+/// When there is no cluster, the binary is invalid, or a node of these sizes would not start.
 pub fn set_plan(
     dir: &Path,
     plan: Plan,
@@ -412,38 +435,38 @@ pub fn set_plan(
     program: Option<&Path>,
 ) -> anyhow::Result<()> {
     edit(dir, |spec| {
-        spec.take_plan(plan, sizes, program)?;
+        spec.set_plan(plan, sizes, program)?;
         for node in &spec.nodes {
-            let anew = Node {
+            let restarted = Node {
                 memory_mib: None,
                 ..node.clone()
             };
-            let text = config_text(spec, &anew, dir, &node_dir(dir, node.id).join("data"))?;
+            let text = config_text(spec, &restarted, dir, &node_dir(dir, node.id).join("data"))?;
             config::Node::parse(&text, &[], &[])?;
         }
         Ok(())
     })
 }
 
-/// A node that was a member, and what it had is gone: the file that its disk holds from its first start on is not there. Also a new
-/// container that its engine refuses, while another engine could have one in its place.
+/// Whether a node that has been a member lacks its data. A new container also counts if its Docker
+/// host refused it and another host can run a replacement.
 fn is_gone(dir: &Path, node: &Node) -> bool {
     let dir = node_dir(dir, node.id);
     match node.home {
-        Some(_) => dir.join(container::GONE).exists(),
+        Some(_) => dir.join(container::LOST_MARKER).exists(),
         None => node.began && !dir.join("data/cluster").exists(),
     }
 }
 
-/// Whether another node is to take the place of that one: its disk is gone, or was found damaged.
+/// Whether a node must be replaced, because its data is missing or corrupt.
 pub(super) fn is_lost(dir: &Path, node: &Node) -> bool {
-    is_gone(dir, node) || damage(dir, node).exists()
+    is_gone(dir, node) || corrupt_marker(dir, node).exists()
 }
 
-/// The folder of a cluster that does not run, held so that it does not start meanwhile.
+/// Locks the directory of a stopped cluster, so that it cannot start.
 ///
 /// # Errors
-/// When it runs, or there is none.
+/// When the cluster is running or does not exist.
 pub fn hold(dir: &Path) -> anyhow::Result<ClusterDir> {
     let lock = lock_stopped(dir)?.with_pid()?;
     let dir = dir.canonicalize()?;
@@ -486,8 +509,8 @@ pub fn hold_for_fork(dir: &Path, port: u16) -> anyhow::Result<ClusterDir> {
     })
 }
 
-/// See [`ClusterDir::damage`].
-pub fn damage(dir: &Path, node: &Node) -> PathBuf {
+/// See [`ClusterDir::corrupt_marker`].
+pub fn corrupt_marker(dir: &Path, node: &Node) -> PathBuf {
     let own = node_dir(dir, node.id);
     let holder = match node.home {
         Some(_) => own,
@@ -496,7 +519,7 @@ pub fn damage(dir: &Path, node: &Node) -> PathBuf {
     holder.join(pontoon_common::data_dir::CORRUPT_MARKER)
 }
 
-/// The operator's certificate in a cluster's folder.
+/// The operator's certificate in a cluster directory.
 pub fn credentials(dir: &Path) -> Files {
     Files {
         ca: dir.join("ca.pem"),
@@ -531,7 +554,7 @@ pub(crate) fn lock_stopped(dir: &Path) -> anyhow::Result<DirLock> {
     spec::require(dir)?;
     let lock = try_lock(dir)?.ok_or_else(|| Error::NotStopped { dir: dir.into() })?;
     // The nodes of a killed supervisor keep serving.
-    let has_orphans = read_processes(dir).values().any(Identity::runs);
+    let has_orphans = read_processes(dir).values().any(Identity::is_running);
     ensure!(!has_orphans, Error::Orphans { dir: dir.into() });
     Ok(lock)
 }
@@ -542,7 +565,7 @@ pub(crate) fn try_lock(dir: &Path) -> anyhow::Result<Option<DirLock>> {
     let take = || lock_file::take(&path).with_context(|| path.display().to_string());
     let mut taken = take()?;
     if taken.is_none() {
-        // Perhaps someone only looked whether it is held.
+        // Retry, because a process that only tests the lock also holds it briefly.
         std::thread::sleep(std::time::Duration::from_millis(20));
         taken = take()?;
     }
@@ -553,7 +576,7 @@ pub(crate) fn try_lock(dir: &Path) -> anyhow::Result<Option<DirLock>> {
     Ok(Some(DirLock(file)))
 }
 
-/// The process that holds the lock of `dir`, as it wrote itself down.
+/// The pid that the holder of the lock recorded in the lock file.
 pub fn lock_holder(dir: &Path) -> Option<u32> {
     std::fs::read_to_string(dir.join(LOCK))
         .ok()?
@@ -569,12 +592,12 @@ pub fn held(dir: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spec::{add_node, free_port, ports_beside, remove_node, restart_node};
+    use super::super::spec::{add_node, free_port, neighbor_ports, remove_node, restart_node};
     use super::*;
     use std::net::{Ipv4Addr, TcpListener};
 
-    /// A port for each test, which has a thread of its own: tests that run at once do not meet.
-    fn wanted() -> SpecOverrides {
+    /// Each test thread gets its own port, so that concurrent tests do not collide.
+    fn overrides() -> SpecOverrides {
         thread_local!(static PORT: u16 =
             free_port(Ipv4Addr::LOCALHOST.into(), true, &mut Vec::new()).unwrap());
         SpecOverrides {
@@ -591,28 +614,30 @@ mod tests {
         let port = other.local_addr().unwrap().port();
         let taken = SpecOverrides {
             port: Some(port),
-            ..wanted()
+            ..overrides()
         };
         let error = format!("{:#}", ClusterDir::open(dir.path(), &taken).unwrap_err());
         assert!(error.contains("choose another --port"), "{error}");
+
         let taken = SpecOverrides {
             console: Some(port),
-            ..wanted()
+            ..overrides()
         };
         let error = format!("{:#}", ClusterDir::open(dir.path(), &taken).unwrap_err());
         assert!(error.contains("choose another --console"), "{error}");
         assert!(read_spec(dir.path()).unwrap().is_none());
-        ClusterDir::open(dir.path(), &wanted()).unwrap();
+
+        ClusterDir::open(dir.path(), &overrides()).unwrap();
         let own = SpecOverrides {
-            console: wanted().port,
-            ..wanted()
+            console: overrides().port,
+            ..overrides()
         };
         let error = format!("{:#}", ClusterDir::open(dir.path(), &own).unwrap_err());
         assert!(error.contains("choose another --console"), "{error}");
     }
 
     #[test]
-    fn a_folder_of_something_else_is_left_as_it_is() {
+    fn a_foreign_directory_is_left_untouched() {
         let dir = tempfile::tempdir().unwrap();
         let files = || std::fs::read_dir(dir.path()).unwrap().count();
         for other in [dir.path().to_path_buf(), dir.path().join("nowhere")] {
@@ -620,8 +645,9 @@ mod tests {
             assert!(error.contains("is not a cluster directory"), "{error}");
         }
         assert_eq!(files(), 0);
+
         std::fs::write(dir.path().join("console.db"), "").unwrap();
-        let error = ClusterDir::open(dir.path(), &wanted())
+        let error = ClusterDir::open(dir.path(), &overrides())
             .unwrap_err()
             .to_string();
         assert!(error.contains("is a console directory"), "{error}");
@@ -629,10 +655,10 @@ mod tests {
     }
 
     #[test]
-    fn the_same_folder_is_the_same_cluster() {
+    fn reopening_a_directory_resumes_its_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
-        let first = ClusterDir::open(dir.path(), &wanted()).unwrap();
+        let first = ClusterDir::open(dir.path(), &overrides()).unwrap();
         let spec = first.spec.clone();
         let ca = read("ca.pem");
         let password = read("password");
@@ -648,28 +674,28 @@ mod tests {
     }
 
     #[test]
-    fn what_a_cluster_keeps_for_life_cannot_be_changed_by_a_flag() {
+    fn a_flag_cannot_change_the_plan_port_or_address() {
         let dir = tempfile::tempdir().unwrap();
-        drop(ClusterDir::open(dir.path(), &wanted()).unwrap());
+        drop(ClusterDir::open(dir.path(), &overrides()).unwrap());
         for (other, what) in [
             (
                 SpecOverrides {
                     plan: Some(Plan::Hobbyist),
-                    ..wanted()
+                    ..overrides()
                 },
                 "--plan hobbyist",
             ),
             (
                 SpecOverrides {
                     port: Some(1),
-                    ..wanted()
+                    ..overrides()
                 },
                 "--port 1",
             ),
             (
                 SpecOverrides {
                     bind: Some("0.0.0.0".parse().unwrap()),
-                    ..wanted()
+                    ..overrides()
                 },
                 "--bind 0.0.0.0",
             ),
@@ -679,11 +705,12 @@ mod tests {
                 .to_string();
             assert!(error.contains(what), "{error}");
         }
+
         let more = ClusterDir::open(
             dir.path(),
             &SpecOverrides {
                 memory_mib: Some(2048),
-                ..wanted()
+                ..overrides()
             },
         )
         .unwrap();
@@ -691,99 +718,109 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_led_by_the_host_that_was_named() {
+    fn the_service_host_is_announced_to_clients() {
         let dir = tempfile::tempdir().unwrap();
         let any = SpecOverrides {
             bind: Some("0.0.0.0".parse().unwrap()),
-            ..wanted()
+            ..overrides()
         };
         let before = ClusterDir::open(dir.path(), &any).unwrap();
         assert_eq!(before.spec.host(), "localhost");
         drop(before);
+
         let named = SpecOverrides {
             service_host: Some("cache.example.com".into()),
             ..SpecOverrides::default()
         };
         drop(ClusterDir::open(dir.path(), &named).unwrap());
-        let folder = ClusterDir::open(dir.path(), &SpecOverrides::default()).unwrap();
-        assert_eq!(folder.spec.host(), "cache.example.com");
+
+        let cluster_dir = ClusterDir::open(dir.path(), &SpecOverrides::default()).unwrap();
+        assert_eq!(cluster_dir.spec.host(), "cache.example.com");
         let shown = pontoon_net::tls::files::names(&dir.path().join("server.pem")).unwrap();
         assert!(shown.iter().any(|n| n == "cache.example.com"), "{shown:?}");
-        let node = config::Node::load(Some(&folder.config_path(2)), &[], &[]).unwrap();
-        let port = folder.spec.nodes[0].client_port;
+
+        let node = config::Node::load(Some(&cluster_dir.config_path(2)), &[], &[]).unwrap();
+        let port = cluster_dir.spec.nodes[0].client_port;
         let first = &node.members[0];
         assert_eq!(first.announced(), format!("cache.example.com:{port}"));
         assert_eq!(first.client_addr, format!("127.0.0.1:{port}"));
     }
 
     #[test]
-    fn one_process_at_a_time_holds_a_folder() {
+    fn one_process_at_a_time_locks_a_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let held = ClusterDir::open(dir.path(), &wanted()).unwrap();
-        let error = ClusterDir::open(dir.path(), &wanted())
+        let held = ClusterDir::open(dir.path(), &overrides()).unwrap();
+        let error = ClusterDir::open(dir.path(), &overrides())
             .unwrap_err()
             .to_string();
         assert!(error.contains("is already running"), "{error}");
         assert_eq!(lock_holder(dir.path()), Some(std::process::id()));
         drop(held);
-        ClusterDir::open(dir.path(), &wanted()).unwrap();
+        ClusterDir::open(dir.path(), &overrides()).unwrap();
     }
 
     #[test]
-    fn one_node_makes_the_cluster_and_only_once() {
+    fn one_node_bootstraps_the_cluster_once() {
         let dir = tempfile::tempdir().unwrap();
-        let mut folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
-        let makers = |folder: &ClusterDir| -> Vec<u64> {
-            let load = |id| config::Node::load(Some(&folder.config_path(id)), &[], &[]).unwrap();
+        let mut cluster_dir = ClusterDir::open(dir.path(), &overrides()).unwrap();
+        let bootstrappers = |cluster_dir: &ClusterDir| -> Vec<u64> {
+            let load =
+                |id| config::Node::load(Some(&cluster_dir.config_path(id)), &[], &[]).unwrap();
             (1..=3)
                 .map(load)
                 .filter(|c| c.bootstrap)
                 .map(|c| c.node_id)
                 .collect()
         };
-        assert_eq!(makers(&folder), [1]);
-        folder.set_formed(&[1, 2]).unwrap();
-        assert!(makers(&folder).is_empty());
-        drop(folder);
-        assert!(makers(&ClusterDir::open(dir.path(), &wanted()).unwrap()).is_empty());
+        assert_eq!(bootstrappers(&cluster_dir), [1]);
+
+        cluster_dir.set_formed(&[1, 2]).unwrap();
+        assert!(bootstrappers(&cluster_dir).is_empty());
+        drop(cluster_dir);
+        assert!(bootstrappers(&ClusterDir::open(dir.path(), &overrides()).unwrap()).is_empty());
     }
 
     #[test]
-    fn a_single_node_is_told_that_it_is_new_until_it_has_served() {
+    fn a_single_node_is_marked_as_new_until_it_has_served() {
         let dir = tempfile::tempdir().unwrap();
         let one = SpecOverrides {
             plan: Some(Plan::Hobbyist),
-            ..wanted()
+            ..overrides()
         };
-        let mut folder = ClusterDir::open(dir.path(), &one).unwrap();
-        let data = folder.node_dir(1).join("data");
+        let mut cluster_dir = ClusterDir::open(dir.path(), &one).unwrap();
+        let data = cluster_dir.node_dir(1).join("data");
         assert!(data_dir::take_new(&data) && !data_dir::take_new(&data));
-        folder.set_formed(&[1]).unwrap();
-        drop(folder);
+
+        cluster_dir.set_formed(&[1]).unwrap();
+        drop(cluster_dir);
         drop(ClusterDir::open(dir.path(), &one).unwrap());
         assert!(!data_dir::take_new(&data));
     }
 
     #[test]
-    fn nodes_come_and_go_and_no_id_comes_twice() {
+    fn node_ids_are_never_reused() {
         let dir = tempfile::tempdir().unwrap();
-        let mut folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
+        let mut cluster_dir = ClusterDir::open(dir.path(), &overrides()).unwrap();
         let early = add_node(dir.path(), false).unwrap_err().to_string();
         assert!(early.contains("has never had a primary"), "{early}");
-        folder.set_formed(&[1, 2, 3]).unwrap();
-        assert!(!folder.reload().unwrap());
+
+        cluster_dir.set_formed(&[1, 2, 3]).unwrap();
+        assert!(!cluster_dir.reload().unwrap());
         let (_, node) = add_node(dir.path(), false).unwrap();
         assert_eq!((node.id, node.began), (4, false));
-        assert!(folder.reload().unwrap() && folder.config_path(4).exists());
+        assert!(cluster_dir.reload().unwrap() && cluster_dir.config_path(4).exists());
+
         remove_node(dir.path(), 4).unwrap();
-        // What the supervisor notes does not bring it back.
-        folder.set_formed(&[1, 2, 3, 4]).unwrap();
-        assert_eq!(folder.spec.nodes.len(), 3);
-        let own = [folder.node_dir(4), dir.path().join("node-4.pem")];
+        // Recording a stale membership does not bring the removed node back.
+        cluster_dir.set_formed(&[1, 2, 3, 4]).unwrap();
+        assert_eq!(cluster_dir.spec.nodes.len(), 3);
+
+        let own = [cluster_dir.node_dir(4), dir.path().join("node-4.pem")];
         assert!(own.iter().all(|path| path.exists()));
-        folder.forget("node 4");
+        cluster_dir.forget("node 4");
         assert!(!own.iter().any(|path| path.exists()));
-        assert!(folder.spec.nodes.iter().all(|n| n.began));
+        assert!(cluster_dir.spec.nodes.iter().all(|n| n.began));
+
         assert_eq!(add_node(dir.path(), false).unwrap().1.id, 5);
         assert!(remove_node(dir.path(), 4).is_err());
     }
@@ -791,42 +828,46 @@ mod tests {
     #[test]
     fn a_plan_changes_and_nodes_follow_one_by_one() {
         let dir = tempfile::tempdir().unwrap();
-        let mut folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
-        folder.set_formed(&[1, 2, 3]).unwrap();
+        let mut cluster_dir = ClusterDir::open(dir.path(), &overrides()).unwrap();
+        cluster_dir.set_formed(&[1, 2, 3]).unwrap();
         set_plan(dir.path(), Plan::Business, (2048, None, None), None).unwrap();
-        folder.reload().unwrap();
-        let memory = |folder: &ClusterDir| -> Vec<u64> {
-            let spec = &folder.spec;
+        cluster_dir.reload().unwrap();
+        let memory = |cluster_dir: &ClusterDir| -> Vec<u64> {
+            let spec = &cluster_dir.spec;
             spec.nodes.iter().map(|n| spec.memory_of(n)).collect()
         };
-        assert_eq!(memory(&folder), [1024; 3]);
+
+        assert_eq!(memory(&cluster_dir), [1024; 3]);
         let witnesses =
             |f: &ClusterDir| f.spec.nodes.iter().filter(|n| f.spec.is_witness(n)).count();
-        assert_eq!(witnesses(&folder), 0, "no data node becomes a witness");
+        assert_eq!(witnesses(&cluster_dir), 0, "no data node becomes a witness");
+
         restart_node(dir.path(), 2).unwrap();
         add_node(dir.path(), true).unwrap();
-        folder.reload().unwrap();
-        assert_eq!(memory(&folder), [1024, 2048, 1024, 2048]);
-        assert_eq!(witnesses(&folder), 1);
-        let loaded = config::Node::load(Some(&folder.config_path(4)), &[], &[]).unwrap();
+        cluster_dir.reload().unwrap();
+        assert_eq!(memory(&cluster_dir), [1024, 2048, 1024, 2048]);
+        assert_eq!(witnesses(&cluster_dir), 1);
+        let loaded = config::Node::load(Some(&cluster_dir.config_path(4)), &[], &[]).unwrap();
         assert!(loaded.role == config::Role::Witness);
+
         set_plan(dir.path(), Plan::Business, (1024, None, None), None).unwrap();
-        folder.reload().unwrap();
-        assert_eq!(memory(&folder), [1024, 2048, 1024, 2048]);
-        drop(folder);
-        // All are begun anew then.
+        cluster_dir.reload().unwrap();
+        assert_eq!(memory(&cluster_dir), [1024, 2048, 1024, 2048]);
+        drop(cluster_dir);
+
+        // A start with `--memory` applies it to all nodes.
         let asked = SpecOverrides {
             memory_mib: Some(4096),
             ..SpecOverrides::default()
         };
-        let folder = ClusterDir::open(dir.path(), &asked).unwrap();
-        assert_eq!(memory(&folder), [4096; 4]);
+        let cluster_dir = ClusterDir::open(dir.path(), &asked).unwrap();
+        assert_eq!(memory(&cluster_dir), [4096; 4]);
     }
 
     #[test]
-    fn a_setting_that_no_node_would_take_is_refused_at_once() {
+    fn an_invalid_setting_is_refused_at_once() {
         let dir = tempfile::tempdir().unwrap();
-        for (key, value, wrong) in [
+        for (key, value, expected) in [
             ("databases", "0", "databases: 0 is out of range"),
             ("databases", "3", "refused by the caller"),
         ] {
@@ -836,36 +877,40 @@ mod tests {
                     ensure!(node.databases != 3, "refused by the caller");
                     Ok(())
                 }),
-                ..wanted()
+                ..overrides()
             };
             let error = ClusterDir::open(dir.path(), &bad).unwrap_err().to_string();
-            assert!(error.contains(wrong), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
-        // What that start made for a cluster that never was is in nobody's way.
-        let folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
-        pontoon_net::tls::peer::Credentials::open(&folder.spec.cluster_id, folder.credentials())
-            .unwrap();
+
+        // The files that the failed starts left do not break the next one.
+        let cluster_dir = ClusterDir::open(dir.path(), &overrides()).unwrap();
+        pontoon_net::tls::peer::Credentials::open(
+            &cluster_dir.spec.cluster_id,
+            cluster_dir.credentials(),
+        )
+        .unwrap();
     }
 
     #[test]
-    fn sizes_that_no_node_would_take_change_nothing() {
+    fn invalid_sizes_change_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
+        let cluster_dir = ClusterDir::open(dir.path(), &overrides()).unwrap();
         for sizes in [(16, None, None), (1024, None, Some(1))] {
             set_plan(dir.path(), Plan::Premium, sizes, None).unwrap_err();
         }
-        assert_eq!(read_spec(dir.path()).unwrap().unwrap(), folder.spec);
+        assert_eq!(read_spec(dir.path()).unwrap().unwrap(), cluster_dir.spec);
     }
 
     #[test]
     fn a_cluster_that_is_stopped_keeps_its_ports() {
         let top = tempfile::tempdir().unwrap();
-        let folder = ClusterDir::open(&top.path().join("one"), &wanted()).unwrap();
-        let spec = &folder.spec;
+        let cluster_dir = ClusterDir::open(&top.path().join("one"), &overrides()).unwrap();
+        let spec = &cluster_dir.spec;
         let mut kept = vec![spec.port, spec.replica_port, spec.console_port];
         kept.extend(spec.nodes.iter().flat_map(Node::ports));
-        drop(folder);
-        assert_eq!(ports_beside(&top.path().join("two")), kept);
+        drop(cluster_dir);
+        assert_eq!(neighbor_ports(&top.path().join("two")), kept);
     }
 
     #[test]

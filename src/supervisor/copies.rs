@@ -37,7 +37,7 @@ pub(crate) fn refuse(
     id: u64,
     peer_addr: SocketAddr,
 ) -> anyhow::Result<()> {
-    // Without certificates, as below `replaced/`, a directory reaches nothing.
+    // A directory without certificates, such as one in `replaced/`, cannot connect to any node.
     let Some(previous) = previous_location(dir, id).filter(|_| dir.join("ca.pem").exists()) else {
         return Ok(());
     };

@@ -21,52 +21,49 @@ use serde::{Deserialize, Serialize};
 
 pub use file::check_docker_hosts;
 
-/// How long an engine has to answer, seconds.
+/// The timeout of a request to a Docker host, in seconds.
 const REQUEST_TIMEOUT_S: u64 = 10;
-/// How long one has to say that it can run a node, before another is taken for it.
+/// How long a host may take to confirm that it can run a node, before it is skipped.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The file.
+/// The content of the Docker hosts file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerHosts {
-    /// The image of a node where the cluster has no other program.
+    /// The default image of the nodes.
     pub image: String,
-    /// The engines, the ones to be used first in front.
+    /// The hosts, in order of preference.
     pub all: Vec<DockerHost>,
 }
 
-/// One engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerHost {
-    /// Its name; nodes are found by it, so it stays.
+    /// The name by which nodes refer to the host, so it must not change.
     pub name: String,
-    /// What fails with it: a rack, a building. Left out, it stands for itself.
+    /// Its failure domain, such as a rack or a building. The default is the host's name.
     pub zone: String,
     /// `unix:///var/run/docker.sock`, or `tcp://host:port` by mutual TLS.
     pub url: String,
-    /// The address of its host at which nodes listen.
+    /// The address on which its nodes listen.
     pub address: IpAddr,
-    /// The CA of its certificate, with tcp.
+    /// For TCP, the CA of the host's certificate.
     pub ca: Option<PathBuf>,
-    /// What it knows us by, with tcp.
+    /// For TCP, the client certificate.
     pub cert: Option<PathBuf>,
-    /// The key of that.
+    /// For TCP, the client certificate's key.
     pub key: Option<PathBuf>,
 }
 
-/// Where a node is.
+/// The Docker host that a node runs on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodePlacement {
-    /// Its engine's name.
+    /// The host's name.
     pub engine: String,
-    /// Its engine's address.
     pub address: IpAddr,
-    /// Its engine's zone.
     pub zone: String,
 }
 
 impl DockerHosts {
-    /// The engine of that name.
+    /// Finds a host by its name.
     ///
     /// # Errors
     /// When there is none.
@@ -75,7 +72,7 @@ impl DockerHosts {
         found.with_context(|| format!("Docker host {name:?} is no longer in the hosts file"))
     }
 
-    /// The image of nodes with that program: where it is empty, the file's.
+    /// The image for a cluster's or node's `program`: the file's default if that is empty.
     pub fn image_of<'a>(&'a self, program: &'a str) -> &'a str {
         match program {
             "" => &self.image,
@@ -83,55 +80,60 @@ impl DockerHosts {
         }
     }
 
-    /// Those that can run nodes with that program now: they answer, and have its image.
+    /// Keeps the hosts that are reachable and have the image for `program`.
     ///
     /// # Errors
-    /// When there is none, with what is wrong with each.
-    pub fn able(mut self, program: &str) -> anyhow::Result<DockerHosts> {
+    /// When there is no such host. The error gives the reason for each.
+    pub fn available(mut self, program: &str) -> anyhow::Result<DockerHosts> {
         let image = self.image_of(program);
-        // On a thread of its own, since who asks may be on one of a runtime.
-        let asked = std::thread::scope(|scope| {
+        // Use a new thread, because the caller may be inside a runtime, which cannot be nested.
+        let results = std::thread::scope(|scope| {
             let ask = || {
-                let all = self.all.iter().map(|engine| async move {
-                    let said = tokio::time::timeout(PLACEMENT_TIMEOUT, engine.has(image)).await;
-                    said.unwrap_or_else(|_| Err(anyhow!("Docker host {} timed out", engine.name)))
+                let all = self.all.iter().map(|host| async move {
+                    let result =
+                        tokio::time::timeout(PLACEMENT_TIMEOUT, host.check_image(image)).await;
+                    result.unwrap_or_else(|_| Err(anyhow!("Docker host {} timed out", host.name)))
                 });
                 anyhow::Ok(pontoon_term::runtime(1)?.block_on(join_all(all)))
             };
             scope.spawn(ask).join()
         });
-        let asked = asked.map_err(|_| anyhow!("the check of the Docker hosts panicked"))??;
-        let mut able = Vec::new();
-        let mut wrong = Vec::new();
-        for (engine, said) in self.all.into_iter().zip(asked) {
-            match said {
-                Ok(()) => able.push(engine),
-                Err(why) => wrong.push(format!("{why:#}")),
+        let results = results.map_err(|_| anyhow!("the check of the Docker hosts panicked"))??;
+
+        let mut available = Vec::new();
+        let mut errors = Vec::new();
+        for (host, result) in self.all.into_iter().zip(results) {
+            match result {
+                Ok(()) => available.push(host),
+                Err(why) => errors.push(format!("{why:#}")),
             }
         }
+
         ensure!(
-            !able.is_empty(),
+            !available.is_empty(),
             "no Docker host can run a node: {}",
-            wrong.join("; ")
+            errors.join("; ")
         );
-        self.all = able;
+        self.all = available;
         Ok(self)
     }
 
-    /// Where a node is to go, beside those that are at `homes`: to the host and of those in the zone that has the fewest.
+    /// Chooses the host for a new node: the one with the fewest of `placements`, and among those
+    /// the one whose zone has the fewest.
     ///
     /// # Errors
-    /// When there is no engine.
+    /// When there is no host.
     pub fn pick<'a>(
         &self,
-        homes: impl Iterator<Item = &'a NodePlacement>,
+        placements: impl Iterator<Item = &'a NodePlacement>,
     ) -> anyhow::Result<NodePlacement> {
         let mut zones = BTreeMap::new();
         let mut hosts = BTreeMap::new();
-        for home in homes {
-            *zones.entry(home.zone.as_str()).or_insert(0) += 1;
-            *hosts.entry(home.engine.as_str()).or_insert(0) += 1;
+        for placement in placements {
+            *zones.entry(placement.zone.as_str()).or_insert(0) += 1;
+            *hosts.entry(placement.engine.as_str()).or_insert(0) += 1;
         }
+
         let count = |of: &BTreeMap<&str, u32>, name: &str| of.get(name).copied().unwrap_or(0);
         let all = self.all.iter();
         let best = all.min_by_key(|e| (count(&hosts, &e.name), count(&zones, &e.zone)));
@@ -145,11 +147,8 @@ impl DockerHosts {
 }
 
 impl DockerHost {
-    /// Makes sure that it answers and has that image.
-    ///
-    /// # Errors
-    /// Which of them is not so.
-    pub async fn has(&self, image: &str) -> anyhow::Result<()> {
+    /// Checks that the host is reachable and has `image`.
+    pub async fn check_image(&self, image: &str) -> anyhow::Result<()> {
         let found = self.connect().await?.inspect_image(image).await;
         if let Err(Error::DockerResponseServerError {
             status_code: 404, ..
@@ -164,10 +163,10 @@ impl DockerHost {
         Ok(())
     }
 
-    /// A client of it that was answered.
+    /// Connects to the host and negotiates the API version.
     ///
     /// # Errors
-    /// When it does not answer, or not as one that this can use.
+    /// When the host is unreachable or incompatible.
     pub async fn connect(&self) -> anyhow::Result<Docker> {
         let connect = async {
             let client = match (&self.ca, &self.cert, &self.key) {
@@ -183,6 +182,7 @@ impl DockerHost {
             };
             client.negotiate_version().await
         };
+
         let connected = tokio::time::timeout(Duration::from_secs(REQUEST_TIMEOUT_S), connect).await;
         connected
             .map_err(anyhow::Error::from)
@@ -195,7 +195,7 @@ impl DockerHost {
 mod tests {
     use super::*;
 
-    const TWO: &str = r#"
+    const HOSTS_FILE: &str = r#"
         image = "pontoon:1"
         [[engine]]
         name = "a"
@@ -229,13 +229,13 @@ mod tests {
 
     #[test]
     fn nodes_are_spread_over_hosts_and_then_over_zones() {
-        let engines = read(TWO).unwrap();
-        let mut homes: Vec<NodePlacement> = Vec::new();
+        let hosts = read(HOSTS_FILE).unwrap();
+        let mut placements: Vec<NodePlacement> = Vec::new();
         for _ in 0..4 {
-            let next = engines.pick(homes.iter()).unwrap();
-            homes.push(next);
+            let next = hosts.pick(placements.iter()).unwrap();
+            placements.push(next);
         }
-        let names: Vec<&str> = homes.iter().map(|h| h.engine.as_str()).collect();
+        let names: Vec<&str> = placements.iter().map(|h| h.engine.as_str()).collect();
         assert_eq!(names, ["a", "c", "b", "c"]);
     }
 
@@ -260,7 +260,9 @@ mod tests {
             ("pontoon:1", "", 2, "invalid image"),
             ("[[engine]]", "garbage", 3, "a Docker hosts file is TOML"),
         ] {
-            let error = read(&TWO.replacen(from, to, 1)).unwrap_err().to_string();
+            let error = read(&HOSTS_FILE.replacen(from, to, 1))
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(&format!(", line {line}: ")), "{error}");
             assert!(error.contains(why), "{error}");
         }
@@ -268,15 +270,15 @@ mod tests {
 
     #[test]
     fn a_file_from_windows_with_stray_spaces_means_the_same() {
-        let text = TWO.replace("= \"", "= \" ").replace("tcp:", "TCP:");
+        let text = HOSTS_FILE.replace("= \"", "= \" ").replace("tcp:", "TCP:");
         let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-        assert_eq!(read(&text).unwrap(), read(TWO).unwrap());
+        assert_eq!(read(&text).unwrap(), read(HOSTS_FILE).unwrap());
     }
 
     #[test]
     fn a_check_also_reads_the_tls_files() {
         let dir = tempfile::tempdir().unwrap();
-        let file = saved(&TWO.replace("/c/", &format!("{}/", dir.path().display())));
+        let file = saved(&HOSTS_FILE.replace("/c/", &format!("{}/", dir.path().display())));
         let error = || check_docker_hosts(file.path()).unwrap_err().to_string();
         assert!(
             error().contains("line 18: Docker host c: cannot read"),

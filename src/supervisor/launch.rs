@@ -1,6 +1,6 @@
 //! Starts a supervisor as a process of its own, and translates typed requests to its command line.
 //!
-//! **Invariant**: the supervisor outlives its caller. It runs in its own process group and does not
+//! Invariant: the supervisor outlives its caller. It runs in its own process group and does not
 //! depend on the pipe through which it reports its start.
 
 use std::ffi::{OsStr, OsString};
@@ -75,6 +75,7 @@ impl Endpoint {
         let mut cert = None;
         let mut key = None;
         let mut ca = None;
+
         let mut args = args.iter().map(String::as_str);
         while let Some(arg) = args.next() {
             let pair = arg.split_once('=').or_else(|| Some((arg, args.next()?)));
@@ -88,6 +89,7 @@ impl Endpoint {
                 }
             }
         }
+
         Ok(match (host, cert, key, ca) {
             (host, None, None, None) => host.map_or(Endpoint::Default, Endpoint::Host),
             (Some(host), Some(cert), Some(key), Some(ca)) => Endpoint::External(ExternalCert {
@@ -148,6 +150,7 @@ impl SpecOverrides {
             disk_mib,
             engines,
         } = self;
+
         let mut flags = Flags::default();
         flags.add("plan", plan.map(crate::Plan::name));
         flags.display("port", *port);
@@ -174,8 +177,9 @@ impl SpecOverrides {
 /// Starts the supervisor of `dir` and waits until it has written `service.json`.
 pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
-    let printed = dir.join("printed.log");
-    let stderr = File::create(&printed).with_context(|| printed.display().to_string())?;
+    let stderr_path = dir.join("printed.log");
+    let stderr = File::create(&stderr_path).with_context(|| stderr_path.display().to_string())?;
+
     let mut command = self_exec::command()?;
     command.args(["cluster", "start", "--dir"]).arg(dir);
     // Unlike standard error, this log is rotated: a supervisor may run for years.
@@ -184,6 +188,7 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
     let child = command.process_group(0).kill_on_drop(false).spawn();
     let mut child = child.context("cannot start the supervisor")?;
     let stdout = child.stdout.take().context("the supervisor has no pipe")?;
+
     let started = async {
         let mut lines = BufReader::new(stdout).lines();
         let mut reported = None;
@@ -195,11 +200,13 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
                 None => {}
             }
         }
+
         let status = child.wait().await?;
-        let stderr = std::fs::read(&printed).unwrap_or_default();
+        let stderr = std::fs::read(&stderr_path).unwrap_or_default();
         let crashed = || self_exec::exited("the supervisor", status, &stderr);
         Err(reported.unwrap_or_else(crashed).into())
     };
+
     let started = tokio::time::timeout(START_TIMEOUT, started).await;
     // Reaps the supervisor if it exits before this process does.
     tokio::spawn(async move { child.wait().await });
@@ -224,6 +231,7 @@ mod tests {
         for endpoint in [Endpoint::Default, Endpoint::Host("h".into()), external] {
             assert_eq!(Endpoint::from_args(&endpoint.to_args()).unwrap(), endpoint);
         }
+
         let parse = |words: &[&str]| {
             let words: Vec<String> = words.iter().map(ToString::to_string).collect();
             Endpoint::from_args(&words).map_err(|error| error.to_string())
@@ -232,6 +240,7 @@ mod tests {
             parse(&["--service-host", "h"]),
             Ok(Endpoint::Host("h".into()))
         );
+
         for (word, expected) in [
             ("--service-host", "requires a value"),
             ("--service-cert=c", "requires --service-key"),

@@ -96,7 +96,7 @@ mod tests {
     use super::parse_host;
 
     #[test]
-    fn a_host_stands_as_in_a_uri_and_has_no_port() {
+    fn a_host_is_parsed_into_its_uri_form_without_a_port() {
         for (given, host) in [
             ("cache.example.com", "cache.example.com"),
             (" 192.0.2.7\r", "192.0.2.7"),

@@ -1,8 +1,8 @@
 //! Whether a cluster's supervisor and gateways are running, as seen from another process.
 //!
-//! Invariant: a supervisor that stops in order records that in `service.json` before it releases
-//! the lock, so a free lock beside a file that says "running" means a crash. This also holds for
-//! the supervisors of earlier releases.
+//! Invariant: a supervisor that stops cleanly records that in `service.json` before it releases the
+//! lock, so a free lock beside a file that says "running" means a crash. This also holds for the
+//! supervisors of earlier releases.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,12 +16,12 @@ use crate::{Error, spec};
 /// The state of a cluster's supervisor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SupervisorState {
-    /// It runs. `after_crash` is set if its predecessor did not stop in order.
+    /// The supervisor is running. `after_crash` is set if its predecessor did not stop cleanly.
     Running {
         process: Identity,
         after_crash: bool,
     },
-    /// It was never started, or stopped the cluster in order.
+    /// The supervisor was never started, or stopped the cluster cleanly.
     Stopped,
     /// It was killed, or its machine failed.
     Crashed,
@@ -29,7 +29,7 @@ pub enum SupervisorState {
     Changing,
 }
 
-/// The processes that stand between clients and the nodes.
+/// The state of a cluster's supervisor and gateway processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Liveness {
     pub supervisor: SupervisorState,
@@ -48,14 +48,16 @@ impl Liveness {
         let spec = spec::require(dir)?;
         let was_held = held(dir);
         let file = StatusFile::read(dir).unwrap_or_default();
+
         let processes = read_processes(dir);
         let gateway = |number| {
             processes
                 .get(&gateway_name(number))
-                .filter(|p| p.runs())
+                .filter(|p| p.is_running())
                 .cloned()
         };
         let gateways = (1..=file.gateways.len()).map(gateway).collect();
+
         let supervisor = if was_held {
             let holder = lock_holder(dir)
                 .and_then(Identity::of)
@@ -66,7 +68,7 @@ impl Liveness {
                     after_crash: file.after_crash,
                 }
             })
-        } else if !ended_uncleanly(dir) {
+        } else if !exited_uncleanly(dir) {
             SupervisorState::Stopped
         } else if held(dir) {
             // A new supervisor wrote the file just now.
@@ -74,6 +76,7 @@ impl Liveness {
         } else {
             SupervisorState::Crashed
         };
+
         Ok(Liveness {
             supervisor,
             gateways,
@@ -82,8 +85,8 @@ impl Liveness {
     }
 }
 
-/// Whether the last supervisor of `dir`, which no longer runs, did not stop in order.
-pub(crate) fn ended_uncleanly(dir: &Path) -> bool {
+/// Whether the last supervisor of `dir`, which no longer runs, did not stop cleanly.
+pub(crate) fn exited_uncleanly(dir: &Path) -> bool {
     // The file is not synced, so a power failure may leave it truncated.
     StatusFile::read(dir).map_or_else(
         |_| dir.join(status_file::FILE).exists(),

@@ -37,17 +37,19 @@ struct Findings {
 ///
 /// # Errors
 /// When the cluster, or a part of it, would not start.
-pub fn check_start(dir: &Path, wanted: &SpecOverrides) -> anyhow::Result<Vec<String>> {
+pub fn check_start(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<Vec<String>> {
     refuse_console_dir(dir)?;
     preflight::directory(dir).map_err(|error| anyhow!("--dir: {error}"))?;
+
     let mut spec = match spec::read_spec(dir)? {
-        Some(found) => spec::resume(found, wanted, dir)?,
-        None => spec::create(wanted, dir)?,
+        Some(found) => spec::resume(found, overrides, dir)?,
+        None => spec::create(overrides, dir)?,
     };
-    spec.replica_port = replica_port::choose(&spec, wanted.replica_port, dir)?;
-    if !held(dir) && !read_processes(dir).values().any(Identity::runs) {
+    spec.replica_port = replica_port::choose(&spec, overrides.replica_port, dir)?;
+    if !held(dir) && !read_processes(dir).values().any(Identity::is_running) {
         check_ports(&spec)?;
     }
+
     let has_password = dir.join(certs::PASSWORD).exists();
     for node in &spec.nodes {
         let data = node_dir(dir, node.id).join("data");
@@ -57,9 +59,10 @@ pub fn check_start(dir: &Path, wanted: &SpecOverrides) -> anyhow::Result<Vec<Str
             keys.remove("password_file");
             keys.insert("password".into(), "generated".into());
         }
-        let parsed = config::Node::parse(&toml::to_string(&keys)?, &[], &wanted.settings)?;
-        wanted.check.map_or(Ok(()), |check| check(&parsed))?;
+        let parsed = config::Node::parse(&toml::to_string(&keys)?, &[], &overrides.settings)?;
+        overrides.check.map_or(Ok(()), |check| check(&parsed))?;
     }
+
     let mut found = inspect(dir, &spec);
     found.errors.append(&mut found.faults);
     found.into_warnings(dir)
@@ -81,6 +84,7 @@ fn inspect(dir: &Path, spec: &Spec) -> Findings {
         cert: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}.key")),
     };
+
     let has_ca = ca.exists() && record(&mut found.errors, check::pair(&pair("ca")));
     let peer = |name: &str| {
         let pair = pair(name);
@@ -95,6 +99,7 @@ fn inspect(dir: &Path, spec: &Spec) -> Findings {
     for node in &spec.nodes {
         record(&mut found.faults, peer(&format!("node-{}", node.id)));
     }
+
     if let Some(given) = &spec.given {
         let cert = given.cert.clone();
         let key = given.key.clone();
@@ -106,6 +111,7 @@ fn inspect(dir: &Path, spec: &Spec) -> Findings {
     } else if pair("server").cert.exists() {
         record(&mut found.errors, check::pair(&pair("server")));
     }
+
     if dir.join(PROXY_KEY).exists() {
         record(&mut found.errors, Key::read(&dir.join(PROXY_KEY)));
     }

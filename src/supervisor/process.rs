@@ -1,7 +1,7 @@
 //! One supervised process: either a child of this supervisor, or one that it adopted after an
 //! earlier supervisor was killed.
 //!
-//! **Invariant**: no signal reaches an unrelated process. The kernel reuses pids, so a process is
+//! Invariant: no signal reaches an unrelated process. The kernel reuses pids, so a process is
 //! identified by its pid, start time and boot id, and an adopted process is pinned with a pidfd
 //! before its identity is checked.
 
@@ -19,14 +19,13 @@ use pontoon_config as config;
 
 use crate::self_exec;
 
-/// Which process, beyond doubt.
+/// Identifies a process, even after its pid has been reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its pid.
     pub pid: u32,
-    /// When it began, in clock ticks since the boot.
+    /// Its start time, in clock ticks since boot.
     started: u64,
-    /// Which boot that was.
+    /// The kernel's boot ID.
     boot: String,
 }
 
@@ -53,27 +52,25 @@ impl Identity {
     }
 
     /// Whether it still runs.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         Identity::of(self.pid).as_ref() == Some(self)
     }
 }
 
-/// How to begin a process.
+/// How to start a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessSpec {
-    /// What it is called in logs: `node 2`, `gateway 1`.
+    /// Its name in logs, such as `node 2` or `gateway 1`.
     pub name: String,
-    /// Its program; `None` is this one.
+    /// Its binary; `None` for the supervisor's own.
     pub program: Option<PathBuf>,
-    /// Its arguments.
     pub args: Vec<String>,
-    /// Where what it prints goes.
-    pub printed: PathBuf,
+    /// The file for its standard output and standard error.
+    pub output: PathBuf,
 }
 
-/// A process that runs.
+/// A handle to a running process.
 pub struct Running {
-    /// Which it is.
     pub identity: Identity,
     handle: Handle,
 }
@@ -86,43 +83,44 @@ impl ProcessSpec {
 
 enum Handle {
     Child(tokio::process::Child),
-    Found(OwnedFd),
+    Adopted(OwnedFd),
 }
 
-/// How often a process that this one did not begin is looked at.
+/// How often an adopted process is checked for having exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// What it prints beyond its log is kept up to this size, bytes; then the file starts anew.
-const PRINTED_MAX: u64 = 1024 * 1024;
+/// An output file that exceeds this many bytes is truncated at the next start.
+const OUTPUT_LEN_MAX: u64 = 1024 * 1024;
 
 impl Running {
-    /// Begins `plan` in a process group of its own, so that a Ctrl-C meant for this process does not reach it.
-    ///
-    /// # Errors
-    /// When it cannot be begun.
-    pub fn begin(plan: &ProcessSpec) -> anyhow::Result<Running> {
-        if let Some(parent) = plan.printed.parent() {
+    /// Starts a process in its own process group, so that a Ctrl-C for the supervisor does not
+    /// reach it.
+    pub fn start(spec: &ProcessSpec) -> anyhow::Result<Running> {
+        if let Some(parent) = spec.output.parent() {
             std::fs::create_dir_all(parent)?;
         }
-        let long = std::fs::metadata(&plan.printed).is_ok_and(|m| m.len() > PRINTED_MAX);
-        let printed = File::options()
+        let is_too_long = std::fs::metadata(&spec.output).is_ok_and(|m| m.len() > OUTPUT_LEN_MAX);
+        let output = File::options()
             .create(true)
-            .append(!long)
+            .append(!is_too_long)
             .write(true)
-            .truncate(long)
-            .open(&plan.printed)
-            .with_context(|| plan.printed.display().to_string())?;
-        let program = plan.program()?;
+            .truncate(is_too_long)
+            .open(&spec.output)
+            .with_context(|| spec.output.display().to_string())?;
+
+        let program = spec.program()?;
         let mut command = tokio::process::Command::new(&program);
         command
-            .args(&plan.args)
+            .args(&spec.args)
             // RocksDB allocates through glibc, which would keep freed blocks of up to 32 MiB.
             .env("MALLOC_MMAP_THRESHOLD_", "1048576")
             .stdin(Stdio::null())
-            .stdout(printed.try_clone()?)
-            .stderr(printed)
+            .stdout(output.try_clone()?)
+            .stderr(output)
             .process_group(0)
             .kill_on_drop(false);
-        // Overrides are for a node that someone runs by hand; a cluster's nodes have their files.
+
+        // Environment overrides are for nodes that are run by hand. Supervised nodes use their
+        // files.
         for key in config::KEYS {
             command.env_remove(key.variable());
         }
@@ -133,11 +131,12 @@ impl Running {
         ] {
             command.env_remove(name);
         }
+
         let child = command
             .spawn()
             .with_context(|| program.display().to_string())?;
         let pid = child.id().context("the process exited immediately")?;
-        // A child that was not waited for keeps its entry, even when it has ended already.
+        // The child may have exited already. It then gets an identity that matches no process.
         let identity = Identity::of(pid).unwrap_or(Identity {
             pid,
             started: 0,
@@ -149,27 +148,27 @@ impl Running {
         })
     }
 
-    /// Takes over a process that runs, which this one did not begin; `None` where it is gone.
+    /// Adopts a running process that is not a child; `None` if it has exited.
     pub fn find(identity: &Identity) -> Option<Running> {
         let fd = pidfd_open(pid_of(identity)?, PidfdFlags::NONBLOCK).ok()?;
-        // Checked with the pidfd in hand: from here on it cannot become another process.
-        if !identity.runs() {
+        // Check the identity after opening the pidfd, which keeps referring to the same process.
+        if !identity.is_running() {
             return None;
         }
-        let handle = Handle::Found(fd);
+        let handle = Handle::Adopted(fd);
         Some(Running {
             identity: identity.clone(),
             handle,
         })
     }
 
-    /// Ready when it has ended; its status where it is known.
+    /// Waits for the process to exit. The status is known only for a child.
     pub async fn wait(&mut self) -> Option<ExitStatus> {
         match &mut self.handle {
             Handle::Child(child) => child.wait().await.ok(),
-            // Only a parent is told; others have to look.
-            Handle::Found(_) => {
-                while self.identity.runs() {
+            // Only a parent can wait for a process, so poll.
+            Handle::Adopted(_) => {
+                while self.identity.is_running() {
                     tokio::time::sleep(EXIT_POLL_INTERVAL).await;
                 }
                 None
@@ -179,22 +178,22 @@ impl Running {
 
     fn signal(&mut self, signal: Signal) {
         match &self.handle {
-            // Not waited for yet, so the pid is still its own.
+            // The child has not been reaped, so its pid cannot have been reused.
             Handle::Child(child) => {
                 if let Some(pid) = child.id().and_then(|p| Pid::from_raw(p.cast_signed())) {
                     let _ = rustix::process::kill_process(pid, signal);
                 }
             }
-            Handle::Found(fd) => drop(pidfd_send_signal(fd, signal)),
+            Handle::Adopted(fd) => drop(pidfd_send_signal(fd, signal)),
         }
     }
 
-    /// Tells it to stop, and kills it where it has not within `patience`. False where it had to be killed.
-    pub async fn stop(&mut self, patience: Duration) -> bool {
+    /// Sends SIGTERM, and SIGKILL after `timeout`. Returns false if the process had to be killed.
+    pub async fn stop(&mut self, timeout: Duration) -> bool {
         self.signal(Signal::TERM);
-        // A stopped (SIGSTOP) process takes no other signal until it goes on.
+        // A process that SIGSTOP has paused handles SIGTERM only after it is resumed.
         self.signal(Signal::CONT);
-        if tokio::time::timeout(patience, self.wait()).await.is_ok() {
+        if tokio::time::timeout(timeout, self.wait()).await.is_ok() {
             return true;
         }
         self.signal(Signal::KILL);
@@ -202,16 +201,18 @@ impl Running {
         false
     }
 
-    /// Whether it is what `plan` would begin: the same program, not replaced since, with the same arguments.
-    pub fn fits(&self, plan: &ProcessSpec) -> bool {
+    /// Whether the process has the arguments and binary of `spec`, and that binary has not been
+    /// replaced.
+    pub fn matches(&self, spec: &ProcessSpec) -> bool {
         let proc = PathBuf::from(format!("/proc/{}", self.identity.pid));
         let same_program = match (
             std::fs::read_link(proc.join("exe")),
-            plan.program().and_then(std::fs::canonicalize),
+            spec.program().and_then(std::fs::canonicalize),
         ) {
             (Ok(theirs), Ok(ours)) => theirs == ours && !self_exec::is_replaced(&theirs),
             _ => false,
         };
+
         let args = std::fs::read(proc.join("cmdline")).unwrap_or_default();
         let args: Vec<&[u8]> = args
             .split(|b| *b == 0)
@@ -219,8 +220,8 @@ impl Running {
             .filter(|a| !a.is_empty())
             .collect();
         same_program
-            && args.len() == plan.args.len()
-            && args.iter().zip(&plan.args).all(|(a, b)| *a == b.as_bytes())
+            && args.len() == spec.args.len()
+            && args.iter().zip(&spec.args).all(|(a, b)| *a == b.as_bytes())
     }
 }
 
@@ -243,28 +244,30 @@ mod tests {
     fn a_process_is_known_by_more_than_its_pid() {
         let mut child = sleeper();
         let identity = Identity::of(child.id()).unwrap();
-        assert!(identity.runs());
+        assert!(identity.is_running());
+
         assert!(
             !Identity {
                 started: identity.started + 1,
                 ..identity.clone()
             }
-            .runs()
+            .is_running()
         );
         assert!(
             !Identity {
                 boot: "another".into(),
                 ..identity.clone()
             }
-            .runs()
+            .is_running()
         );
+
         child.kill().unwrap();
         child.wait().unwrap();
-        assert!(!identity.runs());
+        assert!(!identity.is_running());
     }
 
     #[tokio::test]
-    async fn a_found_process_can_be_stopped_and_its_end_is_seen() {
+    async fn an_adopted_process_can_be_stopped_and_its_exit_is_detected() {
         let mut child = sleeper();
         let identity = Identity::of(child.id()).unwrap();
         let mut found = Running::find(&identity).unwrap();
@@ -301,7 +304,7 @@ mod tests {
         let identity = Identity::of(child.id()).expect("one thread is left");
 
         child.kill().unwrap();
-        while identity.runs() {
+        while identity.is_running() {
             std::thread::sleep(EXIT_POLL_INTERVAL);
         }
         child.wait().unwrap();

@@ -14,7 +14,7 @@ use anyhow::Context;
 
 use pontoon_common::fs;
 
-use crate::cluster_dir::{clear, is_lost};
+use crate::cluster_dir::{is_lost, remove_node_files};
 use crate::spec::{self, Spec, read_spec, replace};
 use crate::status_file::node_dir;
 
@@ -138,7 +138,7 @@ fn try_tidy(dir: &Path) -> anyhow::Result<()> {
         for id in old.spec.nodes.iter().map(|node| node.id).filter(is_unused) {
             let from = node_dir(dir, id);
             unless_missing(std::fs::rename(&from, old.node_dir(id)), &from)?;
-            clear(dir, id);
+            remove_node_files(dir, id);
         }
         if old.has_expired() {
             unless_missing(std::fs::remove_dir_all(&old.dir), &old.dir)?;

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use crate::spec::{Spec, ephemeral_ports, free_port, ports_beside};
+use crate::spec::{Spec, ephemeral_ports, free_port, neighbor_ports};
 
 /// The ports that a console gives to service endpoints.
 pub const SERVICE_PORTS: Range<u16> = 7_100..9_900;
@@ -31,8 +31,8 @@ pub(crate) fn is_reserved(port: u16) -> bool {
 }
 
 /// The replica port with which the cluster in `dir` starts.
-pub(crate) fn choose(spec: &Spec, wanted: Option<u16>, dir: &Path) -> anyhow::Result<u16> {
-    if let Some(port) = wanted.filter(|port| *port != spec.replica_port) {
+pub(crate) fn choose(spec: &Spec, overrides: Option<u16>, dir: &Path) -> anyhow::Result<u16> {
+    if let Some(port) = overrides.filter(|port| *port != spec.replica_port) {
         ensure!(
             !spec.ports().contains(&port),
             "the cluster already uses port {port} for something else; choose another --replica-port"
@@ -42,10 +42,12 @@ pub(crate) fn choose(spec: &Spec, wanted: Option<u16>, dir: &Path) -> anyhow::Re
             .with_context(|| format!("cannot listen on {addr}; choose another --replica-port"))?;
         return Ok(port);
     }
+
     if spec.replica_port != 0 {
         return Ok(spec.replica_port);
     }
-    let mut taken = [ports_beside(dir), spec.ports()].concat();
+
+    let mut taken = [neighbor_ports(dir), spec.ports()].concat();
     let is_free =
         |port: &u16| !taken.contains(port) && TcpListener::bind((spec.bind, *port)).is_ok();
     match preferred(spec.port).filter(is_free) {
@@ -61,7 +63,7 @@ mod tests {
     use crate::{ClusterDir, Plan, SpecOverrides, free_ports};
 
     /// A new cluster whose preferred replica port is free. Each test passes its own `host`.
-    fn wanted(host: u8) -> SpecOverrides {
+    fn overrides(host: u8) -> SpecOverrides {
         let ports = std::iter::repeat_with(|| free_ports(1).unwrap()[0] - OFFSET);
         let mut ports = ports.filter(|port| *port > 1024);
         let bind = std::net::IpAddr::from([127, 0, 8, host]);
@@ -73,8 +75,8 @@ mod tests {
         }
     }
 
-    fn open(dir: &Path, wanted: &SpecOverrides) -> Spec {
-        ClusterDir::open(dir, wanted).unwrap().spec
+    fn open(dir: &Path, overrides: &SpecOverrides) -> Spec {
+        ClusterDir::open(dir, overrides).unwrap().spec
     }
 
     /// Rewrites `cluster.json` as a release without replica ports does.
@@ -91,7 +93,7 @@ mod tests {
     fn the_port_survives_an_earlier_release() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("one");
-        let first = open(&dir, &wanted(1));
+        let first = open(&dir, &overrides(1));
         assert_eq!(first.replica_port, first.port + OFFSET);
 
         drop_the_field(&dir);
@@ -107,7 +109,7 @@ mod tests {
     #[test]
     fn a_port_of_a_stopped_neighbor_or_of_another_process_is_avoided() {
         let top = tempfile::tempdir().unwrap();
-        let same = wanted(2);
+        let same = overrides(2);
         let first = open(&top.path().join("one"), &same);
         let second = open(&top.path().join("two"), &same);
         assert!(!first.ports().contains(&second.replica_port));
@@ -125,11 +127,12 @@ mod tests {
     fn a_flag_moves_the_port_to_a_free_one() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join("one");
-        let first = open(&dir, &wanted(3));
+        let first = open(&dir, &overrides(3));
         let flag = |port| SpecOverrides {
             replica_port: Some(port),
             ..SpecOverrides::default()
         };
+
         let other = TcpListener::bind((first.bind, 0)).unwrap();
         let port = other.local_addr().unwrap().port();
         for taken in [first.port, first.nodes[0].peer_port, port] {
@@ -138,6 +141,7 @@ mod tests {
                 .to_string();
             assert!(error.contains("choose another --replica-port"), "{error}");
         }
+
         let free = free_ports(1).unwrap()[0];
         assert_eq!(open(&dir, &flag(free)).replica_port, free);
         assert_eq!(open(&dir, &SpecOverrides::default()).replica_port, free);

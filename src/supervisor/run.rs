@@ -24,13 +24,13 @@ use super::container;
 use super::process::{Identity, ProcessSpec, Running};
 use super::spec::{Node, Spec, replace};
 use super::status_file::{self, StatusFile, gateway_name, node_name};
-use super::supervise::{Control, Event, STOP_TIMEOUT, Shared, supervise};
+use super::supervise::{Control, Event, STOP_TIMEOUT, SharedSpec, supervise};
 use crate::self_exec::Report;
 use crate::{limits, liveness};
 
 pub(crate) const PROCESSES: &str = "processes.json";
-/// What is logged while `processes.json` cannot be written.
-const PROCESSES_BEHIND: &str = "cannot update processes.json";
+/// The error that is logged while `processes.json` cannot be written.
+const SAVE_PROCESSES_FAILED: &str = "cannot update processes.json";
 /// How often the cluster directory is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the Docker hosts are checked for containers that no longer belong to the cluster.
@@ -45,41 +45,45 @@ const SLOW_START: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// When the cluster cannot be started. A process that fails later is restarted.
-pub async fn run(folder: ClusterDir, announce: impl Fn(u64, &StatusFile)) -> anyhow::Result<()> {
-    // Listened for from the beginning: nothing that was begun is left behind.
-    let told = shutdown_signal();
-    tokio::pin!(told);
+pub async fn run(
+    cluster_dir: ClusterDir,
+    announce: impl Fn(u64, &StatusFile),
+) -> anyhow::Result<()> {
+    // Install the signal handlers first, so that an early signal leaves no process behind.
+    let shutdown = shutdown_signal();
+    tokio::pin!(shutdown);
 
-    // All that can be wrong is found before something is begun.
-    for warning in crate::preflight::check_files(&folder.dir, &folder.spec)? {
+    // Run all checks before any process is started.
+    for warning in crate::preflight::check_files(&cluster_dir.dir, &cluster_dir.spec)? {
         tracing::warn!("{warning}");
     }
-    let gateways = gateway_count(&folder.spec)?;
-    let credentials = Credentials::open(&folder.spec.cluster_id, folder.credentials())?;
-    let password = status_file::password(&folder)?;
-    let after_crash = liveness::ended_uncleanly(&folder.dir);
-    let plans = plans(&folder, gateways);
-    let mut found = take_over(&folder.dir, &plans).await?;
+    let gateways = gateway_count(&cluster_dir.spec)?;
+    let credentials = Credentials::open(&cluster_dir.spec.cluster_id, cluster_dir.credentials())?;
+    let password = status_file::password(&cluster_dir)?;
+    let after_crash = liveness::exited_uncleanly(&cluster_dir.dir);
+
+    let process_specs = process_specs(&cluster_dir, gateways);
+    let mut found = adopt_processes(&cluster_dir.dir, &process_specs).await?;
     if !found.keys().any(|name| name.starts_with("gateway")) {
-        check_ports(&folder.spec)?;
+        check_ports(&cluster_dir.spec)?;
     }
-    // From the first: a file that names one alone would lose the others if this is killed now.
+    // Include all adopted processes from the start, so that `processes.json` never omits one.
     let known = |(name, r): (&String, &Running)| (name.clone(), r.identity.clone());
     let pids: BTreeMap<String, Identity> = found.iter().map(known).collect();
 
     let (events, inbox) = mpsc::channel(limits::MEMBERS_MAX);
-    let mut crew = Crew {
+    let mut processes = ProcessSet {
         events,
-        stops: BTreeMap::new(),
+        controls: BTreeMap::new(),
         tasks: JoinSet::new(),
         gateways,
     };
-    for plan in plans {
-        let running = found.remove(&plan.name);
-        crew.begin(&folder, plan, running);
+    for process_spec in process_specs {
+        let running = found.remove(&process_spec.name);
+        processes.start(&cluster_dir, process_spec, running);
     }
 
-    let spec = &folder.spec;
+    let spec = &cluster_dir.spec;
     let nodes = spec.nodes.iter().map(|n| {
         (
             n.id,
@@ -90,174 +94,207 @@ pub async fn run(folder: ClusterDir, announce: impl Fn(u64, &StatusFile)) -> any
         )
     });
     let watch = Watcher::start(credentials, nodes.collect(), false);
-    let mut keeper = Supervisor {
+    let mut supervisor = Supervisor {
         password,
-        folder,
+        cluster_dir,
         gateways,
-        view: watch.view(),
+        topology: watch.view(),
         inbox,
         engines: watch::channel(Vec::new()).1,
         pids,
         written: None,
         announced: false,
         after_crash,
-        troubles: BTreeMap::new(),
+        failures: BTreeMap::new(),
     };
-    let ended = tokio::select! {
-        told = &mut told => told,
-        kept = keeper.keep(&mut crew, announce) => kept,
+
+    let result = tokio::select! {
+        shutdown = &mut shutdown => shutdown,
+        failure = supervisor.run(&mut processes, announce) => failure,
     };
-    let Crew {
+
+    let ProcessSet {
         events,
-        stops,
+        controls,
         mut tasks,
         ..
-    } = crew;
+    } = processes;
     drop(events);
-    for (orders, _) in stops.values() {
-        let _ = orders.send(Control::Stop);
+    for (control, _) in controls.values() {
+        let _ = control.send(Control::Stop);
     }
+
     tracing::info!("stopping the cluster");
-    // A second signal does not wait.
-    let again = shutdown_signal();
-    tokio::pin!(again);
+    // A second signal aborts the wait.
+    let second_signal = shutdown_signal();
+    tokio::pin!(second_signal);
     loop {
         tokio::select! {
             next = tasks.join_next() => if next.is_none() { break },
-            Some(event) = keeper.inbox.recv() => keeper.note(event),
-            _ = &mut again => bail!(
+            Some(event) = supervisor.inbox.recv() => supervisor.handle_event(event),
+            _ = &mut second_signal => bail!(
                 "interrupted by a second signal; run `pontoon cluster stop` to stop the remaining \
                  processes"
             ),
         }
     }
-    keeper.pids.clear();
-    keeper.save_processes()?;
-    keeper.write(false)?;
+
+    supervisor.pids.clear();
+    supervisor.save_processes()?;
+    supervisor.write(false)?;
     tracing::info!("cluster stopped");
-    ended
+    result
 }
 
 /// The tasks that keep the processes running, by name.
-struct Crew {
+struct ProcessSet {
     events: mpsc::Sender<Event>,
-    stops: BTreeMap<String, (watch::Sender<Control>, Shared)>,
+    controls: BTreeMap<String, (watch::Sender<Control>, SharedSpec)>,
     tasks: JoinSet<()>,
-    /// How many gateways there are: as at the start, whatever the plan becomes, since they share the address or do not.
+    /// The number of gateways. A plan change does not alter it, because gateways decide at startup
+    /// whether they share their port.
     gateways: usize,
 }
 
-impl Crew {
-    fn begin(&mut self, folder: &ClusterDir, plan: ProcessSpec, running: Option<Running>) {
-        let restarts = restarts(folder, &plan.name);
-        let (orders, told) = watch::channel(Control::Run(restarts));
-        let lost = folder.lost(&plan.name);
-        let name = plan.name.clone();
-        let shared = Shared::new(plan.into());
-        self.stops.insert(name, (orders, shared.clone()));
+impl ProcessSet {
+    fn start(
+        &mut self,
+        cluster_dir: &ClusterDir,
+        process_spec: ProcessSpec,
+        running: Option<Running>,
+    ) {
+        let restarts = restarts(cluster_dir, &process_spec.name);
+        let (control, receiver) = watch::channel(Control::Run(restarts));
+        let data_loss_check = cluster_dir.data_loss_check(&process_spec.name);
+        let name = process_spec.name.clone();
+        let shared = SharedSpec::new(process_spec.into());
+        self.controls.insert(name, (control, shared.clone()));
         let events = self.events.clone();
-        self.tasks
-            .spawn(supervise(shared, lost, running, events, told));
+        self.tasks.spawn(supervise(
+            shared,
+            data_loss_check,
+            running,
+            events,
+            receiver,
+        ));
     }
 
-    /// Begins the nodes that came, stops those that went, and begins those anew that are to be; whatever is begun from now
-    /// on, the gateway too, is begun as the folder has it.
-    fn follow(&mut self, folder: &ClusterDir) {
-        let mut plans: BTreeMap<String, ProcessSpec> = plans(folder, self.gateways)
-            .into_iter()
-            .map(|p| (p.name.clone(), p))
-            .collect();
-        self.stops.retain(|name, (orders, shared)| {
-            let Some(plan) = plans.remove(name) else {
+    /// Starts added nodes, stops removed ones, and restarts those whose restart was requested.
+    /// Every later start of a process uses the current definition.
+    fn reconcile(&mut self, cluster_dir: &ClusterDir) {
+        let mut process_specs: BTreeMap<String, ProcessSpec> =
+            process_specs(cluster_dir, self.gateways)
+                .into_iter()
+                .map(|p| (p.name.clone(), p))
+                .collect();
+
+        self.controls.retain(|name, (control, shared)| {
+            let Some(process_spec) = process_specs.remove(name) else {
                 if name.starts_with("node") {
                     tracing::info!(name, "stopping a node that was removed from the cluster");
-                    let _ = orders.send(Control::Stop);
+                    let _ = control.send(Control::Stop);
                     return false;
                 }
                 return true;
             };
-            *shared.lock() = plan;
-            let order = Control::Run(restarts(folder, name));
-            orders.send_if_modified(|now| std::mem::replace(now, order) != order);
+            *shared.lock() = process_spec;
+            let wanted = Control::Run(restarts(cluster_dir, name));
+            control.send_if_modified(|now| std::mem::replace(now, wanted) != wanted);
             true
         });
-        for plan in plans.into_values().filter(|p| p.name.starts_with("node")) {
+
+        for process_spec in process_specs
+            .into_values()
+            .filter(|p| p.name.starts_with("node"))
+        {
             tracing::info!(
-                name = plan.name,
+                name = process_spec.name,
                 "starting a node that was added to the cluster"
             );
-            self.begin(folder, plan, None);
+            self.start(cluster_dir, process_spec, None);
         }
     }
 }
 
-/// How often the process of that name was told to begin anew.
-fn restarts(folder: &ClusterDir, name: &str) -> u64 {
-    let node = folder.spec.nodes.iter().find(|n| node_name(n.id) == name);
+/// The number of restarts that have been requested for the process `name`.
+fn restarts(cluster_dir: &ClusterDir, name: &str) -> u64 {
+    let node = cluster_dir
+        .spec
+        .nodes
+        .iter()
+        .find(|n| node_name(n.id) == name);
     node.map_or(0, |n| n.restarts)
 }
 
-fn node_plan(folder: &ClusterDir, node: &Node) -> ProcessSpec {
+fn node_process_spec(cluster_dir: &ClusterDir, node: &Node) -> ProcessSpec {
     let id = node.id;
-    let dir = folder.node_dir(node.id);
+    let dir = cluster_dir.node_dir(node.id);
     if node.home.is_some() {
         let mut args = vec!["dev".to_string(), "hold".into()];
-        args.push(format!("--dir={}", folder.dir.display()));
+        args.push(format!("--dir={}", cluster_dir.dir.display()));
         args.push(format!("--node={id}"));
         let set = |(key, value): &(String, String)| format!("--set={key}={value}");
-        args.extend(folder.settings.iter().map(set));
+        args.extend(cluster_dir.settings.iter().map(set));
         return ProcessSpec {
             name: node_name(id),
             program: None,
             args,
-            printed: dir.join("log/printed.log"),
+            output: dir.join("log/printed.log"),
         };
     }
+
     let mut args = vec![
         "node".to_string(),
         "--config".into(),
-        folder.config_path(id).display().to_string(),
+        cluster_dir.config_path(id).display().to_string(),
         "--log-file".into(),
         dir.join("log/node.log").display().to_string(),
     ];
-    if folder.settings.iter().all(|(key, _)| key != "memory_mib") {
-        // Here, too, so that one of another size that still runs is seen to be another.
-        args.push(format!("--memory-mib={}", folder.spec.memory_of(node)));
+    if cluster_dir
+        .settings
+        .iter()
+        .all(|(key, _)| key != "memory_mib")
+    {
+        // Also pass the size as a flag, so that a running node of another size is not adopted.
+        args.push(format!("--memory-mib={}", cluster_dir.spec.memory_of(node)));
     }
-    for (key, value) in &folder.settings {
+    for (key, value) in &cluster_dir.settings {
         args.push(format!("--{}={value}", key.replace('_', "-")));
     }
-    let program = folder.spec.program_of(node);
+
+    let program = cluster_dir.spec.program_of(node);
     ProcessSpec {
         name: node_name(id),
         program: (!program.is_empty()).then(|| program.into()),
         args,
-        printed: dir.join("log/printed.log"),
+        output: dir.join("log/printed.log"),
     }
 }
 
-/// Everything that this cluster consists of.
-fn plans(folder: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
-    let nodes = folder.spec.nodes.iter();
-    let mut plans: Vec<ProcessSpec> = nodes.map(|n| node_plan(folder, n)).collect();
+/// The specifications of all processes of the cluster, with `count` gateways.
+fn process_specs(cluster_dir: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
+    let nodes = cluster_dir.spec.nodes.iter();
+    let mut process_specs: Vec<ProcessSpec> =
+        nodes.map(|n| node_process_spec(cluster_dir, n)).collect();
+
     for number in 1..=count {
-        let dir = folder.dir.join("gateway");
-        let path = |name: &str| folder.dir.join(name).display().to_string();
+        let dir = cluster_dir.dir.join("gateway");
+        let path = |name: &str| cluster_dir.dir.join(name).display().to_string();
         let mut args = vec![
             "gateway".to_string(),
             format!(
                 "--listen={}",
-                SocketAddr::new(folder.spec.bind, folder.spec.port)
+                SocketAddr::new(cluster_dir.spec.bind, cluster_dir.spec.port)
             ),
             format!(
                 "--replica-listen={}",
-                SocketAddr::new(folder.spec.bind, folder.spec.replica_port)
+                SocketAddr::new(cluster_dir.spec.bind, cluster_dir.spec.replica_port)
             ),
-            format!("--cluster-id={}", folder.spec.cluster_id),
+            format!("--cluster-id={}", cluster_dir.spec.cluster_id),
             format!("--ca={}", path("ca.pem")),
             format!("--cert={}", path("gateway.pem")),
             format!("--key={}", path("gateway.key")),
-            // Nodes may be of an earlier release, which knows no gateways.
+            // Nodes of an earlier release do not accept a gateway certificate.
             format!("--operator-cert={}", path("admin.pem")),
             format!("--operator-key={}", path("admin.key")),
             format!("--proxy-key={}", path(cluster_dir::PROXY_KEY)),
@@ -266,48 +303,51 @@ fn plans(folder: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
                 dir.join(format!("gateway-{number}.log")).display()
             ),
         ];
-        for n in &folder.spec.nodes {
+
+        for n in &cluster_dir.spec.nodes {
             args.push(format!(
                 "--node={}={},{}",
                 n.id,
-                folder.spec.client_addr(n),
-                folder.spec.peer_addr(n)
+                cluster_dir.spec.client_addr(n),
+                cluster_dir.spec.peer_addr(n)
             ));
         }
         if count > 1 {
             args.push("--shared".into());
         }
-        let printed = dir.join(format!("printed-{number}.log"));
-        plans.push(ProcessSpec {
+
+        let output = dir.join(format!("printed-{number}.log"));
+        process_specs.push(ProcessSpec {
             name: gateway_name(number),
             program: None,
             args,
-            printed,
+            output,
         });
     }
-    if folder.spec.console_port != 0 {
-        let dir = folder.console_dir();
-        plans.push(ProcessSpec {
+
+    if cluster_dir.spec.console_port != 0 {
+        let dir = cluster_dir.console_dir();
+        process_specs.push(ProcessSpec {
             name: CONSOLE.into(),
             program: None,
             args: vec![
                 "console".into(),
                 format!("--dir={}", dir.display()),
-                format!("--listen=127.0.0.1:{}", folder.spec.console_port),
-                // Its services are reached from where this cluster is.
-                format!("--bind={}", folder.spec.bind),
+                format!("--listen=127.0.0.1:{}", cluster_dir.spec.console_port),
+                // The console's services listen on the same address as this cluster.
+                format!("--bind={}", cluster_dir.spec.bind),
                 format!("--log-file={}", dir.join("console.log").display()),
             ],
-            printed: dir.join("printed.log"),
+            output: dir.join("printed.log"),
         });
     }
-    plans
+    process_specs
 }
 
-/// What the console's process is called.
+/// The name of the console's process.
 const CONSOLE: &str = "console";
 
-/// How many gateway processes it takes so that maxclients is not cut short by the files one process may open.
+/// The number of gateway processes needed to serve `maxclients` within the open-file limit of each.
 fn gateway_count(spec: &Spec) -> anyhow::Result<usize> {
     let clients = usize::try_from(config::maxclients(spec.memory_mib) + limits::GATEWAY_SPARE)?;
     let each = pontoon_common::rlimit::gateway_capacity().max(1);
@@ -323,28 +363,34 @@ fn gateway_count(spec: &Spec) -> anyhow::Result<usize> {
 }
 
 pub(crate) fn check_ports(spec: &Spec) -> anyhow::Result<()> {
-    for (what, port) in [("fixed", spec.port), ("replica", spec.replica_port)] {
+    for (context, port) in [("fixed", spec.port), ("replica", spec.replica_port)] {
         let addr = SocketAddr::new(spec.bind, port);
         let fix = "stop the process that uses it";
         TcpListener::bind(addr).with_context(|| {
-            format!("cannot listen on the cluster's {what} address {addr}; {fix}")
+            format!("cannot listen on the cluster's {context} address {addr}; {fix}")
         })?;
     }
     Ok(())
 }
 
-/// Finds the processes of an earlier run. Those that are what would be begun now go on; the others are stopped.
-async fn take_over(dir: &Path, plans: &[ProcessSpec]) -> anyhow::Result<BTreeMap<String, Running>> {
-    let mut kept = BTreeMap::new();
+/// Adopts the processes of an earlier supervisor that match `process_specs`, and stops the others.
+async fn adopt_processes(
+    dir: &Path,
+    process_specs: &[ProcessSpec],
+) -> anyhow::Result<BTreeMap<String, Running>> {
+    let mut adopted = BTreeMap::new();
     // They stop together, because a primary needs its standbys to commit its asynchronous writes.
     let mut outdated = JoinSet::new();
     for (name, identity) in read_processes(dir) {
         let Some(mut running) = Running::find(&identity) else {
             continue;
         };
-        if plans.iter().any(|p| p.name == name && running.fits(p)) {
+        if process_specs
+            .iter()
+            .any(|p| p.name == name && running.matches(p))
+        {
             tracing::info!(name, pid = identity.pid, "adopted a running process");
-            kept.insert(name, running);
+            adopted.insert(name, running);
         } else {
             tracing::info!(
                 name,
@@ -356,56 +402,58 @@ async fn take_over(dir: &Path, plans: &[ProcessSpec]) -> anyhow::Result<BTreeMap
     }
 
     outdated.join_all().await;
-    Ok(kept)
+    Ok(adopted)
 }
 
 pub(super) fn read_processes(dir: &Path) -> BTreeMap<String, Identity> {
     let text = std::fs::read(dir.join(PROCESSES)).unwrap_or_default();
-    // Damage means that nothing is known; the nodes' own locks keep two from one disk.
+    // A corrupt file counts as empty. The nodes' own locks keep two processes off one data
+    // directory.
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-/// Keeps the files up to date with what happens.
+/// Keeps `service.json` and `processes.json` up to date.
 struct Supervisor {
-    folder: ClusterDir,
+    cluster_dir: ClusterDir,
     password: String,
     gateways: usize,
-    view: watch::Receiver<Topology>,
+    topology: watch::Receiver<Topology>,
     inbox: mpsc::Receiver<Event>,
     engines: watch::Receiver<Vec<status_file::Engine>>,
     pids: BTreeMap<String, Identity>,
     written: Option<StatusFile>,
     announced: bool,
     after_crash: bool,
-    /// What could not be done at the last try, and why.
-    troubles: BTreeMap<&'static str, String>,
+    /// The last error of each operation that is currently failing.
+    failures: BTreeMap<&'static str, String>,
 }
 
 impl Supervisor {
-    /// Follows events and roles until the process ends.
-    async fn keep(
+    /// Follows process events and role changes. Returns only on an error.
+    async fn run(
         &mut self,
-        crew: &mut Crew,
+        processes: &mut ProcessSet,
         announce: impl Fn(u64, &StatusFile),
     ) -> anyhow::Result<()> {
-        let began = Instant::now();
-        let mut renewed = began;
+        let started = Instant::now();
+        let mut renewed = started;
         let mut warned = false;
-        crate::replaced::tidy(&self.folder.dir);
-        // Ends with this.
-        let (answers, engines) = watch::channel(Vec::new());
+        crate::replaced::tidy(&self.cluster_dir.dir);
+
+        // The sweeper is aborted when this function's future is dropped.
+        let (hosts_sender, engines) = watch::channel(Vec::new());
         self.engines = engines;
         let mut sweeper = JoinSet::new();
-        if self.folder.spec.engines.is_some() {
-            let dir = self.folder.dir.clone();
+        if self.cluster_dir.spec.engines.is_some() {
+            let dir = self.cluster_dir.dir.clone();
             sweeper.spawn(async move {
                 loop {
                     match super::container::sweep(&dir, false).await {
-                        Ok((answered, failed)) => {
+                        Ok((available, failed)) => {
                             if let Some(error) = failed {
                                 tracing::debug!("Docker host is unavailable: {error:#}");
                             }
-                            let _ = answers.send(answered);
+                            let _ = hosts_sender.send(available);
                         }
                         Err(error) => tracing::warn!("cannot check the Docker hosts: {error:#}"),
                     }
@@ -413,117 +461,126 @@ impl Supervisor {
                 }
             });
         }
+
         loop {
-            let password = status_file::password(&self.folder).map(|p| self.password = p);
-            self.tell("cannot read the client password", password);
+            let password = status_file::password(&self.cluster_dir).map(|p| self.password = p);
+            self.log_failure_once("cannot read the client password", password);
             if renewed.elapsed() >= RENEWAL_INTERVAL {
                 renewed = Instant::now();
-                crate::replaced::tidy(&self.folder.dir);
-                if let Err(error) = self.folder.prepare() {
+                crate::replaced::tidy(&self.cluster_dir.dir);
+                if let Err(error) = self.cluster_dir.prepare() {
                     tracing::warn!("cannot renew expiring certificates: {error:#}");
                 }
             }
-            // Each time: `set_formed` below reads changes, too, and what failed is tried again.
-            let reloaded = self.folder.reload();
-            let followed = reloaded.map(|_| crew.follow(&self.folder));
-            self.tell("cannot apply cluster.json", followed);
+
+            // Apply the definition even if `reload` saw no change, because `set_formed` also
+            // reloads it.
+            let reloaded = self.cluster_dir.reload();
+            let followed = reloaded.map(|_| processes.reconcile(&self.cluster_dir));
+            self.log_failure_once("cannot apply cluster.json", followed);
+
             let written = self.write(true);
-            self.tell("cannot update service.json", written);
-            if self.troubles.contains_key(PROCESSES_BEHIND) {
+            self.log_failure_once("cannot update service.json", written);
+            if self.failures.contains_key(SAVE_PROCESSES_FAILED) {
                 let saved = self.save_processes();
-                self.tell(PROCESSES_BEHIND, saved);
+                self.log_failure_once(SAVE_PROCESSES_FAILED, saved);
             }
+
             let (primary, members) = {
-                let view = self.view.borrow_and_update();
-                let members = view.members().map(|m| m.into_keys().collect::<Vec<_>>());
-                (view.primary.map(|(id, _)| id), members)
+                let topology = self.topology.borrow_and_update();
+                let members = topology
+                    .members()
+                    .map(|m| m.into_keys().collect::<Vec<_>>());
+                (topology.primary.map(|(id, _)| id), members)
             };
             if let Some(id) = primary {
-                let formed = self.folder.set_formed(&members.unwrap_or_default());
-                self.tell("cannot update cluster.json", formed);
+                let formed = self.cluster_dir.set_formed(&members.unwrap_or_default());
+                self.log_failure_once("cannot update cluster.json", formed);
                 if !self.announced {
                     self.announced = true;
-                    announce(id, &self.service(true));
+                    announce(id, &self.status_file(true));
                 }
             }
-            if !self.announced && !warned && began.elapsed() >= SLOW_START {
+
+            if !self.announced && !warned && started.elapsed() >= SLOW_START {
                 warned = true;
                 tracing::warn!(
                     "no primary after {} s; see the logs in {}/node-*/log",
                     SLOW_START.as_secs(),
-                    self.folder.dir.display()
+                    self.cluster_dir.dir.display()
                 );
             }
+
             tokio::select! {
-                changed = self.view.changed() => changed.context("the topology watcher stopped")?,
+                changed = self.topology.changed() => changed.context("the topology watcher stopped")?,
                 event = self.inbox.recv() => match event {
-                    Some(event) => self.note(event),
+                    Some(event) => self.handle_event(event),
                     None => bail!("all supervision tasks have exited"),
                 },
-                // Silence changes a role without an event.
+                // Also poll, because a node's role expires without an event.
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
-    /// What cannot be done, on a full disk say, is told once and tried again: the nodes serve meanwhile.
-    fn tell(&mut self, what: &'static str, result: anyhow::Result<()>) {
+    /// Logs a failure, such as a full disk, once for as long as it recurs.
+    fn log_failure_once(&mut self, context: &'static str, result: anyhow::Result<()>) {
         let Err(error) = result else {
-            self.troubles.remove(what);
+            self.failures.remove(context);
             return;
         };
         let error = format!("{error:#}");
-        if self.troubles.get(what) != Some(&error) {
-            tracing::error!("{what} (will retry; the nodes keep running): {error}");
-            self.troubles.insert(what, error);
+        if self.failures.get(context) != Some(&error) {
+            tracing::error!("{context} (will retry; the nodes keep running): {error}");
+            self.failures.insert(context, error);
         }
     }
 
-    fn note(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Runs(name, identity) => self.pids.insert(name, identity),
-            Event::Ended(name) => {
-                self.folder.forget(&name);
+            Event::Started(name, identity) => self.pids.insert(name, identity),
+            Event::Exited(name) => {
+                self.cluster_dir.forget(&name);
                 self.pids.remove(&name)
             }
         };
         let saved = self.save_processes();
-        self.tell(PROCESSES_BEHIND, saved);
+        self.log_failure_once(SAVE_PROCESSES_FAILED, saved);
     }
 
     fn save_processes(&self) -> anyhow::Result<()> {
         replace(
-            &self.folder.dir.join(PROCESSES),
+            &self.cluster_dir.dir.join(PROCESSES),
             &serde_json::to_vec_pretty(&self.pids)?,
             false,
         )
     }
 
-    fn service(&self, running: bool) -> StatusFile {
-        let service = StatusFile::of(
-            &self.folder,
+    fn status_file(&self, running: bool) -> StatusFile {
+        let status = StatusFile::of(
+            &self.cluster_dir,
             &self.password,
             &self.pids,
-            &self.view.borrow(),
+            &self.topology.borrow(),
             self.gateways,
             running,
         );
         let mut engines = self.engines.borrow().clone();
-        // No node is to move to one that would refuse it.
-        engines.retain(|e| !container::has_refused(&self.folder.dir, &e.name));
+        // Do not offer a Docker host that has recently refused a node.
+        engines.retain(|e| !container::has_refused(&self.cluster_dir.dir, &e.name));
         StatusFile {
             engines,
             after_crash: self.after_crash,
-            ..service
+            ..status
         }
     }
 
-    /// Replaces `service.json` where anything changed.
+    /// Rewrites `service.json` if its content has changed.
     fn write(&mut self, running: bool) -> anyhow::Result<()> {
-        let service = self.service(running);
-        if self.written.as_ref() != Some(&service) {
-            service.write(&self.folder.dir)?;
-            if self.written.replace(service).is_none() && running {
+        let status = self.status_file(running);
+        if self.written.as_ref() != Some(&status) {
+            status.write(&self.cluster_dir.dir)?;
+            if self.written.replace(status).is_none() && running {
                 Report::Started.send();
             }
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use pontoon_admin_client::Topology;
 
 use super::cluster_dir::ClusterDir;
-use super::container::away_since;
+use super::container::unreachable_since;
 use super::process::Identity;
 use super::spec::replace;
 use crate::certs;
@@ -25,9 +25,9 @@ pub const FILE: &str = "service.json";
 /// The content of `service.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusFile {
-    /// What a client is given.
+    /// The URI with which clients connect.
     pub uri: String,
-    /// Its parts.
+    /// This field and the next three are the parts of the URI.
     pub host: String,
     pub port: u16,
     pub user: String,
@@ -35,39 +35,39 @@ pub struct StatusFile {
     /// The URI of the replica endpoint. Left out by the supervisor of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_uri: Option<String>,
-    /// Its port, likewise.
+    /// The port of the replica endpoint. Left out along with its URI.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_port: Option<u16>,
     /// The file of the CA's certificate.
     pub ca: PathBuf,
     pub plan: String,
-    /// The domain name in its certificates. Left out where it has none.
+    /// The cluster's domain name, if it has one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// The memory of a node's plan, MiB.
     #[serde(default)]
     pub memory_mib: u64,
-    /// The program that nodes are begun with. Left out where it is the supervisor's own.
+    /// The nodes' binary or image; empty for the default.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub program: String,
     pub nodes: Vec<Node>,
-    /// Whether the cluster is being run.
+    /// Whether a supervisor is running the cluster.
     pub running: bool,
-    /// The previous supervisor did not stop in order. Left out if it did.
+    /// Whether the previous supervisor did not stop cleanly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub after_crash: bool,
     pub cluster_id: String,
     /// The gateway's processes.
     pub gateways: Vec<Gateway>,
-    /// The engines that its nodes can be containers of and that answered lately. Left out where there are none.
+    /// The Docker hosts that could run a new node at the last check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub engines: Vec<Engine>,
-    /// Its console. Left out where none comes with it.
+    /// The bundled console, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console: Option<Console>,
 }
 
-/// A Docker engine that nodes can be containers of.
+/// A Docker host that can run nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Engine {
     pub name: String,
@@ -81,7 +81,7 @@ pub struct Console {
     pub url: String,
     /// The file of an API token.
     pub token_file: PathBuf,
-    /// The file of the operator's first password.
+    /// The file of the operator's initial password.
     pub password_file: PathBuf,
     /// The file of the CA that it is verified with.
     pub ca: PathBuf,
@@ -91,7 +91,7 @@ pub struct Console {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub id: u64,
-    /// `null` where it does not run.
+    /// `None` if the node is not running.
     pub pid: Option<u32>,
     /// primary, standby, learner, witness or unknown.
     pub role: String,
@@ -101,34 +101,35 @@ pub struct Node {
     pub announced: String,
     pub peer_addr: String,
     pub dir: PathBuf,
-    /// Where its metrics are, at /metrics by plain HTTP; empty where it has none.
+    /// The address that serves `/metrics` over plain HTTP; empty if there is none.
     #[serde(default)]
     pub metrics: String,
     /// The memory of the plan that it runs with, MiB.
     #[serde(default)]
     pub memory_mib: u64,
-    /// The program that it runs. Left out where it is its supervisor's own.
+    /// The binary or image that it runs; empty for the default.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub program: String,
-    /// It keeps the log alone. Left out where that is not so.
+    /// Whether it is a witness, which stores only the log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
-    /// Its disk is gone: it is not begun again. Left out where that is not so.
+    /// Its data is missing, so it is not restarted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    /// Its disk was found damaged: likewise.
+    /// Its data is corrupt, so it is not restarted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
-    /// The Docker engine that it is a container of. Left out where it is a process of this machine.
+    /// The name of its Docker host; empty for a local node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub engine: String,
-    /// And what fails with that.
+    /// The failure domain of its Docker host.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
-    /// Since when that engine does not answer, Unix milliseconds. Left out where it does.
+    /// Since when its Docker host has been unreachable, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away_since_ms: Option<u64>,
-    /// The cluster was stopped while that engine did not answer: its container may run on. Left out where that is not so.
+    /// Its Docker host was unreachable when the cluster stopped, so its container may still be
+    /// running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
 }
@@ -136,46 +137,49 @@ pub struct Node {
 /// One process of the gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gateway {
-    /// `null` where it does not run.
+    /// `None` if the process is not running.
     pub pid: Option<u32>,
 }
 
-/// A node's own folder in that of its cluster.
+/// A node's directory within the cluster directory `dir`.
 pub fn node_dir(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("node-{id}"))
 }
 
-/// What a node's process is called.
-pub fn node_name(id: u64) -> String {
+/// The name of a node's process.
+pub(crate) fn node_name(id: u64) -> String {
     format!("node {id}")
 }
 
-/// What a gateway's process is called.
-pub fn gateway_name(number: usize) -> String {
+/// The name of a gateway's process.
+pub(crate) fn gateway_name(number: usize) -> String {
     format!("gateway {number}")
 }
 
 impl StatusFile {
-    /// The content for `folder` as of now: `pids` by process name, roles from `view`.
+    /// Builds the current status from `pids`, by process name, and the roles in `topology`.
     pub(crate) fn of(
-        folder: &ClusterDir,
+        cluster_dir: &ClusterDir,
         password: &str,
         pids: &BTreeMap<String, Identity>,
-        view: &Topology,
+        topology: &Topology,
         gateways: usize,
         running: bool,
     ) -> StatusFile {
-        let spec = &folder.spec;
+        let spec = &cluster_dir.spec;
         let now = Instant::now();
         let pid = |name: String| pids.get(&name).map(|i| i.pid);
-        let role = |id: u64, runs: bool| match view.nodes.get(&id).map(|o| o.role(now)) {
-            // One that says primary and is not the one that serves has not heard of its successor yet.
-            Some("primary") if view.primary.map(|(p, _)| p) != Some(id) => "unknown",
-            Some(role) if runs && matches!(role, "primary" | "standby" | "learner" | "witness") => {
+        let role = |id: u64, is_running: bool| match topology.nodes.get(&id).map(|o| o.role(now)) {
+            // A deposed primary keeps reporting that role until it learns of its successor.
+            Some("primary") if topology.primary.map(|(p, _)| p) != Some(id) => "unknown",
+            Some(role)
+                if is_running && matches!(role, "primary" | "standby" | "learner" | "witness") =>
+            {
                 role
             }
             _ => "unknown",
         };
+
         let host = spec.host();
         let port = spec.port;
         let uri = |port: u16| format!("rediss://default:{password}@{host}:{port}");
@@ -189,7 +193,7 @@ impl StatusFile {
             password: password.into(),
             ca: match &spec.given {
                 Some(given) => given.ca.clone(),
-                None => folder.dir.join("ca.pem"),
+                None => cluster_dir.dir.join("ca.pem"),
             },
             plan: spec.plan.name().into(),
             name: spec.name.clone(),
@@ -207,19 +211,19 @@ impl StatusFile {
                         client_addr: spec.client_addr(n),
                         announced: spec.announced(n),
                         peer_addr: spec.peer_addr(n),
-                        dir: folder.node_dir(n.id),
+                        dir: cluster_dir.node_dir(n.id),
                         metrics: spec.metrics_addr(n),
                         memory_mib: spec.memory_of(n),
                         program: spec.program_of(n).into(),
                         witness: spec.is_witness(n),
-                        lost: folder.is_gone(n),
-                        damaged: folder.damage(n).exists(),
+                        lost: cluster_dir.is_gone(n),
+                        damaged: cluster_dir.corrupt_marker(n).exists(),
                         engine: n.home.as_ref().map_or(String::new(), |h| h.engine.clone()),
                         zone: n.home.as_ref().map_or(String::new(), |h| h.zone.clone()),
                         away_since_ms: n
                             .home
                             .as_ref()
-                            .and_then(|_| away_since(&folder.node_dir(n.id))),
+                            .and_then(|_| unreachable_since(&cluster_dir.node_dir(n.id))),
                         left: false,
                     }
                 })
@@ -234,7 +238,7 @@ impl StatusFile {
                 .collect(),
             engines: Vec::new(),
             console: (spec.console_port != 0).then(|| {
-                let dir = folder.console_dir();
+                let dir = cluster_dir.console_dir();
                 Console {
                     url: format!("https://localhost:{}", spec.console_port),
                     token_file: dir.join("token"),
@@ -258,14 +262,14 @@ impl StatusFile {
     /// Reads the file in `dir`.
     ///
     /// # Errors
-    /// When there is none or it is damaged.
+    /// When the file is missing or corrupt.
     pub fn read(dir: &Path) -> anyhow::Result<StatusFile> {
         let path = dir.join(FILE);
         let text = std::fs::read(&path).with_context(|| path.display().to_string())?;
         serde_json::from_slice(&text).with_context(|| format!("{} is corrupt", path.display()))
     }
 
-    /// For people: how to connect.
+    /// The connection details, formatted for display.
     pub fn text(&self) -> String {
         let console = self.console.as_ref().map_or(String::new(), |c| {
             format!(
@@ -277,6 +281,7 @@ impl StatusFile {
         });
         let replicas = self.replica_uri.as_ref();
         let replicas = replicas.map_or(String::new(), |uri| format!("\n  replicas    {uri}"));
+
         let text = format!(
             "  plan        {} ({} {})\n  URI         {}{replicas}\n  CA          {}\n  redis-cli   redis-cli --cacert {} -u {}",
             self.plan,
@@ -295,7 +300,7 @@ impl StatusFile {
     }
 }
 
-/// A path as a shell takes it.
+/// Quotes a path for a shell, if necessary.
 fn quoted(path: &str) -> String {
     let plain = path
         .bytes()
@@ -307,14 +312,14 @@ fn quoted(path: &str) -> String {
     }
 }
 
-/// The file of the password that clients are given, once it is another than the nodes began with.
-pub const GIVEN_PASSWORD: &str = "service-password";
+/// The file with the password for clients, once it differs from the initial one.
+pub(crate) const SERVICE_PASSWORD: &str = "service-password";
 
-/// The password of the cluster in `folder` that clients are given.
-pub(crate) fn password(folder: &ClusterDir) -> anyhow::Result<String> {
-    let path = folder.dir.join(GIVEN_PASSWORD);
+/// The current password for clients.
+pub(crate) fn password(cluster_dir: &ClusterDir) -> anyhow::Result<String> {
+    let path = cluster_dir.dir.join(SERVICE_PASSWORD);
     match std::fs::read_to_string(&path) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => certs::password(&folder.dir),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => certs::password(&cluster_dir.dir),
         read => Ok(read
             .with_context(|| path.display().to_string())?
             .trim()
@@ -332,12 +337,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_says_how_to_connect_and_how_the_nodes_are() {
+    fn the_file_has_the_connection_details_and_the_node_states() {
         let dir = tempfile::tempdir().unwrap();
         let any = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = any.local_addr().unwrap().port();
         drop(any);
-        let folder = ClusterDir::open(
+        let cluster_dir = ClusterDir::open(
             dir.path(),
             &SpecOverrides {
                 port: Some(port),
@@ -345,9 +350,10 @@ mod tests {
             },
         )
         .unwrap();
+
         let me = Identity::of(std::process::id()).unwrap();
         let pids = BTreeMap::from([(node_name(1), me.clone()), (node_name(2), me.clone())]);
-        let mut view = Topology::default();
+        let mut topology = Topology::default();
         for (id, role) in [(1, "primary"), (2, "standby"), (3, "standby")] {
             let status = StatusReply {
                 role: role.into(),
@@ -359,12 +365,14 @@ mod tests {
                 client: "c".into(),
                 peer: "p".into(),
             });
-            (seen.connected, seen.heard, seen.status) = (true, Some(Instant::now()), Some(status));
-            view.nodes.insert(id, seen);
+            seen.connected = true;
+            seen.heard = Some(Instant::now());
+            seen.status = Some(status);
+            topology.nodes.insert(id, seen);
         }
-        view.settle(Instant::now());
-        let service = StatusFile::of(&folder, "pw", &pids, &view, 1, true);
-        service.write(dir.path()).unwrap();
+        topology.settle(Instant::now());
+        let status_file = StatusFile::of(&cluster_dir, "pw", &pids, &topology, 1, true);
+        status_file.write(dir.path()).unwrap();
 
         let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
         let doc: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -381,12 +389,21 @@ mod tests {
             (&doc["plan"], doc["nodes"].as_array().unwrap().len()),
             (&json!("premium"), 3)
         );
-        let replica = format!("rediss://default:pw@localhost:{}", folder.spec.replica_port);
+
+        let replica = format!(
+            "rediss://default:pw@localhost:{}",
+            cluster_dir.spec.replica_port
+        );
         assert_eq!(doc["replica_uri"], replica);
-        assert_eq!(doc["replica_port"], folder.spec.replica_port);
-        assert!(service.text().contains(&replica), "{}", service.text());
+        assert_eq!(doc["replica_port"], cluster_dir.spec.replica_port);
+        assert!(
+            status_file.text().contains(&replica),
+            "{}",
+            status_file.text()
+        );
         let ca = doc["ca"].as_str().unwrap();
         assert!(Path::new(ca).is_absolute() && Path::new(ca).exists());
+
         let first = doc["nodes"][0].as_object().unwrap();
         assert_eq!(
             first
@@ -411,16 +428,17 @@ mod tests {
             (&json!(1), &json!(me.pid), &json!("primary"))
         );
         assert_eq!(doc["nodes"][1]["role"], "standby");
-        // A process that does not run has no pid, and its role is not known whatever it said last.
+        // A node that is not running has no pid and an unknown role, whatever it last reported.
         assert_eq!(
             (&doc["nodes"][2]["pid"], &doc["nodes"][2]["role"]),
             (&json!(null), &json!("unknown"))
         );
-        assert_eq!(StatusFile::read(dir.path()).unwrap(), service);
+
+        assert_eq!(StatusFile::read(dir.path()).unwrap(), status_file);
         assert!(
-            service.text().contains("redis-cli --cacert"),
+            status_file.text().contains("redis-cli --cacert"),
             "{}",
-            service.text()
+            status_file.text()
         );
     }
 

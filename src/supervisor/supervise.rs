@@ -23,130 +23,133 @@ const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
 /// A process that ran this long resets its backoff.
 const STABLE_UPTIME: Duration = Duration::from_secs(30);
 
-/// What is wanted of a process.
+/// The desired state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Control {
-    /// It runs; with another number it is begun anew.
+    /// Keep it running. A change of the number restarts it.
     Run(u64),
-    /// It ends.
     Stop,
 }
 
-/// How a process is begun from now on.
-pub type Shared = Arc<Mutex<ProcessSpec>>;
+/// The specification for the next start of a process.
+pub type SharedSpec = Arc<Mutex<ProcessSpec>>;
 
-/// What happened to a process.
+/// A change in the state of a process, with its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// It runs.
-    Runs(String, Identity),
-    /// It ended.
-    Ended(String),
+    Started(String, Identity),
+    Exited(String),
 }
 
-/// The pauses between the end of a process and its next beginning.
+/// Computes the delay before each restart of a process.
 #[derive(Debug, Default)]
 pub struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// The pause after a process that ran for `uptime`: none the first time, then 100 ms, doubling up to a bound.
+    /// The delay after a process that ran for `uptime`: none at first, then 100 ms, doubling up to
+    /// a limit.
     pub fn next(&mut self, uptime: Duration) -> Duration {
         if uptime >= STABLE_UPTIME {
             self.failures = 0;
         }
-        let pause = match self.failures {
+        let delay = match self.failures {
             0 => Duration::ZERO,
             n => backoff::doubling(RESTART_DELAY, RESTART_DELAY_MAX, n - 1),
         };
         self.failures += 1;
-        pause
+        delay
     }
 }
 
-/// Keeps `shared` running as `orders` say. `found` is one that runs already. It is not begun while `lost` says that it
-/// must not be.
+/// Keeps the process `shared` running until `control` stops it. `adopted` is an adopted process.
+/// The process is not started while `data_loss` returns a reason.
 pub async fn supervise(
-    shared: Shared,
-    lost: impl Fn() -> Option<&'static str>,
-    mut found: Option<Running>,
+    shared: SharedSpec,
+    data_loss: impl Fn() -> Option<&'static str>,
+    mut adopted: Option<Running>,
     events: mpsc::Sender<Event>,
-    mut orders: watch::Receiver<Control>,
+    mut control: watch::Receiver<Control>,
 ) {
-    let mut pauses = Backoff::default();
-    let mut told_lost = false;
+    let mut delays = Backoff::default();
+    let mut has_logged_loss = false;
     loop {
-        // Seen here, so that what is told from now on is told anew.
-        if *orders.borrow_and_update() == Control::Stop {
+        // Mark the value as seen, so that only a later change restarts the process.
+        if *control.borrow_and_update() == Control::Stop {
             break;
         }
-        let plan = shared.lock().clone();
-        if found.is_none()
-            && let Some(why) = lost()
+
+        let spec = shared.lock().clone();
+        if adopted.is_none()
+            && let Some(why) = data_loss()
         {
-            if !std::mem::replace(&mut told_lost, true) {
+            if !std::mem::replace(&mut has_logged_loss, true) {
                 tracing::error!(
-                    name = plan.name,
+                    name = spec.name,
                     why,
                     "not starting a node that may have lost votes or writes; replace the node"
                 );
             }
-            let _ = tokio::time::timeout(RESTART_DELAY_MAX, orders.changed()).await;
+            let _ = tokio::time::timeout(RESTART_DELAY_MAX, control.changed()).await;
             continue;
         }
-        let began = Instant::now();
-        match found.take().map_or_else(|| Running::begin(&plan), Ok) {
+
+        let started = Instant::now();
+        match adopted.take().map_or_else(|| Running::start(&spec), Ok) {
             Ok(mut running) => {
                 let _ = events
-                    .send(Event::Runs(plan.name.clone(), running.identity.clone()))
+                    .send(Event::Started(spec.name.clone(), running.identity.clone()))
                     .await;
                 let status = tokio::select! {
                     status = running.wait() => status,
-                    _ = orders.changed() => {
+                    _ = control.changed() => {
                         if !running.stop(STOP_TIMEOUT).await {
-                            tracing::warn!(name = plan.name, "killed a process that did not stop within {} s", STOP_TIMEOUT.as_secs());
+                            tracing::warn!(name = spec.name, "killed a process that did not stop within {} s", STOP_TIMEOUT.as_secs());
                         }
-                        let _ = events.send(Event::Ended(plan.name.clone())).await;
+                        let _ = events.send(Event::Exited(spec.name.clone())).await;
                         continue;
                     }
                 };
+
                 let how = status.map_or_else(|| "unknown status".to_string(), |s| s.to_string());
-                let last = if began.elapsed() < Duration::from_secs(3) {
-                    last_line(&plan.printed)
+                let last = if started.elapsed() < Duration::from_secs(3) {
+                    last_line(&spec.output)
                 } else {
                     String::new()
                 };
                 tracing::warn!(
-                    name = plan.name,
+                    name = spec.name,
                     pid = running.identity.pid,
                     how,
                     last,
                     "process exited"
                 );
-                let _ = events.send(Event::Ended(plan.name.clone())).await;
+                let _ = events.send(Event::Exited(spec.name.clone())).await;
             }
             Err(error) => {
-                tracing::error!(name = plan.name, "cannot start process: {error:#}")
+                tracing::error!(name = spec.name, "cannot start process: {error:#}")
             }
         }
-        let pause = pauses.next(began.elapsed());
-        if pause > Duration::ZERO {
+
+        let delay = delays.next(started.elapsed());
+        if delay > Duration::ZERO {
             tracing::warn!(
-                name = plan.name,
-                pause_ms = pause.as_millis(),
+                name = spec.name,
+                pause_ms = delay.as_millis(),
                 "restarting process after a delay"
             );
         }
-        let _ = tokio::time::timeout(pause, orders.changed()).await;
+        let _ = tokio::time::timeout(delay, control.changed()).await;
     }
+
     let name = shared.lock().name.clone();
-    let _ = events.send(Event::Ended(name)).await;
+    let _ = events.send(Event::Exited(name)).await;
 }
 
-/// The last line that a process printed: usually why it ended.
-fn last_line(printed: &Path) -> String {
-    let text = std::fs::read(printed).unwrap_or_default();
+/// The last line of a process's output, which usually says why it exited.
+fn last_line(output: &Path) -> String {
+    let text = std::fs::read(output).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     text.lines()
         .rev()
@@ -162,15 +165,15 @@ mod tests {
 
     #[test]
     fn the_first_restart_is_immediate_and_pauses_are_bounded() {
-        let mut pauses = Backoff::default();
+        let mut delays = Backoff::default();
         let short = Duration::from_secs(1);
-        let got: Vec<u128> = (0..9).map(|_| pauses.next(short).as_millis()).collect();
+        let got: Vec<u128> = (0..9).map(|_| delays.next(short).as_millis()).collect();
         assert_eq!(got, [0, 100, 200, 400, 800, 1600, 3200, 5000, 5000]);
         for _ in 0..100 {
-            assert!(pauses.next(short) <= RESTART_DELAY_MAX);
+            assert!(delays.next(short) <= RESTART_DELAY_MAX);
         }
         assert_eq!(
-            pauses.next(STABLE_UPTIME),
+            delays.next(STABLE_UPTIME),
             Duration::ZERO,
             "after a stable time it is a first failure again"
         );

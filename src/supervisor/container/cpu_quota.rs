@@ -8,39 +8,44 @@ use bollard::models::ContainerUpdateBody;
 use super::Container;
 use crate::spec::read_spec;
 
-/// One percent of a processor, as engines count.
+/// One percent of a core, in Docker's NanoCPUs.
 const PERCENT: i64 = 10_000_000;
 
 impl Container {
-    /// So many percent of a processor, as its engine counts them, and no more than all that it has: it refuses those.
-    pub(super) async fn share(&self, percent: u64) -> anyhow::Result<i64> {
+    /// Converts a percentage of one core to NanoCPUs, capped at the host's cores because Docker
+    /// refuses more.
+    pub(super) async fn nano_cpus(&self, percent: u64) -> anyhow::Result<i64> {
         let all = self.docker.info().await?.ncpu.unwrap_or(1) * 100;
         Ok(i64::try_from(percent)?.min(all) * PERCENT)
     }
 
-    /// Gives the container that runs the share that `cluster.json` has, unless that is the one it was `given`.
-    pub(super) async fn follow_share(&self, given: &mut Option<u64>) -> anyhow::Result<()> {
+    /// Applies the CPU limit in `cluster.json` to the running container, unless it equals
+    /// `applied`.
+    pub(super) async fn update_cpu_limit(&self, applied: &mut Option<u64>) -> anyhow::Result<()> {
         let spec = read_spec(&self.dir)?.context("cluster.json was deleted")?;
-        if *given == Some(spec.cpu_percent) {
+        if *applied == Some(spec.cpu_percent) {
             return Ok(());
         }
+
         let percent = match spec.cpu_percent {
-            // An engine takes 0 for no change, so a bound is lifted by a share of all that it has.
+            // Docker reads 0 as no change, so the limit is lifted by raising it to all cores.
             0 => u64::from(u32::MAX),
             percent => percent,
         };
         let body = ContainerUpdateBody {
-            nano_cpus: Some(self.share(percent).await?),
+            nano_cpus: Some(self.nano_cpus(percent).await?),
             ..ContainerUpdateBody::default()
         };
+
         match self.docker.update_container(&self.name, body).await {
-            // It would refuse it each time: its kernel bounds no processors, say.
+            // Do not retry, because the refusal is permanent, as with a kernel that has no CPU
+            // quotas.
             Err(Error::DockerResponseServerError { message, .. }) => {
                 tracing::warn!("the Docker host refused to change the CPU limit: {message}");
             }
             done => done?,
         }
-        *given = Some(spec.cpu_percent);
+        *applied = Some(spec.cpu_percent);
         Ok(())
     }
 }
@@ -53,35 +58,42 @@ mod tests {
 
     use super::*;
     use crate::cluster_dir::set_plan;
-    use crate::container::tests::cluster;
+    use crate::container::testing::cluster;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_container_that_runs_gets_the_share_of_another_plan() {
+    async fn a_running_container_gets_the_cpu_limit_of_a_new_plan() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, engine) = cluster(dir.path(), Plan::Startup);
-        let mut shares = {
-            let mut engine = engine.lock();
-            (engine.made, engine.runs) = (Some(json!({})), true);
-            engine.share.subscribe()
+        let (cluster_dir, docker) = cluster(dir.path(), Plan::Startup);
+        let mut limits = {
+            let mut docker = docker.lock();
+            docker.container = Some(json!({}));
+            docker.is_running = true;
+            docker.cpu_limit.subscribe()
         };
-        let container = Container::open(&folder.dir, 1, &[]).await.unwrap();
+        let container = Container::open(&cluster_dir.dir, 1, &[]).await.unwrap();
+
         let changes = async {
-            shares.changed().await.unwrap();
-            let all = *shares.borrow_and_update();
-            assert_eq!(all, 4_000_000_000, "it was found, and is to have 800 %");
-            for (percent, share) in [(50, 500_000_000), (0, 4_000_000_000)] {
+            limits.changed().await.unwrap();
+            let all = *limits.borrow_and_update();
+            assert_eq!(
+                all, 4_000_000_000,
+                "800% is capped at the host's four cores"
+            );
+            for (percent, cpu_limit) in [(50, 500_000_000), (0, 4_000_000_000)] {
                 let sizes = (1024, Some(percent), None);
-                set_plan(&folder.dir, Plan::Startup, sizes, None).unwrap();
-                shares.changed().await.unwrap();
-                assert_eq!(*shares.borrow_and_update(), share, "{percent} %");
+                set_plan(&cluster_dir.dir, Plan::Startup, sizes, None).unwrap();
+                limits.changed().await.unwrap();
+                assert_eq!(*limits.borrow_and_update(), cpu_limit, "{percent} %");
             }
         };
+
         tokio::select! {
-            ended = container.follow(Vec::new()) => panic!("{ended:?}"),
+            ended = container.monitor(Vec::new()) => panic!("{ended:?}"),
             () = changes => {}
         }
-        // Where what stands for it is killed, the next one takes it over as it runs.
-        let next = Container::open(&folder.dir, 1, &[]).await.unwrap();
+
+        // The labels are unchanged, so the next proxy would adopt the running container.
+        let next = Container::open(&cluster_dir.dir, 1, &[]).await.unwrap();
         assert_eq!(next.body.labels, container.body.labels);
     }
 }

@@ -6,17 +6,17 @@ use anyhow::{Context, ensure};
 use bollard::models::ContainerCreateBody;
 use futures_util::TryStreamExt;
 
-use super::{COPY_TIMEOUT, Container, DATA, MADE};
+use super::{CONFIG_HASH, COPY_TIMEOUT, Container, DATA};
 
 impl Container {
-    /// The node's container, but it syncs the volume and ends.
-    pub(super) fn syncing(&self) -> ContainerCreateBody {
+    /// A variant of the node's container that only syncs the volume and exits.
+    pub(super) fn sync_body(&self) -> ContainerCreateBody {
         let mut body = self.body.clone();
         body.entrypoint = Some(vec!["sync".into()]);
         body.cmd = Some(vec!["--file-system".into(), DATA.into()]);
         if let Some(labels) = &mut body.labels {
-            // Where this is killed meanwhile the next one does not take it for the node.
-            labels.remove(MADE);
+            // Without this label, a later proxy does not mistake this container for the node.
+            labels.remove(CONFIG_HASH);
         }
         if let Some(host) = &mut body.host_config {
             host.port_bindings = None;
@@ -24,19 +24,19 @@ impl Container {
         body
     }
 
-    /// Runs that one: returns once all that is in the volume is on the disk.
+    /// Runs the container from [`Container::sync_body`], and returns once the volume is on disk.
     pub(super) async fn sync(&self) -> anyhow::Result<()> {
         let docker = self.docker.clone().with_timeout(COPY_TIMEOUT);
         let synced = async {
             docker.start_container(&self.name, None).await?;
-            let ended: Vec<_> = docker
+            let exits: Vec<_> = docker
                 .wait_container(&self.name, None)
                 .try_collect()
                 .await?;
-            ensure!(!ended.is_empty(), "the Docker host reported no exit status");
+            ensure!(!exits.is_empty(), "the Docker host reported no exit status");
             Ok(())
         };
-        let what = || format!("cannot sync volume {}", self.name);
-        synced.await.with_context(what)
+        let context = || format!("cannot sync volume {}", self.name);
+        synced.await.with_context(context)
     }
 }

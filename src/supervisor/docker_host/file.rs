@@ -39,7 +39,7 @@ struct Entry {
     key: Option<Spanned<String>>,
 }
 
-/// What is wrong, and at which byte of the file.
+/// A byte offset in the file, and the error message.
 struct Invalid(usize, String);
 
 impl Invalid {
@@ -54,7 +54,7 @@ impl Invalid {
 /// The first problem, with the file and line.
 pub fn check_docker_hosts(path: &Path) -> anyhow::Result<()> {
     with_text(path, |text| {
-        let file = syntax(text)?;
+        let file = parse_toml(text)?;
         file.hosts()?;
         file.engine.iter().try_for_each(Entry::check_tls_files)
     })
@@ -66,7 +66,7 @@ impl DockerHosts {
     /// # Errors
     /// When it cannot be read or is invalid.
     pub fn read(path: &Path) -> anyhow::Result<DockerHosts> {
-        with_text(path, |text| syntax(text)?.hosts())
+        with_text(path, |text| parse_toml(text)?.hosts())
     }
 }
 
@@ -79,7 +79,7 @@ fn with_text<T>(path: &Path, parse: impl Fn(&str) -> Result<T, Invalid>) -> anyh
     })
 }
 
-fn syntax(text: &str) -> Result<File, Invalid> {
+fn parse_toml(text: &str) -> Result<File, Invalid> {
     toml::from_str(text).map_err(|error| {
         let message = format!(
             "{}; a Docker hosts file is TOML with an image, and an [[engine]] table with name, \
@@ -101,6 +101,7 @@ impl File {
             let message = "no Docker host is listed; add an [[engine]] table";
             return Err(Invalid(0, message.into()));
         }
+
         let mut all = Vec::new();
         let mut names = BTreeSet::new();
         for entry in &self.engine {
@@ -125,15 +126,18 @@ impl Entry {
             let message = format!("invalid Docker host name {name:?}: {fix}");
             return Err(Invalid::at(&self.name, message));
         }
+
         let address = input::trim(self.address.get_ref());
         let reachable = address
             .parse()
             .ok()
             .filter(|ip: &IpAddr| !ip.is_unspecified());
         let Some(address) = reachable else {
-            let wrong = format!("{address} is not a reachable address; use the host's IP address");
-            return Err(self.invalid(&self.address, &wrong));
+            let problem =
+                format!("{address} is not a reachable address; use the host's IP address");
+            return Err(self.invalid(&self.address, &problem));
         };
+
         let zone = input::trim(&self.zone);
         Ok(DockerHost {
             name: name.into(),
@@ -151,7 +155,7 @@ impl Entry {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let scheme = scheme.to_ascii_lowercase();
         let files = [&self.ca, &self.cert, &self.key];
-        let wrong = match (scheme.as_str(), files.into_iter().flatten().count()) {
+        let problem = match (scheme.as_str(), files.into_iter().flatten().count()) {
             ("tcp", 3) if !rest.is_empty() => return Ok(format!("tcp://{rest}")),
             ("unix", 0) if rest.starts_with('/') => return Ok(format!("unix://{rest}")),
             ("tcp", 0..3) => format!("{url} requires mutual TLS; set ca, cert and key"),
@@ -159,7 +163,7 @@ impl Entry {
                   \"tcp://host:2376\" with ca, cert and key"
                 .into(),
         };
-        Err(self.invalid(&self.url, &wrong))
+        Err(self.invalid(&self.url, &problem))
     }
 
     fn check_tls_files(&self) -> Result<(), Invalid> {
@@ -170,6 +174,7 @@ impl Entry {
             cert: path(cert),
             key: path(key),
         };
+
         for (value, checked) in [
             (ca, check::certificate(&path(ca))),
             (cert, check::certificate(&pair.cert)),
@@ -181,9 +186,9 @@ impl Entry {
         Ok(())
     }
 
-    fn invalid(&self, value: &Spanned<String>, wrong: &str) -> Invalid {
+    fn invalid(&self, value: &Spanned<String>, problem: &str) -> Invalid {
         let name = input::trim(self.name.get_ref());
-        Invalid::at(value, format!("Docker host {name}: {wrong}"))
+        Invalid::at(value, format!("Docker host {name}: {problem}"))
     }
 }
 

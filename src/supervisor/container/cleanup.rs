@@ -1,0 +1,159 @@
+//! Stops and removes the containers and volumes that no proxy manages any longer.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use anyhow::Context;
+use bollard::Docker;
+use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
+
+use super::{CLUSTER, NODE, SERVICE, name_of, remove, stop_gracefully};
+use crate::docker_host::DockerHosts;
+use crate::spec::{Node, read_spec};
+use crate::status_file;
+
+/// Stops containers that outlived their proxies. Returns the nodes whose containers may still be
+/// running, each with its error.
+///
+/// # Errors
+/// When the Docker hosts file cannot be read.
+pub async fn stop_containers(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Error)>> {
+    let mut left = Vec::new();
+    let Some(spec) = read_spec(dir)? else {
+        return Ok(left);
+    };
+    let Some(placement) = &spec.engines else {
+        return Ok(left);
+    };
+
+    let hosts = DockerHosts::read(&placement.file)?;
+    for node in &spec.nodes {
+        // A host that was removed from the file is no longer managed.
+        let home = node.home.as_ref().map(|home| hosts.get(&home.engine));
+        let Some(Ok(host)) = home else { continue };
+        let name = name_of(&spec, node.id);
+        let halted = async { stop_gracefully(&host.connect().await?, &name).await };
+        if let Err(error) = halted.await {
+            left.push((node.id, error));
+        }
+    }
+    Ok(left)
+}
+
+/// Removes the containers and volumes that are no longer in `cluster.json` or, with `all`, every
+/// one of the cluster in `dir`.
+///
+/// Returns the Docker hosts that can run its nodes, and the last error of any other host.
+///
+/// # Errors
+/// When the Docker hosts file cannot be read.
+pub async fn sweep(
+    dir: &Path,
+    all: bool,
+) -> anyhow::Result<(Vec<status_file::Engine>, Option<anyhow::Error>)> {
+    let mut available = Vec::new();
+    let mut failed = None;
+    let Some(spec) = read_spec(dir)? else {
+        return Ok((available, failed));
+    };
+    let Some(placement) = &spec.engines else {
+        return Ok((available, failed));
+    };
+
+    let hosts = DockerHosts::read(&placement.file)?;
+    for host in &hosts.all {
+        let swept = async {
+            let docker = host.connect().await?;
+            // Nodes that were unreachable during a forced recovery could still form a majority and
+            // serve clients.
+            for label in &placement.given_up {
+                for name in list_labelled(&docker, label).await?.into_keys() {
+                    stop_gracefully(&docker, &name).await?;
+                    if all {
+                        remove(&docker, &name, true).await?;
+                    }
+                }
+            }
+
+            for (name, labels) in list_labelled(&docker, &placement.label).await? {
+                // Read the file after the listing, because a new node is in the file before its
+                // container exists.
+                let spec = read_spec(dir)?.context("cluster.json was deleted")?;
+                let is_listed = |n: &Node| {
+                    labels.get(NODE) == Some(&n.id.to_string())
+                        && n.home.as_ref().is_some_and(|h| h.engine == host.name)
+                };
+                let known = labels.get(CLUSTER) == Some(&spec.cluster_id);
+                if !all && known && spec.nodes.iter().any(is_listed) {
+                    continue;
+                }
+
+                let cluster = labels.get(CLUSTER).map_or("", String::as_str);
+                if !all && crate::replaced::needs_volumes(dir, cluster)? {
+                    stop_gracefully(&docker, &name).await?;
+                    continue;
+                }
+
+                tracing::info!(
+                    name,
+                    engine = host.name,
+                    "removing a container and volume that no longer belong to the cluster"
+                );
+                stop_gracefully(&docker, &name).await?;
+                remove(&docker, &name, true).await?;
+            }
+
+            if all {
+                Ok(())
+            } else {
+                // Only a host that has the image can receive nodes.
+                host.check_image(hosts.image_of(&spec.program)).await
+            }
+        };
+
+        match swept.await {
+            Ok(()) => available.push(status_file::Engine {
+                name: host.name.clone(),
+                zone: host.zone.clone(),
+            }),
+            Err(error) => failed = Some(error),
+        }
+    }
+    Ok((available, failed))
+}
+
+/// The labels of the containers and volumes that have `label`, by name. A node's two share one
+/// name.
+async fn list_labelled(
+    docker: &Docker,
+    label: &str,
+) -> anyhow::Result<HashMap<String, HashMap<String, String>>> {
+    let filters = HashMap::from([("label".to_string(), vec![format!("{SERVICE}={label}")])]);
+    let containers = docker
+        .list_containers(Some(ListContainersOptions {
+            all: true,
+            filters: Some(filters.clone()),
+            ..ListContainersOptions::default()
+        }))
+        .await?;
+
+    let mut found = HashMap::new();
+    for container in containers {
+        let name = container.names.and_then(|n| n.into_iter().next());
+        if let Some(name) = name {
+            found.insert(
+                name.trim_start_matches('/').to_string(),
+                container.labels.unwrap_or_default(),
+            );
+        }
+    }
+
+    let filters = Some(filters);
+    let volumes = docker
+        .list_volumes(Some(ListVolumesOptions { filters }))
+        .await?;
+    for volume in volumes.volumes.unwrap_or_default() {
+        found.insert(volume.name, volume.labels);
+    }
+    Ok(found)
+}

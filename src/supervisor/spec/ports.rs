@@ -1,0 +1,107 @@
+//! Finds free ports for a cluster, on this machine and on Docker hosts.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use rand::Rng;
+
+use super::{Node, read_spec};
+use crate::docker_host::NodePlacement;
+use crate::replica_port;
+
+/// How long a listener at another host may take to answer.
+const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The ports of the clusters in sibling directories of `dir`, such as a console's services. The
+/// ports of a stopped cluster look free, but it will need them again.
+pub(crate) fn neighbor_ports(dir: &Path) -> Vec<u16> {
+    let beside = dir.parent().and_then(|all| std::fs::read_dir(all).ok());
+    let entries = beside.into_iter().flatten().flatten();
+    let specs = entries.filter_map(|entry| read_spec(&entry.path()).ok()?);
+    specs.flat_map(|spec| spec.ports()).collect()
+}
+
+/// Checks that the console can listen on `port`. Port 0, which disables the console, always passes.
+pub(super) fn check_console(port: u16) -> anyhow::Result<()> {
+    let at = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
+    TcpListener::bind(at).with_context(|| {
+        format!("cannot listen on {at}; choose another --console port, or 0 to disable the console")
+    })?;
+    Ok(())
+}
+
+/// Returns the service port if a node on `home` can listen on it, so that the cluster's domain name
+/// can resolve to that host. It cannot if one of `nodes`, the gateway or another process uses it
+/// there.
+pub(super) fn service_port_at<'a>(
+    home: &NodePlacement,
+    port: u16,
+    bind: IpAddr,
+    mut nodes: impl Iterator<Item = &'a Node>,
+) -> Option<u16> {
+    let uses_port = |n: &Node| {
+        let there = n.home.as_ref().is_some_and(|h| h.address == home.address);
+        there && n.client_port == port
+    };
+
+    let is_here = TcpListener::bind((home.address, 0)).is_ok();
+    let is_gateways = is_here && (bind.is_unspecified() || bind == home.address);
+    let at = SocketAddr::new(home.address, port);
+    let is_free = || TcpStream::connect_timeout(&at, PORT_PROBE_TIMEOUT).is_err();
+    (!nodes.any(uses_port) && !is_gateways && is_free()).then_some(port)
+}
+
+/// `count` ports of the loopback address that nobody listens on.
+///
+/// # Errors
+/// When there are too few.
+pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
+    let mut taken = Vec::new();
+    for _ in 0..count {
+        free_port(Ipv4Addr::LOCALHOST.into(), true, &mut taken)?;
+    }
+    Ok(taken)
+}
+
+/// The ports that the kernel gives to outgoing connections.
+pub(crate) fn ephemeral_ports() -> RangeInclusive<u16> {
+    let range =
+        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let mut ends = range
+        .split_whitespace()
+        .filter_map(|n| n.parse::<u16>().ok());
+    ends.next().unwrap_or(32_768)..=ends.next().unwrap_or(60_999)
+}
+
+/// Finds a port outside the ephemeral range that is free at `bind`, which may be on another
+/// machine, and adds it to `taken`.
+pub(crate) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> anyhow::Result<u16> {
+    let ephemeral = ephemeral_ports();
+    let mut rng = rand::rng();
+    for _ in 0..10_000 {
+        let port = rng.random_range(10_000..65_000);
+        if ephemeral.contains(&port) || replica_port::is_reserved(port) || taken.contains(&port) {
+            continue;
+        }
+
+        let free = |ip: IpAddr| {
+            if is_local || ip.is_loopback() {
+                TcpListener::bind((ip, port)).is_ok()
+            } else {
+                // A remote port can only be probed by connecting, so that of a stopped container
+                // looks free.
+                TcpStream::connect_timeout(&(ip, port).into(), PORT_PROBE_TIMEOUT).is_err()
+            }
+        };
+        if free(bind) && (!is_local || free(Ipv4Addr::LOCALHOST.into())) {
+            taken.push(port);
+            return Ok(port);
+        }
+    }
+
+    let (low, high) = ephemeral.into_inner();
+    bail!("no free port outside net.ipv4.ip_local_port_range ({low} to {high}); narrow that range")
+}
