@@ -60,7 +60,8 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// For a pod with the address `own`. Only addresses of the same family are used.
+    /// Creates the book for a pod with the address `own`. Only addresses of the same family are
+    /// used.
     pub fn new(own: IpAddr) -> AddressBook {
         AddressBook {
             peers: watch::Sender::default(),
@@ -101,6 +102,7 @@ impl AddressBook {
         if !is_due {
             return;
         }
+
         let book = self.clone();
         let addr = addr.to_string();
         tokio::spawn(async move {
@@ -130,17 +132,20 @@ impl AddressBook {
             let known = peers.wait_for(|peers| peers.get(&id).is_some_and(is_known));
             let _ = timeout(FIRST_ADDRESS_TIMEOUT, known).await;
         }
+
         let candidates = self.candidates(id);
         if candidates.is_empty() {
             let message = format!("node {id} at {addr}: the name does not resolve");
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
         }
+
         let attempts = candidates.iter().map(|&ip| {
             let attempt = dial.dial(id, SocketAddr::new(ip, PEER_PORT).to_string(), protocol);
             Box::pin(async move { attempt.await.map(|stream| (ip, stream)) })
         });
         let connected = select_ok(attempts).await;
         let ((ip, stream), _) = connected.inspect_err(|_| self.look_up(id, addr))?;
+
         self.update(id, |peer| {
             peer.verified = Some(ip);
             peer.resolved.take_if(|ip| candidates.contains(ip));
@@ -158,11 +163,11 @@ impl Dial for WithBook<Arc<dyn Dial>> {
         &self,
         target: NodeId,
         addr: String,
-        carries: Protocol,
+        protocol: Protocol,
     ) -> BoxFuture<'static, io::Result<Stream>> {
         let dial = self.0.clone();
         let book = self.1.clone();
-        Box::pin(async move { book.connect(&*dial, target, &addr, carries).await })
+        Box::pin(async move { book.connect(&*dial, target, &addr, protocol).await })
     }
 }
 
@@ -255,6 +260,7 @@ mod tests {
         let listener = WithBook(Box::new(Network(NEW)) as Box<dyn Listen>, book.clone());
         let (handshake, _) = listener.accept().await.unwrap();
         handshake.await.unwrap();
+
         assert!(reaches(&book, NEW, "127.0.0.2:7379").await);
         assert_eq!(book.verified(2), Some(NEW.into()));
         assert_eq!(book.candidates(2), [IpAddr::from(NEW)]);

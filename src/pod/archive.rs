@@ -1,6 +1,6 @@
 //! Opens the archive that a pod restores or verifies, with the Secrets that are mounted for it.
 //!
-//! Always: errors of the object store are redacted, because they may quote credentials.
+//! Invariant: errors of the object store are redacted, because they may quote credentials.
 
 use std::path::Path;
 
@@ -35,6 +35,7 @@ pub fn verify() -> anyhow::Result<()> {
         let scratch = Path::new(path::SCRATCH).join("verify");
         pontoon_node::verify::verify(&repository, source.seen, None, &scratch).await
     };
+
     let runtime = pontoon_term::runtime(1)?;
     let verified = runtime.block_on(async {
         tokio::select! {
@@ -44,6 +45,7 @@ pub fn verify() -> anyhow::Result<()> {
         }
     });
     runtime.shutdown_background();
+
     let (backup, keys) = verified?;
     let index = backup.part.last.index;
     tracing::info!(index, keys, "full backup verified");

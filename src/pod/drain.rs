@@ -29,11 +29,12 @@ pub async fn drain(shared: &Shared, group: &Arc<Group>) {
     if group.is_witness() || !has_other_data_node {
         return;
     }
+
     let start = Instant::now();
     // The fallback Service lists every ready pod until its deletion, which has only just happened.
     let mut listed_at = start;
     while start.elapsed() < DRAIN_TIMEOUT {
-        // Checked throughout, because this node can be elected again.
+        // Leadership is checked in every round, because this node can be elected again.
         if group.leads() {
             let Some(to) = successor(shared, group) else {
                 return;
@@ -51,6 +52,7 @@ pub async fn drain(shared: &Shared, group: &Arc<Group>) {
         }
         sleep(POLL_INTERVAL).await;
     }
+
     tracing::warn!("stopping although a Service may still route clients to this pod");
 }
 

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a standby that does not answer its probes stays in the replica Service.
-const STANDBY_SILENCE_MAX: Duration = Duration::from_secs(2);
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs for as long as the node does.
 pub async fn run(shared: &Shared, group: &Arc<Group>, restored: Option<Restored>) {
@@ -34,6 +34,7 @@ pub async fn run(shared: &Shared, group: &Arc<Group>, restored: Option<Restored>
             sleep(CONNECT_INTERVAL).await;
         }
     };
+
     tokio::select! {
         () = follow_role(shared, group, restored) => {}
         () = check_readiness(shared, group) => {}
@@ -60,13 +61,14 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
     let mut next_check = async || drop(timeout(CHECK_INTERVAL, role.changed()).await);
     let mut is_marked = false;
     loop {
-        // This precedes the first claim, and so the first write through the Service.
+        // Write the marker before the first claim, and thus before any write through the Service.
         if !is_marked && (group.log.last().is_some() || group.log.vote().is_some()) {
             is_marked = true;
             if let Err(error) = volume::mark_as_run(&shared.pod) {
                 tracing::warn!(%error, "cannot record in the scratch directory that the node ran");
             }
         }
+
         let Some(term) = group.serving_term() else {
             next_check().await;
             continue;
@@ -74,6 +76,7 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
         let own = Backend::of(&shared.pod);
         shared.slices.claim_primary(term, own, restored);
         shared.health.note_caught_up();
+
         let deposed = async {
             while group.serving_term() == Some(term) {
                 next_check().await;
@@ -99,10 +102,10 @@ enum Probed {
 }
 
 impl Standbys {
-    /// Takes the results for all current standbys. One lost probe does not remove a standby.
+    /// Records the probe results of all current standbys. One lost probe does not remove a standby.
     fn update(&mut self, results: Vec<(u64, Probed)>, now: Instant) {
         let mut before = std::mem::take(&mut self.0);
-        let is_recent = |(_, at): &(Backend, Instant)| now - *at < STANDBY_SILENCE_MAX;
+        let is_recent = |(_, at): &(Backend, Instant)| now - *at < STANDBY_TIMEOUT;
         for (id, probed) in results {
             let entry = match probed {
                 Probed::Ready(backend) => Some((backend, now)),
@@ -135,6 +138,7 @@ async fn publish_standbys(shared: &Shared, group: &Group, term: u64) {
         let ids = members.filter(|m| m.id != group.id && m.is_voter && m.has_data);
         let results = join_all(ids.map(|m| async move { (m.id, probe(shared, m.id).await) }));
         standbys.update(results.await, Instant::now());
+
         let backends = standbys.backends(Backend::of(&shared.pod));
         shared.slices.claim_replicas(term, backends);
         sleep(CHECK_INTERVAL).await;
@@ -145,6 +149,7 @@ async fn probe(shared: &Shared, id: u64) -> Probed {
     let Some(ip) = shared.addresses.verified(id) else {
         return Probed::NoAnswer;
     };
+
     // The address may have passed to another pod.
     let is_expected = |ready: &Ready| ready.id == id && ready.cluster == shared.pod.launch.cluster;
     let probe = probes::probe(SocketAddr::new(ip, PROBE_PORT));
@@ -181,6 +186,7 @@ mod tests {
             backends.iter().map(|backend| backend.id).collect()
         };
         let ready = |id: u8| (u64::from(id), Probed::Ready(backend(id)));
+
         assert_eq!(after(0, vec![(2, NoAnswer), (3, NotReady)]), [1]);
         assert_eq!(after(1, vec![ready(2), ready(3)]), [2, 3]);
         assert_eq!(after(2, vec![(2, NoAnswer), (3, NotReady)]), [2]);

@@ -47,6 +47,7 @@ pub fn run() -> anyhow::Result<()> {
         );
         return Err(Failure::RestoreFailed(reason).into());
     }
+
     let config = pod.config(*origin == Origin::Bootstrap && !volume::has_run(&pod))?;
     let shared = Shared {
         health: Arc::new(Health::new(&pod)),
@@ -54,6 +55,7 @@ pub fn run() -> anyhow::Result<()> {
         addresses: AddressBook::new(pod.ip),
         pod,
     };
+
     let control = pontoon_term::runtime(1)?;
     control.block_on(async {
         let addr = shared.pod.listen_addr(PROBE_PORT);
@@ -65,12 +67,13 @@ pub fn run() -> anyhow::Result<()> {
         }
         anyhow::Ok(())
     })?;
+
     let runtime = pontoon_term::runtime(config.raft_threads())?;
-    let ended = runtime.block_on(supervise(&shared, config));
+    let result = runtime.block_on(supervise(&shared, config));
     // A restore or a DNS lookup may still block a thread.
     runtime.shutdown_background();
     control.shutdown_background();
-    ended
+    result
 }
 
 async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> {
@@ -81,6 +84,7 @@ async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> 
         group: Arc::default(),
     };
     tokio::spawn(check_liveness(shared.health.clone(), env.group.clone()));
+
     let (stop, stopped) = oneshot::channel();
     let mut node = pin!(prepare_and_serve(shared, &env, config, stopped));
     let reason_to_stop = async {
@@ -98,15 +102,20 @@ async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> 
         }
         reason
     };
+
     let reason = tokio::select! {
-        ended = &mut node => return ended,
+        result = &mut node => return result,
         reason = reason_to_stop => reason,
     };
+
     // Restoring and loading can be interrupted at any point.
     if env.group.initialized() {
         let _ = stop.send(());
-        let late = |_| anyhow!("the node did not stop within {} s", STOP_TIMEOUT.as_secs());
-        let stopped = timeout(STOP_TIMEOUT, node).await.map_err(late).flatten();
+        let timed_out = |_| anyhow!("the node did not stop within {} s", STOP_TIMEOUT.as_secs());
+        let stopped = timeout(STOP_TIMEOUT, node)
+            .await
+            .map_err(timed_out)
+            .flatten();
         return reason.and(stopped);
     }
     reason
@@ -127,11 +136,13 @@ async fn prepare_and_serve(
         restore::prepare(pod, &config, slices, preparation).await?;
         slices.claim_for_restore("loading the data".into());
     }
+
     let restored = volume::restored(pod)?;
     let has_run = volume::has_run(pod);
     // Without other members, the join guard has nobody to ask.
     let is_alone = pod.launch.members.iter().all(|m| m.id == pod.launch.id);
     let expects_log = has_run || (pod.launch.origin == Origin::Existing && is_alone);
+
     pontoon_node::process::prepare(&config)?;
     let monitor = async {
         let group = env.group.wait().await;
@@ -142,10 +153,11 @@ async fn prepare_and_serve(
         monitor::run(shared, group, restored).await;
         Ok(())
     };
+
     let node = pontoon_node::run_on(env, config, async { drop(stopped.await) });
     tokio::select! {
-        ended = node => ended.map_err(|error| volume::explain(pod, error)),
-        ended = monitor => ended,
+        result = node => result.map_err(|error| volume::explain(pod, error)),
+        result = monitor => result,
     }
 }
 

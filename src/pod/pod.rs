@@ -1,6 +1,6 @@
 //! This pod's identity and instructions, and the node configuration that follows from them.
 //!
-//! Always: the node listens on the wildcard address, because `kubectl port-forward` connects to
+//! Invariant: the node listens on the wildcard address, because `kubectl port-forward` connects to
 //! localhost inside the pod.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -101,6 +101,7 @@ impl Pod {
             announced: names.client_addr(member.id),
             data: !member.witness,
         });
+
         let mut keys = json!({
             "node_id": launch.id,
             "cluster_id": launch.cluster,
@@ -118,6 +119,7 @@ impl Pod {
             // The default would be half of the smallest volume.
             "disk_low_mib": (launch.disk_mib / 8).min(LOG_SPACE_LOW >> 20),
         });
+
         if launch.witness {
             // A witness keeps its log for as long as a standby lacks it, so it has no quota.
             keys["role"] = json!(config::Role::Witness);
@@ -129,12 +131,13 @@ impl Pod {
             // The store needs room beside the log, and as much again during a compaction.
             keys["log_disk_cap_bytes"] = json!((launch.disk_mib / 4) << 20);
         }
+
         Ok(config::Node::parse(&toml::to_string(&keys)?, &[], &[])?)
     }
 }
 
 #[cfg(test)]
-pub mod tests {
+pub mod testing {
     use pontoon_kube::launch::{Member, Origin};
     use tempfile::TempDir;
 
@@ -163,12 +166,21 @@ pub mod tests {
             machine: "m1".into(),
             root: root.path().into(),
         };
+
         for mount in [path::VOLUME, path::SCRATCH, path::SERVER] {
             std::fs::create_dir_all(pod.file(mount, "")).unwrap();
         }
         std::fs::write(pod.file(path::SERVER, "password"), "secret").unwrap();
         (pod, root)
     }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_kube::launch::Origin;
+
+    use super::testing::*;
+    use super::*;
 
     #[test]
     fn every_volume_size_gives_a_valid_configuration() {
@@ -186,6 +198,7 @@ pub mod tests {
         let (mut pod, _root) = example(Origin::Join);
         pod.ip = "fd00::1".parse().unwrap();
         let config = pod.config(false).unwrap();
+
         assert_eq!(config.client_addr.to_string(), "[::]:6379");
         assert_eq!(config.metrics_addr, "[::]:9121");
         assert_eq!(config.announced, "shop-1.shop-nodes.prod.svc:6379");
@@ -199,7 +212,8 @@ pub mod tests {
         let (mut pod, _root) = example(Origin::Join);
         std::fs::remove_dir_all(pod.file(path::SERVER, "")).unwrap();
         pod.config(false).unwrap_err();
-        (pod.launch.id, pod.launch.witness) = (3, true);
+        pod.launch.id = 3;
+        pod.launch.witness = true;
         assert_eq!(pod.config(false).unwrap().role, config::Role::Witness);
     }
 }

@@ -59,7 +59,7 @@ impl Observations {
     }
 }
 
-/// What the probes report.
+/// The node's health, as the probes report it.
 pub struct Health {
     observations: Mutex<Observations>,
     identity: Ready,
@@ -129,6 +129,7 @@ pub async fn probe(addr: SocketAddr) -> std::io::Result<Option<Ready>> {
     let mut response = String::new();
     let mut limited = tcp.take(RESPONSE_LEN_MAX);
     limited.read_to_string(&mut response).await?;
+
     let is_ok = |(head, _): &(&str, &str)| head.split(' ').nth(1) == Some("200");
     let parts = response.split_once("\r\n\r\n").filter(is_ok);
     Ok(parts.and_then(|(_, body)| serde_json::from_str(body).ok()))
@@ -139,7 +140,7 @@ mod tests {
     use pontoon_kube::launch::Origin;
 
     use super::*;
-    use crate::pod::tests::example;
+    use crate::pod::testing::example;
 
     #[test]
     fn readiness_outlasts_an_election_and_liveness_outlasts_minutes() {
@@ -154,6 +155,7 @@ mod tests {
             let is_ready = observations.readiness(now).is_ok();
             (is_ready, observations.is_alive(now))
         };
+
         let expected = [(true, true), (false, true), (false, true), (false, false)];
         assert_eq!([3, 6, 240, 301].map(after), expected);
     }
@@ -165,8 +167,10 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, health.clone()));
         assert_eq!(probe(addr).await.unwrap(), None);
+
         health.note_caught_up();
         assert_eq!(probe(addr).await.unwrap().unwrap().machine, "m1");
+
         health.note_terminating();
         health.note_caught_up();
         assert_eq!(probe(addr).await.unwrap(), None);

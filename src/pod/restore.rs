@@ -36,7 +36,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a restore is retried after the object store first failed.
 const STORE_RETRY_TIME: Duration = Duration::from_secs(120);
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The responder closes its port in another task. The node waits this many times for that.
+/// The responder closes its port asynchronously. The port is checked this many times until it is
+/// free.
 const PORT_CHECKS_MAX: u32 = 100;
 const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -50,23 +51,24 @@ pub async fn prepare(
     slices: &Slices,
     preparation: Preparation<'_>,
 ) -> anyhow::Result<()> {
-    let (what, old_cluster) = match preparation {
+    let (operation, old_cluster) = match preparation {
         Preparation::Nothing => return Ok(()),
         Preparation::Restore(restore) => ("restore", restore.source.timeline.as_str()),
         Preparation::Recover { from } => ("recovery", from),
     };
-    let failed = |error| Failure::RestoreFailed(format!("the {what} failed: {error:#}"));
+    let failed = |error| Failure::RestoreFailed(format!("the {operation} failed: {error:#}"));
+
     let saved = SavedRules::read(&pod.file(path::RULES, rules::FILE)).map_err(failed)?;
     let rules = saved.map_or_else(Replacement::default, |saved| saved.replacement(old_cluster));
     let progress_file = pod.file(path::SCRATCH, PROGRESS);
-    let responder = respond(config, &rules, &progress_file).await?;
+    let responder = start_responder(config, &rules, &progress_file).await?;
 
-    tracing::info!(from = old_cluster, "{what} started");
-    let progress = Progress::new(format!("starting the {what}"));
+    tracing::info!(from = old_cluster, "{operation} started");
+    let progress = Progress::new(format!("starting the {operation}"));
     let work = async {
         match preparation {
             Preparation::Restore(restore) => {
-                from_backup(pod, restore, rules, Capacity::of(config), &progress).await
+                restore_backup(pod, restore, rules, Capacity::of(config), &progress).await
             }
             _ => {
                 let config = config.clone();
@@ -76,6 +78,7 @@ pub async fn prepare(
             }
         }
     };
+
     let publish = async {
         loop {
             let text = progress.lock().clone();
@@ -85,14 +88,16 @@ pub async fn prepare(
             sleep(PROGRESS_INTERVAL).await;
         }
     };
+
     let (restored, installed) = tokio::select! {
         biased;
         done = work => done.map_err(failed)?,
         never = publish => never,
     };
+
     let rules = Report::of(&installed).text("the restored data");
-    tracing::info!(index = restored.index, rules, "{what} complete");
-    // The data was loaded once already, and the node is about to load it again.
+    tracing::info!(index = restored.index, rules, "{operation} complete");
+    // Release the memory that the restore used, because the node is about to load the data again.
     let _ = memory::purge();
 
     drop(responder);
@@ -105,7 +110,7 @@ pub async fn prepare(
     Ok(())
 }
 
-async fn respond(
+async fn start_responder(
     config: &config::Node,
     rules: &Replacement,
     progress: &Path,
@@ -126,7 +131,7 @@ fn is_transient(error: &Error) -> bool {
     matches!(error, Error::Store(object_store::Error::Generic { .. }))
 }
 
-async fn from_backup(
+async fn restore_backup(
     pod: &Pod,
     restore: &Restore,
     mut rules: Replacement,
@@ -148,7 +153,7 @@ async fn from_backup(
                 }
             };
             tokio::select! {
-                done = build(pod, &repository, restore, &rules, capacity, &staging) => done,
+                done = restore_into_staging(pod, &repository, restore, &rules, capacity, &staging) => done,
                 never = follow => never,
             }
         };
@@ -156,6 +161,7 @@ async fn from_backup(
             Ok(done) => break done,
             Err(error) => error,
         };
+
         let give_up_at = *give_up_at.get_or_insert(Instant::now() + STORE_RETRY_TIME);
         if !is_transient(&error) || Instant::now() >= give_up_at {
             return Err(anyhow!(error.redacted()));
@@ -164,6 +170,7 @@ async fn from_backup(
         *progress.lock() = "waiting for the backup store".into();
         sleep(STORE_RETRY_DELAY).await;
     };
+
     volume::record(&staging, &pod.launch.cluster, restored)?;
     let dir = pod.data_dir();
     fs::put(&staging, &dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -171,7 +178,7 @@ async fn from_backup(
 }
 
 /// Restores the backup into `staging`, after deleting what an earlier attempt left there.
-async fn build(
+async fn restore_into_staging(
     pod: &Pod,
     repository: &Repository,
     restore: &Restore,
@@ -185,12 +192,14 @@ async fn build(
         }
         _ => {}
     }
+
     repository.chain(restore.source.seen).await?;
     let target = match restore.target {
         Target::Newest => restore::Target::Newest,
         Target::Index(index) => restore::Target::Index(index),
         Target::Time(ms) => restore::Target::Time(ms),
     };
+
     let id = pod.launch.id;
     let names = pod.names();
     let member = Member {
@@ -264,7 +273,7 @@ mod tests {
     use pontoon_kube::launch::Origin;
 
     use super::*;
-    use crate::pod::tests::example;
+    use crate::pod::testing::example;
 
     #[test]
     fn only_the_named_clusters_volume_is_recovered() {
@@ -275,6 +284,7 @@ mod tests {
             recovered.err().unwrap().to_string()
         };
         assert_eq!(error(), "the volume has no data of node 1");
+
         std::fs::create_dir(pod.data_dir()).unwrap();
         data_dir::mark(&pod.data_dir(), "c-7").unwrap();
         assert_eq!(

@@ -46,6 +46,7 @@ impl Slices {
             .context("cannot read the credentials of the pod's service account")?;
         config.default_retry = false;
         let api = Api::namespaced(kube::Client::try_from(config)?, &pod.launch.namespace);
+
         let names = pod.names();
         for (slice, name) in self
             .both()

@@ -18,14 +18,14 @@ use pontoon_node::corruption;
 use crate::pod::Pod;
 use crate::termination::Failure;
 
-/// In the scratch directory: the node's log has held a vote or an entry during the life of this
-/// pod.
+/// A marker file in the scratch directory. It exists once the node's log has held a vote or an
+/// entry during the life of this pod.
 const HAS_RUN: &str = "has-run";
-/// In the data directory: a [`Record`]. Writing it completes a recovery.
+/// The file in the data directory that holds a [`Record`]. Writing it completes a recovery.
 const RECORD: &str = "restored.json";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What must happen before the node runs.
+/// The work that a volume needs before the node can run.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Preparation<'a> {
     Nothing,
@@ -68,6 +68,7 @@ pub async fn inspect(
     if let Some(failure) = marked_corrupt(&dir) {
         return Err(failure.into());
     }
+
     let origin = &pod.launch.origin;
     if has_data(&dir).with_context(|| format!("cannot read {}", dir.display()))? {
         return Ok(match origin {
@@ -75,6 +76,7 @@ pub async fn inspect(
             _ => Preparation::Nothing,
         });
     }
+
     let lost = |evidence: &str| {
         let reason = format!("{} is missing or incomplete, but {evidence}", dir.display());
         Err(Failure::VolumeEmpty(reason).into())
@@ -82,10 +84,12 @@ pub async fn inspect(
     if *origin == Origin::Existing || has_run(pod) {
         return lost("this node has run before");
     }
-    // The join guard protects a node that joins.
+    // A joining node needs no such check, because the join guard refuses a member that lost its
+    // log.
     if *origin != Origin::Join && published_term.await > 0 {
         return lost("its cluster has already had a primary");
     }
+
     Ok(match origin {
         Origin::Restore(restore) => Preparation::Restore(restore),
         Origin::Recover { from } => Preparation::Recover { from },
@@ -166,7 +170,7 @@ mod tests {
     use pontoon_kube::launch::{ArchiveSource, Target, exit};
 
     use super::*;
-    use crate::pod::tests::example;
+    use crate::pod::testing::example;
     use crate::termination::exit_code;
 
     fn restore() -> Origin {
@@ -266,14 +270,17 @@ mod tests {
         mark_as_run(&pod).unwrap();
         let code = |error| exit_code(&explain(&pod, error));
         assert_eq!(code(anyhow::anyhow!("cannot listen")), None);
+
         let lost = pontoon_raft::LogLost { own: 1, by: 2 };
         assert_eq!(code(lost.into()), Some(exit::VOLUME_EMPTY));
+
         let damage = pontoon_wal::Error::Damage {
             file: "7.log".into(),
             offset: 9,
             what: "a bit".into(),
         };
         assert_eq!(code(damage.into()), Some(exit::VOLUME_CORRUPT));
+
         std::fs::remove_dir_all(pod.data_dir()).unwrap();
         let stopped = anyhow::anyhow!("the log stopped");
         assert_eq!(code(stopped), Some(exit::VOLUME_EMPTY));

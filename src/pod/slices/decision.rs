@@ -23,7 +23,7 @@ pub struct Backend {
     pub machine: String,
 }
 
-/// What this pod may write to one slice.
+/// The content that this pod is entitled to write to one slice.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Claim {
     #[default]
@@ -89,6 +89,7 @@ pub fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<Endpoin
     let id = pod.launch.id.to_string();
     let own = Backend::of(pod).endpoint(pod);
     let is_author = slice.annotations().get(PRIMARY) == Some(&id);
+
     let mut next = slice.clone();
     match claim {
         // The operator has removed the address of this node's previous pod.
@@ -123,15 +124,16 @@ pub fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<Endpoin
 }
 
 #[cfg(test)]
-pub mod tests {
+pub mod testing {
     use pontoon_kube::launch::Origin;
 
     use super::*;
-    use crate::pod::tests::example;
+    use crate::pod::testing::example;
 
     pub fn node(id: u8) -> Pod {
         let (mut pod, _) = example(Origin::Existing);
-        (pod.launch.id, pod.ip) = (id.into(), [10, 0, 0, id].into());
+        pod.launch.id = id.into();
+        pod.ip = [10, 0, 0, id].into();
         pod
     }
 
@@ -155,6 +157,12 @@ pub mod tests {
     pub fn written_by(pod: &Pod, term: u64) -> EndpointSlice {
         decide(&empty("c-1"), pod, &primary(pod, term)).unwrap()
     }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::testing::*;
+    use super::*;
 
     #[test]
     fn a_new_primary_takes_the_slice_and_writes_it_once() {
@@ -208,6 +216,7 @@ pub mod tests {
             restored: None,
         };
         let replicas = decide(&before, &pod, &standbys).unwrap();
+
         pod.ip = [10, 0, 9, 9].into();
         let after = decide(&before, &pod, &Claim::OwnAddress).unwrap();
         assert!(lists(&after, &pod) && !lists(&after, &node(1)));
@@ -215,6 +224,7 @@ pub mod tests {
         assert_eq!(decide(&replicas, &pod, &Claim::OwnAddress), None);
         assert_eq!(decide(&empty("c-1"), &pod, &Claim::OwnAddress), None);
         assert_eq!(decide(&before, &pod, &Claim::Nothing), None);
+
         let mut emptied = before;
         emptied.endpoints.clear();
         assert_eq!(decide(&emptied, &pod, &Claim::OwnAddress), Some(after));
@@ -229,6 +239,7 @@ pub mod tests {
         assert!(lists(&slice, &pod));
         assert_eq!(term(&slice, &pod), Some(0));
         assert_eq!(slice.annotations()[PROGRESS], "1 of 9 MiB read");
+
         let claim = Claim::Primary {
             term: 5,
             backends: vec![Backend::of(&pod)],

@@ -34,7 +34,7 @@ const CONFLICTS_MAX: u32 = 3;
 /// Failures in a row after which a warning is logged.
 const FAILURES_TO_WARN: u32 = 3;
 
-/// What the rest of the pod needs to know about a slice.
+/// The parts of a slice that the rest of the pod reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Observed {
     /// The term for this pod's cluster; 0 if the slice is missing or belongs to another cluster.
@@ -95,11 +95,15 @@ impl Writer {
                     },
                 }
             };
+
             // A promotion does not wait for a request that hangs.
             tokio::select! {
                 () = round => {}
                 changed = claims.changed() => match changed {
-                    Ok(()) => (self.failures, self.refresh_at) = (0, Instant::now()),
+                    Ok(()) => {
+                        self.failures = 0;
+                        self.refresh_at = Instant::now();
+                    }
                     Err(_) => return,
                 },
             }
@@ -114,6 +118,7 @@ impl Writer {
             }
             return self.refresh_at;
         };
+
         self.failures = self.failures.saturating_add(1);
         if self.failures == FAILURES_TO_WARN {
             let error = format!("{error:#}");
@@ -130,6 +135,7 @@ impl Writer {
     async fn sync(&mut self, claim: &Claim) -> anyhow::Result<()> {
         let limit = self.backoff(REQUEST_TIMEOUT_MIN, REQUEST_TIMEOUT_MAX);
         let timed_out = || format!("no response within {} ms", limit.as_millis());
+
         for _ in 0..=CONFLICTS_MAX {
             let known = self.slice.as_ref();
             if let Some(next) = known.and_then(|slice| decision::decide(slice, &self.pod, claim)) {
@@ -150,6 +156,7 @@ impl Writer {
             } else if Instant::now() < self.refresh_at {
                 return Ok(());
             }
+
             let request = timeout(limit, self.api.get_opt(&self.name));
             let slice = request.await.with_context(timed_out)??;
             self.refreshed(slice);
@@ -189,7 +196,7 @@ mod tests {
     use parking_lot::Mutex;
     use serde_json::{Value, json};
 
-    use super::super::decision::tests::{empty, node, primary, written_by};
+    use super::super::decision::testing::{empty, node, primary, written_by};
     use super::*;
 
     /// An API server with one slice and no watch, so that the writer's copy can be out of date.
@@ -218,6 +225,7 @@ mod tests {
         if hangs {
             std::future::pending::<()>().await;
         }
+
         let mut server = server.lock();
         if slice.metadata.resource_version != server.slice.metadata.resource_version {
             let status = json!({"status": "Failure", "reason": "Conflict", "code": 409});
@@ -249,6 +257,7 @@ mod tests {
         let (observer, mut observed) = watch::channel(None);
         tokio::spawn(Writer::new(api, "shop".into(), pod.clone(), observer).run(claimed));
         observed.wait_for(Option::is_some).await.unwrap();
+
         meanwhile(&mut server.lock());
         claims.send_replace(primary(&pod, 4));
         let settled = observed.wait_for(|o| o.is_some_and(|o| o.term >= 4));
