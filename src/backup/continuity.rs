@@ -17,7 +17,7 @@ use crate::manifest::{Kind, Manifest, Part};
 use crate::source::{Client, MESSAGE_LEN, receive};
 use crate::{Error, Repository, format, time_of};
 
-/// How many entries before a full backup may have been void, as those of a closed epoch are.
+/// How many entries before a full backup may have had no effect, like those of a closed epoch.
 const VOID_ENTRIES_MAX: u64 = 256;
 
 /// Where a log is read from.
@@ -173,6 +173,7 @@ async fn differs_from_base(entry: Entry, base: &Part, source: &Source<'_>) -> bo
         Some(Ok(mutation::Entry::Batch(header, _))) if !header.more => header.digest,
         _ => return false,
     };
+
     if base
         .digest
         .iter()

@@ -24,18 +24,18 @@ use super::{Error, Repository, format, object, time_of};
 use crate::continuity;
 use crate::source::{Client, MESSAGE_LEN, receive};
 
-/// Pieces that wait to be sealed, of at most a snapshot chunk each.
-const QUEUE: usize = 8;
-/// How much lower than others' the thread ranks that compresses and encrypts.
+/// The most buffers that wait for encryption. Each is at most one snapshot chunk.
+const QUEUE_LEN: usize = 8;
+/// The nice value of the thread that compresses and encrypts.
 const NICENESS: i32 = 19;
-/// How often a standby is asked whether it has all that was committed, and the pause in between.
+/// How often a standby is polled until it has applied all committed entries.
 const CATCH_UP_POLLS: u32 = 20;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How much larger than the data in memory a compressed checkpoint may be. Between compactions,
 /// the store holds each row up to 2.5 times.
 const CHECKPOINT_GROWTH_MAX: u64 = 4;
 
-fn node(status: tonic::Status) -> Error {
+fn node_error(status: tonic::Status) -> Error {
     Error::Node(status.message().to_string())
 }
 
@@ -43,30 +43,30 @@ fn node(status: tonic::Status) -> Error {
 fn entries_refused(status: tonic::Status) -> Error {
     let is_purged = match status.code() {
         tonic::Code::OutOfRange => true,
-        // Nodes of 382cf59 have no code of their own for this.
+        // Nodes of 0.1.0 have no status code for this.
         tonic::Code::FailedPrecondition => status.message().ends_with("take a new base"),
         _ => false,
     };
     if is_purged {
         Error::LogPurged(status.message().to_string())
     } else {
-        node(status)
+        node_error(status)
     }
 }
 
-/// What is sealed while it arrives.
-struct Pipe {
-    pieces: Receiver<Vec<u8>>,
+/// Reads the buffers that arrive on a channel as one stream.
+struct ChannelReader {
+    buffers: Receiver<Vec<u8>>,
     rest: io::Cursor<Vec<u8>>,
 }
 
-impl Read for Pipe {
+impl Read for ChannelReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         background::maybe_yield();
         loop {
             match self.rest.read(buf)? {
-                0 => match self.pieces.recv() {
-                    Ok(piece) => self.rest = io::Cursor::new(piece),
+                0 => match self.buffers.recv() {
+                    Ok(buffer) => self.rest = io::Cursor::new(buffer),
                     Err(_) => return Ok(0),
                 },
                 n => return Ok(n),
@@ -75,22 +75,22 @@ impl Read for Pipe {
     }
 }
 
-/// Compresses and encrypts what is sent, into a draft.
-struct Sealing {
+/// Writes one backup file. A background thread compresses and encrypts its content.
+struct PartWriter {
     out: SyncSender<Vec<u8>>,
     done: oneshot::Receiver<io::Result<(u64, String)>>,
     draft: PendingUpload,
     name: String,
 }
 
-/// Counts and hashes what goes through, on its way to a file.
-struct Counted<W> {
+/// Counts and hashes the bytes that are written.
+struct HashingWriter<W> {
     out: W,
     len: u64,
     hash: Hasher,
 }
 
-impl<W: Write> Write for Counted<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         background::maybe_yield();
         let n = self.out.write(bytes)?;
@@ -104,39 +104,47 @@ impl<W: Write> Write for Counted<W> {
     }
 }
 
-impl Sealing {
-    /// Of a part that begins at a log index.
-    fn begin(vault: &Repository, index: u64, kind: &str, len_max: u64) -> Result<Sealing, Error> {
-        let name = vault.part_name(index, kind);
+impl PartWriter {
+    /// Starts a backup file that begins at the log index `index`.
+    fn start(
+        repository: &Repository,
+        index: u64,
+        kind: &str,
+        len_max: u64,
+    ) -> Result<PartWriter, Error> {
+        let name = repository.part_name(index, kind);
         let failed = |e| Error::Io(name.clone(), e);
-        let draft = vault.draft(&name, len_max).map_err(failed)?;
-        let to = draft.writer().map_err(failed)?;
-        let (out, pieces) = sync_channel(QUEUE);
-        let key = vault.key.clone();
-        let sealed_as = name.clone();
-        let sealing = move || {
-            let mut counted = Counted {
-                out: to,
+        let draft = repository.draft(&name, len_max).map_err(failed)?;
+        let output = draft.writer().map_err(failed)?;
+
+        let (out, buffers) = sync_channel(QUEUE_LEN);
+        let key = repository.key.clone();
+        let object_name = name.clone();
+        let encrypt = move || {
+            let mut counted = HashingWriter {
+                out: output,
                 len: 0,
                 hash: Hasher::new(),
             };
-            let pipe = Pipe {
-                pieces,
+            let pipe = ChannelReader {
+                buffers,
                 rest: io::Cursor::default(),
             };
-            object::seal(&key, &sealed_as, pipe, &mut counted)?;
+            object::seal(&key, &object_name, pipe, &mut counted)?;
             counted.flush()?;
             Ok((counted.len, counted.hash.finish()))
         };
-        let (tell, done) = oneshot::channel();
+
+        let (result_sender, done) = oneshot::channel();
         let thread = std::thread::Builder::new().name("seal".into());
-        // A thread of its own, since what yields its core once does so for good.
-        let begun = thread.spawn(move || {
+        // This needs its own thread, because a lowered priority cannot be raised again.
+        let spawned = thread.spawn(move || {
             background::lower_priority(NICENESS);
-            let _ = tell.send(sealing());
+            let _ = result_sender.send(encrypt());
         });
-        begun.map_err(failed)?;
-        Ok(Sealing {
+        spawned.map_err(failed)?;
+
+        Ok(PartWriter {
             out,
             done,
             draft,
@@ -144,33 +152,38 @@ impl Sealing {
         })
     }
 
-    async fn send(&mut self, piece: Vec<u8>) -> Result<(), Error> {
+    async fn send(&mut self, buffer: Vec<u8>) -> Result<(), Error> {
         let out = self.out.clone();
-        // It blocks while the disk is slower than the node.
-        let sent = tokio::task::spawn_blocking(move || out.send(piece)).await;
+        // Sending blocks while the store is slower than the node.
+        let sent = tokio::task::spawn_blocking(move || out.send(buffer)).await;
         match sent {
             Ok(Ok(())) => Ok(()),
-            // Who takes the pieces has ended, and knows why.
+            // The thread has exited, so report its error.
             Ok(Err(_)) => {
                 let done = (&mut self.done).await.map_err(io::Error::other);
-                let why = done.and_then(|d| d).err();
-                let why = why.unwrap_or_else(|| io::Error::other("cannot write the backup file"));
-                Err(Error::Io(self.name.clone(), why))
+                let cause = done.and_then(|d| d).err();
+                let cause =
+                    cause.unwrap_or_else(|| io::Error::other("cannot write the backup file"));
+                Err(Error::Io(self.name.clone(), cause))
             }
             Err(error) => Err(Error::Content(error.to_string())),
         }
     }
 
-    /// Ends it, and adds the part that `of` describes by its name, length and hash.
+    /// Completes the file and adds it to the archive. `describe` gets its name, length and hash.
     async fn finish(
         self,
-        vault: &Repository,
-        of: impl FnOnce(String, u64, String) -> Part,
+        repository: &Repository,
+        describe: impl FnOnce(String, u64, String) -> Part,
     ) -> Result<Manifest, Error> {
         drop(self.out);
         let done = self.done.await.map_err(io::Error::other);
         match done.and_then(|d| d) {
-            Ok((len, hash)) => vault.add(self.draft, of(self.name, len, hash)).await,
+            Ok((len, hash)) => {
+                repository
+                    .add(self.draft, describe(self.name, len, hash))
+                    .await
+            }
             Err(error) => {
                 self.draft.discard().await;
                 Err(Error::Io(self.name, error))
@@ -188,184 +201,202 @@ impl Sealing {
     }
 }
 
-/// Takes a base from a node: a checkpoint of its store.
+/// Takes a full backup from a node: a checkpoint of its store.
 ///
 /// # Errors
-/// When the node or the store fails, or the node is of another service.
-pub async fn base(vault: &Repository, mut client: Client) -> Result<Manifest, Error> {
-    let chain = vault.chain(0).await?;
-    continuity::check(vault, &chain, std::slice::from_ref(&client)).await?;
+/// When the node or the store fails, or the node belongs to another service.
+pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifest, Error> {
+    let chain = repository.chain(0).await?;
+    continuity::check(repository, &chain, std::slice::from_ref(&client)).await?;
 
-    let status = receive(client.status(Empty {})).await.map_err(node)?;
+    let status = receive(client.status(Empty {})).await.map_err(node_error)?;
     let len_max = status.get_ref().used_memory * CHECKPOINT_GROWTH_MAX;
 
-    let response = receive(client.base(Empty {})).await.map_err(node)?;
+    let response = receive(client.base(Empty {})).await.map_err(node_error)?;
     let mut chunks = response.into_inner();
     let Some(Chunk::Header(header)) = next_chunk(&mut chunks).await? else {
-        return Err(wrong("the header is missing"));
+        return Err(invalid_checkpoint("the header is missing"));
     };
-    let header = BaseHeader::decode(header).map_err(|e| wrong(&e.to_string()))?;
-    if header.cluster_id != vault.service() {
-        return Err(wrong("it belongs to another service"));
+    let header = BaseHeader::decode(header).map_err(|e| invalid_checkpoint(&e.to_string()))?;
+    if header.cluster_id != repository.service() {
+        return Err(invalid_checkpoint("it belongs to another service"));
     }
-    let mut sealing = Sealing::begin(vault, header.index, "base", len_max)?;
-    if let Err(error) = copy_files(vault, &mut chunks, &mut sealing).await {
-        sealing.discard().await;
+
+    let mut writer = PartWriter::start(repository, header.index, "base", len_max)?;
+    if let Err(error) = copy_files(repository, &mut chunks, &mut writer).await {
+        writer.discard().await;
         return Err(error);
     }
-    let place = LogPosition {
+
+    let position = LogPosition {
         term: header.term,
         index: header.index,
     };
     let describe = |name, len, sha256| Part {
         name,
         kind: Kind::Base,
-        first: place,
-        last: place,
+        first: position,
+        last: position,
         last_time_ms: header.time_ms,
         digest: Some(hex::encode(&header.digest)),
         len,
         sha256,
     };
-    let made = sealing.finish(vault, describe).await?;
-    tell(vault, client).await;
-    Ok(made)
+
+    let manifest = writer.finish(repository, describe).await?;
+    report_archived(repository, client).await;
+    Ok(manifest)
 }
 
-fn wrong(what: &str) -> Error {
-    Error::Content(format!("invalid checkpoint from the node: {what}"))
+fn invalid_checkpoint(problem: &str) -> Error {
+    Error::Content(format!("invalid checkpoint from the node: {problem}"))
 }
 
 async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Chunk>, Error> {
-    let chunk = receive(chunks.message()).await.map_err(node)?;
+    let chunk = receive(chunks.message()).await.map_err(node_error)?;
     Ok(chunk.and_then(|c| c.part))
 }
 
 /// Checks the files of a checkpoint and passes them on.
 async fn copy_files(
-    vault: &Repository,
+    repository: &Repository,
     chunks: &mut Streaming<SnapshotChunk>,
-    sealing: &mut Sealing,
+    writer: &mut PartWriter,
 ) -> Result<(), Error> {
-    let mut left = 0;
+    let mut remaining = 0;
     let mut hash = Xxh3Default::new();
     let mut files = 0;
     let mut bytes = 0;
+
     loop {
         match next_chunk(chunks).await? {
-            Some(Chunk::File(file)) if left == 0 => {
-                vault.has_room(file.length)?;
+            Some(Chunk::File(file)) if remaining == 0 => {
+                repository.check_space(file.length)?;
                 let mut head = Vec::new();
                 format::file_head(&file.name, file.length, &mut head)
-                    .map_err(|e| wrong(&e.to_string()))?;
-                (left, hash, files) = (file.length, Xxh3Default::new(), files + 1);
-                sealing.send(head).await?;
+                    .map_err(|e| invalid_checkpoint(&e.to_string()))?;
+                remaining = file.length;
+                hash = Xxh3Default::new();
+                files += 1;
+                writer.send(head).await?;
             }
-            Some(Chunk::Data(data)) if data.len() as u64 <= left => {
-                left -= data.len() as u64;
+            Some(Chunk::Data(data)) if data.len() as u64 <= remaining => {
+                remaining -= data.len() as u64;
                 bytes += data.len() as u64;
                 hash.update(&data);
-                sealing.send(data.to_vec()).await?;
+                writer.send(data.to_vec()).await?;
             }
-            Some(Chunk::FileEnd(end)) if left == 0 => {
+            Some(Chunk::FileEnd(end)) if remaining == 0 => {
                 if end.xxh3 != hash.digest() {
-                    return Err(wrong("checksum mismatch in a file"));
+                    return Err(invalid_checkpoint("checksum mismatch in a file"));
                 }
             }
-            Some(Chunk::End(end)) if left == 0 => {
+            Some(Chunk::End(end)) if remaining == 0 => {
                 if (end.files, end.bytes) != (files, bytes) {
-                    return Err(wrong("the number of files or bytes is wrong"));
+                    return Err(invalid_checkpoint("the number of files or bytes is wrong"));
                 }
                 return Ok(());
             }
-            Some(_) => return Err(wrong("a message arrived out of order")),
-            None => return Err(wrong("the stream ended early")),
+            Some(_) => return Err(invalid_checkpoint("a message arrived out of order")),
+            None => return Err(invalid_checkpoint("the stream ended early")),
         }
     }
 }
 
-/// The ends of an archive's log and of its newest part. The log goes on from where it ends, or from the oldest base, and not from a
-/// newer base: what was written before that one can be asked for, too.
-fn ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
-    let of = |kind| {
+/// The end of the archived log, and the end of the newest backup file. Without any log, the former
+/// is the oldest full backup, so that the time between two full backups becomes restorable.
+fn archive_ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
+    let ends_of = |kind| {
         let parts = chain.iter().map(|m| &m.part);
         parts.filter(move |p| p.kind == kind).map(|p| p.last)
     };
-    let log = of(Kind::Log).max_by_key(|l| l.index);
-    let log = log.or_else(|| of(Kind::Base).min_by_key(|l| l.index))?;
+    let log = ends_of(Kind::Log).max_by_key(|l| l.index);
+    let log = log.or_else(|| ends_of(Kind::Base).min_by_key(|l| l.index))?;
     let newest = chain.iter().map(|m| m.part.last).max_by_key(|l| l.index)?;
     Some((log, newest))
 }
 
-/// Tells a node, and it the others, up to where the log is archived, so that what comes next is kept.
-async fn tell(vault: &Repository, mut client: Client) {
-    let told = async {
-        if let Some((log, newest)) = ends(&vault.chain(0).await?) {
+/// Reports the archived position to a node, which passes it on, so that all retain the later
+/// entries.
+async fn report_archived(repository: &Repository, mut client: Client) {
+    let report = async {
+        if let Some((log, newest)) = archive_ends(&repository.chain(0).await?) {
             let log = log.index;
             let newest = newest.index;
             let to = ArchivedTo { log, newest };
-            client.archived(to).await.map_err(node)?;
+            client.archived(to).await.map_err(node_error)?;
         }
         Ok::<_, Error>(())
     };
-    if let Err(error) = told.await {
-        // An older node does not know the question, and keeps nothing.
+    if let Err(error) = report.await {
+        // A node of an older release does not have this request.
         tracing::debug!("cannot report the archived log position to the node: {error}");
     }
 }
 
-/// Whether a node has applied all up to `committed`, or soon has.
-async fn reaches(client: &mut Client, committed: u64) -> bool {
+/// Waits briefly for a node to apply the log up to `committed`. Returns whether it has.
+async fn catches_up(client: &mut Client, committed: u64) -> bool {
     for _ in 0..CATCH_UP_POLLS {
         match client.status(Empty {}).await {
-            Ok(said) if said.get_ref().applied < committed => {
+            Ok(status) if status.get_ref().applied < committed => {
                 tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await
             }
-            // One that does not answer says why when it is asked for more.
+            // If the node is unreachable, the next request reports the error.
             _ => return true,
         }
     }
     false
 }
 
-/// Takes the committed entries that the archive does not have yet; none where there are none. They come from the first of `nodes`
-/// that has them all still, up to what was committed when this was called.
+/// Archives the committed entries that the archive lacks; `None` if there are none. They come from
+/// the first of `nodes` that has all of them, up to the commit index at the time of the call.
 ///
 /// # Errors
-/// When the archive has no base, all have purged what comes next, or node or store fail.
-pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Manifest>, Error> {
-    let chain = vault.chain(0).await?;
-    let Some((log, newest)) = ends(&chain) else {
+/// When the archive has no full backup, all nodes have purged the next entry, or a node or the
+/// store fails.
+pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option<Manifest>, Error> {
+    let chain = repository.chain(0).await?;
+    let Some((log, newest)) = archive_ends(&chain) else {
         return Err(Error::Reach(
             "the archive has no full backup yet; take one first".into(),
         ));
     };
-    continuity::check(vault, &chain, nodes).await?;
+    continuity::check(repository, &chain, nodes).await?;
 
     let mut committed = 0;
     for client in nodes {
-        let said = client.clone().status(Empty {}).await;
-        committed = committed.max(said.map_or(0, |said| said.get_ref().committed));
+        let status = client.clone().status(Empty {}).await;
+        committed = committed.max(status.map_or(0, |status| status.get_ref().committed));
     }
+
     let mut purged = Error::Reach("there is no node to archive the log from".into());
+    // If the log cannot be continued at its end, continue it after the newest full backup.
     for from in BTreeSet::from([log, newest]) {
         let mut failed = None;
-        let mut lags = None;
-        let mut gone = false;
+        let mut lagging = None;
+        let mut is_purged = false;
         for (at, client) in nodes.iter().enumerate() {
             let mut client = client.clone().max_decoding_message_size(MESSAGE_LEN);
-            // A standby may lag, on a full disk say: another has more. What one that failed has may be needed still.
-            if at + 1 < nodes.len() && !reaches(&mut client, committed).await {
-                lags = Some(client);
+            // Skip a node that lags, for example because its disk is full, unless it is the last
+            // choice.
+            if at + 1 < nodes.len() && !catches_up(&mut client, committed).await {
+                lagging = Some(client);
                 continue;
             }
-            match part_from(vault, &mut client, &chain, from, newest).await {
-                Err(error @ Error::LogPurged(_)) => (purged, gone) = (error, true),
-                // Another may have what this one cannot give.
+
+            match archive_from(repository, &mut client, &chain, from, newest).await {
+                Err(error @ Error::LogPurged(_)) => {
+                    purged = error;
+                    is_purged = true;
+                }
+                // Another node may be able to send the entries.
                 Err(error @ Error::Node(_)) => failed = Some(error),
                 Err(error) => return Err(error),
-                Ok(None) => (failed, lags) = (None, Some(client)),
-                Ok(made) => {
+                Ok(None) => {
+                    failed = None;
+                    lagging = Some(client);
+                }
+                Ok(manifest) => {
                     if from > log {
                         let log = log.index;
                         let from = from.index;
@@ -374,47 +405,51 @@ pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Mani
                              {from}: {purged}"
                         );
                     }
-                    tell(vault, client).await;
-                    return Ok(made);
+                    report_archived(repository, client).await;
+                    return Ok(manifest);
                 }
             }
         }
-        // Only what all of them have purged is passed over.
+
+        // A node that failed may still have the entries, so accept no gap yet.
         if let Some(error) = failed {
             return Err(error);
         }
-        // What others have purged one that lags is not sent any more.
-        if let Some(client) = lags.filter(|_| !gone) {
-            tell(vault, client).await;
+
+        // A lagging node can send the entries later, unless others have purged them: then it never
+        // gets them.
+        if let Some(client) = lagging.filter(|_| !is_purged) {
+            report_archived(repository, client).await;
             return Ok(None);
         }
     }
     Err(purged)
 }
 
-/// Archives the log behind `last`, where it reaches as far as `newest`.
-async fn part_from(
-    vault: &Repository,
+/// Archives the node's log after `last`, provided that it reaches at least `newest`.
+async fn archive_from(
+    repository: &Repository,
     client: &mut Client,
     chain: &[Manifest],
     last: LogPosition,
     newest: LogPosition,
 ) -> Result<Option<Manifest>, Error> {
     // The margin is for encryption, and for entries that are appended meanwhile.
-    let status = receive(client.status(Empty {})).await.map_err(node)?;
+    let status = receive(client.status(Empty {})).await.map_err(node_error)?;
     let len_max = status.get_ref().log_bytes / 8 * 9;
 
     let request = EntriesRequest {
         from: last.index + 1,
     };
-    let answer = receive(client.entries(request)).await;
-    let mut parts = answer.map_err(entries_refused)?.into_inner();
-    let mut sealing: Option<Sealing> = None;
+    let response = receive(client.entries(request)).await;
+    let mut batches = response.map_err(entries_refused)?.into_inner();
+
+    let mut writer: Option<PartWriter> = None;
     let mut first = None;
     let mut end = last;
     let mut time = 0;
-    while let Some(entries) = receive(parts.message()).await.map_err(node)? {
-        let mut piece = Vec::new();
+    while let Some(entries) = receive(batches.message()).await.map_err(node_error)? {
+        let mut buffer = Vec::new();
         for e in entries.entries {
             if e.index != end.index + 1 || e.term < end.term {
                 return Err(Error::Content(format!(
@@ -422,6 +457,7 @@ async fn part_from(
                     e.index, end.index
                 )));
             }
+
             end = LogPosition {
                 term: e.term,
                 index: e.index,
@@ -435,35 +471,44 @@ async fn part_from(
                 kind: u8::try_from(e.kind).unwrap_or(u8::MAX),
                 body: e.body,
             };
-            let stamp = time_of(&entry).map_err(|e| Error::Content(e.to_string()))?;
-            time = stamp.unwrap_or(time).max(time);
-            format::entry(&entry, &mut piece).map_err(|e| Error::Content(e.to_string()))?;
+
+            let entry_time = time_of(&entry).map_err(|e| Error::Content(e.to_string()))?;
+            time = entry_time.unwrap_or(time).max(time);
+            format::entry(&entry, &mut buffer).map_err(|e| Error::Content(e.to_string()))?;
         }
-        let sealing = match &mut sealing {
-            Some(sealing) => sealing,
-            none => none.insert(Sealing::begin(vault, last.index + 1, "log", len_max)?),
+
+        let writer = match &mut writer {
+            Some(writer) => writer,
+            none => none.insert(PartWriter::start(
+                repository,
+                last.index + 1,
+                "log",
+                len_max,
+            )?),
         };
-        sealing.send(piece).await?;
+        writer.send(buffer).await?;
     }
-    let (Some(sealing), Some(first)) = (sealing, first) else {
+
+    let (Some(writer), Some(first)) = (writer, first) else {
         return Ok(None);
     };
     if end < newest {
-        // Of a standby that lags behind the newest base: another look finds more.
+        // This standby lags behind the newest full backup. A later attempt will get more entries.
         return Ok(None);
     }
-    let newest = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
+
+    let archived_time = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
     let describe = |name, len, sha256| Part {
         name,
         kind: Kind::Log,
         first,
         last: end,
-        last_time_ms: time.max(newest),
+        last_time_ms: time.max(archived_time),
         digest: None,
         len,
         sha256,
     };
-    sealing.finish(vault, describe).await.map(Some)
+    writer.finish(repository, describe).await.map(Some)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Credentials for an object store, as the owner of a Kubernetes Secret wrote them.
 //!
-//! The process that uses them may have more privileges than their author. Always: only the listed
-//! keys are accepted, and none of them names a file or a proxy; a store is opened only with
+//! The process that uses them may have more privileges than their author. Invariants: only the
+//! listed keys are accepted, and none of them names a file or a proxy; a store is opened only with
 //! complete credentials, so that its client never falls back on a metadata service or on the
 //! identity of the process; and an error names a key, never a value.
 
@@ -27,7 +27,7 @@ const AZURE_CLIENT: &str = "AZURE_CLIENT_ID";
 const AZURE_TENANT: &str = "AZURE_TENANT_ID";
 const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 
-/// What a value must look like. The store's client panics on some values that are not valid in a
+/// The valid format of a value. The store's client panics on some values that are not valid in a
 /// header or a URL, and quotes others in its errors.
 #[derive(Clone, Copy)]
 enum Format {
@@ -147,6 +147,7 @@ impl StoreCredentials {
                      {accepted})"
                 )));
             };
+
             let value = input::trim(&value);
             if value.is_empty() {
                 continue;
@@ -199,6 +200,7 @@ impl StoreCredentials {
                 )));
             }
         };
+
         let is_missing = |keys: &&&[&str]| keys.iter().all(|key| !self.0.contains_key(key));
         if let Some(keys) = required.iter().find(is_missing) {
             return Err(invalid(format!(
@@ -206,6 +208,7 @@ impl StoreCredentials {
                 keys.join(" or ")
             )));
         }
+
         let switch = format!("{prefix}ALLOW_HTTP");
         let allows_http = self.0.get(switch.as_str()).is_some_and(|on| on == "true");
         let mut options = Vec::new();
@@ -261,6 +264,7 @@ fn endpoint(value: &str) -> Result<String, &'static str> {
         && url.query().is_none()
         && url.fragment().is_none()
         && url.as_str().parse::<tonic::transport::Uri>().is_ok();
+
     // Clouds serve the credentials of a machine at such an address.
     let is_link_local = match url.host() {
         Some(Host::Ipv4(ip)) => ip.is_link_local(),
@@ -269,6 +273,7 @@ fn endpoint(value: &str) -> Result<String, &'static str> {
         }
         _ => false,
     };
+
     match (is_plain, is_link_local) {
         (false, _) => Err(EXPECTED),
         (true, true) => Err("the URL of an object store, not a link-local address"),

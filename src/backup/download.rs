@@ -30,7 +30,8 @@ pub async fn read_part<T: Send + 'static>(
     let decrypting = spawn_blocking(move || {
         let decrypted = object::open(&key, &name, &mut sealed, plain_out);
         if let Err(Error::Tampered(_)) = decrypted {
-            // The hash of the whole file tells a swapped file from a changed one.
+            // Finish the download, because the file's hash distinguishes a swapped file from a
+            // changed one.
             let _ = io::copy(&mut sealed, &mut io::sink());
         }
         decrypted

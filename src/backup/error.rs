@@ -1,9 +1,9 @@
 //! Errors from taking, checking and restoring backups. Each names the problem and the object.
 
-/// Why a part, a manifest or a key is refused: what is wrong, and with which object.
+/// An error in a backup file, a manifest, a key, the store or a node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The key file has no 32 bytes in hexadecimal.
+    /// The key file does not contain 32 bytes in hexadecimal.
     #[error(
         "the master key must be 64 hexadecimal digits (32 bytes); generate one with `openssl rand \
          -hex 32`"
@@ -21,24 +21,24 @@ pub enum Error {
     /// An object ends early.
     #[error("{0} is truncated: its end is missing")]
     Truncated(String),
-    /// An object was changed, or belongs to another service or place.
+    /// An object was changed or renamed, or belongs to another service.
     #[error("{0} failed authentication: it was changed or belongs to another service")]
     Tampered(String),
-    /// An object stands where another one belongs.
+    /// An object has the content of another one.
     #[error("{name} was swapped: it has the content of {found}")]
     Swapped {
-        /// Where it stands.
+        /// The object that was read.
         name: String,
-        /// Whose content it has.
+        /// The object whose content it has.
         found: String,
     },
-    /// The archive is older than what was once seen of it.
+    /// The archive lacks manifests that are known to have been written.
     #[error(
         "the archive was rolled back: its newest manifest is {found}, but manifest {seen} was \
          already written"
     )]
     RolledBack {
-        /// The newest manifest there.
+        /// The newest manifest in the archive.
         found: u64,
         /// The newest manifest known to have been written.
         seen: u64,
@@ -46,15 +46,15 @@ pub enum Error {
     /// A manifest does not continue its predecessor.
     #[error("the manifest chain is broken at manifest {number}: {what}")]
     Broken {
-        /// The manifest.
+        /// The manifest's number.
         number: u64,
-        /// What does not fit.
+        /// The inconsistency.
         what: &'static str,
     },
-    /// Nothing in the archive reaches what was asked for.
+    /// The archive does not exist or cannot satisfy the request.
     #[error("{0}")]
     Reach(String),
-    /// A node's answer, or what a part holds, is not what it has to be.
+    /// A node's reply, a backup file or the store's configuration is invalid.
     #[error("{0}")]
     Content(String),
     /// The object store failed.

@@ -15,10 +15,10 @@ use pontoon_wal::{Entry, Id};
 /// Unsynced bytes of an unpacked file, which count toward a container's memory.
 const SYNC_LEN: u64 = 8 << 20;
 
-/// Begins a file of a base; its bytes follow.
+/// Writes the header of one file in a full backup. The file's content must follow.
 pub fn file_head(name: &str, len: u64, out: &mut impl Write) -> io::Result<()> {
-    let count = u16::try_from(name.len()).map_err(io::Error::other)?;
-    out.write_all(&count.to_be_bytes())?;
+    let name_len = u16::try_from(name.len()).map_err(io::Error::other)?;
+    out.write_all(&name_len.to_be_bytes())?;
     out.write_all(name.as_bytes())?;
     out.write_all(&len.to_be_bytes())
 }
@@ -33,25 +33,26 @@ pub fn entry(entry: &Entry, out: &mut impl Write) -> io::Result<()> {
     out.write_all(&entry.body)
 }
 
-/// False at the end.
-fn fill(from: &mut (impl Read + ?Sized), buf: &mut [u8]) -> io::Result<bool> {
-    let mut got = 0;
-    while got < buf.len() {
-        match from.read(&mut buf[got..])? {
-            0 if got == 0 => return Ok(false),
+/// Fills `buf`. Returns false if the input ends before the first byte.
+fn fill(input: &mut (impl Read + ?Sized), buf: &mut [u8]) -> io::Result<bool> {
+    let mut filled = 0;
+    while filled < buf.len() {
+        match input.read(&mut buf[filled..])? {
+            0 if filled == 0 => return Ok(false),
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            n => got += n,
+            n => filled += n,
         }
     }
     Ok(true)
 }
 
-/// The next entry; none at the end.
-pub fn read_entry(from: &mut (impl Read + ?Sized)) -> io::Result<Option<Entry>> {
+/// Reads the next entry; `None` at the end of the input.
+pub fn read_entry(input: &mut (impl Read + ?Sized)) -> io::Result<Option<Entry>> {
     let mut head = [0; 21];
-    if !fill(from, &mut head)? {
+    if !fill(input, &mut head)? {
         return Ok(None);
     }
+
     let number = |at: usize| u64::from_be_bytes(head[at..at + 8].try_into().unwrap_or_default());
     let len = u32::from_be_bytes(head[17..21].try_into().unwrap_or_default()) as usize;
     if len > limits::ENTRY_LEN_MAX {
@@ -59,8 +60,9 @@ pub fn read_entry(from: &mut (impl Read + ?Sized)) -> io::Result<Option<Entry>> 
             "a log entry of {len} bytes exceeds the size limit"
         )));
     }
+
     let mut body = vec![0; len];
-    from.read_exact(&mut body)?;
+    input.read_exact(&mut body)?;
     Ok(Some(Entry {
         id: Id {
             term: number(0),
@@ -71,10 +73,10 @@ pub fn read_entry(from: &mut (impl Read + ?Sized)) -> io::Result<Option<Entry>> 
     }))
 }
 
-/// Writes the files of a base into the new directory `dir`, and syncs them.
-pub fn unpack(from: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
+/// Writes the files of a full backup into the new directory `dir`, and syncs them.
+pub fn unpack(input: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
     std::fs::create_dir(dir)?;
-    each_file(from, |name, len, content| {
+    each_file(input, |name, len, content| {
         super::scratch::check_room(dir, len)?;
         let file = File::create_new(dir.join(name))?;
         let mut file = IncrementalSyncWriter::new(file, SYNC_LEN);
@@ -86,18 +88,19 @@ pub fn unpack(from: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
 
 /// Passes the name, length and content of each file of a full backup to `read`.
 pub fn each_file(
-    from: &mut (impl Read + ?Sized),
+    input: &mut (impl Read + ?Sized),
     mut read: impl FnMut(String, u64, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut count = [0; 2];
+    let mut name_len = [0; 2];
     let mut files = 0;
-    while fill(from, &mut count)? {
+    while fill(input, &mut name_len)? {
         files += 1;
-        let mut name = vec![0; u16::from_be_bytes(count).into()];
-        from.read_exact(&mut name)?;
-        let plain = |b: &u8| b.is_ascii_alphanumeric() || b"._-".contains(b);
+        let mut name = vec![0; u16::from_be_bytes(name_len).into()];
+        input.read_exact(&mut name)?;
+
+        let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"._-".contains(b);
         let name = String::from_utf8(name).map_err(io::Error::other)?;
-        if name.is_empty() || name.starts_with('.') || !name.bytes().all(|b| plain(&b)) {
+        if name.is_empty() || name.starts_with('.') || !name.bytes().all(|b| is_allowed(&b)) {
             return Err(io::Error::other(format!(
                 "invalid file name {name:?} in a full backup"
             )));
@@ -107,9 +110,9 @@ pub fn each_file(
         }
 
         let mut len = [0; 8];
-        from.read_exact(&mut len)?;
+        input.read_exact(&mut len)?;
         let len = u64::from_be_bytes(len);
-        let mut content = from.take(len);
+        let mut content = input.take(len);
         read(name, len, &mut content)?;
         if content.limit() > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -123,19 +126,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back_and_cuts_are_noticed() {
-        let one = |index| Entry {
+    fn entries_round_trip_and_truncation_is_detected() {
+        let entry_at = |index| Entry {
             id: Id { term: 3, index },
             kind: 1,
             body: vec![index as u8; index as usize].into(),
         };
         let mut bytes = Vec::new();
-        (0..5).for_each(|i| entry(&one(i), &mut bytes).unwrap());
-        let mut from = &bytes[..];
+        (0..5).for_each(|i| entry(&entry_at(i), &mut bytes).unwrap());
+
+        let mut input = &bytes[..];
         for i in 0..5 {
-            assert_eq!(read_entry(&mut from).unwrap(), Some(one(i)));
+            assert_eq!(read_entry(&mut input).unwrap(), Some(entry_at(i)));
         }
-        assert_eq!(read_entry(&mut from).unwrap(), None);
+        assert_eq!(read_entry(&mut input).unwrap(), None);
         assert!(read_entry(&mut &bytes[..30]).is_ok());
         assert!(read_entry(&mut &bytes[21..40]).is_err());
     }
@@ -149,16 +153,19 @@ mod tests {
             bytes.extend(b"abc");
             bytes
         };
+
         unpack(&mut &packed("000001.sst")[..], &dir.path().join("a")).unwrap();
         assert_eq!(
             std::fs::read(dir.path().join("a/000001.sst")).unwrap(),
             b"abc"
         );
+
         for (i, name) in ["../x", "", ".x", "a/b"].into_iter().enumerate() {
             let to = dir.path().join(format!("b{i}"));
             assert!(unpack(&mut &packed(name)[..], &to).is_err(), "{name:?}");
         }
-        let cut = &packed("x")[..10];
-        assert!(unpack(&mut &cut[..], &dir.path().join("c")).is_err());
+
+        let truncated = &packed("x")[..10];
+        assert!(unpack(&mut &truncated[..], &dir.path().join("c")).is_err());
     }
 }

@@ -20,7 +20,7 @@ const NONCE_LEN: usize = 12;
 pub struct MasterKey([u8; KEY_LEN]);
 
 impl MasterKey {
-    /// Reads the text of a key file: 64 hexadecimal digits, white space around them.
+    /// Parses a key file: 64 hexadecimal digits, with optional white space around them.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let mut key = [0; KEY_LEN];
         hex::decode_to_slice(input::trim(text), &mut key).map_err(|_| Error::KeyText)?;
@@ -32,7 +32,7 @@ impl MasterKey {
         hex::encode(rand::random::<[u8; KEY_LEN]>())
     }
 
-    /// The data key, encrypted: what is stored beside the backups of `service`.
+    /// Encrypts the data key of `service`, for storage next to its backups.
     pub fn wrap(&self, key: &DataKey, service: &str) -> Result<Vec<u8>, Error> {
         let nonce: [u8; NONCE_LEN] = rand::random();
         let payload = Payload {
@@ -45,7 +45,8 @@ impl MasterKey {
         Ok([&nonce[..], &sealed].concat())
     }
 
-    /// The data key of `service`. Fails where another master key wrapped it, or for another service.
+    /// Decrypts the data key of `service`. Fails if it was wrapped by another master key or for
+    /// another service.
     pub fn unwrap(&self, wrapped: &[u8], service: &str) -> Result<DataKey, Error> {
         let wrong = || Error::WrongKey(service.into());
         let (nonce, sealed) = wrapped.split_first_chunk::<NONCE_LEN>().ok_or_else(wrong)?;
@@ -65,14 +66,16 @@ impl MasterKey {
 pub struct DataKey([u8; KEY_LEN]);
 
 impl DataKey {
-    /// A key by chance.
+    /// Generates a random key.
     pub fn fresh() -> Self {
         Self(rand::random())
     }
 
-    /// The key of one object with `salt`, so that no two objects share a key and nonces may count from zero.
+    /// Derives the key of one object. No two objects share a key, so their nonces can count from
+    /// zero.
     pub(crate) fn derive(&self, salt: &[u8; 32]) -> [u8; KEY_LEN] {
-        // Inputs of one fixed length and a secret output: a plain hash serves as the function here.
+        // A plain hash is a safe key derivation here: the inputs have a fixed length and the output
+        // is secret.
         Sha256::new()
             .chain_update(self.0)
             .chain_update(salt)
@@ -91,6 +94,7 @@ mod tests {
         let other = MasterKey([2; 32]);
         let key = DataKey::fresh();
         let wrapped = master.wrap(&key, "a").unwrap();
+
         assert_eq!(master.unwrap(&wrapped, "a").unwrap().0, key.0);
         assert!(matches!(
             other.unwrap(&wrapped, "a"),

@@ -3,22 +3,31 @@
 //!
 //! `key` and `object` encrypt, `manifest` chains the backup files, `format` defines their content,
 //! `repository` keeps them in an object store, and `create` fills an archive from a node. `spool`
-//! holds a backup while it is verified, and `schedule` decides when one is due. `writer` and
-//! `continuity` keep a copy of a cluster out of the original's archive.
+//! holds a backup while it is verified. `writer` and `continuity` keep a copy of a cluster out of
+//! the original's archive. The console and the operator both manage their backups with `schedule`,
+//! `job`, `retention`, `target` and `events`.
+//!
+//! In names, a *part* is a backup file, a *base* is a full backup, and to *seal* is to compress and
+//! encrypt.
 //!
 //! Nothing in an archive is readable without the master key. Nothing is trusted until it has been
 //! authenticated and found in the chain of manifests. Only committed log entries are archived.
 
+#[doc(hidden)]
+pub mod compat;
 pub mod continuity;
 mod create;
 mod credentials;
 pub mod download;
 mod error;
+pub mod events;
 pub mod format;
+pub mod job;
 pub mod key;
 pub mod manifest;
 pub mod object;
 mod repository;
+pub mod retention;
 pub mod rules;
 pub mod schedule;
 pub mod scratch;
@@ -26,6 +35,7 @@ mod source;
 pub mod spool;
 pub mod stall;
 mod stores;
+pub mod target;
 mod upload;
 pub mod writer;
 
@@ -38,10 +48,10 @@ use pontoon_wal as wal;
 pub use repository::{ManifestCache, Repository};
 pub use source::Client;
 
-/// The name under which a console keeps its own database in its archive; no cluster has it.
+/// The name of the archive for the console's own database. No cluster has this ID.
 pub const CONSOLE: &str = "console";
 
-/// What of seven generations of that database is written on a day, Unix milliseconds.
+/// The object name for a backup of the console's database. There is one for each day of the week.
 pub fn generation(now_ms: u64) -> String {
     format!("db-{}", now_ms / 86_400_000 % 7)
 }

@@ -15,7 +15,7 @@ use pontoon_common::time::stamp;
 use super::key::DataKey;
 use super::{Error, object};
 
-/// A place in the Raft log.
+/// The position of an entry in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
     /// The term in which a leader proposed it.
@@ -24,42 +24,42 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// What a part holds.
+/// The kind of a backup file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 pub enum Kind {
-    /// A checkpoint of the store: all up to its last entry.
+    /// A full backup: a checkpoint of the store.
     Base,
-    /// Committed entries, from the first to the last.
+    /// A range of committed log entries.
     Log,
 }
 
-/// One object of the archive, as its manifest describes it.
+/// One backup file, as its manifest describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// Its name in the store.
     pub name: String,
-    /// What it holds.
+    /// Whether it is a full backup or a range of the log.
     pub kind: Kind,
-    /// Its first entry; of a base, its last.
+    /// Its first entry. For a full backup, this equals `last`.
     pub first: LogPosition,
     /// Its last entry.
     pub last: LogPosition,
-    /// Service time of the last entry, Unix milliseconds.
+    /// The cluster time of the last entry, in Unix milliseconds.
     pub last_time_ms: u64,
-    /// The digest of the data set after the last entry, where it was recorded, hexadecimal.
+    /// The digest of the data after the last entry, in hexadecimal, if it was recorded.
     pub digest: Option<String>,
-    /// Bytes as stored.
+    /// The stored size, in bytes.
     pub len: u64,
-    /// SHA-256 as stored, hexadecimal.
+    /// The SHA-256 of the stored bytes, in hexadecimal.
     pub sha256: String,
 }
 
-/// One link of the chain: one part.
+/// One element of the chain, which describes one backup file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Counts from 1.
+    /// The position in the chain, starting at 1.
     pub number: u64,
     /// The cluster that was backed up.
     pub cluster: String,
@@ -67,7 +67,7 @@ pub struct Manifest {
     pub timeline: u64,
     /// SHA-256 of the previous manifest as stored, hexadecimal; empty for the first ever.
     pub previous: String,
-    /// What it adds.
+    /// The backup file that this manifest adds.
     pub part: Part,
 }
 
@@ -86,7 +86,7 @@ impl Manifest {
         Ok(out)
     }
 
-    /// Reads what is stored as manifest `number`.
+    /// Decrypts and parses the stored manifest `number`.
     fn open(key: &DataKey, number: u64, sealed: &[u8]) -> Result<Self, Error> {
         let name = Self::name_of(number);
         let mut text = Vec::new();
@@ -100,40 +100,37 @@ pub fn hash(stored: &[u8]) -> String {
     hex::encode(Sha256::digest(stored))
 }
 
-/// The same, piece by piece.
+/// Computes [`hash`] incrementally.
 #[derive(Default)]
 pub struct Hasher(Sha256);
 
 impl Hasher {
-    /// Of nothing so far.
     pub fn new() -> Hasher {
         Hasher::default()
     }
 
-    /// Of this as well.
-    pub fn update(&mut self, piece: &[u8]) {
-        self.0.update(piece);
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
     }
 
-    /// Hexadecimal.
+    /// Returns the hash in hexadecimal.
     pub fn finish(self) -> String {
         hex::encode(self.0.finalize())
     }
 }
 
-/// A manifest as it was read.
+/// A manifest that was read from the store.
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// What it says.
     pub manifest: Manifest,
-    /// The hash of what is stored.
+    /// The hash of the stored bytes.
     pub hash: String,
-    /// What the store said of it: of one that is written over it says something else.
+    /// A fingerprint of the object's metadata, which changes if the object is overwritten.
     pub look: u64,
 }
 
 impl Link {
-    /// Opens what is stored as manifest `number`.
+    /// Decrypts and parses the stored manifest `number`.
     pub fn open(key: &DataKey, number: u64, sealed: &[u8], look: u64) -> Result<Link, Error> {
         Ok(Link {
             manifest: Manifest::open(key, number, sealed)?,
@@ -143,8 +140,8 @@ impl Link {
     }
 }
 
-/// The chain that `links` are by number, checked from its oldest. `seen` is the newest number that is known to have been
-/// written (kept outside the archive): an older archive was rolled back.
+/// Validates the chain in `links`, and returns its manifests, oldest first. `seen` is the newest
+/// number known to have been written, recorded outside the archive to detect a rollback.
 pub fn checked(
     cluster: &str,
     links: &BTreeMap<u64, &Link>,
@@ -154,35 +151,40 @@ pub fn checked(
     if found < seen {
         return Err(Error::RolledBack { found, seen });
     }
+
     let mut chain: Vec<Manifest> = Vec::new();
     let mut previous_hash: Option<&String> = None;
-    // A base may be of a standby that lagged, and what was archived before it reach further.
-    let mut reach: Option<LogPosition> = None;
+    // The highest position so far. A full backup from a lagging standby may end before it.
+    let mut end: Option<LogPosition> = None;
+
     for (&number, link) in links {
         let manifest = link.manifest.clone();
         let broken = |what| Err(Error::Broken { number, what });
         if manifest.number != number || manifest.cluster != cluster {
             return broken("it has another manifest number or belongs to another cluster");
         }
-        if let Some(before) = chain.last() {
-            if number != before.number + 1 {
-                return Err(Error::Missing(Manifest::name_of(before.number + 1)));
+
+        if let Some(previous) = chain.last() {
+            if number != previous.number + 1 {
+                return Err(Error::Missing(Manifest::name_of(previous.number + 1)));
             }
             if previous_hash != Some(&manifest.previous) {
                 return broken("the previous manifest has been replaced");
             }
-            if manifest.timeline < before.timeline {
+            if manifest.timeline < previous.timeline {
                 return broken("its timeline is older than that of the previous manifest");
             }
-            if let Some(what) = gap(reach.as_ref(), &manifest.part) {
+            if let Some(what) = discontinuity(end.as_ref(), &manifest.part) {
                 return broken(what);
             }
         }
-        reach = reach.max(Some(manifest.part.last));
+
+        end = end.max(Some(manifest.part.last));
         previous_hash = Some(&link.hash);
         chain.push(manifest);
     }
-    // What went by its age may leave log before the oldest base, which begins within it.
+
+    // After pruning, the chain may start with a log file, so the full backup can be anywhere in it.
     match chain.first() {
         Some(first) if chain.iter().all(|m| m.part.kind != Kind::Base) => Err(Error::Broken {
             number: first.number,
@@ -244,8 +246,8 @@ impl std::fmt::Display for Coverage {
     }
 }
 
-/// The number of the first manifest that is kept where nothing before `from_ms` has to be restored: of the newest base that is
-/// no newer, or of the log that goes on from it. `chain` was checked.
+/// The number of the first manifest needed to restore `from_ms` or later: that of the newest full
+/// backup up to that time, or of an earlier log file that continues it. `chain` must be valid.
 pub fn first_kept(chain: &[Manifest], from_ms: u64) -> Option<u64> {
     let bases = chain.iter().filter(|m| m.part.kind == Kind::Base);
     let base = bases
@@ -256,19 +258,19 @@ pub fn first_kept(chain: &[Manifest], from_ms: u64) -> Option<u64> {
     log.map(|m| m.number).chain([base.number]).min()
 }
 
-/// What is wrong where `part` follows parts that reach up to `reach`.
-fn gap(reach: Option<&LogPosition>, part: &Part) -> Option<&'static str> {
+/// Explains why `part` cannot follow files that end at `end`; `None` if it can.
+fn discontinuity(end: Option<&LogPosition>, part: &Part) -> Option<&'static str> {
     if part.last < part.first {
         return Some("its last entry is before its first");
     }
     match part.kind {
-        // A base is cut at a standby while log is archived: its place may be anywhere in what is covered.
+        // A full backup depends on no other file, so any position is valid.
         Kind::Base => None,
-        Kind::Log => match reach {
-            Some(reach) if part.first.index > reach.index + 1 => {
+        Kind::Log => match end {
+            Some(end) if part.first.index > end.index + 1 => {
                 Some("log entries before it are missing")
             }
-            Some(reach) if part.last.term < reach.term => {
+            Some(end) if part.last.term < end.term => {
                 Some("its term is older than that of the log before it")
             }
             _ => None,
@@ -276,8 +278,8 @@ fn gap(reach: Option<&LogPosition>, part: &Part) -> Option<&'static str> {
     }
 }
 
-/// Holds a stored object, by its hash and length, against its description. `others` are the descriptions of the whole
-/// chain, so that an object in another's place is named.
+/// Compares the hash and length of a stored object with its manifest. `others` are all files of the
+/// chain, so that the error can name the file that it was swapped with.
 pub fn check_stored<'a>(
     part: &Part,
     found: &str,
@@ -305,12 +307,12 @@ mod tests {
     use super::*;
 
     fn part(kind: Kind, first: u64, last: u64, stored: &[u8]) -> Part {
-        let place = |index| LogPosition { term: 1, index };
+        let position = |index| LogPosition { term: 1, index };
         Part {
             name: format!("part/{last}"),
             kind,
-            first: place(first),
-            last: place(last),
+            first: position(first),
+            last: position(last),
             last_time_ms: last * 1000,
             digest: None,
             len: stored.len() as u64,
@@ -352,7 +354,7 @@ mod tests {
         checked(cluster, &links, seen)
     }
 
-    fn sound() -> Vec<Part> {
+    fn valid_parts() -> Vec<Part> {
         vec![
             part(Kind::Base, 10, 10, b"base"),
             part(Kind::Log, 11, 20, b"one"),
@@ -361,27 +363,29 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_chain_is_read() {
+    fn a_valid_chain_is_read() {
         let key = DataKey::fresh();
-        let chain = read_chain(&key, "c", &chain_of(&key, sound()), 3).unwrap();
+        let chain = read_chain(&key, "c", &chain_of(&key, valid_parts()), 3).unwrap();
         assert_eq!(
             chain.into_iter().map(|m| m.part).collect::<Vec<_>>(),
-            sound()
+            valid_parts()
         );
     }
 
     #[test]
-    fn a_base_of_a_standby_that_lagged_is_no_gap() {
+    fn a_full_backup_from_a_lagging_standby_is_not_a_gap() {
         let key = DataKey::fresh();
-        let mut parts = sound();
+        let mut parts = valid_parts();
         parts.push(part(Kind::Base, 25, 25, b"newer base"));
         parts.push(part(Kind::Log, 31, 40, b"three"));
         let stored = chain_of(&key, parts);
         let chain = read_chain(&key, "c", &stored, 5).unwrap();
-        // The log that the newer base begins within is kept with it.
+
+        // The log file that spans the newer full backup is kept with it.
         assert_eq!(first_kept(&chain, 25_000), Some(3));
         assert_eq!(first_kept(&chain, 24_999), Some(1));
         assert_eq!(first_kept(&chain, 9_999), None);
+
         let kept: BTreeMap<u64, Vec<u8>> = stored.into_iter().filter(|(n, _)| *n >= 3).collect();
         assert_eq!(read_chain(&key, "c", &kept, 5).unwrap().len(), 3);
         let only_log = kept.into_iter().filter(|(n, _)| *n == 3).collect();
@@ -395,7 +399,7 @@ mod tests {
     #[test]
     fn a_wrong_chain_is_refused() {
         let key = DataKey::fresh();
-        let good = chain_of(&key, sound());
+        let good = chain_of(&key, valid_parts());
         let read = |stored: &BTreeMap<u64, Vec<u8>>| read_chain(&key, "c", stored, 3);
         let changed = |number: u64, sealed: Option<Vec<u8>>| {
             let mut stored = good.clone();
@@ -403,7 +407,8 @@ mod tests {
             stored.extend(sealed.map(|sealed| (number, sealed)));
             stored
         };
-        // Missing: within, first, last.
+
+        // A manifest is missing: in the middle, at the start, at the end.
         assert!(matches!(read(&changed(2, None)), Err(Error::Missing(_))));
         assert!(matches!(
             read(&changed(1, None)),
@@ -413,14 +418,15 @@ mod tests {
             read(&changed(3, None)),
             Err(Error::RolledBack { found: 2, seen: 3 })
         ));
-        // Another's manifest in its place; its own, cut and changed.
+
+        // A manifest is replaced by another, truncated, or modified.
         assert!(matches!(
             read(&changed(2, Some(good[&3].clone()))),
             Err(Error::Tampered(_))
         ));
-        let cut = good[&2][..40].to_vec();
+        let truncated = good[&2][..40].to_vec();
         assert!(matches!(
-            read(&changed(2, Some(cut))),
+            read(&changed(2, Some(truncated))),
             Err(Error::Truncated(_))
         ));
         let mut flipped = good[&2].clone();
@@ -429,12 +435,14 @@ mod tests {
             read(&changed(2, Some(flipped))),
             Err(Error::Tampered(_))
         ));
-        // A valid one of the same number, of an older history.
-        let older = chain_of(&key, sound())[&2].clone();
+
+        // A manifest is replaced by a valid one with the same number from another chain.
+        let older = chain_of(&key, valid_parts())[&2].clone();
         assert!(matches!(
             read(&changed(2, Some(older))),
             Err(Error::Broken { .. })
         ));
+
         assert!(matches!(
             read_chain(&key, "d", &good, 3),
             Err(Error::Broken { number: 1, .. })
@@ -448,17 +456,17 @@ mod tests {
     #[test]
     fn log_must_continue() {
         let key = DataKey::fresh();
-        let mut parts = sound();
+        let mut parts = valid_parts();
         parts[2].first.index = 22;
         let read = read_chain(&key, "c", &chain_of(&key, parts), 0);
         assert!(matches!(read, Err(Error::Broken { number: 3, .. })));
-        let read = read_chain(&key, "c", &chain_of(&key, sound()[1..].to_vec()), 0);
+        let read = read_chain(&key, "c", &chain_of(&key, valid_parts()[1..].to_vec()), 0);
         assert!(matches!(read, Err(Error::Broken { number: 1, .. })));
     }
 
     #[test]
-    fn a_stored_part_is_held_against_its_description() {
-        let parts = sound();
+    fn a_stored_file_is_compared_with_its_manifest() {
+        let parts = valid_parts();
         let check =
             |stored: &[u8]| check_stored(&parts[1], &hash(stored), stored.len() as u64, &parts);
         assert!(check(b"one").is_ok());

@@ -12,17 +12,18 @@ use aes_gcm::aead::Payload;
 use super::Error;
 use super::key::DataKey;
 
-/// What every object begins with.
+/// The first bytes of every object.
 const MAGIC: &[u8; 8] = b"PTPART1\n";
-/// Plain bytes of a chunk.
+/// The size of a chunk before encryption.
 const CHUNK_LEN: usize = 64 << 10;
-/// What authentication adds to a chunk.
+/// The size of a chunk's authentication tag.
 const TAG_LEN: usize = 16;
-/// How much zstd compresses. At its default, 3, a block of values that do not compress took 2.5 ms, in which writes waited for the core.
+/// The zstd level. At the default of 3, an incompressible block took 2.5 ms, during which writes
+/// waited for the CPU.
 const LEVEL: i32 = 1;
 
 fn stream(key: &DataKey, salt: &[u8; 32]) -> StreamBE32<Aes256Gcm> {
-    // The key is this object's alone, so the nonce may be zeros and the counter.
+    // Each object has its own key, so the nonce can be just the chunk counter.
     StreamBE32::new(&key.derive(salt).into(), &Default::default())
 }
 
@@ -36,8 +37,10 @@ pub fn seal(key: &DataKey, name: &str, mut plain: impl Read, out: impl Write) ->
         chunk: Vec::with_capacity(CHUNK_LEN),
         count: 0,
     };
+
     sealer.out.write_all(MAGIC)?;
     sealer.out.write_all(&salt)?;
+
     let mut zstd = zstd::Encoder::new(&mut sealer, LEVEL)?;
     io::copy(&mut plain, &mut zstd)?;
     zstd.finish()?;
@@ -54,16 +57,17 @@ struct Sealer<'a, W> {
 }
 
 impl<W: Write> Sealer<'_, W> {
-    fn emit(&mut self, last: bool) -> io::Result<()> {
+    fn emit(&mut self, is_last: bool) -> io::Result<()> {
         let payload = Payload {
             msg: &self.chunk,
             aad: self.name.as_bytes(),
         };
         let sealed = self
             .stream
-            .encrypt(self.count, last, payload)
+            .encrypt(self.count, is_last, payload)
             .map_err(|_| io::Error::other("the backup file is too large"))?;
         self.out.write_all(&sealed)?;
+
         self.chunk.clear();
         self.count = self
             .count
@@ -75,7 +79,8 @@ impl<W: Write> Sealer<'_, W> {
 
 impl<W: Write> Write for Sealer<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A full chunk waits until more comes: the last one is marked as such.
+        // A full chunk is held until more data arrives, because the last chunk must be marked as
+        // such.
         if self.chunk.len() == CHUNK_LEN {
             self.emit(false)?;
         }
@@ -89,8 +94,8 @@ impl<W: Write> Write for Sealer<'_, W> {
     }
 }
 
-/// Reads the object `name` back into `out`. What was written before an error is returned is authentic, but
-/// not whole: the caller discards it.
+/// Decrypts the object `name` into `out`. After an error, the output is authentic but incomplete,
+/// and the caller must discard it.
 pub fn open(
     key: &DataKey,
     name: &str,
@@ -107,40 +112,44 @@ pub fn open(
     if magic != MAGIC {
         return Err(Error::Tampered(name.into()));
     }
+
     let stream = stream(key, salt);
     let mut zstd = zstd::stream::write::Decoder::new(out).map_err(failed)?;
     let mut chunk = vec![0; CHUNK_LEN + TAG_LEN];
     let mut next = vec![0; CHUNK_LEN + TAG_LEN];
     let mut len = read_full(&mut sealed, &mut chunk).map_err(failed)?;
+
     for count in 0.. {
-        let following = read_full(&mut sealed, &mut next).map_err(failed)?;
-        let last = following == 0;
+        let next_len = read_full(&mut sealed, &mut next).map_err(failed)?;
+        let is_last = next_len == 0;
         let payload = |msg| Payload {
             msg,
             aad: name.as_bytes(),
         };
         let plain = stream
-            .decrypt(count, last, payload(&chunk[..len]))
+            .decrypt(count, is_last, payload(&chunk[..len]))
             .map_err(|_| {
-                // A sound chunk that is not marked as the last one: the object ends early.
-                let cut = last && stream.decrypt(count, false, payload(&chunk[..len])).is_ok();
-                if cut || len < TAG_LEN {
+                // If the chunk is valid but not marked as the last one, the object was truncated.
+                let is_truncated =
+                    is_last && stream.decrypt(count, false, payload(&chunk[..len])).is_ok();
+                if is_truncated || len < TAG_LEN {
                     Error::Truncated(name.into())
                 } else {
                     Error::Tampered(name.into())
                 }
             })?;
+
         zstd.write_all(&plain).map_err(failed)?;
-        if last {
+        if is_last {
             return zstd.flush().map_err(failed);
         }
         std::mem::swap(&mut chunk, &mut next);
-        len = following;
+        len = next_len;
     }
     Ok(())
 }
 
-/// Reads until `buffer` is full or the input ends; the bytes read.
+/// Reads until `buffer` is full or the input ends. Returns the number of bytes read.
 fn read_full(input: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut len = 0;
     while len < buffer.len() {
@@ -158,7 +167,7 @@ fn read_full(input: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
 mod tests {
     use super::*;
 
-    fn noise(len: usize) -> Vec<u8> {
+    fn random_bytes(len: usize) -> Vec<u8> {
         (0..len).map(|_| rand::random()).collect()
     }
 
@@ -174,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn any_length_comes_back() {
+    fn any_length_round_trips() {
         let key = DataKey::fresh();
         for len in [0, 1, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 5 * CHUNK_LEN] {
-            let plain = noise(len);
+            let plain = random_bytes(len);
             assert_eq!(
                 opened(&key, "p", &sealed(&key, "p", &plain)).unwrap(),
                 plain
@@ -186,9 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_cut_or_foreign_part_is_refused() {
+    fn a_changed_truncated_or_foreign_object_is_refused() {
         let key = DataKey::fresh();
-        let whole = sealed(&key, "p", &noise(3 * CHUNK_LEN));
+        let whole = sealed(&key, "p", &random_bytes(3 * CHUNK_LEN));
         for at in [0, 20, 40, 50_000, whole.len() - 1] {
             let mut changed = whole.clone();
             changed[at] ^= 1;
@@ -197,6 +206,7 @@ mod tests {
                 "{at}"
             );
         }
+
         let chunk = CHUNK_LEN + TAG_LEN;
         for len in [0, 39, 40, 40 + chunk, 40 + 2 * chunk] {
             assert!(
@@ -205,12 +215,14 @@ mod tests {
             );
         }
         assert!(opened(&key, "p", &whole[..whole.len() - 1]).is_err());
+
         assert!(matches!(opened(&key, "q", &whole), Err(Error::Tampered(_))));
         assert!(matches!(
             opened(&DataKey::fresh(), "p", &whole),
             Err(Error::Tampered(_))
         ));
-        // Two chunks exchanged.
+
+        // Swap two chunks.
         let mut exchanged = whole[..40].to_vec();
         exchanged.extend_from_slice(&whole[40 + chunk..40 + 2 * chunk]);
         exchanged.extend_from_slice(&whole[40..40 + chunk]);

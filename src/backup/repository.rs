@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path as File, PathBuf};
+use std::path::{Path as FsPath, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -24,23 +24,22 @@ use pontoon_common::limits;
 
 use super::key::{DataKey, MasterKey};
 use super::manifest::{self, Link, Manifest, Part};
-use super::scratch::check_room;
-use super::stores::{Location, folder_of, store_of, store_with};
+use super::stores::{Location, local_dir, store_of, store_with};
 use super::upload::Upload;
 use super::{Error, StoreCredentials};
 
-/// How often a reader starts over because the archive was pruned under it. Beyond: it fails.
+/// The most attempts of a reader whose archive is pruned while it reads.
 const READ_ATTEMPTS_MAX: u32 = 5;
 /// Bytes of a backup file that one request fetches. The timeout applies to each request.
 const FETCH_LEN: u64 = 8 << 20;
 /// A draft in a directory is synced after this many bytes.
 const SYNC_LEN: u64 = 512 * 1024;
-/// Manifests that are asked for at once.
-const MANIFESTS_AT_ONCE: usize = 32;
-/// In the names of a console's parts and drafts, before the number of its run.
-const OF_CONSOLE: &str = "-console-";
+/// The most manifests that are fetched concurrently.
+const CONCURRENT_READS_MAX: usize = 32;
+/// Marks the files that a console or operator writes. The ID of its run follows.
+const RUN_MARKER: &str = "-console-";
 
-/// A part that is being sealed. Dropped, it is gone.
+/// A backup file that is being written, called a draft. Dropping it discards the file.
 pub(super) enum PendingUpload {
     /// A file in an archive that is a directory.
     Local(NamedTempFile),
@@ -48,7 +47,7 @@ pub(super) enum PendingUpload {
 }
 
 impl PendingUpload {
-    /// Writes its content. Writing blocks.
+    /// Returns a blocking writer for the file's content.
     pub fn writer(&self) -> io::Result<Box<dyn Write + Send>> {
         Ok(match self {
             PendingUpload::Local(file) => {
@@ -66,8 +65,8 @@ impl PendingUpload {
     }
 }
 
-/// The manifests of an archive as they were last read, by number: a chain that was checked. Those that are there as they were are not
-/// read again: a log that is archived every few minutes has thousands.
+/// The last valid chain that was read from an archive, by manifest number. Unchanged manifests are
+/// not read again, because an archive can have thousands.
 #[derive(Default)]
 pub struct ManifestCache(tokio::sync::Mutex<BTreeMap<u64, Link>>);
 
@@ -82,32 +81,34 @@ impl ManifestCache {
 /// The archive of a service.
 pub struct Repository {
     store: Arc<dyn ObjectStore>,
-    /// Where it is, if that is a folder of this machine.
-    folder: Option<PathBuf>,
+    /// The store's directory, unless it is remote.
+    dir: Option<PathBuf>,
     root: Path,
     service: String,
     pub key: DataKey,
-    known: Arc<ManifestCache>,
-    /// What the names of its parts end with.
-    mark: String,
-    /// Bytes of parts that were brought here, and that a restore needs; 0 while that is not known.
+    cache: Arc<ManifestCache>,
+    /// The suffix for the names of new backup files.
+    suffix: String,
+    /// The bytes of backup files that have been downloaded.
     read: AtomicU64,
+    /// The bytes that the current restore must download; 0 if unknown.
     needed: AtomicU64,
 }
 
 impl Repository {
-    /// Opens the archive of `service` (its cluster's id) below `url`: a folder's path, or s3://bucket/path, az://, gs:// with
-    /// what the provider's own environment variables say. With `make`, a service that has none yet gets one.
+    /// Opens the archive of `service`, a cluster ID. `url` is a directory, or an `s3://`, `az://`
+    /// or `gs://` URL that the provider's environment variables configure. With `create`, a missing
+    /// archive is created.
     ///
     /// # Errors
-    /// When the store does not answer, the master key is another, or there is no archive.
+    /// When the store is unreachable, the master key is wrong, or there is no archive.
     pub async fn open(
         url: &str,
         master: &MasterKey,
         service: &str,
-        make: bool,
+        create: bool,
     ) -> Result<Repository, Error> {
-        Repository::open_in(store_of(url)?, url, master, service, make).await
+        Repository::open_in(store_of(url)?, url, master, service, create).await
     }
 
     /// Opens an archive in a remote store with `credentials` instead of the environment variables.
@@ -119,9 +120,9 @@ impl Repository {
         credentials: &StoreCredentials,
         master: &MasterKey,
         service: &str,
-        make: bool,
+        create: bool,
     ) -> Result<Repository, Error> {
-        Repository::open_in(store_with(url, credentials)?, url, master, service, make).await
+        Repository::open_in(store_with(url, credentials)?, url, master, service, create).await
     }
 
     async fn open_in(
@@ -129,18 +130,18 @@ impl Repository {
         url: &str,
         master: &MasterKey,
         service: &str,
-        make: bool,
+        create: bool,
     ) -> Result<Repository, Error> {
         let root = base.join(service);
-        let at = root.clone().join("key");
-        let key = match store.get(&at).await {
+        let location = root.clone().join("key");
+        let key = match store.get(&location).await {
             Ok(found) => master.unwrap(&found.bytes().await?, service)?,
-            Err(object_store::Error::NotFound { .. }) if make => {
+            Err(object_store::Error::NotFound { .. }) if create => {
                 let key = DataKey::fresh();
                 let wrapped = master.wrap(&key, service)?;
-                // Not over another's, which came in between.
+                // Never overwrite a key that another process has created meanwhile.
                 let new = PutMode::Create.into();
-                store.put_opts(&at, wrapped.into(), new).await?;
+                store.put_opts(&location, wrapped.into(), new).await?;
                 key
             }
             Err(object_store::Error::NotFound { .. }) => {
@@ -150,31 +151,32 @@ impl Repository {
             }
             Err(error) => return Err(error.into()),
         };
+
         Ok(Repository {
             store,
-            folder: folder_of(url).map(PathBuf::from),
+            dir: local_dir(url).map(PathBuf::from),
             root,
             service: service.to_string(),
             key,
-            known: Arc::default(),
-            mark: String::new(),
+            cache: Arc::default(),
+            suffix: String::new(),
             read: AtomicU64::new(0),
             needed: AtomicU64::new(0),
         })
     }
 
-    /// The same, with what others read of its manifests.
+    /// Uses a manifest cache that is shared with other readers of this archive.
     #[must_use]
-    pub fn knowing(self, known: Arc<ManifestCache>) -> Repository {
-        Repository { known, ..self }
+    pub fn knowing(self, cache: Arc<ManifestCache>) -> Repository {
+        Repository { cache, ..self }
     }
 
     /// Marks new backup files as those of the one console or operator that maintains this archive.
     /// `run` must differ after each restart; see [`Repository::remove_unfinished`].
     #[must_use]
     pub fn of_console(self, run: u32) -> Repository {
-        let mark = format!("{OF_CONSOLE}{run:08x}");
-        Repository { mark, ..self }
+        let suffix = format!("{RUN_MARKER}{run:08x}");
+        Repository { suffix, ..self }
     }
 
     /// The services that have an archive below `url`.
@@ -188,11 +190,11 @@ impl Repository {
             .collect())
     }
 
-    /// Has the key of a service's archive open by the master key `new` instead of `old`; false where there is none. What was broken off
-    /// can be done again.
+    /// Rotates the master key of a service's archive from `old` to `new`. Returns false if there is
+    /// no archive. An interrupted rotation can be repeated.
     ///
     /// # Errors
-    /// When neither opens it, or the store fails.
+    /// When neither key opens the archive, or the store fails.
     pub async fn rewrap(
         url: &str,
         service: &str,
@@ -223,56 +225,60 @@ impl Repository {
         old: &MasterKey,
         new: &MasterKey,
     ) -> Result<bool, Error> {
-        let at = base.join(service).join("key");
-        let wrapped = match store.get(&at).await {
+        let location = base.join(service).join("key");
+        let wrapped = match store.get(&location).await {
             Ok(found) => found.bytes().await?,
             Err(object_store::Error::NotFound { .. }) => return Ok(false),
             Err(error) => return Err(error.into()),
         };
+
         if new.unwrap(&wrapped, service).is_err() {
             let key = old.unwrap(&wrapped, service)?;
-            store.put(&at, new.wrap(&key, service)?.into()).await?;
+            store
+                .put(&location, new.wrap(&key, service)?.into())
+                .await?;
         }
         Ok(true)
     }
 
-    /// Keeps something small under a name, sealed as parts are; what had that name before is replaced.
+    /// Encrypts and stores a small object, replacing any other of that name.
     ///
     /// # Errors
-    /// When the store does not take it.
+    /// When the store fails.
     pub async fn keep(&self, name: &str, plain: &[u8]) -> Result<(), Error> {
         let mut sealed = Vec::new();
         super::object::seal(&self.key, name, plain, &mut sealed)
             .map_err(|e| Error::Io(name.into(), e))?;
-        self.store.put(&self.at(name), sealed.into()).await?;
+        self.store.put(&self.path_of(name), sealed.into()).await?;
         Ok(())
     }
 
-    /// What is kept under a name.
+    /// Reads an object that [`Repository::keep`] stored.
     ///
     /// # Errors
-    /// When there is nothing, or it is not what was kept.
+    /// When the object is missing or has been tampered with.
     pub async fn kept(&self, name: &str) -> Result<Vec<u8>, Error> {
-        let sealed = self.store.get(&self.at(name)).await?.bytes().await?;
+        let sealed = self.store.get(&self.path_of(name)).await?.bytes().await?;
         let mut plain = Vec::new();
         super::object::open(&self.key, name, &sealed[..], &mut plain)?;
         Ok(plain)
     }
 
-    /// The names under which something is kept, with when that was, Unix milliseconds, the newest first.
+    /// Lists the small objects whose names start with `prefix`, newest first, each with its
+    /// modification time in Unix milliseconds.
     ///
     /// # Errors
     /// When the store does not answer.
     pub async fn kept_names(&self, prefix: &str) -> Result<Vec<(String, u64)>, Error> {
-        let below = self.store.list_with_delimiter(Some(&self.root)).await?;
-        let named = below.objects.iter().filter_map(|o| {
+        let listing = self.store.list_with_delimiter(Some(&self.root)).await?;
+        let named = listing.objects.iter().filter_map(|o| {
             let name = o.location.filename()?.to_string();
-            let at = u64::try_from(o.last_modified.timestamp_millis()).ok()?;
-            name.starts_with(prefix).then_some((name, at))
+            let modified_ms = u64::try_from(o.last_modified.timestamp_millis()).ok()?;
+            name.starts_with(prefix).then_some((name, modified_ms))
         });
-        let mut all: Vec<_> = named.collect();
-        all.sort_unstable_by_key(|(_, at)| std::cmp::Reverse(*at));
-        Ok(all)
+        let mut names: Vec<_> = named.collect();
+        names.sort_unstable_by_key(|(_, modified_ms)| std::cmp::Reverse(*modified_ms));
+        Ok(names)
     }
 
     /// Starts counting the progress of a restore that reads `needed` bytes.
@@ -281,7 +287,7 @@ impl Repository {
         self.needed.store(needed, Relaxed);
     }
 
-    /// How far a restore from it has come, for people; empty where there is none.
+    /// Describes the progress of the current restore; empty if there is none.
     pub fn progress(&self) -> String {
         let read = self.read.load(Relaxed);
         let needed = self.needed.load(Relaxed);
@@ -293,47 +299,49 @@ impl Repository {
         }
     }
 
-    /// Whose archive it is.
+    /// The ID of the cluster that the archive belongs to.
     pub fn service(&self) -> &str {
         &self.service
     }
 
     /// The store's directory, unless it is remote.
-    pub(super) fn directory(&self) -> Option<&File> {
-        self.folder.as_deref()
+    pub(super) fn directory(&self) -> Option<&FsPath> {
+        self.dir.as_deref()
     }
 
-    fn at(&self, name: &str) -> Path {
+    fn path_of(&self, name: &str) -> Path {
         name.split('/')
-            .fold(self.root.clone(), |at, part| at.join(part))
+            .fold(self.root.clone(), |location, part| location.join(part))
     }
 
-    /// The chain of manifests, checked. `seen` is the newest that is known to have been written.
+    /// Reads and validates the chain of manifests. `seen` is the newest known to have been written.
     ///
     /// # Errors
-    /// When it was tampered with, is not whole, or is older than `seen`.
+    /// When the chain has been tampered with, is incomplete, or ends before `seen`.
     pub async fn chain(&self, seen: u64) -> Result<Vec<Manifest>, Error> {
         Ok(self.chain_and_hash(seen).await?.0)
     }
 
-    /// The same, and the hash of the newest.
+    /// Like [`Repository::chain`], but also returns the hash of the newest manifest.
     async fn chain_and_hash(&self, seen: u64) -> Result<(Vec<Manifest>, String), Error> {
-        // Who reads it at the same time waits, and finds what is read here.
-        let mut known = self.known.0.lock().await;
+        // Concurrent readers wait for the lock, and then find these manifests in the cache.
+        let mut cache = self.cache.0.lock().await;
         let mut found = self.manifests().await?;
+
         for _ in 1..READ_ATTEMPTS_MAX {
             let listed: BTreeSet<Path> = found.iter().map(|meta| meta.location.clone()).collect();
-            let error = match self.chain_of(found, &mut known, seen).await {
+            let error = match self.chain_of(found, &mut cache, seen).await {
                 Err(error @ (Error::Broken { .. } | Error::RolledBack { .. })) => error,
                 done => return done,
             };
+
             // A full backup may have been added, and all before it pruned, since the listing.
             found = self.manifests().await?;
             if found.iter().all(|meta| listed.contains(&meta.location)) {
                 return Err(error);
             }
         }
-        self.chain_of(found, &mut known, seen).await
+        self.chain_of(found, &mut cache, seen).await
     }
 
     /// Handles the `error` of a reader. If pruning removed a backup file that it needed, returns
@@ -347,11 +355,13 @@ impl Repository {
         let Error::Missing(name) = &error else {
             return Err(error);
         };
+
         // Pruning removes a manifest before its file, so a file that is still listed was lost.
         let chain = self.chain(seen).await?;
         if chain.iter().any(|manifest| manifest.part.name == *name) {
             return Err(error);
         }
+
         if *attempts == READ_ATTEMPTS_MAX {
             return Err(Error::Reach(format!(
                 "the archive was pruned {attempts} times while it was being read; try again"
@@ -361,17 +371,17 @@ impl Repository {
         Ok(chain)
     }
 
-    /// The object at `at`, if it exists.
-    async fn find(&self, at: &Path) -> Result<Option<ObjectMeta>, Error> {
-        match self.store.head(at).await {
+    /// The object at `location`, if it exists.
+    async fn find(&self, location: &Path) -> Result<Option<ObjectMeta>, Error> {
+        match self.store.head(location).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             found => Ok(Some(found?)),
         }
     }
 
     /// Removes an object, unless another process that prunes the archive was faster.
-    async fn delete(&self, at: &Path) -> Result<(), Error> {
-        match self.store.delete(at).await {
+    async fn delete(&self, location: &Path) -> Result<(), Error> {
+        match self.store.delete(location).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             deleted => Ok(deleted?),
         }
@@ -386,7 +396,8 @@ impl Repository {
             if below == above {
                 continue;
             }
-            if let Some(added) = self.find(&self.at(&Manifest::name_of(above))).await? {
+
+            if let Some(added) = self.find(&self.path_of(&Manifest::name_of(above))).await? {
                 listed.insert(above, added);
                 continue;
             }
@@ -400,15 +411,16 @@ impl Repository {
     }
 
     async fn manifests(&self) -> Result<Vec<ObjectMeta>, Error> {
-        let folder = self.at("manifest");
-        Ok(self.store.list(Some(&folder)).try_collect().await?)
+        let dir = self.path_of("manifest");
+        Ok(self.store.list(Some(&dir)).try_collect().await?)
     }
 
-    /// The chain and its newest hash, of the manifests that were `found`; the oldest may have been pruned since.
+    /// Reads the manifests in the listing `found`, of which the oldest may have been pruned since.
+    /// Returns the chain and the hash of its newest manifest.
     async fn chain_of(
         &self,
         found: Vec<ObjectMeta>,
-        known: &mut BTreeMap<u64, Link>,
+        cache: &mut BTreeMap<u64, Link>,
         seen: u64,
     ) -> Result<(Vec<Manifest>, String), Error> {
         let mut listed = BTreeMap::new();
@@ -420,45 +432,54 @@ impl Repository {
             listed.insert(number, meta);
         }
         self.close_gaps(&mut listed).await?;
-        let mut there: BTreeSet<u64> = listed.keys().copied().collect();
+
+        let mut present: BTreeSet<u64> = listed.keys().copied().collect();
         let mut reads = Vec::new();
         for (number, meta) in listed {
-            let look = look_of(&meta);
-            if known.get(&number).is_none_or(|link| link.look != look) {
+            let fingerprint = fingerprint_of(&meta);
+            if cache
+                .get(&number)
+                .is_none_or(|link| link.look != fingerprint)
+            {
                 let store = self.store.clone();
                 reads.push(async move {
                     let sealed = match store.get(&meta.location).await {
                         Err(object_store::Error::NotFound { .. }) => None,
                         found => Some(found?.bytes().await?),
                     };
-                    Ok::<_, Error>((number, look, sealed))
+                    Ok::<_, Error>((number, fingerprint, sealed))
                 });
             }
         }
-        // One after the other takes a store longer than the log has until it is archived again.
+
+        // Reading them sequentially could take longer than the archiving interval.
         let read: Vec<_> = stream::iter(reads)
-            .buffer_unordered(MANIFESTS_AT_ONCE)
+            .buffer_unordered(CONCURRENT_READS_MAX)
             .try_collect()
             .await?;
-        // The oldest are pruned first: with one that is gone, those before it are.
+
+        // Pruning removes the oldest first, so all manifests before a missing one are gone too.
         let gone = read.iter().filter(|(.., sealed)| sealed.is_none());
         let pruned = gone.map(|(number, ..)| *number).max();
         // Pruning keeps the newest manifest, so an empty chain means that there is a newer one.
-        if let Some(number) = pruned.filter(|number| there.last() == Some(number) && *number > seen)
+        if let Some(number) =
+            pruned.filter(|number| present.last() == Some(number) && *number > seen)
         {
             let what = "it was removed while it was being read";
             return Err(Error::Broken { number, what });
         }
-        there.retain(|number| Some(*number) > pruned);
+        present.retain(|number| Some(*number) > pruned);
+
         let mut new = BTreeMap::new();
-        for (number, look, sealed) in read {
-            if let Some(sealed) = sealed.filter(|_| there.contains(&number)) {
-                new.insert(number, Link::open(&self.key, number, &sealed, look)?);
+        for (number, fingerprint, sealed) in read {
+            if let Some(sealed) = sealed.filter(|_| present.contains(&number)) {
+                new.insert(number, Link::open(&self.key, number, &sealed, fingerprint)?);
             }
         }
+
         let (chain, hash) = {
-            let stays = |number: &u64| there.contains(number) && !new.contains_key(number);
-            let old = known.iter().filter(|(number, _)| stays(number));
+            let stays = |number: &u64| present.contains(number) && !new.contains_key(number);
+            let old = cache.iter().filter(|(number, _)| stays(number));
             let links = old.chain(&new).map(|(number, link)| (*number, link));
             let links: BTreeMap<u64, &Link> = links.collect();
             let newest = links.values().next_back();
@@ -466,45 +487,52 @@ impl Repository {
             let chain = manifest::checked(&self.service, &links, seen)?;
             (chain, hash)
         };
-        known.retain(|number, _| there.contains(number));
-        known.extend(new);
+
+        cache.retain(|number, _| present.contains(number));
+        cache.extend(new);
         Ok((chain, hash))
     }
 
-    /// A name for a new part that begins at a log index.
+    /// A unique name for a backup file that starts at the log index `index`.
     pub(super) fn part_name(&self, index: u64, kind: &str) -> String {
-        let own = rand::random::<u32>();
-        format!("part/{index:020}-{kind}-{own:08x}{}", self.mark)
+        let random = rand::random::<u32>();
+        format!("part/{index:020}-{kind}-{random:08x}{}", self.suffix)
     }
 
-    /// A file for a part that is being sealed. An archive that is a folder has it there from the start: a copy would leave all of it to one
-    /// sync, which everybody who syncs on that disk would wait for.
+    /// Creates the draft of a backup file. In a local archive, it is written in place and synced
+    /// gradually. Copying it there would need one large sync, which stalls other syncs on that
+    /// disk.
     pub(super) fn draft(&self, name: &str, len_max: u64) -> io::Result<PendingUpload> {
-        let Some(folder) = &self.folder else {
+        let Some(dir) = &self.dir else {
             return Ok(PendingUpload::Remote(Upload::new(
                 self.store.clone(),
-                self.at(name),
+                self.path_of(name),
                 len_max,
             )));
         };
-        let parts = folder.join(self.at("part").as_ref());
+
+        let parts = dir.join(self.path_of("part").as_ref());
         std::fs::create_dir_all(&parts)?;
-        // As readable as the rest of the archive.
-        let open = std::fs::Permissions::from_mode(0o666);
-        let mut named = tempfile::Builder::new();
-        named.prefix("draft-").suffix(&self.mark).permissions(open);
-        Ok(PendingUpload::Local(named.tempfile_in(parts)?))
+        // Use the permissions of the archive's other files, not the private ones of a temporary
+        // file.
+        let permissions = std::fs::Permissions::from_mode(0o666);
+        let mut builder = tempfile::Builder::new();
+        builder
+            .prefix("draft-")
+            .suffix(&self.suffix)
+            .permissions(permissions);
+        Ok(PendingUpload::Local(builder.tempfile_in(parts)?))
     }
 
-    /// Checks that a file of `len` bytes leaves room in an archive that is a folder. Nodes may be on its disk, and where that is nearly
-    /// full they take no writes.
-    pub(super) fn has_room(&self, len: u64) -> Result<(), Error> {
-        let Some(folder) = &self.folder else {
+    /// Checks that a file of `len` bytes leaves enough free space in a local archive. Nodes may
+    /// share the disk, and they refuse writes when it is nearly full.
+    pub(super) fn check_space(&self, len: u64) -> Result<(), Error> {
+        let Some(dir) = &self.dir else {
             return Ok(());
         };
-        let failed = |e: io::Error| Error::Io(folder.display().to_string(), e);
-        let of = rustix::fs::statvfs(folder.as_path()).map_err(|e| failed(e.into()))?;
-        let free = of.f_bavail.saturating_mul(of.f_frsize);
+        let failed = |e: io::Error| Error::Io(dir.display().to_string(), e);
+        let stats = rustix::fs::statvfs(dir.as_path()).map_err(|e| failed(e.into()))?;
+        let free = stats.f_bavail.saturating_mul(stats.f_frsize);
         if free < len.saturating_add(limits::LOG_SPACE_LOW) {
             Err(failed(io::Error::other(
                 "not enough disk space for a full backup",
@@ -514,89 +542,94 @@ impl Repository {
         }
     }
 
-    /// Adds a part, which lies sealed in a [`Repository::draft`]: the object first, then its manifest.
+    /// Adds a completed [`Repository::draft`] to the archive: first the file, then its manifest.
     pub(super) async fn add(&self, draft: PendingUpload, part: Part) -> Result<Manifest, Error> {
-        let at = self.at(&part.name);
+        let location = self.path_of(&part.name);
         let local = match draft {
             PendingUpload::Local(file) => {
-                let folder = self.folder.as_ref();
-                folder.map(|folder| (file, folder.join(at.as_ref())))
+                let dir = self.dir.as_ref();
+                dir.map(|dir| (file, dir.join(location.as_ref())))
             }
             PendingUpload::Remote(upload) => upload.finish().await.map(|()| None)?,
         };
-        // Only now: others may have added to it while that took its time.
+
+        // Read the chain only now, because it may have grown during the upload.
         let (chain, previous) = self.chain_and_hash(0).await?;
         if let Some((draft, to)) = local {
             let named = to.display().to_string();
-            let naming = tokio::task::spawn_blocking(move || name(draft, &to));
+            let naming = tokio::task::spawn_blocking(move || persist(draft, &to));
             let done = naming.await.map_err(io::Error::other);
             done.and_then(|d| d).map_err(|e| Error::Io(named, e))?;
         }
-        let before = chain.last();
+
+        let newest = chain.last();
         let manifest = Manifest {
-            number: before.map_or(1, |m| m.number + 1),
+            number: newest.map_or(1, |m| m.number + 1),
             cluster: self.service.clone(),
-            timeline: before.map_or(1, |m| m.timeline),
+            timeline: newest.map_or(1, |m| m.timeline),
             previous,
             part,
         };
+
         let sealed = PutPayload::from(manifest.seal(&self.key)?);
-        let at = self.at(&Manifest::name_of(manifest.number));
+        let location = self.path_of(&Manifest::name_of(manifest.number));
         let new = PutMode::Create.into();
-        self.store.put_opts(&at, sealed, new).await?;
+        self.store.put_opts(&location, sealed, new).await?;
         Ok(manifest)
     }
 
-    /// Removes what is not needed to restore any time from `from_ms` (Unix milliseconds) on, and what an attempt that was
-    /// broken off left a day ago or earlier. How many parts went.
+    /// Removes the files that are not needed to restore `from_ms` (Unix milliseconds) or later, and
+    /// unfinished files that are a day old. Returns the number of files removed.
     ///
     /// # Errors
-    /// When the chain is not sound (then nothing is removed), or the store fails.
+    /// When the store fails, or the chain is invalid, in which case nothing is removed.
     pub async fn prune(&self, seen: u64, from_ms: u64) -> Result<usize, Error> {
         let chain = self.chain(seen).await?;
         let keep = manifest::first_kept(&chain, from_ms).unwrap_or(0);
         let (old, kept): (Vec<_>, Vec<_>) = chain.iter().partition(|m| m.number < keep);
-        // The oldest first: whatever is left is a chain, also where this is broken off.
+
+        // Delete the oldest first, so that an interruption leaves a valid chain.
         for manifest in &old {
-            let at = self.at(&Manifest::name_of(manifest.number));
-            self.delete(&at).await?;
+            let location = self.path_of(&Manifest::name_of(manifest.number));
+            self.delete(&location).await?;
         }
-        let unneeded: BTreeSet<Path> = old.iter().map(|m| self.at(&m.part.name)).collect();
+
+        let unneeded: BTreeSet<Path> = old.iter().map(|m| self.path_of(&m.part.name)).collect();
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let day_ago = i64::try_from(now.as_secs()).unwrap_or(i64::MAX) - 86_400;
-        // One that no manifest names may be about to get its own.
-        let goes = |meta: &ObjectMeta| {
+        // A recent file without a manifest may belong to a backup in progress.
+        let is_obsolete = |meta: &ObjectMeta| {
             meta.last_modified.timestamp() < day_ago || unneeded.contains(&meta.location)
         };
-        self.remove_parts(kept, goes).await
+        self.remove_parts(kept, is_obsolete).await
     }
 
-    /// Removes what earlier runs of this console had begun and not finished: nobody is about to give that a manifest. How many
-    /// parts went.
+    /// Removes the unfinished files of earlier runs of this console or operator, which will never
+    /// get a manifest. Returns their number.
     ///
     /// # Errors
-    /// When the chain is not sound (then nothing is removed), or the store fails.
+    /// When the store fails, or the chain is invalid, in which case nothing is removed.
     pub async fn remove_unfinished(&self, seen: u64) -> Result<usize, Error> {
         let chain = self.chain(seen).await?;
-        let goes = |meta: &ObjectMeta| {
+        let is_obsolete = |meta: &ObjectMeta| {
             let name = meta.location.filename().unwrap_or_default();
-            name.contains(OF_CONSOLE) && !name.ends_with(&self.mark)
+            name.contains(RUN_MARKER) && !name.ends_with(&self.suffix)
         };
-        self.remove_parts(chain.iter().collect(), goes).await
+        self.remove_parts(chain.iter().collect(), is_obsolete).await
     }
 
-    /// Removes the parts that none of `kept` names, of those for which `goes` says so. How many.
+    /// Removes the files that match `is_obsolete` and are not in `kept`. Returns their number.
     async fn remove_parts(
         &self,
         kept: Vec<&Manifest>,
-        goes: impl Fn(&ObjectMeta) -> bool,
+        is_obsolete: impl Fn(&ObjectMeta) -> bool,
     ) -> Result<usize, Error> {
-        let named: BTreeSet<Path> = kept.iter().map(|m| self.at(&m.part.name)).collect();
-        let parts = self.store.list(Some(&self.at("part")));
+        let named: BTreeSet<Path> = kept.iter().map(|m| self.path_of(&m.part.name)).collect();
+        let parts = self.store.list(Some(&self.path_of("part")));
         let mut found: Vec<ObjectMeta> = parts.try_collect().await?;
-        found.retain(|meta| !named.contains(&meta.location) && goes(meta));
+        found.retain(|meta| !named.contains(&meta.location) && is_obsolete(meta));
         for meta in &found {
             self.delete(&meta.location).await?;
         }
@@ -606,7 +639,7 @@ impl Repository {
     /// Removes the archive: its key first, so that nothing of the rest can be read from then on.
     ///
     /// # Errors
-    /// When the store fails; then it can be done again.
+    /// When the store fails. The removal can then be repeated.
     pub async fn remove(url: &str, service: &str) -> Result<(), Error> {
         Repository::remove_in(store_of(url)?, url, service).await
     }
@@ -632,13 +665,15 @@ impl Repository {
             }
             _ => {}
         }
+
         let found: Vec<_> = store.list(Some(&root)).try_collect().await?;
         for meta in found {
             store.delete(&meta.location).await?;
         }
-        // Directories are no objects, and without them nobody takes it for an archive that is there.
-        if let Some(folder) = folder_of(url) {
-            let left = folder.join(root.as_ref());
+
+        // The store leaves empty directories behind, which would be listed as an archive.
+        if let Some(dir) = local_dir(url) {
+            let left = dir.join(root.as_ref());
             match std::fs::remove_dir_all(&left) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
                     return Err(Error::Io(left.display().to_string(), e));
@@ -649,61 +684,49 @@ impl Repository {
         Ok(())
     }
 
-    /// Brings a part into `file`, sealed as it is, and holds it against its description. `all` is the whole chain.
-    ///
-    /// # Errors
-    /// When it is missing or not what was written.
-    pub async fn fetch(&self, part: &Part, all: &[Manifest], file: &File) -> Result<(), Error> {
-        let out = tokio::fs::File::create(file).await;
-        let out = out.map_err(|e| Error::Io(file.display().to_string(), e))?;
-        check_room(file.parent().unwrap_or(file), part.len)
-            .map_err(|e| Error::Io(part.name.clone(), e))?;
-        self.download(part, all, out).await
-    }
-
     /// Writes a backup file to `out` as it is stored, and then checks it against its manifest.
     pub(super) async fn download(
         &self,
         part: &Part,
-        all: &[Manifest],
+        chain: &[Manifest],
         mut out: impl AsyncWrite + Unpin,
     ) -> Result<(), Error> {
-        let at = self.at(&part.name);
+        let location = self.path_of(&part.name);
         let missing = || Error::Missing(part.name.clone());
-        let size = self.find(&at).await?.ok_or_else(missing)?.size;
+        let size = self.find(&location).await?.ok_or_else(missing)?.size;
         let failed = |e| Error::Io(part.name.clone(), e);
 
         let mut hash = manifest::Hasher::new();
         let mut len = 0;
         while len < size {
             let end = size.min(len + FETCH_LEN);
-            let piece = match self.store.get_range(&at, len..end).await {
+            let bytes = match self.store.get_range(&location, len..end).await {
                 Err(object_store::Error::NotFound { .. }) => return Err(missing()),
-                piece => piece?,
+                bytes => bytes?,
             };
-            hash.update(&piece);
-            len += piece.len() as u64;
-            self.read.fetch_add(piece.len() as u64, Relaxed);
-            out.write_all(&piece).await.map_err(failed)?;
+            hash.update(&bytes);
+            len += bytes.len() as u64;
+            self.read.fetch_add(bytes.len() as u64, Relaxed);
+            out.write_all(&bytes).await.map_err(failed)?;
         }
 
         out.flush().await.map_err(failed)?;
-        manifest::check_stored(part, &hash.finish(), len, all.iter().map(|m| &m.part))
+        manifest::check_stored(part, &hash.finish(), len, chain.iter().map(|m| &m.part))
     }
 }
 
-/// What a store says of an object that is there, but for its name.
-fn look_of(meta: &ObjectMeta) -> u64 {
-    let said = format!("{} {} {:?}", meta.last_modified, meta.size, meta.e_tag);
-    xxhash_rust::xxh3::xxh3_64(said.as_bytes())
+/// A hash of an object's modification time, size and ETag.
+fn fingerprint_of(meta: &ObjectMeta) -> u64 {
+    let metadata = format!("{} {} {:?}", meta.last_modified, meta.size, meta.e_tag);
+    xxhash_rust::xxh3::xxh3_64(metadata.as_bytes())
 }
 
-/// Gives a draft its name, for good.
-fn name(draft: NamedTempFile, to: &File) -> io::Result<()> {
+/// Syncs a draft and durably gives it its final name.
+fn persist(draft: NamedTempFile, to: &FsPath) -> io::Result<()> {
     draft.as_file().sync_all()?;
     draft.persist_noclobber(to).map_err(|e| e.error)?;
-    let folder = to.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    sync_dir(folder)
+    let dir = to.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    sync_dir(dir)
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The file `rules.json` in a service's directory: a copy of its users, allow-list and settings.
 //!
-//! The copy outlives the nodes' disks, so that a restore can keep the current rules. Always: only
-//! its owner can read the file, which holds password hashes; and it names the cluster and log entry
-//! at which the rules were read, so that an outdated copy never replaces newer rules.
+//! The copy outlives the nodes' disks, so that a restore can keep the current rules. Invariants:
+//! only its owner can read the file, which holds password hashes; and it names the cluster and log
+//! entry at which the rules were read, so that an outdated copy never replaces newer rules.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -119,6 +119,7 @@ impl SavedRules {
             "it has version {}, and this release reads version {VERSION}",
             stored.version
         );
+
         let decode = |entries: Vec<(String, String)>| -> anyhow::Result<Entries> {
             let pair = |(name, value)| Ok((hex::decode(name)?, hex::decode(value)?));
             entries.into_iter().map(pair).collect()
@@ -165,7 +166,7 @@ impl SavedRules {
         (self.term, self.index)
     }
 
-    /// These rules as the current ones for data that comes from `cluster`.
+    /// Prepares these rules to replace those in data that is restored from `cluster`.
     pub fn replacement(self, cluster: &str) -> Replacement {
         let (term, index) = self.position();
         Replacement {
@@ -209,6 +210,11 @@ impl Report {
         };
         [&[summary], &self.notes[..]].concat().join("; ")
     }
+}
+
+/// Whether `new` may replace the stored copy of its cluster's rules: never if that copy is newer.
+pub fn may_replace(stored: Option<SavedRules>, new: &SavedRules) -> bool {
+    stored.is_none_or(|stored| stored.position() <= new.position())
 }
 
 /// Reads a reply that alternates between names and values.

@@ -16,6 +16,80 @@ pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 pub const SOURCE_LAG_MAX: u64 = 10_000;
 /// A failure delays the next attempt by this multiple of the time that it took.
 const RETRY_DELAY_FACTOR: u32 = 10;
+/// The pause before a job that a node asks for, and the shortest pause after a failure.
+pub const PAUSE_MS: u64 = 10_000;
+
+/// Whether a job takes a full backup in addition to archiving the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Base {
+    /// Take none, even if the archive cannot continue without one.
+    Never,
+    /// Take one only if the archive cannot continue without it.
+    No,
+    /// Take the daily full backup, unless too many others are in progress.
+    Due,
+    /// Take one, waiting for others to finish if necessary.
+    Now,
+}
+
+/// When the last full backup started, and when the log was last archived.
+#[derive(Clone, Copy)]
+pub struct LastBackups {
+    pub base_ms: u64,
+    pub archived_ms: u64,
+}
+
+/// The facts about one cluster from which [`due_job`] decides.
+#[derive(Default)]
+pub struct Situation {
+    pub now: u64,
+    /// The hour of the daily full backup, in UTC.
+    pub hour: Option<u8>,
+    /// `None` if the archive is known to have no full backup.
+    pub last: Option<LastBackups>,
+    pub is_backup_requested: bool,
+    pub is_log_requested: bool,
+    /// A node is about to purge entries that are not archived.
+    pub archive_due: bool,
+    /// A node has completed a segment that is not archived.
+    pub segment_due: bool,
+    /// The limit of concurrent full backups has been reached.
+    pub are_bases_busy: bool,
+    /// When the previous job finished; 0 if the caller itself pauses between jobs.
+    pub finished_ms: u64,
+    /// The previous job failed recently.
+    pub is_backing_off: bool,
+}
+
+/// The job to start now, if any.
+pub fn due_job(s: &Situation) -> Option<Base> {
+    let has_paused = s.now >= s.finished_ms + PAUSE_MS;
+    if has_paused || !s.is_backing_off {
+        if s.is_backup_requested {
+            return Some(Base::Now);
+        }
+        if s.is_log_requested {
+            return Some(Base::No);
+        }
+    }
+
+    if s.is_backing_off {
+        // Entries that are about to be purged are archived even while full backups fail.
+        return (s.last.is_some() && s.archive_due && has_paused).then_some(Base::Never);
+    }
+
+    let Some(last) = s.last else {
+        return Some(Base::No);
+    };
+    if !s.are_bases_busy && is_base_due(s.hour, last.base_ms, s.now) {
+        return Some(Base::Due);
+    }
+
+    let is_asked = (s.archive_due || s.segment_due) && has_paused;
+    // The difference is absolute, so that a clock that was set back does not suspend archiving.
+    let is_time = s.now.abs_diff(last.archived_ms) >= LOG_INTERVAL_MS;
+    (is_asked || is_time).then_some(Base::No)
+}
 
 /// Whether a full backup is due. `last` is when the previous one started, or 0 if there is none.
 pub fn is_base_due(hour: Option<u8>, last: u64, now: u64) -> bool {
@@ -60,6 +134,43 @@ pub fn gist(error: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_schedule_takes_a_full_backup_at_once_then_the_log_then_one_daily() {
+        const START: u64 = 20_000 * DAY_MS;
+        let due = |last, after, change: fn(&mut Situation)| {
+            let mut situation = Situation {
+                now: START + after,
+                last,
+                finished_ms: START,
+                ..Situation::default()
+            };
+            change(&mut situation);
+            due_job(&situation)
+        };
+        let started = Some(LastBackups {
+            base_ms: START,
+            archived_ms: START,
+        });
+        let log = Some(Base::No);
+
+        assert_eq!(due(None, 0, |_| ()), log);
+        assert_eq!(due(started, LOG_INTERVAL_MS - 1, |_| ()), None);
+        assert_eq!(due(started, LOG_INTERVAL_MS, |_| ()), log);
+        assert_eq!(due(started, DAY_MS, |_| ()), Some(Base::Due));
+        assert_eq!(due(started, DAY_MS, |s| s.are_bases_busy = true), log);
+        assert_eq!(due(started, PAUSE_MS, |s| s.segment_due = true), log);
+        assert_eq!(due(started, PAUSE_MS - 1, |s| s.archive_due = true), None);
+        assert_eq!(due(started, 0, |s| s.is_log_requested = true), log);
+        assert_eq!(due(started, DAY_MS, |s| s.is_backing_off = true), None);
+
+        let urgent = |s: &mut Situation| (s.is_backing_off, s.archive_due) = (true, true);
+        assert_eq!(due(started, DAY_MS, urgent), Some(Base::Never));
+
+        let asked = |s: &mut Situation| (s.is_backing_off, s.is_backup_requested) = (true, true);
+        assert_eq!(due(started, 0, asked), None);
+        assert_eq!(due(started, PAUSE_MS, asked), Some(Base::Now));
+    }
 
     #[test]
     fn a_full_backup_is_due_daily_and_in_the_chosen_hour() {

@@ -1,6 +1,7 @@
 //! A temporary file for decrypted data, which can be read at any offset.
 //!
-//! Data is appended in pages. Each is compressed, and encrypted with a key that only this value has.
+//! Data is appended in pages. Each is compressed, and encrypted with a key that only this value
+//! has.
 //!
 //! Invariants: no plain data reaches the file. It has no name, so nothing outlives the process.
 //! Memory holds 16 bytes for each page, and one page for each reader.
@@ -52,7 +53,7 @@ pub fn default_dir() -> PathBuf {
     writable.unwrap_or_else(|| MEMORY.into())
 }
 
-/// The key is used for one file, in which no page is written twice.
+/// The page number is a safe nonce: the key is used for one file, and no page is written twice.
 fn nonce(page: usize) -> [u8; 12] {
     let mut nonce = [0; 12];
     nonce[..8].copy_from_slice(&(page as u64).to_le_bytes());
@@ -81,7 +82,7 @@ impl Spool {
         self.pages[self.pages.len() - 1]
     }
 
-    /// Appends all of `input`, and returns its place.
+    /// Appends all of `input`, and returns the range of offsets that it occupies.
     pub fn copy_from(&mut self, mut input: impl Read) -> io::Result<Range<u64>> {
         let start = self.end().plain;
         let mut page = Vec::with_capacity(PAGE_LEN);

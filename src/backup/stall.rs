@@ -9,10 +9,10 @@ use super::schedule::VERIFY_TIMEOUT;
 
 /// How long a backup, verification or restore may make no progress.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Fewer bytes in that time are only the process's timers and progress reports.
+/// Less I/O per [`STALL_TIMEOUT`] is not progress, because timers and status reports cause some.
 const PROGRESS_LEN_MIN: u64 = 4 << 20;
 
-/// Returns when the process `pid` has stalled, with words that say so.
+/// Waits until the process `pid` has stalled, and returns the error message.
 pub async fn stalled(pid: u32) -> String {
     watch(STALL_TIMEOUT, || transferred(pid)).await
 }

@@ -1,7 +1,7 @@
 //! Opens the object store that a URL names.
 //!
-//! Always: a store is configured only by the environment variables of its own provider, or only by
-//! the credentials that it is given.
+//! Invariant: a store is configured only by the environment variables of its own provider, or only
+//! by the credentials that it is given.
 
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::{Error, StoreCredentials};
 const AZURE_IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
 
 /// The directory that `url` names, if it is a plain path.
-pub(super) fn folder_of(url: &str) -> Option<&std::path::Path> {
+pub(super) fn local_dir(url: &str) -> Option<&std::path::Path> {
     (!url.contains("://")).then(|| std::path::Path::new(url))
 }
 
@@ -24,12 +24,13 @@ pub(super) type Location = (Arc<dyn ObjectStore>, Path);
 
 /// The store at `url`, configured by the environment.
 pub(super) fn store_of(url: &str) -> Result<Location, Error> {
-    if let Some(folder) = folder_of(url) {
+    if let Some(dir) = local_dir(url) {
         let failed = |e| Error::Io(url.to_string(), e);
-        std::fs::create_dir_all(folder).map_err(failed)?;
-        let store = object_store::local::LocalFileSystem::new_with_prefix(folder)?.with_fsync(true);
+        std::fs::create_dir_all(dir).map_err(failed)?;
+        let store = object_store::local::LocalFileSystem::new_with_prefix(dir)?.with_fsync(true);
         return Ok((Arc::new(store), Path::default()));
     }
+
     let parsed = parse(url)?;
     let (scheme, _) = ObjectStoreScheme::parse(&parsed).map_err(object_store::Error::from)?;
     remote(&parsed, provider_options(&scheme, std::env::vars_os()))
@@ -100,6 +101,7 @@ mod tests {
             let options = provider_options(&scheme, environment.chain([not_utf8]));
             options.into_iter().map(|(name, _)| name).collect()
         };
+
         assert_eq!(passed(ObjectStoreScheme::AmazonS3), names[4..5]);
         assert_eq!(passed(ObjectStoreScheme::MicrosoftAzure), names[5..7]);
         assert_eq!(passed(ObjectStoreScheme::GoogleCloudStorage), names[7..]);

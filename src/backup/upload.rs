@@ -1,7 +1,7 @@
 //! Streams a backup file to a remote object store while it is being encrypted.
 //!
-//! Always: nothing is written to a local file; at most two chunks are in memory, one being filled
-//! and one being sent; and the object appears only when [`Upload::finish`] succeeds.
+//! Invariants: nothing is written to a local file; at most two chunks are in memory, one being
+//! filled and one being sent; and the object appears only when [`Upload::finish`] succeeds.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ impl Upload {
         })
     }
 
-    /// Has the store discard the chunks, which it would otherwise keep without listing them.
+    /// Discards the uploaded chunks, which the store would otherwise keep without listing them.
     pub async fn abort(self) {
         let aborting = self.0.lock().abort();
         if let Some(aborting) = aborting {
@@ -111,6 +111,7 @@ impl State {
                 self.wait(self.runtime.spawn(start))?
             }
         };
+
         let request = multipart.put_part(std::mem::take(&mut self.chunk).into());
         self.multipart = Some(multipart);
         self.in_flight = Some(self.runtime.spawn(request));
@@ -123,6 +124,7 @@ impl State {
             self.send_chunk()?;
             self.wait_for_chunk()?;
         }
+
         let store = self.store.clone();
         let location = self.location.clone();
         let multipart = self.multipart.take();
@@ -166,6 +168,7 @@ impl Write for Upload {
         if !bytes.is_empty() && state.chunk.len() == state.chunk_len {
             state.send_chunk()?;
         }
+
         let room = state.chunk_len - state.chunk.len();
         let taken = bytes.len().min(room);
         state.chunk.reserve_exact(room);
@@ -201,10 +204,12 @@ mod tests {
             let upload = Upload::new(store.clone(), location.clone(), 0);
             let mut content = b"0123456".repeat(len / 7 + 1);
             content.truncate(len);
+
             let mut writer = upload.clone();
             let bytes = content.clone();
             let written = tokio::task::spawn_blocking(move || writer.write_all(&bytes));
             written.await.unwrap().unwrap();
+
             assert!(store.head(&location).await.is_err());
             upload.finish().await.unwrap();
             let stored = store.get(&location).await.unwrap().bytes().await.unwrap();

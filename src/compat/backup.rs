@@ -35,5 +35,6 @@ pub mod schedule {
     };
 }
 pub mod scratch {
-    pub use pontoon_backup::scratch::{MEMORY, below, home};
+    pub use pontoon_backup::compat::below;
+    pub use pontoon_backup::scratch::{MEMORY, home};
 }

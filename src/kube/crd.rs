@@ -1,8 +1,8 @@
 //! The CustomResourceDefinition of `Cache`: the schema that is derived from the Rust types, with
 //! the validation rules and the columns of `kubectl get`.
 //!
-//! Always: the API server reports a rejected value under the path of its field, and each message
-//! says which values are accepted. No webhook is involved.
+//! Invariants: the API server reports a rejected value under the path of its field, and each
+//! message says which values are accepted. No webhook is involved.
 
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
@@ -40,6 +40,7 @@ fn definition() -> Value {
     let mut crd = json!(Cache::crd());
     let version = &mut crd["spec"]["versions"][0];
     version["additionalPrinterColumns"] = columns();
+
     let mut schema = Schema(&mut version["schema"]["openAPIV3Schema"]);
     simplify(schema.0, false);
     restrict_name(&mut schema);
@@ -47,6 +48,7 @@ fn definition() -> Value {
     restrict_pods(&mut schema);
     restrict_settings(&mut schema);
     restrict_backups(&mut schema);
+
     // The API server then merges and validates the conditions by their type.
     let conditions = schema.at("status.conditions");
     conditions["x-kubernetes-list-type"] = json!("map");
@@ -84,9 +86,11 @@ fn simplify(schema: &mut Value, is_builtin: bool) {
     let Some(schema) = schema.as_object_mut() else {
         return;
     };
-    // Without these two, the API server drops a null instead of storing it.
+
+    // Without `nullable` and `default`, the API server drops a null instead of storing it.
     schema.remove("nullable");
     schema.remove("default");
+
     let format = schema.get("format").and_then(Value::as_str).unwrap_or("");
     let maximum = match format {
         "uint8" => Some(i64::from(u8::MAX)),
@@ -102,9 +106,11 @@ fn simplify(schema: &mut Value, is_builtin: bool) {
         schema.insert("minimum".into(), json!(i32::MIN));
         schema.insert("maximum".into(), json!(i32::MAX));
     }
+
     if let Some(Value::String(text)) = schema.get_mut("description") {
         *text = text.replace('\n', " ");
     }
+
     let visit = |child: &mut Value, keeps_description: bool, is_builtin: bool| {
         if let Some(child) = child.as_object_mut().filter(|_| !keeps_description) {
             child.remove("description");
@@ -165,20 +171,20 @@ impl Schema<'_> {
         self.text(path, 32, &rule, &message);
     }
 
-    fn quantity(&mut self, path: &str, (least, most): (&str, &str), example: &str) {
+    fn quantity(&mut self, path: &str, (min, max): (&str, &str), example: &str) {
         let rule = format!(
             "isQuantity(string(self)) && \
-             quantity(string(self)).compareTo(quantity('{least}')) >= 0 && \
-             quantity(string(self)).compareTo(quantity('{most}')) <= 0"
+             quantity(string(self)).compareTo(quantity('{min}')) >= 0 && \
+             quantity(string(self)).compareTo(quantity('{max}')) <= 0"
         );
-        let message = format!("must be a quantity between {least} and {most}, such as {example}");
+        let message = format!("must be a quantity between {min} and {max}, such as {example}");
         self.rule(path, &rule, &message);
     }
 
-    fn range(&mut self, path: &str, least: u32, most: u32) {
+    fn range(&mut self, path: &str, min: u32, max: u32) {
         let field = self.at(path);
-        field["minimum"] = json!(least);
-        field["maximum"] = json!(most);
+        field["minimum"] = json!(min);
+        field["maximum"] = json!(max);
     }
 
     /// Accepts a DNS subdomain, which is what most objects' names are.
@@ -218,10 +224,12 @@ fn restrict_nodes(schema: &mut Schema) {
     schema.quantity("spec.cpu", ("100m", "1024"), "500m or 2");
     schema.quantity("spec.disk", ("1Gi", "1Pi"), "16Gi");
     schema.name("spec.storageClassName", "the name of a StorageClass");
+
     let digest = "sha256:[0-9a-f]{64}";
     let version = format!("[A-Za-z0-9_][-A-Za-z0-9_.]{{0,127}}(@{digest})?|{digest}");
     let message = "must be an image tag, such as \"0.2.0\", a sha256 digest, or TAG@DIGEST";
     schema.pattern("spec.version", 200, &version, message);
+
     schema.choice(
         "spec.service.type",
         &["ClusterIP", "NodePort", "LoadBalancer"],
@@ -231,6 +239,7 @@ fn restrict_nodes(schema: &mut Schema) {
         let host = r"[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?";
         schema.pattern(&format!("spec.service.{field}"), 253, host, message);
     }
+
     schema.range("spec.scheduling.replaceAfterSeconds", 10, 7 * 86_400);
     schema.name("spec.tlsSecret", "the name of a Secret");
     schema.name("spec.passwordSecret", "the name of a Secret");
@@ -274,9 +283,11 @@ fn restrict_settings(schema: &mut Schema) {
         "isIP(self) || isCIDR(self)",
         "must be an IP address or a CIDR block, such as 10.0.0.0/8",
     );
+
     schema.choice("spec.settings.durability", &["sync", "async"]);
     schema.range("spec.settings.asyncLagMs", 1, 10_000);
     schema.choice("spec.settings.maxmemoryPolicy", &POLICIES);
+
     schema.at("spec.settings.restrictedCommands")["maxItems"] = json!(LIST_LEN_MAX);
     schema.pattern(
         "spec.settings.restrictedCommands.[]",
@@ -284,6 +295,7 @@ fn restrict_settings(schema: &mut Schema) {
         r"[A-Za-z][-A-Za-z_.]*(\|[-A-Za-z_]+)?",
         "must be a command or a subcommand, such as flushall or config|set",
     );
+
     schema.pattern(
         "spec.settings.notifyKeyspaceEvents",
         32,
@@ -311,8 +323,10 @@ fn restrict_backups(schema: &mut Schema) {
             schema.name(&format!("{source}.{secret}"), "the name of a Secret");
         }
     }
+
     schema.range("spec.backup.hour", 0, 23);
     schema.range("spec.backup.retentionDays", 0, 35);
+
     schema.name("spec.restore.cache", "the name of a Cache");
     for path in [
         "spec.restore.archive.timeline",
@@ -323,6 +337,7 @@ fn restrict_backups(schema: &mut Schema) {
         let message = "must be a cluster ID, as in status.clusterId";
         schema.pattern(path, 40, "[-a-z0-9]+", message);
     }
+
     for path in ["spec.restore", "spec.restoreInPlace"] {
         let rule = "!(has(self.time) && has(self.index))";
         schema.rule(path, rule, "set either time or index, not both");
@@ -340,6 +355,7 @@ fn restrict_backups(schema: &mut Schema) {
             "must be a timestamp with a time zone, such as 2026-11-25T14:03:07Z",
         );
     }
+
     let rule = "has(self.cache) != has(self.archive)";
     schema.rule("spec.restore", rule, "set either cache or archive");
     let rule = "!(has(self.archive) && has(self.timeline))";
@@ -348,6 +364,7 @@ fn restrict_backups(schema: &mut Schema) {
         rule,
         "with archive, set archive.timeline instead",
     );
+
     schema.rule(
         "spec.restoreInPlace",
         "!has(self.node) || !(has(self.time) || has(self.index) || has(self.shiftExpiry))",
@@ -358,7 +375,8 @@ fn restrict_backups(schema: &mut Schema) {
         "!has(self.node) || !(has(self.timeline) || has(self.fullBackup) && self.fullBackup)",
         "node cannot be combined with timeline or fullBackup",
     );
-    // Until then, a source with a mistake in it can be corrected.
+
+    // Before the cache has started, a mistake in its source can still be corrected.
     schema.rule(
         "",
         "!has(self.spec.restore) || !has(oldSelf.status) || !has(oldSelf.status.clusterId) || \

@@ -1,4 +1,4 @@
-//! What the operator tells a pod, and how the pod reports back.
+//! The instructions that the operator passes to a pod, and the results that the pod reports.
 //!
 //! A pod may run an older or a newer release than the operator, so unknown fields are ignored and
 //! every added field needs a default. No secret is passed this way: secrets are mounted as files.
@@ -6,6 +6,8 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
+
+pub use pontoon_backup::target::Target;
 
 /// Environment variables of a pod.
 pub mod env {
@@ -18,7 +20,7 @@ pub mod env {
     pub const MACHINE: &str = "POD_MACHINE";
 }
 
-/// Replaces the IPv4 wildcard in a pod with an IPv6 address, at which the kubelet probes it.
+/// In a pod with an IPv6 address, replaces the IPv4 wildcard, because the kubelet probes over IPv6.
 pub fn listen_addr(mut addr: SocketAddr) -> SocketAddr {
     let is_ipv6 = std::env::var(env::IP).is_ok_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
     if is_ipv6 && addr.ip().is_unspecified() {
@@ -76,9 +78,10 @@ pub struct NodeLaunch {
     pub memory_mib: u64,
     /// The size of the volume.
     pub disk_mib: u64,
-    /// The members that a node with an empty log asks for admission, or bootstraps the cluster with.
+    /// The members that a node with an empty log asks for admission, or bootstraps the cluster
+    /// with.
     pub members: Vec<Member>,
-    /// What the volume is expected to hold.
+    /// The source of the node's data.
     pub origin: Origin,
 }
 
@@ -139,20 +142,9 @@ pub struct Restore {
     /// Whether keys keep the time to live that they had then, instead of their expiry time.
     pub shift_expiry: bool,
     /// The Secret that is mounted at [`path::RULES`]. Without a copy of the rules, the node starts
-    /// with those in the backup. Either way, only the cache's own password opens the default user.
+    /// with those in the backup. Either way, the default user accepts only the cache's own
+    /// password.
     pub rules_secret: Option<String>,
-}
-
-/// The point in a timeline at which a restore stops.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum Target {
-    /// The end of the archive.
-    Newest,
-    /// This log index.
-    Index(u64),
-    /// This time, in Unix milliseconds.
-    Time(u64),
 }
 
 /// The point that a restore or a recovery reached.

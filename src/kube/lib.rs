@@ -1,5 +1,5 @@
-//! What the operator, its pods and the console agree on: the `Cache` resource, the names of the
-//! objects that belong to a `Cache`, and the instructions that a pod is started with.
+//! The definitions that the operator, its pods and the console share: the `Cache` resource, the
+//! names of the objects that belong to a `Cache`, and the instructions that a pod is started with.
 //!
 //! This crate sends no requests. Everything in it is stored in Kubernetes, so names and fields can
 //! be added but not changed.

@@ -1,7 +1,7 @@
 //! The names, labels, annotations, ports and event reasons of the objects that belong to a `Cache`.
 //!
-//! Always: the names of two caches never collide, because the resource definition rejects a name
-//! that ends in one of [`RESERVED_SUFFIXES`].
+//! Invariant: the names of two caches never collide, because the resource definition rejects a name
+//! that ends in one of `RESERVED_SUFFIXES`.
 
 /// The port for clients.
 pub const CLIENT_PORT: u16 = 6379;
@@ -13,13 +13,13 @@ pub const METRICS_PORT: u16 = 9121;
 pub const PROBE_PORT: u16 = 8080;
 /// The name of the client port in pods, Services and EndpointSlices.
 pub const CLIENT_PORT_NAME: &str = "redis";
-/// The name of our container in a pod, into which others may be injected.
+/// The name of Pontoon's container in a pod, which may also have sidecars.
 pub const CONTAINER: &str = "pontoon";
 
 /// The longest name of a cache. It leaves room for the suffixes within a DNS label.
 pub const NAME_LEN_MAX: usize = 40;
 /// The suffixes of Services, which a cache's own name must not end in.
-pub const RESERVED_SUFFIXES: [&str; 3] = ["-replica", "-any", "-nodes"];
+pub(crate) const RESERVED_SUFFIXES: [&str; 3] = ["-replica", "-any", "-nodes"];
 
 /// The value of [`label::MANAGED_BY`], and the operator's field manager.
 pub const OPERATOR: &str = "pontoon-operator";
@@ -108,7 +108,7 @@ pub mod reason {
     pub const RESTORE_FAILED: &str = "RestoreFailed";
     /// A cache that was ready has stopped accepting writes.
     pub const OUTAGE: &str = "Outage";
-    /// It accepts writes again.
+    /// The cache accepts writes again after an outage.
     pub const OUTAGE_ENDED: &str = "OutageEnded";
     /// Something needs attention.
     pub const PROBLEM: &str = "Problem";
@@ -189,7 +189,7 @@ impl Names<'_> {
     }
 
     /// The DNS name of a node.
-    pub fn node_host(&self, id: u64) -> String {
+    pub(crate) fn node_host(&self, id: u64) -> String {
         format!("{}.{}", self.node(id), self.host(&self.nodes()))
     }
 

@@ -1,7 +1,7 @@
 //! The spec of a `Cache`. The doc comments are what `kubectl explain cache.spec` prints.
 //!
-//! Always: every value that the rules in `crd` admit can be deserialized. A resource that an older
-//! definition admitted may not be; see [`CacheSpec::unreadable`].
+//! Invariants: every value that the rules in `crd` admit can be deserialized. A resource that an
+//! older definition admitted may not be; see [`CacheSpec::unreadable`].
 
 use std::collections::BTreeMap;
 
@@ -143,6 +143,7 @@ impl CacheSpec {
             Plan::Startup => (1024, 1000),
             Plan::Business | Plan::Premium => (1024, 2000),
         };
+
         let memory = self.memory.as_ref().and_then(Quantity::mib);
         let memory = memory.unwrap_or(memory_mib);
         let cpu = self.cpu.as_ref().and_then(Quantity::millis);
@@ -174,6 +175,7 @@ impl CacheSpec {
         let number = |n: Option<u32>| n.map(|n| n.to_string());
         let words = |list: &Option<Vec<String>>| list.as_ref().map(|list| list.join(" "));
         let buffer_limit = s.pubsub_buffer_limit.as_ref();
+
         [
             ("allow-list", words(&self.allow_list)),
             ("durability", s.durability.clone()),
@@ -258,8 +260,8 @@ pub struct ServiceOptions {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkAccess {
-    /// The sources for the client port, as in a NetworkPolicy. An empty list leaves that to your own
-    /// policies. The default is everybody, unless the chart sets networkPolicy.defaultDeny.
+    /// The sources for the client port, as in a NetworkPolicy. An empty list leaves that to your
+    /// own policies. The default is everybody, unless the chart sets networkPolicy.defaultDeny.
     pub clients_from: Option<Vec<NetworkPolicyPeer>>,
     /// The same for the metrics port.
     pub metrics_from: Option<Vec<NetworkPolicyPeer>>,
@@ -417,6 +419,7 @@ mod tests {
             "allowList": ["10.0.0.0/8", "::1"],
             "settings": { "functions": true, "timeout": 0, "pubsubBufferLimit": "1mb 0 0" },
         }));
+
         let expected = [
             ("allow-list", "10.0.0.0/8 ::1"),
             ("client-output-buffer-limit", "pubsub 1mb 0 0"),

@@ -1,8 +1,8 @@
 //! Asks the planner for the next step and carries it out.
 //!
-//! Always: a step changes either the state or the cluster's membership, and can be repeated. Pods
-//! and claims follow the state in the next pass. A healthy pod is restarted only by eviction, so a
-//! restart and a drain cannot take down two voters together.
+//! Invariants: a step changes either the state or the cluster's membership, and can be repeated.
+//! Pods and claims follow the state in the next pass. A healthy pod is restarted only by eviction,
+//! so a restart and a drain cannot take down two voters together.
 
 use std::time::{Duration, Instant};
 
@@ -31,11 +31,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
 /// How long the primary and kube-proxy get to stop routing clients to a node that is leaving.
 const RETIRE_DELAY: Duration = Duration::from_secs(3);
-/// How long a move off a shared machine may wait for a place, and when it is tried again.
+/// How long a move off a shared machine may wait to be scheduled.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(120);
+/// The delay before an abandoned move is tried again.
 const SPREAD_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
-/// What the operator remembers of its recent steps.
+/// The operator's memory of its recent steps.
 #[derive(Default)]
 pub struct History {
     replaced_at: Option<Instant>,
@@ -47,12 +48,12 @@ pub struct History {
 }
 
 /// The primary's reply, if it comes in time.
-async fn reply<T>(request: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
-    let reply = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
-    reply.unwrap_or_else(|_| Err(tonic::Status::unavailable("no reply in time")))
+async fn with_timeout<T>(request: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
+    let with_timeout = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+    with_timeout.unwrap_or_else(|_| Err(tonic::Status::unavailable("no reply in time")))
 }
 
-fn refused(status: tonic::Status) -> anyhow::Error {
+fn request_error(status: tonic::Status) -> anyhow::Error {
     anyhow!("a request to the primary failed: {}", status.message())
 }
 
@@ -63,14 +64,15 @@ impl Pass<'_> {
         let replace_after = scheduling.replace_after_seconds;
         let replace_after =
             Duration::from_secs(replace_after.unwrap_or(REPLACE_AFTER_SECONDS).into());
-        self.seen
+        self.observed
             .summarize(&self.state, &mut self.memory.timers, replace_after);
+
         let abandoned_at = self.memory.history.spread_abandoned_at;
         let eligible = match abandoned_at {
             Some(at) if at.elapsed() < SPREAD_RETRY_DELAY => Vec::new(),
             _ => machines::eligible(&self.ctx.stores.machines.state(), &scheduling),
         };
-        self.seen.mark_move(&self.state, self.plan, &eligible);
+        self.observed.mark_move(&self.state, self.plan, &eligible);
     }
 
     /// Takes one step towards the spec.
@@ -87,6 +89,7 @@ impl Pass<'_> {
             witnesses,
             restore: self.restore_request().is_some(),
         };
+
         if self.is_copy() && !spec.restore && is_off == self.state.stopped {
             self.problems.insert(0, self.copy_advice());
             return Ok(());
@@ -102,15 +105,17 @@ impl Pass<'_> {
         }
 
         self.observe_archive();
-        let action = planner::next(&spec, &self.seen.service);
+        let action = planner::next(&spec, &self.observed.service);
         let has_clients = self.retire(action.as_ref()).await?;
         let Some(action) = action else {
             return Ok(());
         };
+
         if !matches!(action, Action::Alarm(_)) {
             self.doing = Some(planner::doing(&action).replace("the service", "the cache"));
             self.is_busy = true;
         }
+
         match action {
             Action::Start => {
                 self.set_stopped(false, reason::STARTED, "starting the nodes")
@@ -130,9 +135,9 @@ impl Pass<'_> {
             Action::Leave(_) if has_clients => Ok(()),
             Action::Leave(id) => {
                 let mut primary = self.primary().await?;
-                reply(primary.remove(NodeRequest { id }))
+                with_timeout(primary.remove(NodeRequest { id }))
                     .await
-                    .map_err(refused)?;
+                    .map_err(request_error)?;
                 self.remove_node(id, reason::NODES_CHANGED, format!("removed node {id}"))
                     .await
             }
@@ -158,13 +163,14 @@ impl Pass<'_> {
     /// Takes a healthy node that `action` removes out of the replica Service. True while a Service
     /// may still route clients to it.
     async fn retire(&mut self, action: Option<&Action>) -> anyhow::Result<bool> {
-        let answers = |id: &u64| self.seen.answer(*id).is_some();
+        let answers = |id: &u64| self.observed.node_status(*id).is_some();
         let leaving = match action {
             Some(Action::Leave(id)) => Some(*id),
             Some(Action::Replace { old, new }) if answers(new) => Some(*old),
             _ => None,
         };
         let leaving = leaving.filter(answers);
+
         let text = leaving.map(|id| id.to_string());
         if text != self.endpoints.retiring {
             let patch = json!({ "metadata": { "annotations": { slice::RETIRING: text } } });
@@ -173,6 +179,7 @@ impl Pass<'_> {
                 .patch(self.cache, Kind::EndpointSlice, &name, patch)
                 .await?;
         }
+
         let retiring = &mut self.memory.history.retiring;
         if retiring.map(|(id, _)| id) != leaving {
             *retiring = leaving.map(|id| (id, Instant::now()));
@@ -181,7 +188,7 @@ impl Pass<'_> {
     }
 
     async fn primary(&self) -> anyhow::Result<grpc::Client> {
-        let (cluster, id, address) = self.seen.primary_address()?;
+        let (cluster, id, address) = self.observed.primary_address()?;
         Ok(grpc::connect(&cluster.credentials, address, Some(id), CONNECT_TIMEOUT).await?)
     }
 
@@ -193,59 +200,63 @@ impl Pass<'_> {
     }
 
     async fn set_stopped(&mut self, stopped: bool, reason: &str, text: &str) -> anyhow::Result<()> {
-        (self.state.stopped, self.state.primary) = (stopped, None);
+        self.state.stopped = stopped;
+        self.state.primary = None;
         self.commit(reason, text.into()).await
     }
 
     async fn hand_over(&mut self, id: u64) -> anyhow::Result<()> {
-        self.memory.history.switching_from = self.seen.service.primary;
+        self.memory.history.switching_from = self.observed.service.primary;
         let mut primary = self.primary().await?;
-        reply(primary.transfer(NodeRequest { id }))
+        with_timeout(primary.transfer(NodeRequest { id }))
             .await
-            .map_err(refused)?;
+            .map_err(request_error)?;
         Ok(())
     }
 
     async fn add_node(&mut self, witness: bool, old: Option<u64>) -> anyhow::Result<()> {
-        let nodes = &self.seen.service.nodes;
-        // Replacements that were lost themselves go first, because they count toward quotas.
+        let nodes = &self.observed.service.nodes;
+        // First remove any replacement that was itself lost, because it counts toward quotas.
         if let Some(spare) = nodes.iter().find(|n| (n.lost || n.away) && !n.voter) {
             let id = spare.id;
             let is_member = spare.member;
             if is_member {
-                reply(self.primary().await?.remove(NodeRequest { id }))
+                with_timeout(self.primary().await?.remove(NodeRequest { id }))
                     .await
-                    .map_err(refused)?;
+                    .map_err(request_error)?;
             }
             let text = format!("removed node {id}, which was lost before it could vote");
             return self.remove_node(id, reason::REPLACEMENT, text).await;
         }
+
         ensure!(
             nodes.len() < limits::NODES_MAX,
             "a cache has at most {} nodes",
             limits::NODES_MAX
         );
 
-        let what = if witness { "witness" } else { "node" };
+        let kind = if witness { "witness" } else { "node" };
         let volume = self.volume();
         let Some(old) = old.and_then(|old| nodes.iter().find(|node| node.id == old)) else {
-            // A node of the kind that the new plan has too many of will leave, and so will a
-            // single node that is outdated.
+            // Find the node that the new one will displace: one of the kind that the new plan has
+            // too many of, or a single node that is outdated.
             let (data, witnesses) = self.plan.shape();
             let others = nodes.iter().filter(|node| node.witness != witness);
             let surplus = others.clone().count() > if witness { data } else { witnesses };
-            let standbys = others.filter(|node| Some(node.id) != self.seen.service.primary);
+            let standbys = others.filter(|node| Some(node.id) != self.observed.service.primary);
             let leaving = standbys.map(|node| node.id).max().filter(|_| surplus);
             let outdated = nodes.iter().find(|node| node.outdated && data == 1);
             let leaving = leaving.or(outdated.map(|node| node.id));
+
             let id = self.state.add_node(witness, Origin::Join, &volume, leaving);
             return self
-                .commit(reason::NODES_CHANGED, format!("adding {what} {id}"))
+                .commit(reason::NODES_CHANGED, format!("adding {kind} {id}"))
                 .await;
         };
+
         let history = &mut self.memory.history;
-        let placed = &self.seen.placed[&old.id];
-        let why = if !old.crowded || old.lost {
+        let objects = &self.observed.objects[&old.id];
+        let cause = if !old.crowded || old.lost {
             if history
                 .replaced_at
                 .is_some_and(|at| at.elapsed() < REPLACEMENT_COOLDOWN)
@@ -253,17 +264,18 @@ impl Pass<'_> {
                 return Ok(());
             }
             history.replaced_at = Some(Instant::now());
-            placed.trouble()
-        } else if placed.needs_move {
+            objects.unavailable_reason()
+        } else if objects.needs_move {
             "needs another volume".into()
         } else {
             "shares its machine with another node".into()
         };
+
         let old = old.id;
         let id = self
             .state
             .add_node(witness, Origin::Join, &volume, Some(old));
-        let text = format!("adding {what} {id} to replace node {old}, which {why}");
+        let text = format!("adding {kind} {id} to replace node {old}, which {cause}");
         self.commit(reason::REPLACEMENT, text).await
     }
 
@@ -272,15 +284,20 @@ impl Pass<'_> {
         self.commit(reason, text).await
     }
 
-    /// How the primary is to reach a new node; `None` while the node has not started.
+    /// The request that adds a new node to the cluster; `None` while the node has not started.
     fn add_request(&mut self, id: u64) -> Option<AddRequest> {
-        if self.seen.answer(id).is_none() {
-            let placed = &self.seen.placed[&id];
-            self.doing = Some(format!("waiting for node {id}, which {}", placed.trouble()));
-            // Otherwise a change to its pod causes the next pass.
-            self.is_busy = placed.is_running();
+        if self.observed.node_status(id).is_none() {
+            let objects = &self.observed.objects[&id];
+            self.doing = Some(format!(
+                "waiting for node {id}, which {}",
+                objects.unavailable_reason()
+            ));
+            // Poll only if the container runs. Otherwise, a change to the pod triggers the next
+            // pass.
+            self.is_busy = objects.is_running();
             return None;
         }
+
         let names = names(self.cache);
         Some(AddRequest {
             id,
@@ -295,23 +312,27 @@ impl Pass<'_> {
         let Some(request) = self.add_request(id) else {
             return Ok(());
         };
+
         let mut primary = self.primary().await?;
         if !self
-            .seen
+            .observed
             .service
             .nodes
             .iter()
             .any(|n| n.id == id && n.member)
         {
-            reply(primary.add_learner(request)).await.map_err(refused)?;
+            with_timeout(primary.add_learner(request))
+                .await
+                .map_err(request_error)?;
         }
-        match reply(primary.promote(PromoteRequest { id, lag_max: 0 })).await {
+
+        match with_timeout(primary.promote(PromoteRequest { id, lag_max: 0 })).await {
             Ok(_) => {
                 let text = format!("node {id} has caught up and is now a voter");
                 self.commit(reason::NODES_CHANGED, text).await
             }
             Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(()),
-            Err(status) => Err(refused(status)),
+            Err(status) => Err(request_error(status)),
         }
     }
 
@@ -320,28 +341,29 @@ impl Pass<'_> {
         let Some(node) = self.add_request(new) else {
             return Ok(());
         };
+
         let request = ReplaceRequest {
             old_id: old,
             node: Some(node),
             timeout_ms: CATCH_UP_TIMEOUT_MS,
         };
-        match reply(self.primary().await?.replace(request)).await {
+        match with_timeout(self.primary().await?.replace(request)).await {
             Ok(_) => {
                 let text = format!("node {new} has caught up and replaced node {old}");
                 self.remove_node(old, reason::REPLACEMENT, text).await
             }
             Err(status) if status.code() == tonic::Code::DeadlineExceeded => Ok(()),
-            Err(status) => Err(refused(status)),
+            Err(status) => Err(request_error(status)),
         }
     }
 
     /// Abandons a move off a shared machine if the free machine has no room for the new node, so
     /// that it does not block other changes.
     fn limit_spreading(&mut self, old: u64, new: u64) {
-        let placed = &self.seen.placed;
+        let objects = &self.observed.objects;
         let history = &mut self.memory.history;
-        let is_optional = self.seen.answer(old).is_some() && !placed[&old].needs_move;
-        if !is_optional || placed[&new].unschedulable().is_none() {
+        let is_optional = self.observed.node_status(old).is_some() && !objects[&old].needs_move;
+        if !is_optional || objects[&new].unschedulable().is_none() {
             history.spread_blocked_since = None;
         } else if history
             .spread_blocked_since
@@ -355,16 +377,21 @@ impl Pass<'_> {
     }
 
     async fn restart(&mut self, id: u64) -> anyhow::Result<()> {
-        let placed = &self.seen.placed[&id];
-        let Some(pod) = placed
+        let objects = &self.observed.objects[&id];
+        let Some(pod) = objects
             .pod
             .as_ref()
-            .filter(|_| placed.needs_restart && !placed.is_terminating())
+            .filter(|_| objects.needs_restart && !objects.is_terminating())
         else {
             self.is_busy = false;
             return Ok(());
         };
-        ensure!(!placed.machine_is_down, "node {id} {}", placed.trouble());
+
+        ensure!(
+            !objects.machine_is_down,
+            "node {id} {}",
+            objects.unavailable_reason()
+        );
         if self.ctx.evict(self.cache, pod).await? {
             let text = format!("restarting node {id} to apply the spec");
             self.ctx.note(self.cache, reason::NODES_CHANGED, text).await;

@@ -1,13 +1,14 @@
 //! The backups of a cache: takes them on schedule and on request, verifies them, deletes them after
 //! the retention period, and finds the one that a restore needs.
 //!
-//! `record`, `schedule`, `choose` and `report` decide, without I/O. `job`, `verify`, `prune`,
+//! `record`, `backoff`, `choose` and `report` decide, without I/O. `job`, `verify`, `prune`,
 //! `rules`, `restore` and `collect` act. `ledger` stores the record in a Secret.
 //!
-//! Always: a pass only starts background tasks and collects their results. One task at a time
+//! Invariants: a pass only starts background tasks and collects their results. One task at a time
 //! changes a cache's archive. Whatever is not in the record can be lost without harm.
 
 mod access;
+mod backoff;
 mod choose;
 mod collect;
 mod error;
@@ -16,25 +17,24 @@ mod job;
 mod ledger;
 mod prune;
 mod record;
-#[cfg(test)]
-mod release_tests;
 mod report;
 mod restore;
 mod rules;
-mod schedule;
+mod slot;
 mod task;
 #[cfg(test)]
 mod tests;
 mod verify;
-mod work;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kube::ResourceExt;
 
-use pontoon_backup::now_ms;
-use pontoon_backup::schedule::{retry_delay, verify_retry_delay};
+use pontoon_backup::schedule::{
+    Base, LastBackups, PAUSE_MS, Situation, due_job, retry_delay, verify_retry_delay,
+};
+use pontoon_backup::{events, now_ms};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::Restore;
 use pontoon_kube::names::reason;
@@ -50,15 +50,15 @@ pub use restore::source_of;
 use crate::context::Context;
 use crate::observe::Cluster;
 use crate::state::State;
+use backoff::Backoff;
 use error::Error;
 use job::{Job, Requests};
 use ledger::{Stored, destination};
 use record::Record;
 use rules::RulesCopy;
-use schedule::{Base, PAUSE_MS, Situation, Trouble};
-use task::Slot;
+use slot::Slot;
+use task::{Shared, TaskContext};
 use verify::Unverified;
-use work::{Shared, Work};
 
 /// The backups of one cache. Dropping it aborts its tasks.
 #[derive(Default)]
@@ -73,12 +73,13 @@ pub struct Backups {
     /// Keeps the record in line with the spec, and copies the rules.
     upkeep: Activity,
     backup: Activity,
-    /// The kind of the last backup job, and when one last finished.
+    /// The kind of the last backup job.
     last_job: Option<Base>,
+    /// When the last backup job finished.
     finished_ms: u64,
     prune: Activity,
     verify: Activity,
-    /// The full backup whose verification was last started.
+    /// The start time of the full backup whose verification was last attempted.
     verifying_ms: u64,
 }
 
@@ -86,30 +87,31 @@ pub struct Backups {
 #[derive(Default)]
 struct Activity {
     slot: Slot,
-    trouble: Trouble,
+    backoff: Backoff,
 }
 
 impl Activity {
     fn is_ready(&self, now: u64) -> bool {
-        self.slot.is_free() && !self.trouble.is_backing_off(now)
+        self.slot.is_free() && !self.backoff.is_backing_off(now)
     }
 
     /// Collects the result of a finished task, and reports a failure that is new. Returns whether
     /// the task succeeded.
     async fn finish(
         &mut self,
-        work: &Work,
-        what: &str,
+        task: &TaskContext,
+        context: &str,
         delay: fn(Duration) -> Duration,
     ) -> Option<bool> {
         let (result, took) = self.slot.collect()?;
         let Err(error) = result else {
             return Some(true);
         };
-        let text = format!("{what}: {error}");
+
+        let text = format!("{context}: {error}");
         let is_transient = error.is_transient();
-        if let Some(news) = self.trouble.fail(text, is_transient, delay(took), now_ms()) {
-            work.warn(reason::BACKUP_FAILED, news).await;
+        if let Some(message) = self.backoff.fail(text, is_transient, delay(took), now_ms()) {
+            task.warn(reason::BACKUP_FAILED, message).await;
         }
         Some(false)
     }
@@ -118,13 +120,14 @@ impl Activity {
 impl Backups {
     /// Starts what is due, and reports the state. `cluster` is `None` while the cache is stopped,
     /// not yet created or being restored.
-    pub async fn tend(
+    pub async fn reconcile(
         &mut self,
         ctx: &Arc<Context>,
         cache: &Arc<Cache>,
         cluster: Option<&Cluster>,
     ) -> (Option<BackupReport>, Archiving) {
-        let work = self.work(ctx, cache);
+        let task = self.task_context(ctx, cache);
+
         // A pass that failed early has no cluster either, and must not interrupt a full backup.
         let is_stopped = cluster.is_none() && cache.spec.stopped == Some(true);
         let is_replaced = cluster.is_some_and(|cluster| cluster.id != self.cluster_id);
@@ -135,20 +138,24 @@ impl Backups {
             self.backup.slot.stop().await;
             self.prune.slot.stop().await;
         }
-        self.collect_results(&work).await;
+
+        self.collect_results(&task).await;
         let stored = match self.shared.ledger.get(ctx, cache) {
             Ok(stored) => stored,
             Err(error) => return (None, Archiving::off("RecordUnreadable", error.to_string())),
         };
+
         let now = now_ms();
         let empty = Record::default();
         let record = stored.as_ref().map_or(&empty, |stored| &stored.record);
         self.running_since_ms = cluster.map(|_| self.running_since_ms.unwrap_or(now));
+
         if (stored.is_some() || cache.spec.backup.is_some()) && self.upkeep.is_ready(now) {
-            let upkeep = upkeep(work.clone(), cluster.cloned());
+            let upkeep = upkeep(task.clone(), cluster.cloned());
             self.upkeep.slot.start(upkeep, || ());
         }
-        self.start_verification(&work, record, cluster.is_some(), now);
+        self.start_verification(&task, record, cluster.is_some(), now);
+
         let cluster_id = cluster.map_or(&record.cluster, |cluster| &cluster.id);
         let Some(destination) = destination(cache, cluster_id) else {
             let message = "no backups are taken, because spec.backup is not set";
@@ -157,8 +164,9 @@ impl Backups {
         let destination = record.branched(destination);
         let timeline = record.current(&destination);
         if let Some(cluster) = cluster.filter(|cluster| cluster.topology.primary.is_some()) {
-            self.start_job(&work, cluster, record, timeline, now);
+            self.start_job(&task, cluster, record, timeline, now);
         }
+
         let archiving = if cache.spec.stopped == Some(true) {
             Archiving::off("Stopped", "the cache is stopped")
         } else if let Some((reason, message)) = self.failure() {
@@ -178,12 +186,13 @@ impl Backups {
         cache: &Arc<Cache>,
         state: &State,
     ) -> Result<(), Error> {
-        let work = self.work(ctx, cache);
+        let task = self.task_context(ctx, cache);
         let is_empty =
             |own: Option<Arc<Stored>>| own.is_none_or(|own| own.record.timelines.is_empty());
         if !self.shared.ledger.get(ctx, cache).is_ok_and(is_empty) {
             return Ok(());
         }
+
         let is_own =
             |id: &str| id == state.cluster || state.previous.iter().any(|p| p.cluster == id);
         let Some(earlier) = ledger::predecessor(ctx, cache, is_own) else {
@@ -191,7 +200,7 @@ impl Backups {
         };
 
         self.backup.slot.stop().await;
-        work.update(|stored| stored.adopt(&earlier, now_ms()))
+        task.update(|stored| stored.adopt(&earlier, now_ms()))
             .await?;
 
         let mut text = format!(
@@ -201,7 +210,7 @@ impl Backups {
         if earlier.is_copy() {
             text += "; it is a copy, so they are only read, and new backups start another archive";
         }
-        work.note(reason::BACKUP, text).await;
+        task.note(reason::BACKUP, text).await;
         Ok(())
     }
 
@@ -230,12 +239,12 @@ impl Backups {
         cluster: &Cluster,
         point: &Point,
     ) -> Result<Restore, RestoreError> {
-        let work = self.work(ctx, cache);
-        restore::check_request(&work, point)?;
+        let task = self.task_context(ctx, cache);
+        restore::check_request(&task, point)?;
         for activity in [&mut self.upkeep, &mut self.backup, &mut self.prune] {
             activity.slot.stop().await;
         }
-        restore::in_place(&work, cluster, point).await
+        restore::in_place(&task, cluster, point).await
     }
 
     fn stored(&self, ctx: &Context, cache: &Cache) -> Option<Arc<Stored>> {
@@ -246,47 +255,51 @@ impl Backups {
         }
     }
 
-    fn work(&mut self, ctx: &Arc<Context>, cache: &Arc<Cache>) -> Work {
+    fn task_context(&mut self, ctx: &Arc<Context>, cache: &Arc<Cache>) -> TaskContext {
         if self.uid != cache.metadata.uid {
             *self = Backups {
                 uid: cache.uid(),
                 ..Backups::default()
             };
         }
+
         if self.generation != cache.metadata.generation {
-            // The change may be the fix.
+            // Retry at once, because the new spec may fix the failure.
             self.generation = cache.metadata.generation;
             for activity in [&mut self.backup, &mut self.prune, &mut self.verify] {
-                activity.trouble.retry_now();
+                activity.backoff.retry_now();
             }
         }
-        Work {
+
+        TaskContext {
             ctx: ctx.clone(),
             cache: cache.clone(),
             shared: self.shared.clone(),
         }
     }
 
-    async fn collect_results(&mut self, work: &Work) {
-        let backup = self.backup.finish(work, "backup failed", retry_delay).await;
+    async fn collect_results(&mut self, task: &TaskContext) {
+        let backup = self
+            .backup
+            .finish(task, events::BACKUP_FAILED, retry_delay)
+            .await;
         if backup.is_some() {
             self.finished_ms = now_ms();
         }
         // Archiving the log alone does not show that a full backup works again.
         if backup == Some(true) && self.last_job != Some(Base::Never) {
-            self.backup.trouble = Trouble::default();
+            self.backup.backoff = Backoff::default();
         }
+
         let pause: fn(Duration) -> Duration = |_| Duration::from_millis(PAUSE_MS);
         let copying = "cannot save the users and settings, so a restore could undo changes";
-        let verifying = "cannot verify the newest full backup";
-        let pruning = "cannot delete expired backups";
-        for (activity, what, delay) in [
+        for (activity, context, delay) in [
             (&mut self.upkeep, copying, pause),
-            (&mut self.verify, verifying, verify_retry_delay),
-            (&mut self.prune, pruning, verify_retry_delay),
+            (&mut self.verify, events::VERIFY_FAILED, verify_retry_delay),
+            (&mut self.prune, events::PRUNE_FAILED, verify_retry_delay),
         ] {
-            if activity.finish(work, what, delay).await == Some(true) {
-                activity.trouble = Trouble::default();
+            if activity.finish(task, context, delay).await == Some(true) {
+                activity.backoff = Backoff::default();
             }
         }
     }
@@ -299,89 +312,105 @@ impl Backups {
             ("RulesNotSaved", &self.upkeep),
         ];
         let mut activities = activities.into_iter();
-        activities.find_map(|(reason, a)| Some((reason, a.trouble.message.as_ref()?)))
+        activities.find_map(|(reason, a)| Some((reason, a.backoff.reported.0.as_ref()?)))
     }
 
     fn start_job(
         &mut self,
-        work: &Work,
+        task: &TaskContext,
         cluster: &Cluster,
         record: &Record,
         timeline: Option<&record::Timeline>,
         now: u64,
     ) {
-        let cache = &work.cache;
+        let cache = &task.cache;
         let is_awaited = forks::keep_waiting(cache, now);
         if !self.backup.slot.is_free() || !self.prune.slot.is_free() {
             return;
         }
+
         let requests = Requests::pending(cache, record);
         let connected = cluster.topology.nodes.values().filter(|n| n.connected);
         let mut statuses = connected.filter_map(|node| node.status.as_ref());
         let situation = Situation {
             now,
             hour: cache.spec.backup.as_ref().and_then(|backup| backup.hour),
-            timeline,
+            last: timeline
+                .filter(|t| t.coverage.is_some())
+                .map(|t| LastBackups {
+                    base_ms: t.base_ms,
+                    archived_ms: t.archived_ms,
+                }),
             is_backup_requested: requests.backup.is_some(),
             is_log_requested: requests.archive.is_some() || is_awaited,
             archive_due: statuses.clone().any(|status| status.archive_due),
             segment_due: statuses.any(|status| status.segment_due),
             are_bases_busy: job::are_bases_busy(),
             finished_ms: self.finished_ms,
-            is_backing_off: self.backup.trouble.is_backing_off(now),
+            is_backing_off: self.backup.backoff.is_backing_off(now),
         };
-        if let Some(base) = schedule::due(&situation) {
+
+        if let Some(base) = due_job(&situation) {
             self.last_job = Some(base);
             let job = Job {
-                work: work.clone(),
+                task: task.clone(),
                 cluster: cluster.clone(),
                 base,
                 requests,
             };
-            self.backup.slot.start(job.run(), work.waker());
+            self.backup.slot.start(job.run(), task.waker());
         } else if record.is_prune_due
             && timeline.is_some()
             && self.prune.is_ready(now)
-            && !forks::are_reading(&work.ctx, cache.namespace().as_deref(), &record.cache, now)
-            && let Ok(turn) = prune::TURNS.try_acquire()
+            && !forks::are_reading(&task.ctx, cache.namespace().as_deref(), &record.cache, now)
+            && let Ok(permit) = prune::PERMITS.try_acquire()
         {
-            let prune = prune::prune(work.clone(), turn);
-            self.prune.slot.start(prune, work.waker());
+            let prune = prune::prune(task.clone(), permit);
+            self.prune.slot.start(prune, task.waker());
         }
     }
 
-    fn start_verification(&mut self, work: &Work, record: &Record, may_start: bool, now: u64) {
+    fn start_verification(
+        &mut self,
+        task: &TaskContext,
+        record: &Record,
+        may_start: bool,
+        now: u64,
+    ) {
         if !self.verify.slot.is_free() {
             return;
         }
-        let wanted = Unverified::of(record).filter(|_| work.cache.spec.backup.is_some());
+
+        let wanted = Unverified::of(record).filter(|_| task.cache.spec.backup.is_some());
         if let Some(backup) = &wanted
             && backup.started_ms != self.verifying_ms
         {
             self.verifying_ms = backup.started_ms;
-            self.verify.trouble.retry_now();
+            self.verify.backoff.retry_now();
         }
-        if self.verify.trouble.is_backing_off(now) {
+        if self.verify.backoff.is_backing_off(now) {
             return;
         }
-        let work = work.clone();
-        if let Some(pod) = verify::leftover(&work, wanted.as_ref()) {
-            let delete = async move { verify::delete_pod(&work, &pod.name_any()).await };
+
+        let task = task.clone();
+        if let Some(pod) = verify::leftover(&task, wanted.as_ref()) {
+            let delete = async move { verify::delete_pod(&task, &pod.name_any()).await };
             self.verify.slot.start(delete, || ());
         } else if let Some(backup) = wanted.filter(|_| may_start) {
-            let waker = work.waker();
-            self.verify.slot.start(verify::verify(work, backup), waker);
+            let waker = task.waker();
+            self.verify.slot.start(verify::verify(task, backup), waker);
         }
     }
 }
 
 /// Brings the record in line with the spec, and copies the rules if they have changed.
-async fn upkeep(work: Work, cluster: Option<Cluster>) -> Result<(), Error> {
-    let cache = &work.cache;
+async fn upkeep(task: TaskContext, cluster: Option<Cluster>) -> Result<(), Error> {
+    let cache = &task.cache;
     let rules = match &cluster {
         Some(cluster) => RulesCopy::read(cluster).await,
         None => Ok(None),
     };
+
     let change = |stored: &mut Stored| {
         stored.follow(cache, cluster.as_ref().map(|cluster| cluster.id.as_str()));
         if let Ok(Some(rules)) = &rules {
@@ -392,6 +421,6 @@ async fn upkeep(work: Work, cluster: Option<Cluster>) -> Result<(), Error> {
             requests.fail(&mut stored.record, "the cache is stopped; start it first");
         }
     };
-    work.update(change).await?;
+    task.update(change).await?;
     rules.map(drop)
 }

@@ -1,7 +1,7 @@
 //! A cache's CA and the certificates for its nodes, for admin clients and for serving clients.
 //!
-//! Always: the CA's key is never mounted in a pod. A certificate of another CA is served only after
-//! that CA has been in the connection Secret long enough to reach the clients' pods. A user's
+//! Invariants: the CA's key is never mounted in a pod. A certificate of another CA is served only
+//! after that CA has been in the connection Secret long enough to reach the clients' pods. A user's
 //! certificate is served only if it matches its key and is valid for the host in the URI.
 
 use std::sync::Arc;
@@ -33,10 +33,11 @@ pub const RENEWAL: &str = "renewal";
 const CERT: &str = "tls.crt";
 const KEY: &str = "tls.key";
 const CA: &str = "ca.crt";
-/// A digest of what a certificate was issued for, and the time to renew it.
+/// The key with a digest of the certificate's subject, CA and renewal request.
 const ISSUED_FOR: &str = "issued-for";
+/// The key with the time at which the certificate is renewed, in Unix seconds.
 const RENEW_AT: &str = "renew-at";
-/// The CA that the server is changing to or has changed from, and when that phase ends.
+/// The keys for a change of CA: the next CA, the previous one, and the end of the current phase.
 const NEXT_CA: &str = "next-ca.crt";
 const PREVIOUS_CA: &str = "previous-ca.crt";
 const PHASE_ENDS: &str = "ca-change-at";
@@ -92,8 +93,10 @@ fn issue(
     if is_fresh && secret.get(ISSUED_FOR) == issued_for {
         return Ok(false);
     }
+
     let dir = stage(&[(CA_CERT, keys.get(CA)), (CA_KEY, keys.get(CA_KEY))])?;
     let issued = sign(&Authority::open(dir.path())?)?;
+
     let replaces = !secret.get(CERT).is_empty();
     secret.set(CERT, issued.cert_pem);
     secret.set(KEY, issued.key_pem);
@@ -103,7 +106,7 @@ fn issue(
     Ok(replaces)
 }
 
-/// A certificate from a Secret of the user's.
+/// A certificate from a Secret that the user provides.
 struct UserCertificate {
     chain: String,
     key: String,
@@ -121,11 +124,13 @@ impl UserCertificate {
         let required = |key: &str| text(key).with_context(|| format!("it has no key {key}"));
         let chain = required(CERT)?;
         let key = required(KEY)?;
+
         let dir = stage(&[(CERT, chain), (KEY, key)])?;
         // The loader's own errors name the temporary files, and may quote the key.
         let loaded = pair_in(&dir).load().map_err(|_| {
             anyhow!("{CERT} and {KEY} must be a PEM certificate chain and its private key")
         })?;
+
         let leaf = &loaded.cert[0];
         let issuer = &loaded.cert[loaded.cert.len() - 1];
         let leaf = ParsedCertificate::try_from(leaf)?;
@@ -135,6 +140,7 @@ impl UserCertificate {
                  set spec.service.host to one of its names"
             )
         })?;
+
         Ok(UserCertificate {
             chain: chain.into(),
             key: key.into(),
@@ -158,11 +164,13 @@ fn may_serve(server: &mut OwnSecret, ca: &str, now: i64) -> bool {
         }
         return true;
     }
+
     if server.get(NEXT_CA) != ca {
         server.set(NEXT_CA, ca);
         server.set(PHASE_ENDS, now + CA_NOTICE_S);
         return false;
     }
+
     if has_ended {
         server.remove(NEXT_CA);
         server.set(PREVIOUS_CA, served);
@@ -203,9 +211,11 @@ impl Pass<'_> {
             all.push(format!("{service}.{}", names.namespace));
             all.extend([format!("{host}.cluster.local"), host, service]);
         }
+
         all.extend(self.endpoints.external.clone());
         all.extend(self.endpoints.external_replica.clone());
-        // Those are reserved for the nodes' identities, and occur in a namespace named pontoon.
+        // Names that end in `.pontoon` are reserved for node identities. They would occur in a
+        // namespace named pontoon.
         all.retain(|name| !name.ends_with(".pontoon"));
         all
     }
@@ -220,6 +230,7 @@ impl Pass<'_> {
         let names = names(self.cache);
         let cluster = &self.state.cluster;
         let subject = std::slice::from_ref(cluster);
+
         for node in &self.state.nodes {
             let mut secret = ctx.own_secret(cache, &names.node(node.id)).await?;
             issue(&mut secret, keys, subject, |ca| {
@@ -227,6 +238,7 @@ impl Pass<'_> {
             })?;
             secret.save(ctx, cache).await?;
         }
+
         let mut admin = ctx.own_secret(cache, &names.admin()).await?;
         let is_same_cluster = admin.get("cluster-id") == cluster;
         let renewed = issue(&mut admin, keys, subject, |ca| ca.issue_admin(cluster))?;
@@ -236,10 +248,12 @@ impl Pass<'_> {
             let text = "renewed the certificates of the nodes".into();
             ctx.note(cache, reason::CERTIFICATES, text).await;
         }
+
         let loaded = self.memory.admin.as_ref();
         if let Some(loaded) = loaded.filter(|loaded| loaded.certificate == admin.get(CERT)) {
             return Ok(loaded.credentials.clone());
         }
+
         let dir = stage(&[CERT, KEY, CA].map(|name| (name, admin.get(name))))?;
         let files = Files {
             ca: dir.path().join(CA),
@@ -268,6 +282,7 @@ impl Pass<'_> {
             let text = "serving clients with a new certificate from the cache's own CA";
             return Ok(replaced.then(|| text.into()));
         };
+
         let data = self.user_secret(name).await;
         let checked = data.and_then(|data| UserCertificate::checked(&data, &self.hosts().0));
         let checked =
@@ -280,6 +295,7 @@ impl Pass<'_> {
                 return Ok(None);
             }
         };
+
         if !may_serve(server, &wanted.ca, now_s()) {
             return Ok(None);
         }
@@ -307,10 +323,12 @@ mod tests {
         let mut server = OwnSecret::default();
         assert!(may_serve(&mut server, "old", 0));
         server.set(CA, "old");
+
         assert!(!may_serve(&mut server, "new", 1000));
         assert_eq!(bundle(&server), "old\nnew\n");
         assert!(!may_serve(&mut server, "new", 999 + CA_NOTICE_S));
         assert!(may_serve(&mut server, "new", 1000 + CA_NOTICE_S));
+
         server.set(CA, "new");
         assert!(may_serve(&mut server, "new", 1001 + CA_NOTICE_S));
         assert_eq!(bundle(&server), "new\nold\n");
@@ -334,10 +352,12 @@ mod tests {
             let checked = UserCertificate::checked(&data.into(), host);
             checked.map(|c| c.ca).map_err(|error| error.to_string())
         };
+
         let chain = format!("\u{feff}{}{}", ours.cert_pem, authority.cert_pem());
         let chain = chain.replace('\n', "\r\n");
         let ca = check(&chain, &ours.key_pem, "c.default.svc").unwrap();
         assert_eq!(ca, authority.cert_pem());
+
         for (key, host, expected) in [
             (&*other.key_pem, "c.default.svc", "its private key"),
             ("", "c.default.svc", "no key tls.key"),

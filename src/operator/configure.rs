@@ -1,7 +1,7 @@
 //! Keeps a cache's Secrets current, and applies its passwords and settings at the primary.
 //!
-//! Always: such a change goes through the cluster's log, so it reaches every node without a restart.
-//! No password appears in an error or an event.
+//! Invariants: such a change goes through the cluster's log, so it reaches every node without a
+//! restart. No password appears in an error or an event.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,11 +53,13 @@ impl Pass<'_> {
         let ctx = self.ctx;
         let cache = self.cache;
         let names = names(self.cache);
+
         let mut keys = ctx.own_secret(cache, &names.keys()).await?;
         certificates::ensure_authority(&mut keys, names.cache)?;
         if let Some(renewal) = cache.annotations().get(request::RENEW_CERTIFICATES) {
             keys.set(certificates::RENEWAL, renewal);
         }
+
         let mut passwords = Passwords::read(&keys);
         let rotation = cache.annotations().get(request::ROTATE_PASSWORD);
         match self.chosen_password().await {
@@ -72,10 +74,12 @@ impl Pass<'_> {
         let mut server = ctx.own_secret(cache, &names.server()).await?;
         let replaced = self.choose_server_certificate(&mut server, &keys).await?;
         server.set("password", &passwords.published);
-        // Clients come first, so that a CA's notice does not run while they lack it.
+        // Publish to clients first, so that the notice period of a new CA starts only once they
+        // have it.
         self.publish_connection(&passwords.published, &server)
             .await?;
         server.save(ctx, cache).await?;
+
         if let Some(text) = replaced {
             ctx.note(cache, reason::CERTIFICATES, text).await;
         }
@@ -101,6 +105,7 @@ impl Pass<'_> {
         let names = names(self.cache);
         let mut secret = self.ctx.own_secret(self.cache, &names.connection()).await?;
         let (host, replica_host) = self.hosts();
+
         secret.set("uri", uri(password, &host));
         secret.set("replica-uri", uri(password, &replica_host));
         secret.set(
@@ -117,12 +122,12 @@ impl Pass<'_> {
 
     /// An admin session at the primary.
     pub async fn session(&self) -> anyhow::Result<AdminSession> {
-        let (cluster, id, address) = self.seen.primary_address()?;
+        let (cluster, id, address) = self.observed.primary_address()?;
         Ok(AdminSession::open(&cluster.credentials, address, id, CONNECT_TIMEOUT).await?)
     }
 
-    /// Has the primary accept exactly the current passwords. The write to `keys` causes the next
-    /// pass, which publishes a new one.
+    /// Makes the primary accept exactly the current passwords. Saving `keys` triggers the next
+    /// pass, which publishes the new password.
     pub async fn apply_passwords(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
         let overlap_s = self.cache.spec.password_overlap_seconds;
         let overlap_s = overlap_s.unwrap_or(PASSWORD_OVERLAP_SECONDS);
@@ -130,6 +135,7 @@ impl Pass<'_> {
         let Some((accepted, next)) = passwords.next(&self.state.cluster, overlap_s, now_s()) else {
             return Ok(());
         };
+
         let mut words =
             Vec::from(["ACL", "SETUSER", "default", "on", "resetpass"].map(String::from));
         words.extend(accepted.iter().map(|password| format!(">{password}")));
@@ -139,6 +145,7 @@ impl Pass<'_> {
             let code = text.split(' ').next().unwrap_or_default();
             bail!("cannot set the password: the primary replied {code}");
         }
+
         next.write(keys);
         keys.save(self.ctx, self.cache).await?;
         if let Some(text) = passwords.change(&next, overlap_s) {
@@ -147,8 +154,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Applies the settings that changed in the spec, and all of them to a new cluster. A value that
-    /// the primary rejects does not keep the others from being applied.
+    /// Applies the settings that changed in the spec, and all of them to a new cluster. A value
+    /// that the primary rejects does not keep the others from being applied.
     pub async fn apply_settings(&mut self) -> anyhow::Result<()> {
         let wanted = self.cache.spec.config();
         let applied = self.state.settings.clone();
@@ -160,6 +167,7 @@ impl Pass<'_> {
         let differs =
             |name: &&str| is_new || wanted.get(name) != applied.get(*name).map(|s| &s.value);
         let due: BTreeSet<&str> = all.filter(differs).collect();
+
         let mut changed = Vec::new();
         if !due.is_empty() {
             let mut session = self.session().await?;
@@ -196,6 +204,7 @@ impl Pass<'_> {
                 }
             }
         }
+
         self.state.configured = self.state.cluster.clone();
         self.save().await?;
         if !changed.is_empty() {

@@ -1,4 +1,4 @@
-//! What every pass over a cache shares: the API client, the watched objects and the events.
+//! The state that all passes share: the API client, the watched objects and the events.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ const RECONCILE: &str = "Reconcile";
 /// How long the API server may take to accept an event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cache, and the memory of it that passes take turns with.
-type Remembered = (ObjectRef<Cache>, Arc<tokio::sync::Mutex<Memory>>);
+/// A cache and its in-memory state, which one pass at a time locks.
+type MemoryEntry = (ObjectRef<Cache>, Arc<tokio::sync::Mutex<Memory>>);
 
 /// The operator's shared state.
 pub struct Context {
@@ -42,7 +42,7 @@ pub struct Context {
     pub metrics: Arc<Metrics>,
     wakes: Wakes,
     /// By UID, so that a new cache inherits nothing from a deleted one of the same name.
-    memories: Mutex<HashMap<String, Remembered>>,
+    memories: Mutex<HashMap<String, MemoryEntry>>,
 }
 
 /// The names of a cache's objects.
@@ -76,13 +76,13 @@ impl Context {
         }
     }
 
-    /// Has a cache reconciled soon.
+    /// Requests a pass over a cache.
     pub fn wake(&self, cache: &Cache) {
         // If the queue is full, the cache's next regular pass will do.
         let _ = self.wakes.try_send(ObjectRef::from_obj(cache));
     }
 
-    /// What the operator remembers of a cache between passes.
+    /// The in-memory state that is kept for a cache between passes.
     pub fn memory(&self, cache: &Cache) -> Arc<tokio::sync::Mutex<Memory>> {
         let mut memories = self.memories.lock();
         let entry = memories.entry(cache.uid().unwrap_or_default());
@@ -90,7 +90,7 @@ impl Context {
         memory.clone()
     }
 
-    /// Drops the memory and the metrics of deleted caches, for ever.
+    /// Periodically drops the in-memory state and the metrics of deleted caches. Never returns.
     pub async fn forget_deleted(&self) {
         loop {
             tokio::time::sleep(FORGET_INTERVAL).await;
@@ -164,8 +164,9 @@ impl Context {
             "reason": reason,
             "note": text,
         });
+
         let created = tokio::time::timeout(EVENT_TIMEOUT, self.create(cache, Kind::Event, event));
-        if let Err(error) = created.await.unwrap_or_else(|late| Err(late.into())) {
+        if let Err(error) = created.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::warn!("cannot record an event: {error:#}");
         }
     }

@@ -1,8 +1,9 @@
 //! Recognizes a cache whose objects and volumes were copied from another namespace.
 //!
-//! The copy's logs hold the addresses of the original's nodes, and its certificates are valid there.
+//! The copy's logs hold the addresses of the original's nodes, and its certificates are valid
+//! there.
 //!
-//! Always: a copy runs no pod until a restore or a recovery gives it a cluster ID of its own.
+//! Invariant: a copy runs no pod until a restore or a recovery gives it a cluster ID of its own.
 
 use kube::ResourceExt;
 
@@ -45,7 +46,7 @@ impl Pass<'_> {
 
     /// Recognizes a copy that an earlier release started, by the peers that its nodes connect to.
     pub fn note_foreign_peers(&mut self) {
-        if self.seen.primary().is_some() {
+        if self.observed.primary().is_some() {
             return;
         }
 
@@ -54,7 +55,7 @@ impl Pass<'_> {
             .state
             .nodes
             .iter()
-            .filter_map(|node| self.seen.answer(node.id));
+            .filter_map(|node| self.observed.node_status(node.id));
         let peers = answers.flat_map(|status| status.members.iter().filter(|m| m.id != status.id));
         let mut namespaces = peers.filter_map(|peer| peer.peer_addr.split('.').nth(2));
         if let Some(foreign) = namespaces.find(|found| *found != names(self.cache).namespace) {
@@ -66,7 +67,7 @@ impl Pass<'_> {
     pub fn copy_advice(&self) -> String {
         let state = &self.state;
         let data_nodes = self
-            .seen
+            .observed
             .service
             .nodes
             .iter()
@@ -74,6 +75,7 @@ impl Pass<'_> {
         let best = data_nodes
             .map(|node| node.id)
             .min_by_key(|id| Some(*id) != state.primary);
+
         format!(
             "this is a copy of a cache in the namespace {}, and is stopped so that it cannot reach \
              that cache's nodes or backups. To make it a fork, set spec.restoreInPlace to \

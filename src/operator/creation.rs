@@ -1,7 +1,7 @@
 //! Starts the creation of a cluster again if it cannot finish. The planner repairs only a cluster
 //! that has a primary, and the bootstrap needs every member.
 //!
-//! Always: only nodes that have never held data of their own are discarded.
+//! Invariant: only nodes that have never held data of their own are discarded.
 
 use pontoon_kube::launch::Origin;
 use pontoon_kube::names::reason;
@@ -9,18 +9,27 @@ use pontoon_kube::names::reason;
 use crate::reconcile::Pass;
 
 impl Pass<'_> {
-    /// True if the state changed.
+    /// Starts over with new nodes if the creation cannot finish. Returns whether the state changed.
     pub async fn restart_creation(&mut self) -> anyhow::Result<bool> {
-        if self.state.has_served || self.seen.primary().is_some() || !self.should_run() {
+        if self.state.has_served || self.observed.primary().is_some() || !self.should_run() {
             return Ok(false);
         }
         let Some(origin) = self.state.nodes.first().map(|node| node.origin.clone()) else {
             return Ok(false);
         };
 
-        let gone = self.seen.service.nodes.iter().find(|n| n.lost || n.away);
+        let gone = self
+            .observed
+            .service
+            .nodes
+            .iter()
+            .find(|n| n.lost || n.away);
         let why = match gone {
-            Some(node) => format!("node {} {}", node.id, self.seen.placed[&node.id].trouble()),
+            Some(node) => format!(
+                "node {} {}",
+                node.id,
+                self.observed.objects[&node.id].unavailable_reason()
+            ),
             None if origin == Origin::Bootstrap && self.is_plan_outdated() => {
                 "the plan changed".into()
             }
@@ -47,8 +56,8 @@ impl Pass<'_> {
         let nodes = &self.state.nodes;
         let witnesses = nodes.iter().filter(|node| node.witness).count();
         let is_waiting = self
-            .seen
-            .placed
+            .observed
+            .objects
             .values()
             .any(|p| !p.is_bound() || self.is_blocked(p));
         is_waiting && (nodes.len() - witnesses, witnesses) != self.plan.shape()

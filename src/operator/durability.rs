@@ -15,26 +15,27 @@ use crate::reconcile::Pass;
 const LAG_STEP_MS: u64 = 10;
 
 impl Pass<'_> {
-    /// Asks the primary. One that is busy or paused is asked again in the next pass.
+    /// Reads the primary's durability status. If that times out, the next pass tries again.
     pub async fn observe_durability(&mut self) {
         let ask = async {
             let mut session = self.session().await.ok()?;
             DurabilityStatus::from_info(&info(&mut session, "persistence").await?)
         };
-        let answer = tokio::time::timeout(CONNECT_TIMEOUT, ask).await;
-        self.seen.durability = answer.ok().flatten();
+        let node_status = tokio::time::timeout(CONNECT_TIMEOUT, ask).await;
+        self.observed.durability = node_status.ok().flatten();
     }
 
     pub fn durability_report(&self) -> Option<DurabilityReport> {
-        let seen = self.seen.durability.as_ref()?;
+        let observed = self.observed.durability.as_ref()?;
         Some(DurabilityReport {
-            mode: seen.mode.clone(),
-            lag_ms: seen.lag_ms.next_multiple_of(LAG_STEP_MS),
-            lag_limit_ms: seen.lag_limit_ms,
+            mode: observed.mode.clone(),
+            lag_ms: observed.lag_ms.next_multiple_of(LAG_STEP_MS),
+            lag_limit_ms: observed.lag_limit_ms,
         })
     }
 
-    /// Call this for a cluster's first primary, to which restored data looks like a crash.
+    /// Call this for a cluster's first primary, which would report restored data as a loss in a
+    /// crash.
     pub fn ignore_earlier_losses(&mut self) {
         self.state.reported_loss = AsyncLoss {
             term: self.endpoints.term,
@@ -44,7 +45,7 @@ impl Pass<'_> {
 
     /// The loss that no event has reported yet.
     pub fn new_loss(&self) -> Option<AsyncLoss> {
-        let loss = self.seen.durability.as_ref()?.loss;
+        let loss = self.observed.durability.as_ref()?.loss;
         loss.filter(|loss| self.state.has_served && *loss > self.state.reported_loss)
     }
 

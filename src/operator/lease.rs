@@ -1,7 +1,8 @@
 //! Elects one operator replica through a Lease.
 //!
-//! Always: the Lease is written by resource version, and its expiry is measured on the observer's
-//! own clock, so clocks need not agree. The holder gives up before another replica can take over.
+//! Invariants: the Lease is written by resource version, and its expiry is measured on the
+//! observer's own clock, so clocks need not agree. The holder gives up before another replica can
+//! take over.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::Options;
 
 /// How long the Lease must stay unchanged before another replica takes it.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// How long the holder goes on without a successful renewal.
+/// How long the holder keeps working without a successful renewal.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 /// The pause between two attempts, and the time that one may take.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -79,6 +80,7 @@ impl Election {
         if self.renewed.take().is_none() {
             return;
         }
+
         let release = async {
             let mut lease = self.api.get(OPERATOR).await?;
             let spec = lease.spec.get_or_insert_default();
@@ -114,6 +116,7 @@ impl Election {
                 self.seen = Some((current, Instant::now()));
             }
         }
+
         let (mut lease, since) = self.seen.clone().expect("it was read above");
         let spec = lease.spec.get_or_insert_default();
         let now = Some(MicroTime(Timestamp::now()));
@@ -126,6 +129,7 @@ impl Election {
             spec.acquire_time.clone_from(&now);
             spec.lease_transitions = Some(spec.lease_transitions.map_or(0, |n| n + 1));
         }
+
         spec.renew_time = now;
         spec.lease_duration_seconds = Some(LEASE_DURATION.as_secs() as i32);
         let params = PostParams::default();

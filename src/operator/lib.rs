@@ -1,7 +1,7 @@
 //! The Kubernetes operator: creates, repairs, changes and backs up the nodes of each `Cache`.
 //!
-//! Always: no failover and no client waits for the operator, because the nodes elect a primary and
-//! publish it themselves. One replica reconciles at a time, and it may be killed at any moment:
+//! Invariants: no failover and no client waits for the operator, because the nodes elect a primary
+//! and publish it themselves. One replica reconciles at a time, and it may be killed at any moment:
 //! each decision is recorded (`state`) before objects are changed to match it.
 
 mod actions;
@@ -96,6 +96,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> anyhow
         result = lead => return result,
         () = shutdown => {}
     }
+
     election.release().await;
     Ok(())
 }
@@ -106,6 +107,7 @@ async fn control(client: kube::Client, options: Options, metrics: Arc<Metrics>) 
     let caches = stores.caches.clone();
     tracing::info!(caches = caches.len(), "reconciling");
     let ctx = Arc::new(Context::new(client, options, stores, metrics, wakes));
+
     let config = controller::Config::default()
         .debounce(limits::DEBOUNCE)
         .concurrency(limits::RECONCILES_MAX);
@@ -119,6 +121,7 @@ async fn control(client: kube::Client, options: Options, metrics: Arc<Metrics>) 
         )
         // The only errors are requests for a cache that has been deleted meanwhile.
         .for_each(|_| async {});
+
     tokio::select! {
         () = controller => {}
         () = backups::collect(ctx.clone()) => {}

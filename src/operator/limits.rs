@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The caches that are reconciled at the same time.
+/// The most caches that are reconciled at the same time.
 pub const RECONCILES_MAX: u16 = 8;
 /// The requests to reconcile that wait for the controller. Beyond this, watches wait.
 pub const WAKES_QUEUED_MAX: usize = 1024;
@@ -10,15 +10,15 @@ pub const WAKES_QUEUED_MAX: usize = 1024;
 pub const DEBOUNCE: Duration = Duration::from_millis(100);
 /// The longest that one pass over a cache may take.
 pub const PASS_TIMEOUT: Duration = Duration::from_secs(180);
-/// The nodes of one cache, including those that are being replaced.
+/// The most nodes of one cache, including those that are being replaced.
 pub const NODES_MAX: usize = 6;
 /// The volumes that are kept after restores. Beyond this, the oldest is deleted early.
 pub const KEPT_VOLUMES_MAX: usize = 3;
-/// The length of an event's text in bytes, which Kubernetes limits.
+/// The longest text of an event that Kubernetes accepts, in bytes.
 pub const EVENT_LEN_MAX: usize = 1024;
-/// The connections to the probes and metrics.
+/// The most connections to the probes and metrics.
 pub const HTTP_CONNECTIONS_MAX: usize = 32;
-/// The length of a password in bytes.
+/// The longest password, in bytes.
 pub const PASSWORD_LEN_MAX: usize = 512;
 /// The previous passwords that are still valid. Beyond this, the oldest one expires early.
 pub const PREVIOUS_PASSWORDS_MAX: usize = 8;

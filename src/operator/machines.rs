@@ -1,5 +1,5 @@
-//! What the operator knows about Kubernetes nodes, which it calls machines to tell them from a
-//! cache's nodes.
+//! Inspects Kubernetes nodes, which are called machines here to distinguish them from a cache's
+//! nodes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use pontoon_kube::spec::Scheduling;
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 pub const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Drops what the operator does not read. Most of a machine's size is its list of images.
+/// Drops the fields that the operator does not read. The list of images is by far the largest.
 pub fn trim(machine: &mut Node) {
     machine.metadata.annotations = None;
     let mut conditions = machine.status.take().and_then(|status| status.conditions);
@@ -41,6 +41,7 @@ pub fn eligible(machines: &[Arc<Node>], scheduling: &Scheduling) -> Vec<String> 
     if scheduling.affinity.is_some() || scheduling.topology_spread_constraints.is_some() {
         return Vec::new();
     }
+
     let tolerations = scheduling.tolerations.as_deref().unwrap_or_default();
     let admits = |machine: &&Arc<Node>| {
         let spec = machine.spec.clone().unwrap_or_default();
@@ -53,6 +54,7 @@ pub fn eligible(machines: &[Arc<Node>], scheduling: &Scheduling) -> Vec<String> 
             && !spec.taints.iter().flatten().any(repels)
             && selector.all(|(key, value)| machine.labels().get(key) == Some(value))
     };
+
     let eligible = machines.iter().filter(admits);
     eligible.map(|machine| machine.name_any()).collect()
 }
@@ -67,16 +69,16 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 
 /// The label that identifies the only machine from which a volume can be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tie {
+pub struct MachinePin {
     key: String,
     pub value: String,
 }
 
-impl Tie {
-    /// The tie of a local volume. Storage drivers use labels of their own, which are recognized by
-    /// naming the machine that the pod last ran on. A volume that is tied to a zone has none: a
-    /// zone without machines has not lost its disks.
-    pub fn of(volume: &PersistentVolume, last_machine: &str) -> Option<Tie> {
+impl MachinePin {
+    /// The machine that a local volume is pinned to. Storage drivers use labels of their own, which
+    /// are recognized by naming the machine that the pod last ran on. A zonal volume has no pin,
+    /// because a zone without machines has not lost its disks.
+    pub fn of(volume: &PersistentVolume, last_machine: &str) -> Option<MachinePin> {
         let required = volume
             .spec
             .as_ref()?
@@ -87,19 +89,22 @@ impl Tie {
         let [term] = &required.node_selector_terms[..] else {
             return None;
         };
+
         term.match_expressions.iter().flatten().find_map(|e| {
             let [value] = e.values.as_deref()? else {
                 return None;
             };
-            (e.operator == "In" && (e.key == HOSTNAME || value == last_machine)).then(|| Tie {
-                key: e.key.clone(),
-                value: value.clone(),
+            (e.operator == "In" && (e.key == HOSTNAME || value == last_machine)).then(|| {
+                MachinePin {
+                    key: e.key.clone(),
+                    value: value.clone(),
+                }
             })
         })
     }
 
-    /// Whether that machine has been deleted. One that is only unreachable has not.
-    pub fn is_broken(&self, machines: &[Arc<Node>]) -> bool {
+    /// Whether the machine has been deleted, as opposed to being unreachable.
+    pub fn is_machine_deleted(&self, machines: &[Arc<Node>]) -> bool {
         !machines.iter().any(|machine| {
             machine.name_any() == self.value || machine.labels().get(&self.key) == Some(&self.value)
         })
@@ -131,6 +136,7 @@ mod tests {
             machine("tainted", "True", tainted),
         ];
         let with = |scheduling: Value| eligible(&machines, &from_value(scheduling).unwrap());
+
         assert_eq!(with(json!({})), ["free"]);
         let tolerations = json!({ "tolerations": [{ "key": "cache", "operator": "Exists" }] });
         assert_eq!(with(tolerations), ["free", "tainted"]);
@@ -145,9 +151,10 @@ mod tests {
             let required = json!({ "nodeSelectorTerms": [{ "matchExpressions": [expression] }] });
             let volume = json!({ "spec": { "nodeAffinity": { "required": required } } });
             let machines = [machine("down", "Unknown", json!({}))];
-            let tie = Tie::of(&from_value(volume).unwrap(), "deleted");
-            tie.is_some_and(|tie| tie.is_broken(&machines))
+            let pin = MachinePin::of(&from_value(volume).unwrap(), "deleted");
+            pin.is_some_and(|pin| pin.is_machine_deleted(&machines))
         };
+
         assert!(is_lost(HOSTNAME, "deleted"));
         assert!(is_lost("driver.example/node", "deleted"));
         assert!(!is_lost(HOSTNAME, "down"));

@@ -48,6 +48,7 @@ impl Metrics {
             .context("no Kubernetes configuration: run in a pod, or set KUBECONFIG")?;
         // A refused eviction would be retried for minutes. Each pass has its own backoff.
         config.default_retry = false;
+
         let requests = self.api_requests.clone();
         let count = MapRequestLayer::new(move |request: Request<Body>| {
             let is_watch = request.uri().query().unwrap_or("").contains("watch=true");
@@ -66,6 +67,7 @@ impl Metrics {
             ("cache", names.cache.to_string()),
         ];
         let archiving = status.filter(|s| s.backup.is_some() && s.phase != "Stopped");
+
         for (gauge, status, condition) in [
             (
                 &self.ready,
@@ -94,18 +96,20 @@ impl Metrics {
         registry.register("operator_reconcile_errors", "Passes that failed", errors);
         let help = "Requests to the Kubernetes API";
         registry.register("operator_api_requests", help, self.api_requests.clone());
+
         let help = "1 if clients can write to the cache; absent while it is stopped";
         registry.register("cache_ready", help, self.ready.clone());
         let help = "1 if a node is missing or something needs attention";
         registry.register("cache_degraded", help, self.degraded.clone());
         let help = "1 if the log is archived on schedule; absent without a backup store";
         registry.register("cache_archiving", help, self.archiving.clone());
+
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
         text
     }
 
-    /// Serves the probes and metrics for ever.
+    /// Serves the probes and metrics forever.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
         let readiness = self.readiness.clone();

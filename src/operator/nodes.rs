@@ -1,8 +1,8 @@
 //! Makes a cache's pods and claims match the nodes in its state.
 //!
-//! Always: a claim is created only for a node that has never held data, and deleted only once its
-//! node has left the state or while it is still unbound. A working pod of a current node is left to
-//! the planner.
+//! Invariants: a claim is created only for a node that has never held data, and deleted only once
+//! its node has left the state or while it is still unbound. A working pod of a current node is
+//! left to the planner.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use pontoon_kube::Cache;
 use pontoon_kube::names::{label, slice};
 
 use crate::context::names;
-use crate::machines::{self, Tie};
-use crate::observe::{Loss, Placed};
+use crate::machines::{self, MachinePin};
+use crate::observe::{Loss, NodeObjects};
 use crate::owned::{DIGEST, Kind};
 use crate::pods::{STRICT_SPREAD, Template};
 use crate::reconcile::Pass;
@@ -68,6 +68,7 @@ impl Pass<'_> {
         let ctx = self.ctx;
         let cache = self.cache;
         let names = names(self.cache);
+
         for node in &self.state.nodes {
             let name = names.node(node.id);
             let pod = ctx
@@ -86,6 +87,7 @@ impl Pass<'_> {
                 }
                 watched => watched,
             };
+
             if let Some(pod) = &pod {
                 ctx.own(cache, Kind::Pod, &pod.metadata).await?;
             }
@@ -93,13 +95,14 @@ impl Pass<'_> {
                 ctx.own(cache, Kind::PersistentVolumeClaim, &claim.metadata)
                     .await?;
             }
-            let placed = Placed {
+
+            let objects = NodeObjects {
                 machine_is_down: pod.as_ref().is_some_and(|pod| self.is_on_down_machine(pod)),
                 pod,
                 claim,
-                ..Placed::default()
+                ..NodeObjects::default()
             };
-            self.seen.placed.insert(node.id, placed);
+            self.observed.objects.insert(node.id, objects);
         }
         Ok(())
     }
@@ -108,7 +111,10 @@ impl Pass<'_> {
     pub async fn diagnose_nodes(&mut self) -> anyhow::Result<()> {
         let volume = self.volume();
         // The store needs as much space again while it compacts.
-        let needed_mib = self.seen.primary().map_or(0, |s| (s.used_memory >> 20) * 2);
+        let needed_mib = self
+            .observed
+            .primary()
+            .map_or(0, |s| (s.used_memory >> 20) * 2);
         let is_too_small =
             |node: &NodeRecord| volume.disk_mib < node.volume.disk_mib.min(needed_mib);
         if self.state.nodes.iter().any(is_too_small) {
@@ -118,44 +124,54 @@ impl Pass<'_> {
                 volume.disk_mib
             ));
         }
+
         for node in self.state.nodes.clone() {
-            let mut placed = self.seen.placed[&node.id].clone();
-            if self.seen.answer(node.id).is_none() {
-                placed.loss = placed.evident_loss(node.has_data());
+            let mut objects = self.observed.objects[&node.id].clone();
+            if self.observed.node_status(node.id).is_none() {
+                objects.loss = objects.evident_loss(node.has_data());
             }
-            // Kubernetes removes the pods of a deleted machine, and the new pod finds no place.
-            if placed.loss.is_none() && placed.is_bound() && placed.unschedulable().is_some() {
-                let tie = self.tie(&node, &placed).await?;
-                let broken = tie.filter(|tie| tie.is_broken(&self.ctx.stores.machines.state()));
-                placed.loss = broken.map(|tie| Loss::MachineDeleted(tie.value));
+
+            // Kubernetes removes the pods of a deleted machine, and the new pod cannot be
+            // scheduled.
+            if objects.loss.is_none() && objects.is_bound() && objects.unschedulable().is_some() {
+                let pin = self.pin(&node, &objects).await?;
+                let deleted =
+                    pin.filter(|pin| pin.is_machine_deleted(&self.ctx.stores.machines.state()));
+                objects.loss = deleted.map(|pin| Loss::MachineDeleted(pin.value));
             }
+
             let digest = self.template(&node).digest();
-            placed.needs_restart = placed.annotation(DIGEST).is_some_and(|d| *d != digest);
-            placed.needs_move =
-                node.volume != volume && !is_too_small(&node) || placed.claim_is_terminating();
-            self.seen.placed.insert(node.id, placed);
+            objects.needs_restart = objects.annotation(DIGEST).is_some_and(|d| *d != digest);
+            objects.needs_move =
+                node.volume != volume && !is_too_small(&node) || objects.claim_is_terminating();
+            self.observed.objects.insert(node.id, objects);
         }
         Ok(())
     }
 
     /// The machine that a node's volume is tied to. That never changes, so it is read once.
-    async fn tie(&mut self, node: &NodeRecord, placed: &Placed) -> anyhow::Result<Option<Tie>> {
+    async fn pin(
+        &mut self,
+        node: &NodeRecord,
+        objects: &NodeObjects,
+    ) -> anyhow::Result<Option<MachinePin>> {
         self.memory
-            .ties
+            .pins
             .retain(|id, _| self.state.node(*id).is_some());
-        if let Some(tie) = self.memory.ties.get(&node.id) {
-            return Ok(tie.clone());
+        if let Some(pin) = self.memory.pins.get(&node.id) {
+            return Ok(pin.clone());
         }
-        let claim = placed.claim.as_ref();
+
+        let claim = objects.claim.as_ref();
         let Some(name) = claim.and_then(|claim| claim.spec.as_ref()?.volume_name.as_ref()) else {
             return Ok(None);
         };
         let volumes = Api::<PersistentVolume>::all(self.ctx.client.clone());
         let volume = volumes.get_opt(name).await;
         let volume = volume.with_context(|| format!("cannot read the volume {name}"))?;
-        let tie = volume.and_then(|volume| Tie::of(&volume, &node.machine));
-        self.memory.ties.insert(node.id, tie.clone());
-        Ok(tie)
+        let pin = volume.and_then(|volume| MachinePin::of(&volume, &node.machine));
+        self.memory.pins.insert(node.id, pin.clone());
+        Ok(pin)
     }
 
     /// Deletes the objects of nodes that have left the state.
@@ -163,13 +179,16 @@ impl Pass<'_> {
         let ctx = self.ctx;
         let cache = self.cache;
         let state = &self.state;
+
         for pod in labelled(&ctx.stores.pods, cache) {
             if node_id(&*pod, cache).is_some_and(|id| state.node(id).is_none()) {
-                // It is no member any more, so it does no harm if it is still running there.
+                // The node is no longer a member, so it does no harm if it still runs on the
+                // unreachable machine.
                 let force = self.is_on_down_machine(&pod);
                 ctx.delete(cache, Kind::Pod, &pod.metadata, force).await?;
             }
         }
+
         for claim in labelled(&ctx.stores.claims, cache) {
             let kind = Kind::PersistentVolumeClaim;
             match node_id(&*claim, cache) {
@@ -178,6 +197,7 @@ impl Pass<'_> {
                 None => {}
             }
         }
+
         for secret in labelled(&ctx.stores.secrets, cache) {
             if node_id(&*secret, cache).is_some_and(|id| state.node(id).is_none()) {
                 ctx.delete(cache, Kind::Secret, &secret.metadata, false)
@@ -206,24 +226,29 @@ impl Pass<'_> {
             .await
     }
 
-    /// Creates what each node lacks, and deletes pods that will never run as they are.
+    /// Creates each node's missing claim and pod, and deletes pods that are stuck or unwanted.
     pub async fn ensure_nodes(&self) -> anyhow::Result<()> {
         let mut result = Ok(());
         for node in &self.state.nodes {
-            result = result.and(self.ensure_node(node, &self.seen.placed[&node.id]).await);
+            result = result.and(
+                self.ensure_node(node, &self.observed.objects[&node.id])
+                    .await,
+            );
         }
         result
     }
 
-    async fn ensure_node(&self, node: &NodeRecord, placed: &Placed) -> anyhow::Result<()> {
+    async fn ensure_node(&self, node: &NodeRecord, objects: &NodeObjects) -> anyhow::Result<()> {
         const CLAIM: Kind = Kind::PersistentVolumeClaim;
         let ctx = self.ctx;
         let cache = self.cache;
         let state = &self.state;
         let template = self.template(node);
-        let is_bound = placed.is_bound();
-        let mut claim_is_usable = !placed.claim_is_terminating() && placed.claim_phase() != "Lost";
-        match &placed.claim {
+        let is_bound = objects.is_bound();
+
+        let mut claim_is_usable =
+            !objects.claim_is_terminating() && objects.claim_phase() != "Lost";
+        match &objects.claim {
             None if node.has_data() || !self.should_run() => claim_is_usable = false,
             None => drop(ctx.create(cache, CLAIM, template.claim()).await?),
             Some(claim) => {
@@ -244,28 +269,34 @@ impl Pass<'_> {
                 }
             }
         }
-        let Some(pod) = &placed.pod else {
+
+        let Some(pod) = &objects.pod else {
             if claim_is_usable && self.should_run() {
                 self.create_pod(&template, !is_bound).await?;
             }
             return Ok(());
         };
-        let is_stuck = !placed.is_running()
-            && (placed.has_ended()
+
+        let is_stuck = !objects.is_running()
+            && (objects.has_ended()
                 || !claim_is_usable
                 // A lost node's pod stays, because its exit code is the evidence.
-                || placed.needs_restart && placed.loss.is_none()
+                || objects.needs_restart && objects.loss.is_none()
                 || is_bound
-                    && placed.unschedulable().is_some()
-                    && placed.annotation(STRICT_SPREAD).is_some());
-        let is_foreign = placed.annotation(slice::CLUSTER) != Some(&state.cluster);
+                    && objects.unschedulable().is_some()
+                    && objects.annotation(STRICT_SPREAD).is_some());
+        let is_foreign = objects.annotation(slice::CLUSTER) != Some(&state.cluster);
         // The planner restarts nothing without a primary, and the disruption budget may forbid it.
-        let is_useless = self.seen.primary().is_none() || self.seen.answer(node.id).is_none();
-        let awaits_fix =
-            placed.needs_restart && placed.loss.is_none() && placed.is_long_unready() && is_useless;
+        let is_useless =
+            self.observed.primary().is_none() || self.observed.node_status(node.id).is_none();
+        let awaits_fix = objects.needs_restart
+            && objects.loss.is_none()
+            && objects.is_long_unready()
+            && is_useless;
         if is_stuck || is_foreign || awaits_fix || !self.should_run() {
             return ctx.delete(cache, Kind::Pod, &pod.metadata, false).await;
         }
+
         let role = self.role(node.id);
         if pod.labels().get(label::ROLE).is_none_or(|r| r != role) {
             let patch = json!({ "metadata": { "labels": { label::ROLE: role } } });
@@ -277,7 +308,8 @@ impl Pass<'_> {
     async fn create_pod(&self, template: &Template<'_>, strict: bool) -> anyhow::Result<()> {
         let ctx = self.ctx;
         let cache = self.cache;
-        // The watched copy lacks a pod that was just created, and any pod of somebody else's.
+        // Ask the API server, because the watch misses a pod that was just created or is not the
+        // operator's.
         match ctx
             .fetch(cache, Kind::Pod, &names(cache).node(template.node.id))
             .await?
@@ -292,8 +324,15 @@ impl Pass<'_> {
 
     /// A node's role. A primary that has been deposed and does not know it yet is `unknown`.
     pub fn role(&self, id: u64) -> &str {
-        let is_primary = self.seen.primary().is_some_and(|primary| primary.id == id);
-        match self.seen.answer(id).map(|status| status.role.as_str()) {
+        let is_primary = self
+            .observed
+            .primary()
+            .is_some_and(|primary| primary.id == id);
+        match self
+            .observed
+            .node_status(id)
+            .map(|status| status.role.as_str())
+        {
             Some(role @ ("standby" | "learner" | "witness")) => role,
             _ if is_primary => "primary",
             _ => "unknown",

@@ -1,7 +1,8 @@
 //! Combines what Kubernetes and the nodes report into the observed state that the planner reads.
 //!
-//! Always: silence is not death. A volume counts as lost only on evidence: its claim is gone, the
-//! machine that it is tied to was deleted, or the node itself found it empty or corrupt.
+//! Invariant: an unreachable node is not a lost one. A volume counts as lost only on evidence: its
+//! claim is gone, the machine that it is tied to was deleted, or the node itself found it empty or
+//! corrupt.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -31,12 +32,12 @@ use crate::state::State;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For this long after a restart, a container is expected to exit as it did before.
 const RESTART_GRACE_S: i64 = 15;
-/// How long a pod may be unready before a change of the spec is tried as the cure.
+/// How long a pod may be unready before it is recreated with a changed spec, which may fix it.
 const UNREADY_GRACE_S: i64 = 60;
-/// A node that is unreachable for longer than a restart takes counts as silent.
-const SILENT_AFTER: Duration = Duration::from_secs(30);
+/// How long a node must be unreachable to count as such for the planner. A restart takes less.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// A cluster's nodes, as they just answered.
+/// A cluster and the status that its nodes reported in this pass.
 #[derive(Clone)]
 pub struct Cluster {
     pub id: String,
@@ -54,7 +55,7 @@ pub enum Loss {
 }
 
 impl Loss {
-    /// Completes a sentence that starts with the node.
+    /// Describes the loss, to complete the sentence "node N ...".
     pub fn text(&self) -> String {
         match self {
             Loss::ClaimDeleted => "lost its volume, which was deleted".into(),
@@ -65,9 +66,9 @@ impl Loss {
     }
 }
 
-/// What Kubernetes shows of one node.
+/// The pod and claim of one node, and the conclusions drawn from them.
 #[derive(Debug, Clone, Default)]
-pub struct Placed {
+pub struct NodeObjects {
     pub pod: Option<Arc<Pod>>,
     pub claim: Option<Arc<PersistentVolumeClaim>>,
     /// The pod's machine is not ready, or has been deleted.
@@ -79,7 +80,7 @@ pub struct Placed {
     pub needs_move: bool,
 }
 
-impl Placed {
+impl NodeObjects {
     fn container(&self) -> Option<&ContainerStatus> {
         self.pod
             .as_ref()?
@@ -194,7 +195,7 @@ impl Placed {
         state.terminated.as_ref().or_else(last)
     }
 
-    /// The loss that the pod and the claim of a node that does not answer show.
+    /// The loss of data that the pod or claim of an unreachable node proves, if any.
     pub fn evident_loss(&self, has_data: bool) -> Option<Loss> {
         let is_gone = self.claim.is_none()
             || !self.is_running() && (self.claim_is_terminating() || self.claim_phase() == "Lost");
@@ -206,8 +207,8 @@ impl Placed {
         }
     }
 
-    /// Why the node does not answer, as far as Kubernetes knows; completes a sentence.
-    pub fn trouble(&self) -> String {
+    /// Why the node is unreachable according to Kubernetes, to complete the sentence "node N ...".
+    pub fn unavailable_reason(&self) -> String {
         if let Some(loss) = &self.loss {
             loss.text()
         } else if let Some(why) = self.unschedulable() {
@@ -241,6 +242,7 @@ impl Placed {
             .as_ref()?
             .parse()
             .ok()?;
+
         let at = |port| std::net::SocketAddr::new(ip, port).to_string();
         let is_current = self
             .annotation(slice::CLUSTER)
@@ -254,9 +256,9 @@ impl Placed {
 
 /// Everything that one pass has observed.
 #[derive(Default)]
-pub struct Seen {
+pub struct Observed {
     /// An entry for each node in the state.
-    pub placed: BTreeMap<u64, Placed>,
+    pub objects: BTreeMap<u64, NodeObjects>,
     pub cluster: Option<Cluster>,
     /// The primary's durability mode, if it reported that in time.
     pub durability: Option<DurabilityStatus>,
@@ -264,11 +266,11 @@ pub struct Seen {
     pub service: ServiceStatus,
 }
 
-/// For how long nodes have been in trouble. This starts again when the operator restarts, which
+/// Since when each node has been unreachable or down. A restart of the operator resets this, which
 /// only delays a replacement.
 #[derive(Default)]
 pub struct Timers {
-    silent_since: HashMap<u64, Instant>,
+    unreachable_since: HashMap<u64, Instant>,
     down_since: HashMap<u64, Instant>,
 }
 
@@ -279,7 +281,13 @@ fn has_majority(leader: &StatusReply) -> bool {
     voters().filter(|member| member.reachable).count() * 2 > voters().count()
 }
 
-fn lasted(since: &mut HashMap<u64, Instant>, id: u64, holds: bool, now: Instant) -> Duration {
+/// How long a condition has held for node `id` without interruption.
+fn track_duration(
+    since: &mut HashMap<u64, Instant>,
+    id: u64,
+    holds: bool,
+    now: Instant,
+) -> Duration {
     if !holds {
         since.remove(&id);
         return Duration::ZERO;
@@ -287,7 +295,7 @@ fn lasted(since: &mut HashMap<u64, Instant>, id: u64, holds: bool, now: Instant)
     now - *since.entry(id).or_insert(now)
 }
 
-impl Seen {
+impl Observed {
     /// Asks every running node for its status. `published_term` is that of the Service's primary.
     pub async fn poll(
         &mut self,
@@ -308,11 +316,13 @@ impl Seen {
                 .flatten();
             (id, address, status)
         };
-        let addresses = self.placed.iter();
+
+        let addresses = self.objects.iter();
         let addresses: Vec<_> = addresses
             .filter_map(|(id, p)| Some((*id, p.address(cluster)?)))
             .collect();
         let replies = join_all(addresses.into_iter().map(ask)).await;
+
         let mut topology = Topology::default();
         let now = Instant::now();
         for (id, address, status) in replies {
@@ -325,6 +335,7 @@ impl Seen {
             topology.nodes.insert(id, node);
         }
         topology.settle(now);
+
         // A deposed primary may not know it yet, and its list of members may be outdated.
         let answers = topology
             .nodes
@@ -337,6 +348,7 @@ impl Seen {
         topology.primary = topology
             .primary
             .filter(|(id, _)| status_of(*id).is_some_and(is_current));
+
         self.cluster = Some(Cluster {
             id: cluster.into(),
             credentials,
@@ -345,7 +357,7 @@ impl Seen {
     }
 
     /// The status that a node reported in this pass.
-    pub fn answer(&self, id: u64) -> Option<&StatusReply> {
+    pub fn node_status(&self, id: u64) -> Option<&StatusReply> {
         self.cluster
             .as_ref()?
             .topology
@@ -357,7 +369,7 @@ impl Seen {
 
     /// The status of the node that serves as the primary.
     pub fn primary(&self) -> Option<&StatusReply> {
-        self.answer(self.cluster.as_ref()?.topology.primary?.0)
+        self.node_status(self.cluster.as_ref()?.topology.primary?.0)
     }
 
     /// The cluster, and the ID and peer address of its primary.
@@ -371,57 +383,69 @@ impl Seen {
         ))
     }
 
-    /// The planner's view of the nodes.
+    /// Builds the planner's view of the nodes.
     pub fn summarize(&mut self, state: &State, timers: &mut Timers, replace_after: Duration) {
         let now = Instant::now();
         timers
-            .silent_since
+            .unreachable_since
             .retain(|id, _| state.node(*id).is_some());
         timers.down_since.retain(|id, _| state.node(*id).is_some());
-        let answers = || state.nodes.iter().filter_map(|node| self.answer(node.id));
+
+        let answers = || {
+            state
+                .nodes
+                .iter()
+                .filter_map(|node| self.node_status(node.id))
+        };
         // Without a primary, the longest log has the newest list of members.
         let authority = self
             .primary()
             .or_else(|| answers().max_by_key(|s| s.last_log));
         let members = authority.map_or(&[][..], |status| &status.members);
         let committed = self.primary().map_or(0, |status| status.committed);
+
         let nodes = state.nodes.iter().map(|node| {
             let id = node.id;
-            let placed = &self.placed[&node.id];
+            let objects = &self.objects[&node.id];
             let member = members.iter().find(|member| member.id == id);
             let voter = member.is_some_and(|member| member.voter);
-            let answer = self.answer(id).filter(|_| !placed.is_terminating());
+
+            let node_status = self.node_status(id).filter(|_| !objects.is_terminating());
             let is_reached = self.primary().is_some() && member.is_some_and(|m| m.reachable);
-            let is_silent = answer.is_none() && !is_reached;
-            // A container that runs on a healthy machine is loading, or fails its liveness probe.
+            let is_unreachable = node_status.is_none() && !is_reached;
+            // A container that runs on a healthy machine is either loading, or will fail its
+            // liveness probe.
             let may_load =
-                placed.is_running() && !placed.machine_is_down && placed.exit().is_none();
-            let is_down = is_silent && (!may_load || placed.is_terminating());
+                objects.is_running() && !objects.machine_is_down && objects.exit().is_none();
+            let is_down = is_unreachable && (!may_load || objects.is_terminating());
             // A new node that is tied to an unusable machine would be waited for indefinitely.
             let is_new = !node.has_data() || self.primary().is_some() && !voter;
             let is_stranded = is_new
-                && (placed.machine_is_down
-                    || placed.is_bound() && placed.unschedulable().is_some());
-            let has = |s: &StatusReply| if node.witness { s.last_log } else { s.applied };
+                && (objects.machine_is_down
+                    || objects.is_bound() && objects.unschedulable().is_some());
+
+            let position = |s: &StatusReply| if node.witness { s.last_log } else { s.applied };
             NodeStatus {
                 id,
                 member: member.is_some(),
                 voter,
                 witness: node.witness,
-                running: placed.is_running(),
+                running: objects.is_running(),
                 // Until a voter is ready, the disruption budget does not count on it either.
-                answers: answer.is_some() && (placed.is_ready() || !voter),
-                silent: lasted(&mut timers.silent_since, id, is_silent, now) >= SILENT_AFTER,
-                away: lasted(&mut timers.down_since, id, is_down, now) >= replace_after
+                answers: node_status.is_some() && (objects.is_ready() || !voter),
+                silent: track_duration(&mut timers.unreachable_since, id, is_unreachable, now)
+                    >= UNREACHABLE_AFTER,
+                away: track_duration(&mut timers.down_since, id, is_down, now) >= replace_after
                     && (voter || is_stranded),
-                lost: placed.loss.is_some(),
-                damaged: placed.loss == Some(Loss::Corrupt),
-                outdated: placed.needs_restart,
-                lag: answer.map_or(0, |status| committed.saturating_sub(has(status))),
-                last: answer.map(|status| status.last_log),
+                lost: objects.loss.is_some(),
+                damaged: objects.loss == Some(Loss::Corrupt),
+                outdated: objects.needs_restart,
+                lag: node_status.map_or(0, |status| committed.saturating_sub(position(status))),
+                last: node_status.map(|status| status.last_log),
                 ..NodeStatus::default()
             }
         });
+
         self.service = ServiceStatus {
             exists: true,
             supervised: !state.stopped,
@@ -433,13 +457,14 @@ impl Seen {
         };
     }
 
-    /// Has the planner replace one node that needs another volume, or that shares its machine while
+    /// Marks one node for replacement that needs another volume, or that shares its machine while
     /// one of `eligible` is free.
     pub fn mark_move(&mut self, state: &State, plan: Plan, eligible: &[String]) {
         let nodes = &mut self.service.nodes;
-        let placed = &self.placed;
+        let objects = &self.objects;
         let voters = || nodes.iter().filter(|node| node.voter);
-        let needs_move = |node: &NodeStatus| placed[&node.id].needs_move;
+        let needs_move = |node: &NodeStatus| objects[&node.id].needs_move;
+
         if plan.nodes() == 1 {
             // The planner replaces a single node that is outdated. Surplus nodes leave first,
             // because it would try to restart them.
@@ -451,19 +476,22 @@ impl Seen {
             }
             return;
         }
+
         let count = |witness: bool| voters().filter(|node| node.witness == witness).count();
         if (count(false), count(true)) != plan.shape() {
             return;
         }
-        let on = |machine: &String| {
-            let there = voters().filter(|node| placed[&node.id].machine() == Some(machine));
+
+        let voters_on = |machine: &String| {
+            let there = voters().filter(|node| objects[&node.id].machine() == Some(machine));
             there.count()
         };
-        let fewest = eligible.iter().map(on).min();
+        let fewest = eligible.iter().map(voters_on).min();
         let is_crowded = |node: &NodeStatus| {
-            let here = placed[&node.id].machine().map_or(0, on);
+            let here = objects[&node.id].machine().map_or(0, voters_on);
             fewest.is_some_and(|fewest| here >= fewest + 2)
         };
+
         let has_successor = |id: u64| state.nodes.iter().any(|node| node.replaces == Some(id));
         let movers = voters().filter(|node| needs_move(node) || is_crowded(node));
         let is_primary = |id: u64| Some(id) == self.service.primary;
@@ -480,19 +508,19 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::state::tests::VOLUME_OF_1_GIB;
+    use crate::state::testing::VOLUME_OF_1_GIB;
 
-    fn placed(machine: &str, mut container: Value, claim: Option<Value>) -> Placed {
+    fn objects(machine: &str, mut container: Value, claim: Option<Value>) -> NodeObjects {
         container["name"] = json!(CONTAINER);
         let sidecar = json!({ "name": "mesh", "state": { "running": {} } });
         let pod = json!({
             "spec": { "nodeName": machine, "containers": [] },
             "status": { "containerStatuses": [sidecar, container] },
         });
-        Placed {
+        NodeObjects {
             pod: Some(Arc::new(from_value(pod).unwrap())),
             claim: claim.map(|claim| Arc::new(from_value(claim).unwrap())),
-            ..Placed::default()
+            ..NodeObjects::default()
         }
     }
 
@@ -505,9 +533,10 @@ mod tests {
         let exited = |code: i32| json!({ "terminated": { "exitCode": code } });
         let loss = |state: Value, last: Value, claim: Option<Value>| {
             let container = json!({ "state": state, "lastState": last });
-            placed("m", container, claim).evident_loss(true)
+            objects("m", container, claim).evident_loss(true)
         };
         let waiting = || json!({ "waiting": {} });
+
         assert_eq!(loss(waiting(), exited(137), bound()), None);
         assert_eq!(loss(waiting(), exited(66), bound()), Some(Loss::Empty));
         assert_eq!(loss(exited(65), json!({}), bound()), Some(Loss::Corrupt));
@@ -525,11 +554,16 @@ mod tests {
             loss(waiting(), json!({}), deleted()),
             Some(Loss::ClaimDeleted)
         );
+
         assert_eq!(
-            Placed::default().evident_loss(true),
+            NodeObjects::default().evident_loss(true),
             Some(Loss::ClaimDeleted)
         );
-        assert_eq!(Placed::default().evident_loss(false), None, "it is new");
+        assert_eq!(
+            NodeObjects::default().evident_loss(false),
+            None,
+            "it is new"
+        );
     }
 
     #[test]
@@ -537,26 +571,28 @@ mod tests {
         let moved = |machines: [&str; 3], eligible: &[&str], needs_move: bool| {
             let mut state = State::default();
             state.bootstrap(Plan::Premium, &VOLUME_OF_1_GIB);
-            let mut seen = Seen::default();
-            seen.service.primary = Some(1);
+            let mut observed = Observed::default();
+            observed.service.primary = Some(1);
             for (id, machine) in (1..).zip(machines) {
-                let placed = Placed {
+                let objects = NodeObjects {
                     needs_move,
-                    ..placed(machine, json!({}), None)
+                    ..objects(machine, json!({}), None)
                 };
-                seen.placed.insert(id, placed);
+                observed.objects.insert(id, objects);
                 let node = NodeStatus {
                     id,
                     voter: true,
                     ..NodeStatus::default()
                 };
-                seen.service.nodes.push(node);
+                observed.service.nodes.push(node);
             }
+
             let eligible: Vec<String> = eligible.iter().map(ToString::to_string).collect();
-            seen.mark_move(&state, Plan::Premium, &eligible);
-            let crowded = seen.service.nodes.iter().filter(|node| node.crowded);
+            observed.mark_move(&state, Plan::Premium, &eligible);
+            let crowded = observed.service.nodes.iter().filter(|node| node.crowded);
             crowded.map(|node| node.id).collect::<Vec<_>>()
         };
+
         assert_eq!(moved(["a", "b", "a"], &["a", "b", "c"], false), [3]);
         assert!(moved(["a", "b", "a"], &["a", "b"], false).is_empty());
         assert!(moved(["a", "b", "c"], &["a", "b", "c", "d"], false).is_empty());

@@ -1,8 +1,8 @@
 //! Reads and writes the objects that belong to a cache.
 //!
-//! Always: an object is written only if it differs from what is wanted, and never if it belongs to
-//! somebody else. That an object is missing is confirmed with the API server, because the watched
-//! copy may lag.
+//! Invariants: an object is written only if it differs from what is wanted, and never if it belongs
+//! to somebody else. That an object is missing is confirmed with the API server, because the
+//! watched copy may lag.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use pontoon_kube::names::{OPERATOR, label};
 
 use crate::context::{Context, names};
 
-/// The annotation with a digest of what the operator wanted an object to be.
+/// The annotation with a digest of an object's desired content.
 pub const DIGEST: &str = "pontoon.dev/digest";
 
 /// The kinds of objects that the operator writes.
@@ -139,12 +139,12 @@ fn drop_nulls(value: &mut Value) {
 }
 
 /// The API server's own message, without the client's rendering of the whole response.
-fn explain(error: kube::Error, what: String) -> anyhow::Error {
+fn api_error(error: kube::Error, context: String) -> anyhow::Error {
     match &error {
         kube::Error::Api(status) if status.code != 409 => {
-            anyhow::anyhow!("{what}: {}", status.message)
+            anyhow::anyhow!("{context}: {}", status.message)
         }
-        _ => anyhow::Error::new(error).context(what),
+        _ => anyhow::Error::new(error).context(context),
     }
 }
 
@@ -158,16 +158,17 @@ impl Context {
     /// as after `kubectl delete --cascade=orphan` or a restore of the namespace, is adopted.
     pub async fn own(&self, cache: &Cache, kind: Kind, meta: &ObjectMeta) -> anyhow::Result<()> {
         let name = meta.name.as_deref().unwrap_or_default();
-        let has = |key: &str, value: &str| {
+        let has_label = |key: &str, value: &str| {
             let label = meta.labels.as_ref().and_then(|labels| labels.get(key));
             label.is_some_and(|label| label == value)
         };
-        if !has(label::MANAGED_BY, OPERATOR) || !has(label::CACHE, names(cache).cache) {
+        if !has_label(label::MANAGED_BY, OPERATOR) || !has_label(label::CACHE, names(cache).cache) {
             bail!(
                 "the {kind:?} {name} exists and does not belong to this cache; delete it, or give \
                  the cache another name"
             );
         }
+
         match meta.owner_references.iter().flatten().next() {
             Some(owner) if Some(&owner.uid) == cache.metadata.uid.as_ref() => Ok(()),
             Some(_) => bail!("waiting for the {kind:?} {name} of a deleted cache to be removed"),
@@ -187,7 +188,7 @@ impl Context {
         name: &str,
     ) -> anyhow::Result<Option<DynamicObject>> {
         let object = self.dynamic(cache, kind).get_opt(name).await;
-        object.map_err(|e| explain(e, format!("cannot read the {kind:?} {name}")))
+        object.map_err(|e| api_error(e, format!("cannot read the {kind:?} {name}")))
     }
 
     /// The watched copy of an object of one of [`Kind::WATCHED`].
@@ -213,7 +214,7 @@ impl Context {
         Ok(object)
     }
 
-    /// Makes an object what `wanted` describes. Fields that others have set are kept.
+    /// Creates or updates an object to match `wanted`. Fields that others have set are kept.
     pub async fn apply(
         &self,
         cache: &Cache,
@@ -224,15 +225,16 @@ impl Context {
         wanted["metadata"]["annotations"][DIGEST] = json!(digest(&wanted));
         let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
         let name = name.to_string();
+
         match self.get(cache, kind, &name).await? {
             Some(actual) if contains(&json!(*actual), &wanted) => Ok(actual),
             _ => {
-                let patch = Patch::Apply(complete(kind, wanted)?);
+                let patch = Patch::Apply(to_dynamic(kind, wanted)?);
                 let params = PatchParams::apply(OPERATOR).force();
                 let api = self.dynamic(cache, kind);
                 let applied = api.patch(&name, &params, &patch).await;
-                let what = format!("cannot write the {kind:?} {name}");
-                applied.map(Arc::new).map_err(|e| explain(e, what))
+                let context = format!("cannot write the {kind:?} {name}");
+                applied.map(Arc::new).map_err(|e| api_error(e, context))
             }
         }
     }
@@ -244,18 +246,19 @@ impl Context {
         kind: Kind,
         object: Value,
     ) -> anyhow::Result<DynamicObject> {
-        let object = complete(kind, object)?;
+        let object = to_dynamic(kind, object)?;
         let api = self.dynamic(cache, kind);
         let name = object.name_any();
         let params = PostParams {
             field_manager: Some(OPERATOR.into()),
             ..PostParams::default()
         };
+
         let written = match object.metadata.resource_version {
             Some(_) => api.replace(&name, &params, &object).await,
             None => api.create(&params, &object).await,
         };
-        written.map_err(|e| explain(e, format!("cannot write the {kind:?} {name}")))
+        written.map_err(|e| api_error(e, format!("cannot write the {kind:?} {name}")))
     }
 
     /// Changes some fields of an object, if it still exists.
@@ -270,7 +273,7 @@ impl Context {
         let params = PatchParams::default();
         match api.patch(name, &params, &Patch::Merge(patch)).await {
             Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-            Err(e) => Err(explain(e, format!("cannot change the {kind:?} {name}"))),
+            Err(e) => Err(api_error(e, format!("cannot change the {kind:?} {name}"))),
             Ok(_) => Ok(()),
         }
     }
@@ -288,6 +291,7 @@ impl Context {
         if meta.deletion_timestamp.is_some() && (is_forced || !force) {
             return Ok(());
         }
+
         let name = meta.name.as_deref().unwrap_or_default();
         let params = kube::api::DeleteParams {
             grace_period_seconds: force.then_some(0),
@@ -299,7 +303,7 @@ impl Context {
         };
         match self.dynamic(cache, kind).delete(name, &params).await {
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-            Err(e) => Err(explain(e, format!("cannot delete the {kind:?} {name}"))),
+            Err(e) => Err(api_error(e, format!("cannot delete the {kind:?} {name}"))),
             Ok(_) => Ok(()),
         }
     }
@@ -314,13 +318,14 @@ impl Context {
             "metadata": { "name": name },
             "deleteOptions": { "preconditions": { "uid": pod.uid() } },
         });
+
         let api = self.dynamic(cache, Kind::Pod);
         let params = PostParams::default();
         let evicted = api.create_subresource::<_, Value>("eviction", &name, &params, &eviction);
         match evicted.await {
             Ok(_) => Ok(true),
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 429) => Ok(false),
-            Err(e) => Err(explain(e, format!("cannot evict the pod {name}"))),
+            Err(e) => Err(api_error(e, format!("cannot evict the pod {name}"))),
         }
     }
 
@@ -334,6 +339,7 @@ impl Context {
         if let Some(secret) = &secret {
             self.own(cache, Kind::Secret, &secret.metadata).await?;
         }
+
         let data = secret.as_deref().map(data_of).unwrap_or_default();
         Ok(OwnSecret {
             metadata: secret.map_or_else(|| metadata(cache, name), |s| json!(s.metadata)),
@@ -343,8 +349,8 @@ impl Context {
     }
 }
 
-/// Adds the type to an object.
-fn complete(kind: Kind, mut object: Value) -> anyhow::Result<DynamicObject> {
+/// Adds `apiVersion` and `kind` to an object, and removes its null fields.
+fn to_dynamic(kind: Kind, mut object: Value) -> anyhow::Result<DynamicObject> {
     let resource = kind.resource();
     object["apiVersion"] = json!(resource.api_version);
     object["kind"] = json!(resource.kind);

@@ -1,7 +1,7 @@
 //! The passwords of a cache's default user, as they are recorded in the Secret `NAME-keys`.
 //!
-//! Always: a new password is published only after the cluster accepts it, and the overlap of the
-//! previous one starts only then. This file decides; `configure` sends the commands.
+//! Invariants: a new password is published only after the cluster accepts it, and the overlap of
+//! the previous one starts only then. This file decides; `configure` sends the commands.
 
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub struct Passwords {
 /// The password in a user's Secret.
 pub fn from_secret(data: &Data) -> anyhow::Result<String> {
     let text = data.get("password").context("it has no key password")?;
-    // Editors and `echo` add these.
+    // Strip the byte order mark and the line ending that editors and `echo` add.
     let password = text
         .trim_start_matches('\u{feff}')
         .trim_end_matches(['\r', '\n']);
@@ -46,7 +46,7 @@ pub fn from_secret(data: &Data) -> anyhow::Result<String> {
 
 impl Passwords {
     pub fn read(keys: &OwnSecret) -> Passwords {
-        // If the record was edited into nonsense, a new password is the only way forward.
+        // If the record is unreadable, a new password is generated.
         serde_json::from_str(keys.get(KEY)).unwrap_or_default()
     }
 
@@ -86,15 +86,19 @@ impl Passwords {
         if !has_expired && !self.is_pending() && self.is_applied_to(cluster) {
             return None;
         }
+
         if let Some(new) = next.pending.take() {
             next.previous.retain(|(password, _)| *password != new);
             let old = std::mem::replace(&mut next.published, new);
-            // Even without an overlap, it must work until the new one has been published.
+            // Even without an overlap, the old password must work until the new one has been
+            // published.
             next.previous.push((old, now + i64::from(overlap_s)));
         }
+
         let excess = next.previous.len().saturating_sub(PREVIOUS_PASSWORDS_MAX);
         next.previous.drain(..excess);
         next.applied_to = cluster.into();
+
         let previous = next.previous.iter().map(|(password, _)| password);
         let accepted = previous.chain([&next.published]).cloned().collect();
         Some((accepted, next))

@@ -1,7 +1,7 @@
-//! What a cache's pods may do, and who may connect to them.
+//! The RBAC permissions and the NetworkPolicy of a cache's pods.
 //!
-//! Always: the pods can write their two EndpointSlices and nothing else. The NetworkPolicy admits
-//! only them and the operator to the peer port.
+//! Invariants: the pods can write their two EndpointSlices and nothing else. The NetworkPolicy
+//! admits only them and the operator to the peer port.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! The pods and claims that the operator creates.
 //!
-//! Always: every pod satisfies the restricted Pod Security profile and has CPU and memory limits. A
-//! node's digest covers exactly what a restart can change.
+//! Invariants: every pod satisfies the restricted Pod Security profile and has CPU and memory
+//! limits. A node's digest covers exactly what a restart can change.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -26,7 +26,8 @@ pub const STRICT_SPREAD: &str = "pontoon.dev/strict-spread";
 pub const MEMORY: &str = "pontoon.dev/memory-mib";
 /// A witness holds no data.
 const WITNESS_MEMORY_MIB: u64 = 256;
-/// What a verification requests. It may use up to a node's memory, which only huge elements need.
+/// The memory request of a verification. Its limit is a node's memory, which only huge elements
+/// need.
 const VERIFY_MEMORY_MIB: u64 = 512;
 /// The user and group of the image.
 const USER: u32 = 10001;
@@ -35,8 +36,8 @@ fn size(cache: &Cache) -> Size {
     cache.spec.size(cache.spec.plan().unwrap_or(Plan::Hobbyist))
 }
 
-/// What the pods of nodes and of verifications have in common.
-fn base(options: &Options, cache: &Cache, command: &str, memory_mib: u64) -> Value {
+/// The pod spec that nodes and verifications have in common.
+fn common_spec(options: &Options, cache: &Cache, command: &str, memory_mib: u64) -> Value {
     let spec = &cache.spec;
     let scheduling = spec.scheduling.clone().unwrap_or_default();
     let tag = spec.version.as_ref().unwrap_or(&options.tag);
@@ -140,7 +141,8 @@ fn mount_archive(pod: &mut Value, cache: &Cache, source: &ArchiveSource) {
     }
 }
 
-/// Adds the spec's labels and annotations to a pod's metadata. The operator's labels take precedence.
+/// Adds the spec's labels and annotations to a pod's metadata. The operator's labels take
+/// precedence.
 fn decorate(metadata: &mut Value, cache: &Cache) {
     metadata["annotations"]["kubectl.kubernetes.io/default-container"] = json!(names::CONTAINER);
     for (key, value) in cache.spec.pod_annotations.iter().flatten() {
@@ -166,7 +168,7 @@ pub fn verification(
     source: &ArchiveSource,
     backup_len: u64,
 ) -> Pod {
-    let mut spec = base(options, cache, "verify", size(cache).memory_mib);
+    let mut spec = common_spec(options, cache, "verify", size(cache).memory_mib);
 
     let requests = &mut spec["containers"][0]["resources"]["requests"];
     // The temporary files hold the backup, and the names of its collections a second time.
@@ -182,14 +184,16 @@ pub fn verification(
     spec["restartPolicy"] = json!("Never");
     spec["automountServiceAccountToken"] = json!(false);
     spec["terminationGracePeriodSeconds"] = json!(1);
-    // The rules that keep nodes apart must not keep it from running beside one.
+    // Drop the anti-affinity that keeps nodes apart, so that this pod can run next to a node.
     spec["affinity"] = json!({ "nodeAffinity": spec["affinity"]["nodeAffinity"] });
+
     let mut metadata = owned::metadata(cache, name);
     let labels = metadata["labels"].as_object_mut().expect("it has labels");
     labels.remove(label::CACHE);
     labels.insert(label::VERIFIES.into(), json!(names(cache).cache));
     labels.insert(label::COMPONENT.into(), json!("verification"));
     decorate(&mut metadata, cache);
+
     let pod = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }));
     pod.expect("it is a valid pod")
 }
@@ -237,16 +241,17 @@ impl Template<'_> {
     }
 
     /// The part of the pod's spec that is the same at each start.
-    fn lasting_spec(&self) -> Value {
+    fn stable_spec(&self) -> Value {
         let names = names(self.cache);
         let name = names.node(self.node.id);
-        let mut pod = base(self.options, self.cache, "node", self.memory_mib());
+        let mut pod = common_spec(self.options, self.cache, "node", self.memory_mib());
         let claim = json!({ "persistentVolumeClaim": { "claimName": name } });
         mount(&mut pod, "data", path::VOLUME, claim);
         mount(&mut pod, "peer", path::PEER, secret(&name));
         if !self.node.witness {
             mount(&mut pod, "server", path::SERVER, secret(&names.server()));
         }
+
         let port = |name: &str, port: u16| json!({ "name": name, "containerPort": port });
         let container = &mut pod["containers"][0];
         container["ports"] = json!([
@@ -255,6 +260,7 @@ impl Template<'_> {
             port("metrics", names::METRICS_PORT),
             port("probes", names::PROBE_PORT),
         ]);
+
         let probe = |path: &str, period: u32, failures: u32| {
             json!({
                 "httpGet": { "path": path, "port": "probes" },
@@ -265,6 +271,7 @@ impl Template<'_> {
         };
         container["readinessProbe"] = probe("/readyz", 2, 2);
         container["livenessProbe"] = probe("/livez", 10, 12);
+
         pod["hostname"] = json!(name);
         pod["subdomain"] = json!(names.nodes());
         let account = self.cache.spec.service_account_name.clone();
@@ -279,7 +286,7 @@ impl Template<'_> {
     /// Differs from a running pod's digest if that pod must be restarted.
     pub fn digest(&self) -> String {
         let spec = &self.cache.spec;
-        let mut parts = vec![self.lasting_spec(), json!(self.state.restart)];
+        let mut parts = vec![self.stable_spec(), json!(self.state.restart)];
         // Left out while unused, so that the pods of earlier releases keep their digest.
         if spec.pod_annotations.is_some() || spec.pod_labels.is_some() {
             parts.push(json!([spec.pod_annotations, spec.pod_labels]));
@@ -291,7 +298,7 @@ impl Template<'_> {
     /// free. That suits a new volume only: an existing one may be tied to a shared machine.
     pub fn pod(&self, strict: bool) -> Value {
         let names = names(self.cache);
-        let mut spec = self.lasting_spec();
+        let mut spec = self.stable_spec();
         let launch = NodeLaunch {
             cache: names.cache.into(),
             namespace: names.namespace.into(),
@@ -304,6 +311,7 @@ impl Template<'_> {
             origin: self.node.origin.clone(),
         };
         set_launch(&mut spec, json!(launch));
+
         if let Origin::Restore(restore) = &self.node.origin {
             mount_archive(&mut spec, self.cache, &restore.source);
             if let Some(name) = &restore.rules_secret {
@@ -311,12 +319,14 @@ impl Template<'_> {
                 mount(&mut spec, "rules", path::RULES, rules);
             }
         }
+
         let mut metadata = self.metadata();
         if spec["topologySpreadConstraints"].is_null() {
             spec["topologySpreadConstraints"] =
                 json!([self.spread(HOSTNAME, strict), self.spread(ZONE, false)]);
             metadata["annotations"][STRICT_SPREAD] = json!(strict.then_some("true"));
         }
+
         metadata["labels"][label::ROLE] = json!("unknown");
         metadata["annotations"][DIGEST] = json!(self.digest());
         metadata["annotations"][MEMORY] = json!(self.memory_mib().to_string());
@@ -347,11 +357,11 @@ impl Template<'_> {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use super::*;
-    use crate::state::tests::VOLUME_OF_1_GIB;
+    use crate::state::testing::VOLUME_OF_1_GIB;
 
-    pub fn options() -> Options {
+    fn options() -> Options {
         Options {
             openshift: false,
             default_deny: false,
@@ -375,6 +385,7 @@ pub mod tests {
             state.bootstrap(Plan::Business, &VOLUME_OF_1_GIB);
             state.memory_mib = 1024;
             change(&mut cache, &mut state);
+
             let options = &options();
             let cache = &cache;
             let state = &state;
@@ -389,11 +400,13 @@ pub mod tests {
             };
             (digest(&state.nodes[0]), digest(&state.nodes[2]))
         };
+
         let (data, witness) = digests(|_, _| {});
         let changed = |change| {
             let (new_data, new_witness) = digests(change);
             (new_data != data, new_witness != witness)
         };
+
         assert_eq!(
             changed(|_, s| s.nodes[0].origin = Origin::Existing),
             (false, false)

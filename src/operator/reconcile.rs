@@ -1,8 +1,8 @@
 //! One pass over one cache: load its state, make its objects match, observe its nodes, take one
 //! step, and report.
 //!
-//! Always: a pass can be interrupted anywhere and repeated. A pass over a cache that is as it should
-//! be sends no request to the API server. The status is written even if the pass fails.
+//! Invariants: a pass can be interrupted anywhere and repeated. A pass over a cache that is as it
+//! should be sends no request to the API server. The status is written even if the pass fails.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -26,9 +26,9 @@ use crate::actions::History;
 use crate::backups::Backups;
 use crate::certificates::AdminCredentials;
 use crate::context::{Context, names};
-use crate::machines::Tie;
-use crate::observe::Placed;
-use crate::observe::{Seen, Timers};
+use crate::machines::MachinePin;
+use crate::observe::NodeObjects;
+use crate::observe::{Observed, Timers};
 use crate::owned::{self, Data, Kind};
 use crate::passwords::Passwords;
 use crate::services::Endpoints;
@@ -41,7 +41,7 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the operator remembers of a cache between passes. Losing it only costs time.
+/// The in-memory state of a cache between passes. Losing it only costs time.
 #[derive(Default)]
 pub struct Memory {
     /// The state as last read or written, which is newer than the watched copy.
@@ -54,7 +54,7 @@ pub struct Memory {
     has_observed: bool,
     pub admin: Option<AdminCredentials>,
     pub user_secrets: HashMap<String, (Instant, Data)>,
-    pub ties: HashMap<u64, Option<Tie>>,
+    pub pins: HashMap<u64, Option<MachinePin>>,
     pub timers: Timers,
     pub history: History,
     pub majority_lost_since: Option<Instant>,
@@ -66,7 +66,7 @@ pub struct Memory {
     pub status: Option<(CacheStatus, Instant)>,
 }
 
-/// One pass over one cache. Its methods are spread over the files whose subject they are.
+/// One pass over one cache. Its methods are spread over this crate's files by topic.
 pub struct Pass<'a> {
     pub ctx: &'a Arc<Context>,
     pub cache: &'a Arc<Cache>,
@@ -74,14 +74,14 @@ pub struct Pass<'a> {
     pub plan: Plan,
     pub state: State,
     pub endpoints: Endpoints,
-    pub seen: Seen,
+    pub observed: Observed,
     /// The password and the settings have been applied to the current cluster.
     pub is_configured: bool,
     /// The step in progress.
     pub doing: Option<String>,
     /// That step needs another pass soon.
     pub is_busy: bool,
-    /// What needs a person's attention.
+    /// The problems that need a user's attention.
     pub problems: Vec<String>,
 }
 
@@ -90,6 +90,7 @@ pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, I
     if cache.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
     }
+
     ctx.metrics.reconciles.inc();
     let memory = ctx.memory(&cache);
     let mut memory = memory.lock().await;
@@ -100,23 +101,26 @@ pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, I
         plan: Plan::Hobbyist,
         state: State::default(),
         endpoints: Endpoints::default(),
-        seen: Seen::default(),
+        observed: Observed::default(),
         is_configured: false,
         doing: None,
         is_busy: false,
         problems: Vec::new(),
     };
-    let converged = confined("the pass", pass.converge()).await;
+
+    let converged = run_isolated("the pass", pass.converge()).await;
     let reported = match &converged {
-        // A watched copy was outdated, which nobody needs to hear of.
+        // A conflict only means that a watched copy was outdated, so it is not reported.
         Err(error) if owned::is_conflict(error) => Ok(()),
-        result => confined("writing the status", pass.report(result.as_ref().err())).await,
+        result => run_isolated("writing the status", pass.report(result.as_ref().err())).await,
     };
+
     let interval = pass.interval();
     let Err(error) = converged.and(reported) else {
         memory.failures = 0;
         return Ok(Action::requeue(interval));
     };
+
     let names = names(&cache);
     if owned::is_conflict(&error) {
         tracing::debug!(
@@ -132,6 +136,7 @@ pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, I
         );
         ctx.metrics.reconcile_errors.inc();
     }
+
     memory.failures += 1;
     let delay = doubling(
         BUSY_INTERVAL,
@@ -142,7 +147,7 @@ pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, I
 }
 
 /// Runs a part of a pass so that neither a hang nor a panic affects the other caches.
-async fn confined(
+async fn run_isolated(
     what: &str,
     part: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
@@ -177,12 +182,12 @@ impl Pass<'_> {
         self.find_nodes().await?;
         let cluster = &self.state.cluster;
         let term = self.endpoints.term;
-        self.seen.poll(cluster, credentials, term).await;
+        self.observed.poll(cluster, credentials, term).await;
         self.observe_durability().await;
         self.note_primary().await?;
         self.note_loss().await?;
         if self.undo_failed_restore().await? {
-            self.seen = Seen::default();
+            self.observed = Observed::default();
             return Ok(());
         }
 
@@ -194,18 +199,19 @@ impl Pass<'_> {
         self.diagnose_nodes().await?;
         self.summarize();
         if self.restart_creation().await? {
-            self.seen = Seen::default();
+            self.observed = Observed::default();
             return Ok(());
         }
 
         self.ensure_budget().await?;
         self.remove_leftovers().await?;
+
         // Neither a pod that cannot be created nor a rejected command may block a repair.
         let mut result = self.ensure_nodes().await;
         self.memory.is_refused = result
             .as_ref()
             .is_err_and(|error| !owned::is_conflict(error));
-        if self.seen.primary().is_some() {
+        if self.observed.primary().is_some() {
             result = result.and(self.apply_settings().await);
             result = result.and(self.apply_passwords(&mut keys).await);
         }
@@ -213,10 +219,10 @@ impl Pass<'_> {
     }
 
     fn interval(&self) -> Duration {
-        let running = || self.seen.placed.iter().filter(|(_, p)| p.is_running());
+        let running = || self.observed.objects.iter().filter(|(_, p)| p.is_running());
         // A node that starts or is elected changes no object until it is ready.
         let is_starting = running().any(|(_, p)| !p.is_ready() && !p.machine_is_down)
-            && self.seen.primary().is_some();
+            && self.observed.primary().is_some();
         if self.is_busy || is_starting {
             BUSY_INTERVAL
         } else if running().next().is_some() || !self.problems.is_empty() {
@@ -231,12 +237,12 @@ impl Pass<'_> {
         !self.state.stopped && !self.is_copy()
     }
 
-    /// Whether Kubernetes has no place for a node as it is.
-    pub fn is_blocked(&self, placed: &Placed) -> bool {
-        placed.unschedulable().is_some() || placed.pod.is_none() && self.memory.is_refused
+    /// Whether a node's pod cannot be scheduled or created.
+    pub fn is_blocked(&self, objects: &NodeObjects) -> bool {
+        objects.unschedulable().is_some() || objects.pod.is_none() && self.memory.is_refused
     }
 
-    /// What a new node's claim asks for.
+    /// The size and storage class for a new node's claim.
     pub fn volume(&self) -> Volume {
         Volume {
             disk_mib: self.cache.spec.size(self.plan).disk_mib,
@@ -257,7 +263,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Reads the state, or makes the first one. False while a new cache waits for its backup.
+    /// Reads the state, or creates the initial one. False while a new cache waits for its backup.
     async fn load(&mut self) -> anyhow::Result<bool> {
         let ctx = self.ctx;
         let cache = self.cache;
@@ -276,10 +282,12 @@ impl Pass<'_> {
                 Stored::load(ctx, cache, !is_first).await?
             }
         };
+
         if stored.exists() {
             self.state = stored.state.clone();
         }
         self.memory.stored = Some(stored);
+
         if self.state.cluster.is_empty() {
             let claims = nodes::labelled(&ctx.stores.claims, cache);
             for claim in &claims {
@@ -298,6 +306,7 @@ impl Pass<'_> {
         if self.state.failed_request != cache.spec.restore_in_place {
             self.state.failed_request = None;
         }
+
         match &cache.spec.restore {
             _ if !self.state.cluster.is_empty() => {}
             Some(from) => return self.create_from(from).await,
@@ -309,7 +318,7 @@ impl Pass<'_> {
     /// Records the first primary of a cluster and each change of primary.
     async fn note_primary(&mut self) -> anyhow::Result<()> {
         let was_watching = std::mem::replace(&mut self.memory.has_observed, true);
-        let primary = self.seen.primary().map(|status| status.id);
+        let primary = self.observed.primary().map(|status| status.id);
         if !self.state.has_served {
             // Only the slice tells what a restore reached, and it also proves that the cluster
             // served if its nodes are gone by now.
@@ -321,7 +330,9 @@ impl Pass<'_> {
             } else {
                 (reason::SERVING, format!("node {id} is the primary"))
             };
-            (self.state.has_served, self.state.primary) = (true, Some(id));
+
+            self.state.has_served = true;
+            self.state.primary = Some(id);
             self.ignore_earlier_losses();
             self.state
                 .nodes
@@ -329,10 +340,12 @@ impl Pass<'_> {
                 .for_each(|node| node.origin = Origin::Existing);
             return self.commit(reason, text).await;
         }
+
         let Some(new) = primary.filter(|_| primary != self.state.primary && !self.state.stopped)
         else {
             return Ok(());
         };
+
         // Volumes that were found with a rebuilt state are no longer needed.
         self.state.previous = None;
         let Some(old) = self.state.primary.replace(new) else {
@@ -340,11 +353,13 @@ impl Pass<'_> {
                 .commit(reason::SERVING, format!("node {new} is the primary"))
                 .await;
         };
-        let placed = self.seen.placed.get(&old);
-        let answer = self.seen.answer(old);
-        let has_restarted = placed.is_some_and(|placed| placed.exit().is_some());
+
+        let objects = self.observed.objects.get(&old);
+        let node_status = self.observed.node_status(old);
+        let has_restarted = objects.is_some_and(|objects| objects.exit().is_some());
         let was_requested = self.memory.history.switching_from.take() == Some(old);
-        let looks_planned = was_requested || was_watching && answer.is_some() && !has_restarted;
+        let looks_planned =
+            was_requested || was_watching && node_status.is_some() && !has_restarted;
         // A switchover loses nothing, so a loss proves that this was not one.
         let loss = self.new_loss();
         if looks_planned && loss.is_none() {
@@ -352,9 +367,9 @@ impl Pass<'_> {
             return self.commit(reason::SWITCHOVER, text).await;
         }
 
-        let why = match placed {
+        let why = match objects {
             _ if !was_watching => " while the operator was not running".into(),
-            Some(placed) if has_restarted => format!(", which {}", placed.trouble()),
+            Some(objects) if has_restarted => format!(", which {}", objects.unavailable_reason()),
             _ => ", which became unreachable".into(),
         };
         let text = format!("node {new} was promoted to primary and replaced node {old}{why}");
@@ -372,11 +387,12 @@ impl Pass<'_> {
     fn note_nodes(&mut self) {
         let volume = self.volume();
         let members = self
-            .seen
+            .observed
             .primary()
             .map_or(&[][..], |status| &status.members);
+
         for node in &mut self.state.nodes {
-            let placed = &self.seen.placed[&node.id];
+            let objects = &self.observed.objects[&node.id];
             let has_log = members
                 .iter()
                 .any(|m| m.id == node.id && (m.voter || m.matched > 0));
@@ -384,10 +400,10 @@ impl Pass<'_> {
                 node.origin = Origin::Existing;
             }
             // A size or class that could not be provided can still be corrected.
-            if !node.has_data() && !placed.is_bound() {
+            if !node.has_data() && !objects.is_bound() {
                 node.volume = volume.clone();
             }
-            if let Some(machine) = placed.machine() {
+            if let Some(machine) = objects.machine() {
                 node.machine.clone_from(machine);
             }
         }

@@ -1,6 +1,6 @@
 //! Decides when the nodes get the memory in the spec.
 //!
-//! Always: the memory is not reduced below what the data was last seen to need, and a size that
+//! Invariant: the memory is not reduced below what the data was last seen to need, and a size that
 //! Kubernetes cannot provide can be reverted without a primary.
 
 use pontoon_config::{MAXMEMORY_PERCENT, maxmemory};
@@ -11,12 +11,12 @@ use crate::reconcile::Pass;
 /// The need is rounded up to this fraction of the memory, so that few writes change the state.
 const STEPS: u64 = 16;
 
-fn holds(memory_mib: u64, bytes: u64) -> bool {
+fn fits(memory_mib: u64, bytes: u64) -> bool {
     bytes <= maxmemory(memory_mib, MAXMEMORY_PERCENT)
 }
 
 impl Pass<'_> {
-    /// Takes over the memory in the spec, unless it is less than the data needs.
+    /// Adopts the memory size in the spec, unless it is less than the data needs.
     pub fn adopt_memory(&mut self) {
         self.note_needed_memory();
         let wanted = self.cache.spec.size(self.plan).memory_mib;
@@ -28,12 +28,12 @@ impl Pass<'_> {
 
         let needed = self.state.needed_mib;
         let is_blocked = self
-            .seen
-            .placed
+            .observed
+            .objects
             .values()
-            .any(|placed| self.is_blocked(placed));
-        self.state.memory_mib = match self.seen.primary() {
-            Some(primary) if wanted >= needed || holds(wanted, primary.used_memory) => wanted,
+            .any(|objects| self.is_blocked(objects));
+        self.state.memory_mib = match self.observed.primary() {
+            Some(primary) if wanted >= needed || fits(wanted, primary.used_memory) => wanted,
             Some(_) => self.state.memory_mib,
             None if is_blocked => wanted.max(needed).min(self.state.memory_mib),
             // The data may have grown since it was last seen, so the next primary decides.
@@ -52,10 +52,10 @@ impl Pass<'_> {
     }
 
     fn note_needed_memory(&mut self) {
-        let Some(primary) = self.seen.primary() else {
+        let Some(primary) = self.observed.primary() else {
             return;
         };
-        let annotated = self.seen.placed[&primary.id].annotation(MEMORY);
+        let annotated = self.observed.objects[&primary.id].annotation(MEMORY);
         let current = annotated
             .and_then(|mib| mib.parse().ok())
             .unwrap_or(self.state.memory_mib);
@@ -63,7 +63,7 @@ impl Pass<'_> {
         // A full cache may be slightly over its limit, and still fits the memory that it has.
         let mut sizes = (1..STEPS).map(|step| current * step / STEPS);
         self.state.needed_mib = sizes
-            .find(|size| holds(*size, primary.used_memory))
+            .find(|size| fits(*size, primary.used_memory))
             .unwrap_or(current);
     }
 }

@@ -1,10 +1,10 @@
-//! Restores: of a new cache from another's backups, in place on request, and automatically after the
-//! loss of a majority.
+//! Restores: of a new cache from another's backups, in place on request, and automatically after
+//! the loss of a majority.
 //!
-//! Always: a restore starts a new cluster with one node, which the planner then grows. The previous
-//! volumes are kept until that node serves, and a request that fails returns to them. One stays for
-//! the grace period if the archive lacks part of its log. The operator chooses the archive by itself
-//! only if no surviving volume holds a later log.
+//! Invariants: a restore starts a new cluster with one node, which the planner then grows. The
+//! previous volumes are kept until that node serves, and a request that fails returns to them. One
+//! stays for the grace period if the archive lacks part of its log. The operator chooses the
+//! archive by itself only if no surviving volume holds a later log.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,8 @@ impl Pass<'_> {
         let restore = match backups::source_of(self.ctx, self.cache, from).await {
             Ok(restore) => restore,
             Err(RestoreError::Retry(why)) => {
-                (self.doing, self.is_busy) = (Some(why), true);
+                self.doing = Some(why);
+                self.is_busy = true;
                 return Ok(false);
             }
             Err(RestoreError::Refused(why)) => {
@@ -51,6 +52,7 @@ impl Pass<'_> {
                 bail!("cannot restore from spec.restore: {why}");
             }
         };
+
         let text = describe(&restore);
         self.report_restore(None);
         self.state.start_cluster();
@@ -70,9 +72,10 @@ impl Pass<'_> {
         is_due.then_some(request)
     }
 
-    /// Tells the planner how far the archive reaches, and whether the survivors' logs can still grow.
+    /// Tells the planner how far the archive reaches, and whether the survivors' logs can still
+    /// grow.
     pub fn observe_archive(&mut self) {
-        let service = &mut self.seen.service;
+        let service = &mut self.observed.service;
         let memory = &mut *self.memory;
         service.archived = memory.backups.exist(self.ctx, self.cache);
         service.archived_to = memory
@@ -96,8 +99,8 @@ impl Pass<'_> {
         });
     }
 
-    /// Starts the requested restore or, without a request, one from the volume of `survivor` or from
-    /// the newest backup.
+    /// Starts the requested restore or, without a request, one from the volume of `survivor` or
+    /// from the newest backup.
     pub async fn start_restore(&mut self, survivor: Option<u64>) -> anyhow::Result<()> {
         let request = self.restore_request().cloned();
         let survivor = request.as_ref().map_or(survivor, |request| request.node);
@@ -118,14 +121,16 @@ impl Pass<'_> {
             }
             // The cache still has its data, so a request that has to wait is not a problem.
             Err(RestoreError::Retry(why)) if request.is_some() => {
-                (self.doing, self.is_busy) = (Some(format!("cannot restore yet: {why}")), false);
+                self.doing = Some(format!("cannot restore yet: {why}"));
+                self.is_busy = false;
                 return Ok(());
             }
             Err(error) => bail!("cannot restore the backup: {error}"),
         };
+
         self.report_restore(None);
         let is_intact = |node: &&NodeRecord| {
-            let loss = &self.seen.placed[&node.id].loss;
+            let loss = &self.observed.objects[&node.id].loss;
             request.is_some() || loss.is_none()
         };
         let mut previous = Previous {
@@ -154,6 +159,7 @@ impl Pass<'_> {
         self.state.namespace = names(self.cache).namespace.into();
         self.state.previous = Some(previous);
         self.state.start_cluster();
+
         let mut text = match (&origin, survivor) {
             (Origin::Restore(restore), _) => {
                 let text = describe(restore);
@@ -169,6 +175,7 @@ impl Pass<'_> {
                 text
             }
         };
+
         if request.is_none() {
             text += &format!(", because {losses}");
         }
@@ -181,7 +188,7 @@ impl Pass<'_> {
     fn keep_unarchived_volume(&mut self) -> Option<String> {
         let cluster = self.state.cluster.clone();
         let intact = self
-            .seen
+            .observed
             .service
             .nodes
             .iter()
@@ -194,7 +201,7 @@ impl Pass<'_> {
             .clone();
 
         let end = self
-            .seen
+            .observed
             .primary()
             .map(|primary| primary.committed)
             .or(best.last);
@@ -233,10 +240,10 @@ impl Pass<'_> {
         kept.drain(..kept.len().saturating_sub(KEPT_VOLUMES_MAX));
     }
 
-    /// The node that is left of two voters, as during the replacement of a single node. Each commit
-    /// needed both, so it has every committed write.
+    /// The survivor of a cluster with two voters, as during the replacement of a single node. Each
+    /// commit needed both, so it has every committed write.
     pub fn complete_survivor(&self) -> Option<u64> {
-        let voters = self.seen.service.nodes.iter().filter(|node| node.voter);
+        let voters = self.observed.service.nodes.iter().filter(|node| node.voter);
         let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|node| node.lost);
         let ([_], [survivor]) = (&lost[..], &left[..]) else {
             return None;
@@ -256,7 +263,7 @@ impl Pass<'_> {
 
     async fn restore_of(&mut self, point: &Point) -> Result<Origin, RestoreError> {
         let unobserved = || RestoreError::Retry("the nodes have not been observed yet".into());
-        let cluster = self.seen.cluster.as_ref().ok_or_else(unobserved)?;
+        let cluster = self.observed.cluster.as_ref().ok_or_else(unobserved)?;
         let prepared = self
             .memory
             .backups
@@ -275,12 +282,15 @@ impl Pass<'_> {
             });
         }
 
-        let service = &self.seen.service;
+        let service = &self.observed.service;
         let node = service.nodes.iter().find(|node| node.id == id);
         let why = match node {
             None => format!("the cache has no node {id}"),
             Some(node) if node.witness => format!("node {id} is a witness and holds no data"),
-            Some(node) if node.lost => format!("node {id} {}", self.seen.placed[&id].trouble()),
+            Some(node) if node.lost => format!(
+                "node {id} {}",
+                self.observed.objects[&id].unavailable_reason()
+            ),
             Some(_) if service.primary.is_some() => {
                 "the cache has a primary, so there is nothing to recover from".into()
             }
@@ -298,11 +308,14 @@ impl Pass<'_> {
         let restored = self.endpoints.restored;
         let time = restored.filter(|r| r.time_ms > 0).map(|r| stamp(r.time_ms));
         let report = self.state.restore.get_or_insert_default();
-        (report.index, report.time, report.error) = (restored.map(|r| r.index), time.clone(), None);
+        report.index = restored.map(|r| r.index);
+        report.time = time.clone();
+        report.error = None;
+
         let index = restored.map_or(String::new(), |r| format!(" to log index {}", r.index));
         let time = time.map_or(String::new(), |time| format!(" ({time})"));
         let expired = match self
-            .seen
+            .observed
             .primary()
             .map_or(0, |status| status.expired_before)
         {
@@ -319,6 +332,7 @@ impl Pass<'_> {
         if !self.state.is_restoring() {
             return Ok(false);
         }
+
         let request = self.cache.spec.restore_in_place.clone();
         let is_named =
             |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
@@ -333,12 +347,16 @@ impl Pass<'_> {
                 .all(|n| self.state.kept_volume(n.id).is_some());
         let is_waiting = is_separate
             && self
-                .seen
-                .placed
+                .observed
+                .objects
                 .values()
                 .any(|p| self.is_blocked(p) || p.obstacle().is_some());
 
-        let mut exits = self.seen.placed.values().filter_map(|placed| placed.exit());
+        let mut exits = self
+            .observed
+            .objects
+            .values()
+            .filter_map(|objects| objects.exit());
         let is_too_large =
             |exit: &ContainerStateTerminated| exit.reason.as_deref() == Some("OOMKilled");
         let why = match exits
@@ -379,14 +397,26 @@ impl Pass<'_> {
     }
 
     fn losses(&self) -> String {
-        let gone = self.seen.service.nodes.iter().filter(|n| n.lost || n.away);
-        let gone = gone.map(|n| format!("node {} {}", n.id, self.seen.placed[&n.id].trouble()));
+        let gone = self
+            .observed
+            .service
+            .nodes
+            .iter()
+            .filter(|n| n.lost || n.away);
+        let gone = gone.map(|n| {
+            format!(
+                "node {} {}",
+                n.id,
+                self.observed.objects[&n.id].unavailable_reason()
+            )
+        });
         gone.collect::<Vec<_>>().join("; ")
     }
 
-    /// What a person must decide when a majority is gone and the operator may not choose.
+    /// Describes the user's options when the majority is lost and the operator cannot safely
+    /// choose.
     pub fn majority_alarm(&self) -> String {
-        let service = &self.seen.service;
+        let service = &self.observed.service;
         let cluster = &self.state.cluster;
         let survivors = service.nodes.iter().filter(|n| !n.lost && !n.witness);
         let mut choices: Vec<String> = survivors
@@ -399,6 +429,7 @@ impl Pass<'_> {
                 ))
             })
             .collect();
+
         if service.archived {
             let end = service
                 .archived_to
@@ -406,6 +437,7 @@ impl Pass<'_> {
             let end = end.unwrap_or_default();
             choices.push(format!("{{clusterId: {cluster}}} for the archive{end}"));
         }
+
         let advice = match (service.has_lost_majority(), choices.is_empty()) {
             (true, true) => "There is no backup and no readable volume to continue from".into(),
             (false, true) => "The cache recovers once these nodes are back".into(),

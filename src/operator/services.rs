@@ -1,7 +1,7 @@
 //! The objects around a cache's pods: Services, EndpointSlices and the disruption budget.
 //!
-//! Always: the operator never puts an address into a slice. It only names the cluster whose primary
-//! may, which shuts out the nodes of every earlier cluster.
+//! Invariants: the operator never puts an address into a slice. It only names the cluster whose
+//! primary may, which shuts out the nodes of every earlier cluster.
 
 use std::sync::Arc;
 
@@ -18,13 +18,13 @@ use crate::nodes::labelled;
 use crate::owned::{Kind, metadata};
 use crate::reconcile::Pass;
 
-/// What the Services and the primary's slice show.
+/// The observed state of the Services and their slices.
 #[derive(Debug, Clone, Default)]
 pub struct Endpoints {
     /// The addresses of the two load balancers.
     pub external: Option<String>,
     pub external_replica: Option<String>,
-    /// The node that the Service leads to, once the cluster has had a primary.
+    /// The node that the Service routes to, once the cluster has had a primary.
     pub primary: Option<u64>,
     pub term: u64,
     pub retiring: Option<String>,
@@ -53,6 +53,7 @@ impl Pass<'_> {
         let names = names(self.cache);
         let primary = self.exposed_service(&names.primary(), false).await?;
         let replica = self.exposed_service(&names.replica(), true).await?;
+
         let client = port(names::CLIENT_PORT_NAME, names::CLIENT_PORT);
         let fallback = json!({
             "metadata": metadata(cache, &names.fallback()),
@@ -62,6 +63,7 @@ impl Pass<'_> {
             },
         });
         ctx.apply(cache, Kind::Service, fallback).await?;
+
         let headless = json!({
             "metadata": metadata(cache, &names.nodes()),
             "spec": {
@@ -84,6 +86,7 @@ impl Pass<'_> {
             let address = ingress["hostname"].as_str().or(ingress["ip"].as_str());
             address.map(String::from)
         };
+
         let primary_id = annotation(slice::PRIMARY).filter(|_| term > 0);
         Ok(Endpoints {
             external: address(&primary),
@@ -106,6 +109,7 @@ impl Pass<'_> {
         let chosen = options.kind.unwrap_or_default();
         let mut kinds = ["NodePort", "LoadBalancer"].into_iter();
         let external = kinds.find(|kind| kind.eq_ignore_ascii_case(&chosen));
+
         let mut annotations = options.annotations.unwrap_or_default();
         annotations.extend(
             options
@@ -115,6 +119,7 @@ impl Pass<'_> {
         );
         let mut metadata = metadata(self.cache, name);
         metadata["annotations"] = json!(annotations);
+
         // Only the Local policy preserves the client's address, which the allow-list needs. It is
         // not the default, because a load balancer then follows a failover only as fast as its
         // health checks do.
@@ -133,6 +138,7 @@ impl Pass<'_> {
                 "ports": [port(names::CLIENT_PORT_NAME, names::CLIENT_PORT)],
             },
         });
+
         let applied = self.ctx.apply(self.cache, Kind::Service, service).await;
         match (applied, self.ctx.watched(self.cache, Kind::Service, name)) {
             // A rejected change, such as an invalid annotation, must not block repairs.
@@ -155,6 +161,7 @@ impl Pass<'_> {
             if is_current && !self.is_copied_slice(&current) {
                 return self.drop_stale_endpoints(&current).await.map(|()| current);
             }
+
             // Adopting a copied slice has just changed its version.
             let adopted = if current.owner_references().is_empty() {
                 ctx.fetch(cache, Kind::EndpointSlice, &name).await?
@@ -164,6 +171,7 @@ impl Pass<'_> {
             let replaced = adopted.as_ref().unwrap_or(&current);
             metadata["resourceVersion"] = json!(replaced.metadata.resource_version);
         }
+
         metadata["labels"]["kubernetes.io/service-name"] = json!(name);
         metadata["labels"]["endpointslice.kubernetes.io/managed-by"] = json!("pontoon.dev");
         // A copy of the slice would send the copy's clients to these pods.
@@ -171,6 +179,7 @@ impl Pass<'_> {
         // A term above 0 keeps a pod with an empty volume from creating the cluster again.
         let term = if self.state.has_served { "1" } else { "0" };
         metadata["annotations"] = json!({ slice::CLUSTER: self.state.cluster, slice::TERM: term });
+
         let empty = json!({
             "metadata": metadata,
             "addressType": service.data["spec"]["ipFamilies"][0].as_str().unwrap_or("IPv4"),
@@ -212,6 +221,7 @@ impl Pass<'_> {
         if kept.len() == listed.len() {
             return Ok(());
         }
+
         let metadata = json!({ "resourceVersion": slice.metadata.resource_version });
         let patch = json!({ "metadata": metadata, "endpoints": kept });
         let name = slice.name_any();
@@ -224,12 +234,13 @@ impl Pass<'_> {
     pub async fn ensure_budget(&self) -> anyhow::Result<()> {
         let names = names(self.cache);
         let counts = |id: u64, has_data: bool| {
-            has_data || !self.state.has_served || self.seen.answer(id).is_some()
+            has_data || !self.state.has_served || self.observed.node_status(id).is_some()
         };
         let nodes = self.state.nodes.iter();
         let least = min_available(nodes.filter(|n| counts(n.id, n.has_data())).count());
+
         // Without a majority to protect, pods that are not ready must not block a drain.
-        let service = &self.seen.service;
+        let service = &self.observed.service;
         let has_no_majority =
             !self.state.has_served || service.has_lost_majority() || service.is_cut_off();
         let unhealthy = if least == 0 || has_no_majority {
@@ -237,6 +248,7 @@ impl Pass<'_> {
         } else {
             "IfHealthyBudget"
         };
+
         let budget = json!({
             "metadata": metadata(self.cache, &names.nodes()),
             "spec": {

@@ -1,9 +1,9 @@
 //! The operator's decisions about a cache, in the ConfigMap `NAME-state`: which cluster it is and
 //! which nodes it has.
 //!
-//! Always: a decision is one write by resource version, so it is made completely or not at all, and
-//! never by a replica that has lost the Lease and missed another's write. Node IDs only grow, also
-//! across restores.
+//! Invariants: a decision is one write by resource version, so it is made completely or not at all,
+//! and never by a replica that has lost the Lease and missed another's write. Node IDs only grow,
+//! also across restores.
 
 use std::collections::BTreeMap;
 
@@ -79,14 +79,14 @@ pub struct NodeRecord {
     pub witness: bool,
     pub origin: Origin,
     pub volume: Volume,
-    /// The node whose place it is meant to take, and whose machine it may therefore share.
+    /// The node that this one replaces, and whose machine it may therefore share.
     pub replaces: Option<u64>,
     /// The machine that its pod last ran on.
     #[serde(default)]
     pub machine: String,
 }
 
-/// What a node's claim asks for.
+/// The size and storage class of a node's claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
@@ -127,7 +127,7 @@ pub struct AppliedSetting {
 }
 
 impl NodeRecord {
-    /// Whether its volume holds data that cannot be made again.
+    /// Whether its volume holds data that cannot be recreated.
     pub fn has_data(&self) -> bool {
         matches!(self.origin, Origin::Existing | Origin::Recover { .. })
     }
@@ -137,7 +137,8 @@ impl State {
     /// Starts a new cluster without nodes.
     pub fn start_cluster(&mut self) {
         self.cluster = format!("c-{:012x}", rand::random::<u64>() >> 16);
-        (self.has_served, self.primary) = (false, None);
+        self.has_served = false;
+        self.primary = None;
         self.nodes.clear();
     }
 
@@ -197,9 +198,8 @@ impl State {
         self.nodes.iter().map(member).collect()
     }
 
-    /// Rebuilds a lost state from the cache's claims, so that an empty cluster never takes the
-    /// place of one that has data. The newest claim that is not merely kept decides
-    /// which cluster it is.
+    /// Rebuilds a lost state from the cache's claims, so that an empty cluster never replaces one
+    /// that has data. The cluster is that of the newest claim that is not a [`KeptVolume`].
     pub fn from_claims<'a>(claims: impl Iterator<Item = &'a PersistentVolumeClaim>) -> State {
         let record = |claim: &PersistentVolumeClaim| {
             let node = NodeRecord {
@@ -277,6 +277,7 @@ impl Stored {
             return Ok(Stored::default());
         };
         ctx.own(cache, Kind::ConfigMap, &object.metadata).await?;
+
         let text = object.data["data"][KEY].as_str().unwrap_or_default();
         let state: State = serde_json::from_str(text).with_context(|| {
             format!("the ConfigMap {name} is corrupt; delete it, and it is rebuilt from the claims")
@@ -308,6 +309,7 @@ impl Stored {
         if self.exists() && self.state == *state {
             return Ok(());
         }
+
         let mut metadata = owned::metadata(cache, &names(cache).state());
         metadata["resourceVersion"] = json!(self.resource_version);
         let data = json!({ KEY: serde_json::to_string_pretty(state)? });
@@ -320,13 +322,19 @@ impl Stored {
 }
 
 #[cfg(test)]
-pub mod tests {
-    use super::*;
+pub mod testing {
+    use super::Volume;
 
     pub const VOLUME_OF_1_GIB: Volume = Volume {
         disk_mib: 1024,
         storage_class: None,
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::testing::*;
+    use super::*;
 
     #[test]
     fn a_new_cluster_never_reuses_a_node_id() {
@@ -335,6 +343,7 @@ pub mod tests {
         let first = state.cluster.clone();
         state.bootstrap(Plan::Business, &VOLUME_OF_1_GIB);
         assert_ne!(state.cluster, first);
+
         let nodes = state
             .nodes
             .iter()
@@ -356,6 +365,7 @@ pub mod tests {
             let metadata = json!({ "labels": labels, "annotations": annotations });
             serde_json::from_value(json!({ "metadata": metadata })).unwrap()
         };
+
         let claims = [claim(10, "c-new"), claim(2, "c-old"), claim(9, "c-new")];
         let mut state = State::from_claims(claims.iter());
         assert_eq!(state.cluster, "c-new");

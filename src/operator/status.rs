@@ -1,7 +1,7 @@
 //! Writes a cache's status at the end of a pass.
 //!
-//! Always: the status is written only when it changes, and a change of lag alone is written at a
-//! limited rate. A problem causes one event for as long as it lasts.
+//! Invariants: the status is written only when it changes, and a change of lag alone is written at
+//! a limited rate. A problem causes one event for as long as it lasts.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,8 @@ fn without_lag(status: &CacheStatus) -> CacheStatus {
 }
 
 impl Pass<'_> {
-    /// Attends to the backups, then writes the status. `error` is why the pass failed.
+    /// Starts the backup tasks that are due, then writes the status. `error` is why the pass
+    /// failed.
     pub async fn report(&mut self, error: Option<&anyhow::Error>) -> anyhow::Result<()> {
         let ctx = self.ctx;
         let cache = self.cache;
@@ -58,29 +59,32 @@ impl Pass<'_> {
             .or(cache.status.as_ref())
             .cloned()
             .unwrap_or_default();
+
         let state = &self.state;
         let serves = |id: &str| state.has_served && self.should_run() && id == state.cluster;
-        let cluster = self.seen.cluster.as_ref().filter(|c| serves(&c.id));
+        let cluster = self.observed.cluster.as_ref().filter(|c| serves(&c.id));
         let (backup, archiving) = match cache.spec.unreadable {
             Some(_) => (
                 old.backup.clone(),
                 Archiving::off(INVALID_SPEC, "the spec is invalid"),
             ),
-            None => self.memory.backups.tend(ctx, cache, cluster).await,
+            None => self.memory.backups.reconcile(ctx, cache, cluster).await,
         };
 
         self.problems
             .extend(error.map(|error| format!("{error:#}")));
         let mut status = self.describe(&old, (archiving.ok, archiving.reason, archiving.message));
-        if error.is_some() && self.seen.service.nodes.is_empty() && !old.nodes.is_empty() {
+        if error.is_some() && self.observed.service.nodes.is_empty() && !old.nodes.is_empty() {
             status = Self::unobserved(&old, status);
         }
         status.backup = backup;
         status.down_since = self.down_since(&old, &status);
+
         if self.is_changing_primary(&old, &status) {
             self.is_busy = true;
             return Ok(());
         }
+
         ctx.metrics.report(names(cache), Some(&status));
         let is_due = |(_, at): &(CacheStatus, Instant)| at.elapsed() >= LAG_INTERVAL;
         let may_write_lag = self.memory.status.as_ref().is_some_and(is_due);
@@ -88,6 +92,7 @@ impl Pass<'_> {
             self.memory.status.get_or_insert((old, Instant::now()));
             return Ok(());
         }
+
         let patch = json!({ "metadata": { "uid": cache.uid() }, "status": status });
         // The reply contains the spec, which may be unreadable.
         let kind = ApiResource::erase::<Cache>(&());
@@ -154,7 +159,7 @@ impl Pass<'_> {
     fn outage_cause(&self) -> &'static str {
         let voters = || self.state.nodes.iter().filter(|node| node.has_data());
         match voters()
-            .filter_map(|node| self.seen.answer(node.id))
+            .filter_map(|node| self.observed.node_status(node.id))
             .count()
         {
             0 => "unreachable",
@@ -163,7 +168,8 @@ impl Pass<'_> {
         }
     }
 
-    /// The status after a pass that failed before it saw the nodes, which says nothing about them.
+    /// The status after a pass that failed before it observed the nodes. Their last known state is
+    /// kept.
     fn unobserved(old: &CacheStatus, new: CacheStatus) -> CacheStatus {
         let mut status = old.clone();
         let is_known = |c: &Condition| c.type_ == condition::DEGRADED || c.reason == INVALID_SPEC;
@@ -192,7 +198,7 @@ impl Pass<'_> {
     }
 
     fn node_report(&self, node: &NodeStatus) -> NodeReport {
-        let placed = &self.seen.placed[&node.id];
+        let objects = &self.observed.objects[&node.id];
         let record = self.state.node(node.id);
         let machine = record
             .map(|record| record.machine.clone())
@@ -200,7 +206,7 @@ impl Pass<'_> {
         let zone = self
             .machine(&machine)
             .and_then(|m| m.labels().get(ZONE).cloned());
-        let container = placed.pod.as_ref().and_then(|pod| {
+        let container = objects.pod.as_ref().and_then(|pod| {
             pod.spec
                 .as_ref()?
                 .containers
@@ -208,16 +214,18 @@ impl Pass<'_> {
                 .find(|c| c.name == CONTAINER)
         });
         let tag = container.and_then(|c| Some(image::split(c.image.as_ref()?)?.1));
+
         let ready = node.voter && node.answers;
-        let message = match self.seen.answer(node.id) {
+        let message = match self.observed.node_status(node.id) {
             _ if !self.should_run() => "is stopped".into(),
             Some(status) if status.state.starts_with("disk") => format!("reports {}", status.state),
             _ if ready => String::new(),
-            Some(_) if placed.is_terminating() => placed.trouble(),
-            Some(_) if self.seen.primary().is_some() => "is catching up".into(),
+            Some(_) if objects.is_terminating() => objects.unavailable_reason(),
+            Some(_) if self.observed.primary().is_some() => "is catching up".into(),
             Some(_) => "is waiting for the other nodes".into(),
-            None => placed.trouble(),
+            None => objects.unavailable_reason(),
         };
+
         NodeReport {
             id: node.id,
             pod: names(self.cache).node(node.id),
@@ -228,11 +236,11 @@ impl Pass<'_> {
             ready,
             lost: node.lost,
             lag: node.lag,
-            last_index: node.last.filter(|_| self.seen.primary().is_none()),
+            last_index: node.last.filter(|_| self.observed.primary().is_none()),
             machine,
             zone: zone.unwrap_or_default(),
             version: tag.unwrap_or_default().into(),
-            memory_mib: placed
+            memory_mib: objects
                 .annotation(MEMORY)
                 .and_then(|m| m.parse().ok())
                 .unwrap_or(0),
@@ -245,7 +253,7 @@ impl Pass<'_> {
 
     fn describe(&self, old: &CacheStatus, archiving: Verdict) -> CacheStatus {
         let state = &self.state;
-        let service = &self.seen.service;
+        let service = &self.observed.service;
         let current = service.nodes.iter().filter(|n| state.node(n.id).is_some());
         let nodes: Vec<NodeReport> = current.map(|node| self.node_report(node)).collect();
         let primary = service
@@ -254,8 +262,8 @@ impl Pass<'_> {
         let is_routed = primary.is_some() && primary == self.endpoints.primary;
         let is_ready = is_routed && self.is_configured && state.configured == state.cluster;
         let ready_nodes = nodes.iter().filter(|node| node.ready).count();
-        let troubles = nodes.iter().filter(|node| !node.message.is_empty());
-        let troubles = troubles
+        let node_problems = nodes.iter().filter(|node| !node.message.is_empty());
+        let node_problems = node_problems
             .map(|node| node.message.as_str())
             .collect::<Vec<_>>()
             .join("; ");
@@ -267,33 +275,39 @@ impl Pass<'_> {
             .any(|node| node.outdated || node.crowded);
         let witnesses = state.nodes.iter().filter(|node| node.witness).count();
         let has_shape = (state.nodes.len() - witnesses, witnesses) == self.plan.shape();
-        let is_whole = ready_nodes as u64 == self.plan.nodes() && has_shape;
+        let is_complete = ready_nodes as u64 == self.plan.nodes() && has_shape;
         let was_changing = ["Starting", "Restoring", "Changing"].contains(&old.phase.as_str());
         let is_changing =
-            self.doing.is_some() || is_outdated || !has_shape || was_changing && !is_whole;
-        let is_hurt = service.nodes.iter().any(|node| {
+            self.doing.is_some() || is_outdated || !has_shape || was_changing && !is_complete;
+        let has_failed_node = service.nodes.iter().any(|node| {
             node.lost || node.voter && (node.silent || node.away || !node.answers && !is_changing)
         });
         let was_starting = ["", "Starting", "Restoring", "Stopped"].contains(&old.phase.as_str());
         let is_starting =
             !state.has_served || was_starting && (primary.is_some() || state.primary.is_none());
+
         let phase = match () {
             () if !self.should_run() => "Stopped",
             () if state.is_restoring() => "Restoring",
-            () if !is_ready && is_starting && !is_hurt => "Starting",
+            () if !is_ready && is_starting && !has_failed_node => "Starting",
             () if !is_ready => "Down",
-            () if is_hurt => "Degraded",
+            () if has_failed_node => "Degraded",
             () if is_changing => "Changing",
-            () if !self.problems.is_empty() || !troubles.is_empty() => "Degraded",
+            () if !self.problems.is_empty() || !node_problems.is_empty() => "Degraded",
             () => "Running",
         };
 
         let activity = match phase {
             "Stopped" => String::new(),
-            "Restoring" => self.endpoints.progress.clone().unwrap_or(troubles.clone()),
+            "Restoring" => self
+                .endpoints
+                .progress
+                .clone()
+                .unwrap_or(node_problems.clone()),
             _ if primary.is_some() && !is_routed => "the primary is not in the Service yet".into(),
-            _ => self.doing.clone().unwrap_or(troubles.clone()),
+            _ => self.doing.clone().unwrap_or(node_problems.clone()),
         };
+
         let problems = self.problems.join("; ");
         let voters = nodes.iter().filter(|node| node.voter && node.running);
         let shared = sharing(voters.map(|node| (node.id, node.machine.as_str()))).join("; ");
@@ -304,12 +318,13 @@ impl Pass<'_> {
         let degraded = match phase {
             _ if self.cache.spec.unreadable.is_some() => (true, INVALID_SPEC, problems),
             _ if !problems.is_empty() => (true, "NeedsAttention", problems),
-            "Down" => (true, "NoPrimary", troubles),
-            "Degraded" => (true, "NodeUnavailable", troubles),
+            "Down" => (true, "NoPrimary", node_problems),
+            "Degraded" => (true, "NodeUnavailable", node_problems),
             _ if archive_fails => (true, "BackupFailing", archiving.2.clone()),
             "Running" if !shared.is_empty() => (true, "SharedMachine", shared),
             _ => (false, "Healthy", String::new()),
         };
+
         let message = match degraded {
             (true, "NeedsAttention" | INVALID_SPEC, _) => degraded.2.clone(),
             _ if activity.is_empty() => degraded.2.clone(),
@@ -325,6 +340,7 @@ impl Pass<'_> {
         } else {
             (false, "UpToDate", String::new())
         };
+
         let verdicts = [
             (condition::READY, ready),
             (condition::PROGRESSING, progressing),

@@ -1,8 +1,8 @@
-//! Keeps a copy in memory of the objects that the operator reads, and wakes the caches that a change
-//! concerns.
+//! Keeps a copy in memory of the objects that the operator reads, and wakes the caches that a
+//! change concerns.
 //!
-//! Always: apart from caches and machines, only objects with the operator's label are watched, and
-//! a change to a cache's status wakes nothing. A cache at rest therefore costs no API requests.
+//! Invariants: apart from caches and machines, only objects with the operator's label are watched,
+//! and a change to a cache's status wakes nothing. A cache at rest therefore costs no API requests.
 
 use std::collections::HashMap;
 use std::convert::identity;
@@ -46,7 +46,7 @@ pub struct Stores {
 }
 
 /// Which caches a change concerns.
-enum Concerns {
+enum Affected {
     None,
     One(ObjectRef<Cache>),
     All,
@@ -68,6 +68,7 @@ pub async fn start(
         wakes: wakes.clone(),
         readiness: readiness.clone(),
     };
+
     let pods = Writer::<Pod>::default();
     let claims = Writer::default();
     let secrets = Writer::<Secret>::default();
@@ -80,11 +81,12 @@ pub async fn start(
         secrets: secrets.as_reader(),
         others: HashMap::new(),
     };
+
     // The caches come last: until they are listed, nothing is woken and no watch waits for the
     // controller.
     let machine_changed = |old: Option<&Node>, new: &Node| match old {
-        Some(old) if machines::same(old, new) => Concerns::None,
-        _ => Concerns::All,
+        Some(old) if machines::same(old, new) => Affected::None,
+        _ => Affected::All,
     };
     let api = Api::all(client.clone());
     watch.spawn(
@@ -97,6 +99,7 @@ pub async fn start(
         },
         machine_changed,
     );
+
     watch.spawn(
         scoped(client, namespace),
         &ours,
@@ -118,6 +121,7 @@ pub async fn start(
         identity,
         owner,
     );
+
     for kind in Kind::WATCHED {
         let resource = kind.resource();
         let api = untyped(client, namespace, &resource);
@@ -125,6 +129,7 @@ pub async fn start(
         stores.others.insert(kind, writer.as_reader());
         watch.spawn(api, &ours, (writer, resource), identity, owner);
     }
+
     // A writer is dropped only when the runtime shuts down.
     let _ = stores.machines.wait_until_ready().await;
     let _ = stores.pods.wait_until_ready().await;
@@ -133,6 +138,7 @@ pub async fn start(
     for store in stores.others.values() {
         let _ = store.wait_until_ready().await;
     }
+
     let api = untyped(client, namespace, &ApiResource::erase::<Cache>(&()));
     watch.spawn(api, &all, (caches, ()), decode, edited);
     let _ = stores.caches.wait_until_ready().await;
@@ -171,25 +177,25 @@ fn decode(mut object: DynamicObject) -> Cache {
 }
 
 /// The cache that an object belongs to.
-fn owner<K: Resource>(_: Option<&K>, object: &K) -> Concerns {
+fn owner<K: Resource>(_: Option<&K>, object: &K) -> Affected {
     let labels = object.labels();
     let name = labels.get(label::CACHE).or(labels.get(label::VERIFIES));
     match (name, object.namespace()) {
-        (Some(name), Some(namespace)) => Concerns::One(ObjectRef::new(name).within(&namespace)),
-        _ => Concerns::None,
+        (Some(name), Some(namespace)) => Affected::One(ObjectRef::new(name).within(&namespace)),
+        _ => Affected::None,
     }
 }
 
 /// A cache, if a user has changed it.
-fn edited(old: Option<&Cache>, new: &Cache) -> Concerns {
+fn edited(old: Option<&Cache>, new: &Cache) -> Affected {
     let is_same = old.is_some_and(|old| {
         (old.uid(), old.metadata.generation) == (new.uid(), new.metadata.generation)
             && old.annotations() == new.annotations()
     });
     if is_same {
-        Concerns::None
+        Affected::None
     } else {
-        Concerns::One(ObjectRef::from_obj(new))
+        Affected::One(ObjectRef::from_obj(new))
     }
 }
 
@@ -201,15 +207,15 @@ struct Watch {
 }
 
 impl Watch {
-    /// Fills a store for ever. `concerns` gets the previous version of an object, which is `None`
-    /// if the object was created or deleted.
+    /// Spawns a task that keeps a store current. `affected_by` gets the previous version of an
+    /// object, which is `None` if the object was created or deleted.
     fn spawn<Raw, K>(
         &self,
         api: Api<Raw>,
         config: &watcher::Config,
         (mut writer, kind): (Writer<K>, K::DynamicType),
         convert: fn(Raw) -> K,
-        concerns: fn(Option<&K>, &K) -> Concerns,
+        affected_by: fn(Option<&K>, &K) -> Affected,
     ) where
         Raw: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
         K: Resource + Clone + Send + Sync + 'static,
@@ -240,26 +246,26 @@ impl Watch {
                     _ => watch.readiness.note_current(&name),
                 }
 
-                let concerned = match &event {
+                let affected = match &event {
                     Event::Apply(new) => {
                         let old = store.get(&ObjectRef::from_obj_with(new, kind.clone()));
-                        concerns(old.as_deref(), new)
+                        affected_by(old.as_deref(), new)
                     }
-                    Event::Delete(object) => concerns(None, object),
-                    Event::InitDone => Concerns::All,
-                    Event::Init | Event::InitApply(_) => Concerns::None,
+                    Event::Delete(object) => affected_by(None, object),
+                    Event::InitDone => Affected::All,
+                    Event::Init | Event::InitApply(_) => Affected::None,
                 };
                 writer.apply_watcher_event(&event);
-                watch.wake(concerned).await;
+                watch.wake(affected).await;
             }
         });
     }
 
-    async fn wake(&self, concerned: Concerns) {
-        let caches = match concerned {
-            Concerns::None => Vec::new(),
-            Concerns::One(cache) => Vec::from_iter(self.caches.get(&cache)),
-            Concerns::All => self.caches.state(),
+    async fn wake(&self, affected: Affected) {
+        let caches = match affected {
+            Affected::None => Vec::new(),
+            Affected::One(cache) => Vec::from_iter(self.caches.get(&cache)),
+            Affected::All => self.caches.state(),
         };
         for cache in caches {
             // This fails only when the controller has stopped.

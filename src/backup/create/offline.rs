@@ -10,7 +10,7 @@ use anyhow::Context;
 
 use pontoon_wal::{self as wal, Id, Log};
 
-use super::{Sealing, ends};
+use super::{PartWriter, archive_ends};
 use crate::manifest::{Kind, LogPosition, Manifest, Part};
 use crate::{Repository, continuity, format, time_of};
 
@@ -45,18 +45,18 @@ pub async fn base(
         files.push((entry.file_name(), entry.metadata()?.len()));
     }
     let total = files.iter().map(|(_, len)| len).sum();
-    repository.has_room(total)?;
+    repository.check_space(total)?;
 
     let last = checkpoint.last;
-    let mut sealing = Sealing::begin(repository, last.index, "base", sealed_len_max(total))?;
+    let mut writer = PartWriter::start(repository, last.index, "base", sealed_len_max(total))?;
     for (name, len) in files {
         let file = File::open(checkpoint.dir.join(&name))?;
-        let mut piece = Vec::new();
-        format::file_head(&name.to_string_lossy(), len, &mut piece)?;
+        let mut buffer = Vec::new();
+        format::file_head(&name.to_string_lossy(), len, &mut buffer)?;
 
-        while !piece.is_empty() {
-            sealing.send(std::mem::take(&mut piece)).await?;
-            (&file).take(READ_LEN as u64).read_to_end(&mut piece)?;
+        while !buffer.is_empty() {
+            writer.send(std::mem::take(&mut buffer)).await?;
+            (&file).take(READ_LEN as u64).read_to_end(&mut buffer)?;
         }
     }
 
@@ -70,7 +70,7 @@ pub async fn base(
         len,
         sha256,
     };
-    Ok(sealing.finish(repository, describe).await?)
+    Ok(writer.finish(repository, describe).await?)
 }
 
 fn position_of(Id { term, index }: Id) -> LogPosition {
@@ -96,7 +96,8 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
          nothing was added and the disks are kept"
     );
 
-    let Some((log_end, newest)) = ends(&chain).filter(|(_, end)| continues(log, *end)) else {
+    let Some((log_end, newest)) = archive_ends(&chain).filter(|(_, end)| continues(log, *end))
+    else {
         return Ok(None);
     };
     // Starting before the newest full backup keeps the times in between restorable.
@@ -111,7 +112,7 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
 
     let mut next = after.index + 1;
     let len_max = sealed_len_max(wal::bytes_after(log, after.index));
-    let mut sealing = Sealing::begin(repository, next, "log", len_max)?;
+    let mut writer = PartWriter::start(repository, next, "log", len_max)?;
     let mut first = last;
     let mut time_ms = chain.iter().map(|m| m.part.last_time_ms).max();
 
@@ -120,13 +121,13 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
         let missing = || format!("log entry {next} is missing");
         next = entries.last().with_context(missing)?.id.index + 1;
 
-        let mut piece = Vec::new();
+        let mut buffer = Vec::new();
         for entry in &entries {
             first = first.min(position_of(entry.id));
             time_ms = time_ms.max(time_of(entry)?);
-            format::entry(entry, &mut piece)?;
+            format::entry(entry, &mut buffer)?;
         }
-        sealing.send(piece).await?;
+        writer.send(buffer).await?;
     }
 
     let describe = |name, len, sha256| Part {
@@ -139,5 +140,5 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
         len,
         sha256,
     };
-    Ok(Some(sealing.finish(repository, describe).await?))
+    Ok(Some(writer.finish(repository, describe).await?))
 }

@@ -5,20 +5,22 @@ use std::time::Duration;
 use super::*;
 use crate::manifest::{Kind, LogPosition};
 
-/// The name of its part.
-async fn add_base(vault: &Repository) -> String {
-    let place = LogPosition { term: 1, index: 7 };
+/// Adds an empty full backup, and returns its name.
+async fn add_base(repository: &Repository) -> String {
+    let position = LogPosition { term: 1, index: 7 };
     let base = Part {
-        name: vault.part_name(7, "base"),
+        name: repository.part_name(7, "base"),
         kind: Kind::Base,
-        first: place,
-        last: place,
+        first: position,
+        last: position,
         last_time_ms: 0,
         digest: None,
         len: 0,
         sha256: String::new(),
     };
-    let added = vault.add(vault.draft(&base.name, 0).unwrap(), base).await;
+    let added = repository
+        .add(repository.draft(&base.name, 0).unwrap(), base)
+        .await;
     added.unwrap().part.name
 }
 
@@ -29,60 +31,71 @@ async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
     let open = async || Repository::open(&url, &master, "one", true).await.unwrap();
     let killed = open().await.of_console(1);
-    let now = open().await.of_console(2);
-    let by_hand = open().await;
+    let current = open().await.of_console(2);
+    let manual = open().await;
+
     let archive = dir.path().join("one");
     let finished = archive.join(add_base(&killed).await);
-    let unfinished = |vault: &Repository| {
-        let part = archive.join(vault.part_name(8, "log"));
+    let unfinished = |repository: &Repository| {
+        let part = archive.join(repository.part_name(8, "log"));
         std::fs::write(&part, b"without a manifest").unwrap();
-        let PendingUpload::Local(draft) = vault.draft("unused", 0).unwrap() else {
+        let PendingUpload::Local(draft) = repository.draft("unused", 0).unwrap() else {
             panic!("the archive is a directory");
         };
         [part, draft.keep().unwrap().1]
     };
     let left = unfinished(&killed);
-    let others = [&now, &by_hand].map(unfinished);
-    let behind = now.remove_unfinished(2).await;
+    let others = [&current, &manual].map(unfinished);
+
+    let behind = current.remove_unfinished(2).await;
     assert!(
         matches!(behind, Err(Error::RolledBack { .. })),
         "{behind:?}"
     );
-    assert_eq!(by_hand.remove_unfinished(1).await.unwrap(), 0);
-    assert_eq!(now.remove_unfinished(1).await.unwrap(), 2);
+
+    assert_eq!(manual.remove_unfinished(1).await.unwrap(), 0);
+    assert_eq!(current.remove_unfinished(1).await.unwrap(), 2);
     assert!(left.iter().all(|path| !path.exists()));
     assert!(finished.exists() && others.iter().flatten().all(|path| path.exists()));
 }
 
 #[tokio::test]
-async fn a_manifest_is_read_once_and_again_where_it_was_written_over() {
+async fn a_manifest_is_cached_until_it_is_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
     let open = || Repository::open(&url, &master, "one", true);
-    let vault = open().await.unwrap();
-    add_base(&vault).await;
-    assert_eq!(vault.chain(1).await.unwrap().len(), 1);
-    // What is in it now is seen by who reads it alone.
+    let repository = open().await.unwrap();
+    add_base(&repository).await;
+    assert_eq!(repository.chain(1).await.unwrap().len(), 1);
+
+    // Corrupt the manifest but keep its metadata, so that only a reader without the cache notices.
     let path = dir.path().join("one").join(Manifest::name_of(1));
     let before = std::fs::metadata(&path).unwrap();
     std::fs::write(&path, vec![0_u8; before.len() as usize]).unwrap();
     let file = std::fs::File::options().write(true).open(&path).unwrap();
     let written = before.modified().unwrap();
     file.set_modified(written).unwrap();
-    let other = open().await.unwrap().knowing(vault.known.clone());
+
+    let other = open().await.unwrap().knowing(repository.cache.clone());
     assert_eq!(other.chain(1).await.unwrap().len(), 1);
     let fresh = open().await.unwrap().chain(1).await;
     assert!(matches!(fresh, Err(Error::Tampered(_))), "{fresh:?}");
+
     file.set_modified(written + Duration::from_secs(1)).unwrap();
-    let again = vault.chain(1).await;
+    let again = repository.chain(1).await;
     assert!(matches!(again, Err(Error::Tampered(_))), "{again:?}");
+
     std::fs::remove_file(&path).unwrap();
-    let gone = vault.chain(1).await;
+    let gone = repository.chain(1).await;
     assert!(matches!(gone, Err(Error::RolledBack { .. })), "{gone:?}");
-    assert_eq!(vault.known.chain().await.len(), 1, "as it last was one");
-    assert!(vault.chain(0).await.unwrap().is_empty());
-    assert!(vault.known.chain().await.is_empty());
+    assert_eq!(
+        repository.cache.chain().await.len(),
+        1,
+        "the last valid chain"
+    );
+    assert!(repository.chain(0).await.unwrap().is_empty());
+    assert!(repository.cache.chain().await.is_empty());
 }
 
 #[tokio::test]
@@ -90,16 +103,20 @@ async fn a_chain_is_read_while_it_is_pruned() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-    let vault = Repository::open(&url, &master, "one", true).await.unwrap();
+    let repository = Repository::open(&url, &master, "one", true).await.unwrap();
     for _ in 0..3 {
-        add_base(&vault).await;
+        add_base(&repository).await;
     }
-    let found = vault.manifests().await.unwrap();
+
+    let found = repository.manifests().await.unwrap();
     let read = async |gone: u64| {
         std::fs::remove_file(dir.path().join("one").join(Manifest::name_of(gone))).unwrap();
-        vault.chain_of(found.clone(), &mut BTreeMap::new(), 3).await
+        repository
+            .chain_of(found.clone(), &mut BTreeMap::new(), 3)
+            .await
     };
-    // The first was read just before it went.
+
+    // Manifest 1 is still readable, as if it had been fetched just before it was pruned.
     let (chain, _) = read(2).await.unwrap();
     assert_eq!(chain.iter().map(|m| m.number).collect::<Vec<_>>(), [3]);
     let newest = read(3).await;
@@ -114,26 +131,29 @@ async fn a_listing_with_a_gap_is_corrected_unless_the_gap_is_real() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-    let vault = Repository::open(&url, &master, "one", true).await.unwrap();
+    let repository = Repository::open(&url, &master, "one", true).await.unwrap();
     for _ in 0..4 {
-        add_base(&vault).await;
+        add_base(&repository).await;
     }
-    vault.chain(4).await.unwrap();
-    let mut found = vault.manifests().await.unwrap();
-    found.retain(|meta| meta.location != vault.at(&Manifest::name_of(2)));
+    repository.chain(4).await.unwrap();
+
+    let mut found = repository.manifests().await.unwrap();
+    found.retain(|meta| meta.location != repository.path_of(&Manifest::name_of(2)));
     let read = async || {
-        let mut known = vault.known.0.lock().await.clone();
-        let (chain, _) = vault.chain_of(found.clone(), &mut known, 4).await?;
+        let mut cache = repository.cache.0.lock().await.clone();
+        let (chain, _) = repository.chain_of(found.clone(), &mut cache, 4).await?;
         Ok::<_, Error>(chain.iter().map(|m| m.number).collect::<Vec<_>>())
     };
     let remove = |number| {
         std::fs::remove_file(dir.path().join("one").join(Manifest::name_of(number))).unwrap();
     };
+
     assert_eq!(
         read().await.unwrap(),
         [1, 2, 3, 4],
         "skipped by the listing"
     );
+
     remove(2);
     assert!(matches!(read().await, Err(Error::Missing(_))), "lost");
     remove(1);
@@ -141,7 +161,7 @@ async fn a_listing_with_a_gap_is_corrected_unless_the_gap_is_real() {
 }
 
 #[tokio::test]
-async fn another_master_key_takes_the_place_of_the_first() {
+async fn the_master_key_can_be_rotated() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let [old, new] = ["ab", "cd"].map(|two| MasterKey::parse(&two.repeat(32)).unwrap());
@@ -161,15 +181,21 @@ async fn a_removed_archive_is_gone_and_the_others_are_not() {
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
     for service in ["one", "two"] {
-        let vault = Repository::open(&url, &master, service, true)
+        let repository = Repository::open(&url, &master, service, true)
             .await
             .unwrap();
         let part = PutPayload::from_static(b"sealed");
-        vault.store.put(&vault.at("part/x"), part).await.unwrap();
+        repository
+            .store
+            .put(&repository.path_of("part/x"), part)
+            .await
+            .unwrap();
     }
+
     Repository::remove(&url, "one").await.unwrap();
-    // Broken off in the middle, it is done again.
+    // An interrupted removal is repeated, so it must be idempotent.
     Repository::remove(&url, "one").await.unwrap();
+
     let gone = Repository::open(&url, &master, "one", false).await;
     assert!(matches!(gone, Err(Error::Reach(_))));
     assert!(!dir.path().join("one").exists());

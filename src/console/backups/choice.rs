@@ -8,6 +8,7 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use pontoon_backup::manifest::Coverage;
 use pontoon_common::time::stamp;
 use pontoon_control::model::Service;
 
@@ -38,7 +39,7 @@ pub(crate) struct RestoreOption {
 /// A request that has been checked against the plan and the backups.
 pub(crate) struct Resolved {
     pub choice: RestoreChoice,
-    /// The state as the object of "restore to".
+    /// Describes the state, to complete the phrase "restore to ...".
     pub description: String,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct Resolved {
 struct Timeline<'a> {
     oldest_full: &'a Backup,
     newest_full: &'a Backup,
-    /// The file that reaches furthest.
+    /// The file with the highest log index.
     end: &'a Backup,
     /// When a restore replaced it; `None` for the current timeline.
     replaced_ms: Option<u64>,
@@ -71,10 +72,13 @@ impl Timeline<'_> {
 
     /// Whether the point lies in this timeline, and a restore has replaced it.
     fn has_replaced(&self, moment: &PointInTime) -> bool {
-        self.replaced_ms.is_some_and(|replaced_ms| match moment {
-            PointInTime::Newest => true,
-            PointInTime::Index(index) => (self.oldest_full.last..=self.end.last).contains(index),
-            PointInTime::Time(_, ms) => (self.oldest_full.time_ms..=replaced_ms).contains(ms),
+        self.replaced_ms.is_some_and(|replaced_ms| {
+            moment.to_target().is_in(Coverage {
+                from_index: self.oldest_full.last,
+                from_ms: self.oldest_full.time_ms,
+                to_index: self.end.last,
+                to_ms: replaced_ms,
+            })
         })
     }
 
@@ -193,7 +197,7 @@ impl Console {
         Ok(options.collect())
     }
 
-    /// Checks that the service offers the chosen state, and fixes its timeline where that matters.
+    /// Checks that the service's plan offers the chosen state, and pins its timeline if necessary.
     pub(crate) async fn resolve(
         &self,
         service: &Service,
@@ -210,7 +214,7 @@ impl Console {
         }
 
         let is_plain = choice.timeline.is_none() && !choice.full_backup;
-        if is_plain && self.offered(service, moment).is_ok() {
+        if is_plain && self.check_offered(service, moment).is_ok() {
             return Ok(Resolved {
                 choice: choice.clone(),
                 description: moment.text(),
@@ -241,7 +245,7 @@ impl Console {
         });
         let Some(timeline) = found else {
             let Some(name) = &choice.timeline else {
-                self.offered(service, moment)?;
+                self.check_offered(service, moment)?;
                 return Err(Error::Conflict("the service has no backups yet".into()));
             };
             return Err(Error::Conflict(format!(
@@ -256,7 +260,7 @@ impl Console {
             *moment = full_backup;
             timeline.full_backup().description
         } else if is_current {
-            self.offered(service, moment)?;
+            self.check_offered(service, moment)?;
             moment.text()
         } else if *moment == PointInTime::Newest {
             timeline.last_state(timeline.end.time_ms).description

@@ -27,8 +27,8 @@ pub(super) fn setting(id: &str, timeline: &str) -> String {
     format!("replaced/{timeline}/{id}")
 }
 
-/// The name of the turn for this work. The service's own backups do not wait for it.
-pub(super) fn turn(id: &str) -> String {
+/// The name of the lock for archiving replaced nodes. The service's own backups use another lock.
+pub(super) fn lock_name(id: &str) -> String {
     format!("{id}/replaced")
 }
 
@@ -85,7 +85,7 @@ impl Console {
             if only.is_some_and(|timeline| timeline != cluster.spec.cluster_id) {
                 continue;
             }
-            let _turn = self.backing_up.of(&turn(id)).await;
+            let _guard = self.backing_up.of(&lock_name(id)).await;
             if !cluster.unarchived_nodes().is_empty() {
                 result = result.and(self.archive_disks(id, cluster).await);
             }
@@ -98,7 +98,7 @@ impl Console {
         let args = [
             "backup".into(),
             "archive".into(),
-            format!("--store={}", self.store_of(id)?),
+            format!("--store={}", self.backup_store_url(id)?),
             format!("--master-key={}", self.archives.key_file.display()),
             format!("--dir={}", self.cluster_dir(id)?.display()),
             format!("--replaced={timeline}"),
@@ -129,7 +129,7 @@ impl Console {
 
 /// Archives the nodes that restores replace, until the service is deleted.
 pub(super) async fn keep_archived(console: &Console, id: &str) {
-    let mut troubles = Troubles::default();
+    let mut failures = Troubles::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let service = match console.store.service(id) {
@@ -145,7 +145,7 @@ pub(super) async fn keep_archived(console: &Console, id: &str) {
         let started = std::time::Instant::now();
         let result = console.archive_replaced(&service, None).await;
         let has_failed = result.is_err();
-        if let Some(text) = troubles.news(FAILURE, result) {
+        if let Some(text) = failures.news(FAILURE, result) {
             console.note(Some(id), "problem", &text);
         }
         if has_failed {

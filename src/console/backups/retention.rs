@@ -1,18 +1,20 @@
-//! How long a service's backups are kept: for its plan's period, or longer after a downgrade.
+//! Deletes a service's backups after its plan's retention period, or later after a downgrade.
 //!
-//! Always: whatever could be restored just before a downgrade can be restored for the whole grace
-//! period after it.
+//! Invariant: whatever could be restored just before a downgrade can be restored for the whole
+//! grace period after it.
 
 use serde::{Deserialize, Serialize};
 
+use pontoon_backup::{self as backup, events, retention, writer};
+use pontoon_common::time::stamp;
 use pontoon_control::model::Service;
 
-use super::{DAY_MS, GRACE_DAYS, GRACE_MS, PointInTime};
+use super::{DAY_MS, GRACE_DAYS, GRACE_MS, PointInTime, replaced};
 use crate::catalog::Plan;
 use crate::limits::HISTORY_DAYS_MAX;
 use crate::{Console, Error, now_ms};
 
-/// The setting, of each service, that stores its [`Hold`].
+/// The per-service setting that stores the [`Hold`].
 const HOLD: &str = "history-hold";
 
 /// The retention period of a previous plan, which still applies.
@@ -37,7 +39,7 @@ impl Console {
 
     /// The days for which backups are kept now. `None` if the plan was removed from the catalog, in
     /// which case nothing is deleted.
-    pub(super) fn retention_days(&self, service: &Service) -> anyhow::Result<Option<u32>> {
+    fn retention_days(&self, service: &Service) -> anyhow::Result<Option<u32>> {
         let held = self.held_days(&service.id)?;
         let plan = self.catalog.plan(&service.plan);
         Ok(plan.map(|plan| plan.history_days.max(held)))
@@ -58,12 +60,14 @@ impl Console {
         if new.history_days >= days {
             return Ok(false);
         }
+
         let earlier = self.hold(&service.id)?;
         // An earlier hold has kept history beyond its own days, which must survive too.
         let kept = earlier.map_or(0, |hold| {
             let elapsed_ms = now_ms() - (hold.until_ms - GRACE_MS);
             hold.days + u32::try_from(elapsed_ms / DAY_MS + 1).unwrap_or(0)
         });
+
         let hold = Hold {
             days: days.max(kept).min(HISTORY_DAYS_MAX),
             until_ms: now_ms() + GRACE_MS,
@@ -73,6 +77,47 @@ impl Console {
         Ok(true)
     }
 
+    /// Deletes the backups and timelines that the retention period no longer needs.
+    pub(super) async fn prune(&self, id: &str) -> Result<(), Error> {
+        let _guard = self.lock_for_pruning(id).await?;
+        // The plan may have changed during the verification or the wait.
+        let Some(days) = self.retention_days(&self.service(id)?)? else {
+            return Ok(());
+        };
+        let from = retention::start_ms(days, backup::now_ms());
+        let current = self.cluster_of(id);
+
+        for (age, (cluster, seen)) in self.store.timelines(id)?.into_iter().enumerate() {
+            let repository = self.open_repository(id, &cluster, false).await?;
+            match writer::claim(&repository, &self.cluster_dir(id)?).await {
+                // This directory is a copy, and the original may still need the archive.
+                Err(backup::Error::Content(_)) => continue,
+                claimed => claimed?,
+            }
+
+            let chain = repository.chain(seen).await?;
+            let end = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
+            self.read.forget(&cluster);
+
+            let replaced_ms = self.replaced_ms(id, &cluster)?.unwrap_or(end).cast_signed();
+            if current.as_ref() != Some(&cluster) && now_ms() < replaced_ms + GRACE_MS {
+                continue;
+            }
+
+            if age > 0 && end < from {
+                // The archive is deleted like that of a deleted service, which resumes after an
+                // interruption.
+                self.store.bury_timeline(id, &cluster, now_ms())?;
+                self.store.unset(&replaced::setting(id, &cluster))?;
+                let text = format!("deleted the expired backups up to {}", stamp(end));
+                self.note(Some(id), "backup", &text);
+            } else if repository.prune(seen, from).await? > 0 {
+                self.note(Some(id), "backup", &events::pruned(from));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the service offers point-in-time restore.
     pub(crate) fn has_history(&self, service: &Service) -> anyhow::Result<bool> {
         let plan = self.catalog.plan(&service.plan);
@@ -80,10 +125,15 @@ impl Console {
     }
 
     /// Refuses a point in time if the service keeps no history.
-    pub(crate) fn offered(&self, service: &Service, moment: &PointInTime) -> Result<(), Error> {
+    pub(crate) fn check_offered(
+        &self,
+        service: &Service,
+        moment: &PointInTime,
+    ) -> Result<(), Error> {
         if *moment == PointInTime::Newest || self.has_history(service)? {
             return Ok(());
         }
+
         let example = |sizes: Vec<&Plan>| {
             let plan = sizes.into_iter().find(|plan| plan.history_days > 0)?;
             Some(format!("{} ({})", plan.name, plan.history))
@@ -118,7 +168,12 @@ mod tests {
             console.store.set_plan("s-1", id, plan.memory_mib).unwrap();
             console.retention_days(&service()).unwrap()
         };
-        let is_offered = || console.offered(&service(), &PointInTime::Index(1)).is_ok();
+        let is_offered = || {
+            console
+                .check_offered(&service(), &PointInTime::Index(1))
+                .is_ok()
+        };
+
         assert!(!is_offered());
         assert_eq!(change("premium-4"), Some(13));
         assert_eq!(change("premium"), Some(13));

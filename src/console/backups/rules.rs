@@ -1,8 +1,8 @@
 //! Keeps a copy of each service's users, allow-list and settings outside its nodes' disks, so that
 //! a restore, a recovery or a fork can start with the current ones.
 //!
-//! Always: a change made through the console is copied before the request is answered; any other
-//! change is copied within `POLL_INTERVAL`; and a copy is never replaced by an older one.
+//! Invariants: a change made through the console is copied before the request is answered; any
+//! other change is copied within `POLL_INTERVAL`; and a copy is never replaced by an older one.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in};
+use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in, may_replace};
 use pontoon_resp::Value;
 
 use super::schedule::Troubles;
@@ -30,7 +30,7 @@ static WRITING: Mutex<()> = Mutex::new(());
 /// An operator session at a primary.
 struct Session {
     talk: AdminSession,
-    /// The node is of a release without `DEBUG RULES`.
+    /// The node runs a release without `DEBUG RULES`.
     is_legacy: bool,
 }
 
@@ -66,6 +66,7 @@ impl Session {
                 }
             }
         }
+
         // The position comes first, so that the rules are at least as new.
         let info = self.ask(&["INFO", "pontoon"]).await?;
         let users = self.ask(&["ACL", "LIST"]).await?;
@@ -83,11 +84,13 @@ fn parse_legacy(info: &Value, users: &Value, settings: &Value) -> Option<SavedRu
     if *fields.get("node_role")? != "primary" {
         return None;
     }
+
     // A line is `user NAME RULES`, and the rules are valid as a stored row.
     let user = |line: &Value| {
         let mut words = line.as_bytes()?.splitn(3, |&b| b == b' ').skip(1);
         Some((words.next()?.to_vec(), words.next()?.to_vec()))
     };
+
     Some(SavedRules {
         cluster: fields.get("cluster_id")?.to_string(),
         term: fields.get("term")?.parse().ok()?,
@@ -105,10 +108,10 @@ impl Console {
     /// Copies the rules of a running service now.
     async fn copy_rules(&self, id: &str) -> Result<(), Error> {
         let read = async { Session::open(self, id).await?.read().await };
-        let late = |_| Error::Conflict("the primary did not answer in time".into());
+        let timed_out = |_| Error::Conflict("the primary did not answer in time".into());
         let rules = tokio::time::timeout(READ_TIMEOUT, read)
             .await
-            .map_err(late)??;
+            .map_err(timed_out)??;
         self.write_rules(id, rules).await
     }
 
@@ -134,13 +137,15 @@ impl Console {
         let Some(path) = self.provider.rules_file(id) else {
             return Ok(());
         };
+
         let write = move || {
             let _writing = WRITING.lock();
             // An unreadable copy is replaced.
-            match SavedRules::read_of(&path, &rules.cluster) {
-                Ok(Some(saved)) if saved.position() > rules.position() => Ok(()),
-                _ => rules.write(&path),
+            let stored = SavedRules::read_of(&path, &rules.cluster).ok().flatten();
+            if may_replace(stored, &rules) {
+                rules.write(&path)?;
             }
+            anyhow::Ok(())
         };
         let written = tokio::task::spawn_blocking(write).await;
         Ok(written.map_err(anyhow::Error::from)??)
@@ -154,12 +159,12 @@ impl Console {
         Some((path, read.ok()??))
     }
 
-    /// The path of that copy, for a restore or fork to start with.
+    /// The path of the copy of a service's rules, for a restore or fork to start with.
     pub(crate) fn rules_path(&self, id: &str) -> Option<PathBuf> {
         self.saved_rules(id).map(|(path, _)| path)
     }
 
-    /// Which rules a service starts with that was just restored, recovered or forked.
+    /// Describes the rules with which a restored, recovered or forked service starts.
     pub(crate) fn rules_report(&self, id: &str) -> Option<Report> {
         self.saved_rules(id)?.1.report
     }
@@ -168,14 +173,14 @@ impl Console {
 /// Copies changes that were not made through the console, until the service is deleted.
 pub(super) async fn keep_copied(console: &Console, id: &str) {
     let mut session = None;
-    let mut troubles = Troubles::default();
+    let mut failures = Troubles::default();
     while !matches!(console.store.service(id), Ok(None)) {
         match poll(console, id, &mut session).await {
             // Without a primary the rules cannot change either.
             Err(Error::Conflict(_) | Error::NoService(_)) => {}
-            done => {
+            result => {
                 let what = "cannot copy the users and settings, so a restore could undo changes";
-                if let Some(text) = troubles.news(what, done) {
+                if let Some(text) = failures.news(what, result) {
                     console.note(Some(id), "problem", &text);
                 }
             }
@@ -184,18 +189,20 @@ pub(super) async fn keep_copied(console: &Console, id: &str) {
     }
 }
 
-/// Leaves `session` empty after an error.
+/// Copies the rules if they have changed. Leaves `session` empty after an error.
 async fn poll(console: &Console, id: &str, session: &mut Option<Session>) -> Result<(), Error> {
     let (mut open, is_new) = match session.take() {
         Some(open) => (open, false),
         None => (Session::open(console, id).await?, true),
     };
+
     let read = open.read().await?;
     let is_saved = || {
         let path = console.provider.rules_file(id)?;
         let saved = SavedRules::read_of(&path, &read.cluster).ok()??;
         Some(saved.rules == read.rules)
     };
+
     // Between two sessions the rules may have changed and changed back, so the position matters.
     if is_new || is_saved() != Some(true) {
         console.write_rules(id, read).await?;

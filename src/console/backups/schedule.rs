@@ -11,38 +11,27 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
-use pontoon_backup::Repository;
+use pontoon_backup::events::{self, LastFailure};
+use pontoon_backup::job::base_permit;
 use pontoon_backup::schedule::{
-    LOG_INTERVAL_MS, gist, is_base_due, retry_delay, verify_retry_delay,
+    Base, LastBackups, Situation, due_job, is_base_due, retry_delay, verify_retry_delay,
 };
+use pontoon_backup::{Repository, retention};
 use pontoon_control::model::{DesiredState, Overview, Service};
 
-use super::{UNPROVEN, failed, replaced};
+use super::{UNVERIFIED, replaced};
 use crate::limits;
 use crate::{Console, Error, now_ms};
 
-/// How often the schedule is looked at.
+/// How often the schedule is checked.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Whether a backup is to have a base, and not only the log since the last part.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Base {
-    /// None at all: one has just failed, and rests.
-    Never,
-    /// Only where the archive cannot go on without.
-    No,
-    /// Unless too many others are being taken.
-    Due,
-    /// As soon as it is its turn; what is logged meanwhile is archived after it.
-    Now,
-}
-
-/// Whose turn it is to be backed up.
+/// Limits concurrent backups: a lock for each service, and permits that all services share.
 pub struct Turns {
     services: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// Those whose log is being archived.
+    /// Limits the number of services whose log is archived at once.
     pub logs: Semaphore,
-    bases: Semaphore,
+    pub(super) bases: Semaphore,
 }
 
 impl Default for Turns {
@@ -56,109 +45,113 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// The turn of a service: nobody else adds to its archive or takes from it until this is dropped.
+    /// Locks a service's archive. No other task changes it until the guard is dropped.
     pub async fn of(&self, id: &str) -> OwnedMutexGuard<()> {
-        let one = self.services.lock().entry(id.into()).or_default().clone();
-        one.lock_owned().await
+        let lock = self.services.lock().entry(id.into()).or_default().clone();
+        lock.lock_owned().await
     }
 
-    /// The turn of a base; none where none is to be taken now.
+    /// Acquires the permit for a full backup. `None` if none is to be taken now.
     pub async fn base(&self, wanted: Base) -> Option<SemaphorePermit<'_>> {
-        match wanted {
-            Base::Never | Base::No => None,
-            Base::Due => self.bases.try_acquire().ok(),
-            Base::Now => self.bases.acquire().await.ok(),
-        }
+        base_permit(&self.bases, wanted).await
     }
 }
 
 impl Console {
     /// Whether the service's daily full backup is due.
     pub(super) fn is_base_due(&self, service: &Service) -> anyhow::Result<bool> {
-        let last = self.store.setting(&format!("base/{}", service.id))?;
-        let last_ms = last.and_then(|text| text.parse().ok()).unwrap_or(0);
+        let last_ms = self.stored_time_ms("base", &service.id)?;
         let now_ms = now_ms().cast_unsigned();
         Ok(is_base_due(service.backup_hour, last_ms, now_ms))
     }
 
-    /// Waits for the turn of a service at a time when no restore or fork reads its archive.
-    pub(super) async fn turn_to_prune(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
+    /// The time in a setting of a service; 0 if it is not set.
+    fn stored_time_ms(&self, setting: &str, id: &str) -> anyhow::Result<u64> {
+        let text = self.store.setting(&format!("{setting}/{id}"))?;
+        Ok(text.and_then(|text| text.parse().ok()).unwrap_or(0))
+    }
+
+    /// Locks a service's archive once no restore or fork is reading it.
+    pub(super) async fn lock_for_pruning(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
         loop {
-            let turn = self.backing_up.of(id).await;
+            let guard = self.backing_up.of(id).await;
             if self.service(id)?.restore.is_empty() && self.forks_of(id).is_empty() {
-                return Ok(turn);
+                return Ok(guard);
             }
-            drop(turn);
+            drop(guard);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Does what the console has to do now and then beside the backups of its services, until it ends.
+/// Runs the console's periodic maintenance, which belongs to no single service. Never returns.
 pub async fn schedule(console: Arc<Console>) {
-    let mut troubles = Troubles::default();
+    let mut failures = Troubles::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let buried = bury(&console).await;
-        let ended = console.end_passwords().await;
-        let kept = console.keep_database().await;
-        for (what, done) in [
-            ("cannot remove the archives of deleted services", buried),
-            ("cannot expire old passwords", ended),
-            ("cannot back up the console database", kept),
+        let removed = remove_expired_archives(&console).await;
+        let expired = console.end_passwords().await;
+        let backed_up = console.back_up_database().await;
+
+        for (context, result) in [
+            ("cannot remove the archives of deleted services", removed),
+            ("cannot expire old passwords", expired),
+            ("cannot back up the console database", backed_up),
         ] {
-            if let Some(text) = troubles.news(what, done) {
+            if let Some(text) = failures.news(context, result) {
                 console.note(None, "problem", &text);
             }
         }
     }
 }
 
-/// What could not be done at the last look, and why: it is tried again at each, and told once.
+/// The last failure of each periodic task, kept so that a recurring failure is reported only once.
 #[derive(Default)]
-pub(crate) struct Troubles(HashMap<&'static str, String>);
+pub(crate) struct Troubles(HashMap<&'static str, LastFailure>);
 
 impl Troubles {
-    pub fn news(&mut self, what: &'static str, done: Result<(), Error>) -> Option<String> {
-        let Err(error) = done else {
-            self.0.remove(what);
+    /// Records a task's result, and returns the text to report if it is a new failure.
+    pub fn news(&mut self, context: &'static str, result: Result<(), Error>) -> Option<String> {
+        let Err(error) = result else {
+            self.0.remove(context);
             return None;
         };
-        let text = format!("{what}: {error}");
-        let gist = gist(&text);
-        let before = self.0.insert(what, gist.clone());
-        (before != Some(gist)).then_some(text)
+        let last = self.0.entry(context).or_default();
+        last.record(format!("{context}: {error}"))
     }
 }
 
-/// Takes the backups of a service by the schedule, and has each base proven, until it is gone.
+/// Takes and verifies the scheduled backups of a service, until the service is deleted.
 pub async fn keep(console: Arc<Console>, id: String) {
     let copier = console.clone();
-    let of = id.clone();
-    tokio::spawn(async move { super::rules::keep_copied(&copier, &of).await });
+    let service_id = id.clone();
+    tokio::spawn(async move { super::rules::keep_copied(&copier, &service_id).await });
+
     if let Err(error) = console.remove_unfinished(&id).await {
-        // They go by their age then; what is wrong with the archive is told when the next backup fails.
+        // Pruning removes them once they are a day old, and the next backup reports a broken
+        // archive.
         tracing::warn!(service = id, %error, "cannot remove unfinished backup files yet");
     }
-    // A proof takes long, and the log is archived meanwhile.
+
+    // These run concurrently, so that a slow verification does not delay archiving.
     tokio::join!(
         keep_archived(&console, &id),
-        keep_proven(&console, &id),
+        keep_verified(&console, &id),
         replaced::keep_archived(&console, &id)
     );
 
-    let mut turns = console.backing_up.services.lock();
-    turns.remove(&id);
-    turns.remove(&replaced::turn(&id));
+    let mut locks = console.backing_up.services.lock();
+    locks.remove(&id);
+    locks.remove(&replaced::lock_name(&id));
 }
 
 async fn keep_archived(console: &Arc<Console>, id: &str) {
-    let mut complained = None;
+    let mut backoff = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         match console.store.service(id) {
             Ok(Some(service)) if service.wanted == DesiredState::On => {
-                look(console, &service, &mut complained).await;
+                poll_schedule(console, &service, &mut backoff).await;
             }
             Ok(None) => return,
             _ => {}
@@ -166,13 +159,13 @@ async fn keep_archived(console: &Arc<Console>, id: &str) {
     }
 }
 
-async fn keep_proven(console: &Console, id: &str) {
-    let mut doubt = None;
+async fn keep_verified(console: &Console, id: &str) {
+    let mut failure = None;
     loop {
         match console.store.service(id) {
             // Its nodes are about to be deleted, and nothing is pruned during the grace period.
             Ok(Some(service)) if service.wanted == DesiredState::Gone => {}
-            Ok(Some(service)) => prove_and_prune(console, &service, &mut doubt).await,
+            Ok(Some(service)) => verify_and_prune(console, &service, &mut failure).await,
             Ok(None) => return,
             Err(_) => {}
         }
@@ -180,47 +173,41 @@ async fn keep_proven(console: &Console, id: &str) {
     }
 }
 
-/// `complained`: what was told of the last failure, and until when it rests.
-async fn look(
-    console: &Arc<Console>,
+/// Runs the job that is due, if any. `backoff` holds the last failure and the time of its retry.
+async fn poll_schedule(
+    console: &Console,
     service: &Service,
-    complained: &mut Option<(String, Instant)>,
+    backoff: &mut Option<(LastFailure, Instant)>,
 ) {
-    let seen = console.board.overview(&service.id);
-    let serves = |s: &Overview| s.nodes.iter().any(|n| n.role == "primary");
-    let Some(seen) = seen.filter(serves) else {
+    let has_primary = |overview: &Overview| overview.nodes.iter().any(|n| n.role == "primary");
+    let Some(overview) = console.board.overview(&service.id).filter(has_primary) else {
         return;
     };
-    let before = complained.as_ref();
-    let rests = before.is_some_and(|(_, rest)| Instant::now() < *rest);
-    // Log that the nodes have no room to keep does not wait for a base that fails.
-    let due = seen.archive_due || seen.segment_due && !rests;
-    if rests && !due {
-        return;
-    }
+
     let started = Instant::now();
-    match by_schedule(console, service, (due, rests)).await {
-        _ if rests => {}
-        Ok(()) => *complained = None,
-        // A planned stop or a change of plan may have taken its node away. The next attempt follows
-        // at once, and only its failure is reported.
-        Err(Error::Conflict(_)) if before.is_none() => {
-            *complained = Some((String::new(), Instant::now()));
+    let is_backing_off = backoff.as_ref().is_some_and(|(_, until)| started < *until);
+    match run_due_job(console, service, &overview, is_backing_off).await {
+        // Such a job only archives the log, which does not show that full backups work again.
+        _ if is_backing_off => {}
+        Ok(()) => *backoff = None,
+        // A planned stop or a change of plan may have removed the source node. The next attempt
+        // follows at once, and only its failure is reported.
+        Err(Error::Conflict(_)) if backoff.is_none() => {
+            *backoff = Some((LastFailure::default(), started));
         }
         // That attempt can lose its node as well, because a change of plan removes several.
-        Err(Error::Conflict(_)) if has_lost_a_node(console, &service.id, &seen).await => {}
+        Err(Error::Conflict(_)) if has_lost_a_node(console, &service.id, &overview).await => {}
         Err(error) => {
-            let why = format!("backup failed: {error}");
-            let gist = gist(&why);
-            if before.is_none_or(|(told, _)| *told != gist) {
-                console.note(Some(&service.id), "problem", &why);
+            let (last, until) = backoff.get_or_insert((LastFailure::default(), started));
+            if let Some(text) = last.record(format!("{}: {error}", events::BACKUP_FAILED)) {
+                console.note(Some(&service.id), "problem", &text);
             }
-            // A base costs the nodes and the archive's disk as much each time. One whose node stopped is taken from another.
-            let rest = match error {
-                Error::Failed(_) => retry_delay(started.elapsed()),
-                _ => Duration::ZERO,
-            };
-            *complained = Some((gist, Instant::now() + rest));
+
+            // Every attempt at a full backup loads the nodes and the store, so retries are delayed.
+            // If only the source node stopped, another one is tried at once.
+            if let Error::Failed(_) = error {
+                *until = Instant::now() + retry_delay(started.elapsed());
+            }
         }
     }
 }
@@ -234,6 +221,7 @@ async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> boo
         let remains = |id| now.nodes.iter().any(|node| node.id == id);
         !earlier.nodes.iter().all(|node| remains(node.id))
     };
+
     let mut changes = console.changes();
     let removed = async {
         while !console.board.overview(id).is_some_and(lacks_a_node) {
@@ -244,73 +232,84 @@ async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> boo
     tokio::time::timeout(OVERVIEW_TIMEOUT, removed).await == Ok(Some(()))
 }
 
-/// A base that could not be proven. It may be sound: the store was out of reach, say, or there was no room to unpack it.
-struct Doubt {
-    /// Which, as its setting has it.
+/// A failed verification. The backup may still be intact: the store may have been unreachable, or
+/// the disk full.
+struct VerifyFailure {
+    /// The backup's timeline and number, as in the setting [`UNVERIFIED`].
     base: String,
-    /// What was told of it.
-    gist: String,
-    /// When it is tried again.
+    last: LastFailure,
+    /// When the verification is retried.
     until: Instant,
 }
 
-impl Doubt {
-    fn rests(&self, base: &str, now: Instant) -> bool {
+impl VerifyFailure {
+    fn is_backing_off(&self, base: &str, now: Instant) -> bool {
         self.base == base && now < self.until
     }
 }
 
-/// Which of a service's bases is not proven yet, if there is one.
-fn unproven(console: &Console, id: &str) -> Option<String> {
-    let base = console.store.setting(&format!("{UNPROVEN}/{id}"));
+/// The timeline and number of the full backup that awaits verification, if any.
+fn unverified_backup(console: &Console, id: &str) -> Option<String> {
+    let base = console.store.setting(&format!("{UNVERIFIED}/{id}"));
     base.ok().flatten()
 }
 
-/// Proves the newest base where that is due, one service after the other, and removes what is not needed any more.
-async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Option<Doubt>) {
-    static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// Verifies the newest full backup if necessary, for one service at a time, and then prunes.
+async fn verify_and_prune(
+    console: &Console,
+    service: &Service,
+    failure: &mut Option<VerifyFailure>,
+) {
+    static VERIFYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let id = service.id.as_str();
-    let rests = |base: String| {
-        let doubt = doubt.as_ref();
-        doubt.is_some_and(|d| d.rests(&base, Instant::now()))
+    let is_backing_off = |base: String| {
+        let failure = failure.as_ref();
+        failure.is_some_and(|f| f.is_backing_off(&base, Instant::now()))
     };
-    if unproven(console, id).is_none_or(rests) {
+    if unverified_backup(console, id).is_none_or(is_backing_off) {
         return;
     }
-    let one = ONE.lock().await;
-    // Another may have been taken while this waited.
-    let Some(base) = unproven(console, id) else {
+
+    let guard = VERIFYING.lock().await;
+    // A newer full backup may have been taken during the wait.
+    let Some(base) = unverified_backup(console, id) else {
         return;
     };
     let started = Instant::now();
-    let proven = console.prove(id).await;
+    let verified = console.verify_newest_backup(id).await;
     // Pruning may have to wait for a restore, which must not delay other services.
-    drop(one);
-    let is_proven = proven.is_ok();
-    let outcome = proven.as_ref().map(|()| now_ms()).map_err(Error::to_string);
-    // If another backup was taken meanwhile, the outcome may be of either.
-    if unproven(console, id).as_ref() == Some(&base)
+    drop(guard);
+
+    let is_verified = verified.is_ok();
+    let outcome = verified
+        .as_ref()
+        .map(|()| now_ms())
+        .map_err(Error::to_string);
+    // If another full backup was taken meanwhile, it is unknown which one was verified.
+    if unverified_backup(console, id).as_ref() == Some(&base)
         && let Err(error) = console.record_verification(id, &base, outcome)
     {
         tracing::error!(service = id, %error, "cannot record a backup verification");
     }
-    // The base may be all that stays: only one that was proven takes the place of those before.
+
     let plan = console.catalog.plan(&service.plan);
-    let pruned = if is_proven || plan.is_some_and(|p| p.history_days > 0) {
+    let pruned = if retention::may_prune(plan.map_or(0, |plan| plan.history_days), is_verified) {
         console.prune(id).await
     } else {
         Ok(())
     };
-    // One that was taken meanwhile is next.
-    if is_proven && unproven(console, id).as_ref() == Some(&base) {
-        console.ended(&format!("{UNPROVEN}/{id}"));
+
+    // A full backup that was taken meanwhile still needs its own verification.
+    if is_verified && unverified_backup(console, id).as_ref() == Some(&base) {
+        console.ended(&format!("{UNVERIFIED}/{id}"));
     }
-    // Where neither was done the cause is the same.
-    let (what, done) = match proven {
-        Ok(()) => ("cannot delete expired backups", pruned),
-        failed => ("cannot verify the newest full backup", failed),
+
+    // If both failed, they have the same cause, so only the verification is reported.
+    let (context, result) = match verified {
+        Ok(()) => (events::PRUNE_FAILED, pruned),
+        failed => (events::VERIFY_FAILED, failed),
     };
-    let Err(error) = done else {
+    let Err(error) = result else {
         return;
     };
     // The service was deleted meanwhile.
@@ -318,78 +317,87 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
         return;
     }
 
-    let text = format!("{what}: {error}");
-    let gist = gist(&text);
-    // Of each base once, however often it is tried.
-    let known = doubt.as_ref();
-    if known.is_none_or(|told| told.base != base || told.gist != gist) {
+    // A failure is reported once for each full backup.
+    let previous = failure.take().filter(|previous| previous.base == base);
+    let mut last = previous.map(|previous| previous.last).unwrap_or_default();
+    if let Some(text) = last.record(format!("{context}: {error}")) {
         console.note(Some(id), "problem", &text);
     }
+
     let until = Instant::now() + verify_retry_delay(started.elapsed());
-    *doubt = Some(Doubt { base, gist, until });
+    *failure = Some(VerifyFailure { base, last, until });
 }
 
-/// `due`: a node says that its log is to be archived now. `rests`: no base is taken, and what else fails is told after the rest.
-async fn by_schedule(
-    console: &Arc<Console>,
+async fn run_due_job(
+    console: &Console,
     service: &Service,
-    (due, rests): (bool, bool),
+    overview: &Overview,
+    is_backing_off: bool,
 ) -> Result<(), Error> {
     let id = service.id.as_str();
-    let archived = console.store.setting(&format!("archived/{id}"))?;
-    let archived_ms: i64 = archived.and_then(|text| text.parse().ok()).unwrap_or(0);
-    let now = now_ms();
-    let base = console.is_base_due(service)?;
-    // While others take theirs, its log is archived when that is due, and no sooner.
-    let base = base && !rests && console.backing_up.bases.available_permits() > 0;
-    if !base && !due && now - archived_ms < LOG_INTERVAL_MS.cast_signed() {
-        return Ok(());
-    }
-    let wanted = match (base, rests) {
-        (true, _) => Base::Due,
-        (false, true) => Base::Never,
-        (false, false) => Base::No,
+    let now = now_ms().cast_unsigned();
+    let situation = Situation {
+        now,
+        hour: service.backup_hour,
+        last: Some(LastBackups {
+            base_ms: console.stored_time_ms("base", id)?,
+            archived_ms: console.stored_time_ms("archived", id)?.min(now),
+        }),
+        archive_due: overview.archive_due,
+        segment_due: overview.segment_due,
+        are_bases_busy: console.backing_up.bases.available_permits() == 0,
+        is_backing_off,
+        ..Situation::default()
     };
-    let made = console.back_up(id, wanted).await?;
-    if made.iter().any(|part| part.kind == "base") {
+    let Some(base) = due_job(&situation) else {
+        return Ok(());
+    };
+
+    let added = console.back_up(id, base).await?;
+    if added.iter().any(|file| file.kind == "base") {
         console.store.set(&format!("base/{id}"), &now.to_string())?;
     }
     Ok(())
 }
 
-/// Removes the archives of services that are gone for long enough.
-async fn bury(console: &Console) -> Result<(), Error> {
-    // Of which region one was is not known any more.
+/// Removes the archives of deleted services whose grace period has ended.
+async fn remove_expired_archives(console: &Console) -> Result<(), Error> {
+    // The region of a deleted service is no longer known, so every store is tried.
     let stores = console.region_stores().map(|(url, _)| url);
     let mut stores: Vec<&String> = stores.chain([&console.archives.url]).collect();
-    let mut done = Ok(());
+    let mut result = Ok(());
+
     for id in console.store.graves(now_ms())? {
         if !console.forks_of(&id).is_empty() {
             // The service is being restored from these archives.
             continue;
         }
+
         for (cluster, _) in console.store.timelines(&id)? {
-            // One that fails keeps nothing in the others. It is asked again at the next look, and until then nothing is forgotten.
-            let mut answer = Vec::new();
+            // A failing store is skipped for the rest of this pass. The records stay, so the next
+            // pass tries it again.
+            let mut working_stores = Vec::new();
             for url in stores {
                 match Repository::remove(url, &cluster).await {
-                    Ok(()) => answer.push(url),
-                    Err(error) => done = Err(failed(error)),
+                    Ok(()) => working_stores.push(url),
+                    Err(error) => result = Err(error.into()),
                 }
             }
-            stores = answer;
-            if done.is_ok() {
+            stores = working_stores;
+
+            if result.is_ok() {
                 console.store.forget_timeline(&id, &cluster)?;
                 console.read.forget(&cluster);
             }
         }
-        if done.is_ok() {
+
+        if result.is_ok() {
             console.store.forget_grave(&id)?;
             let text = format!("deleted the expired backups of {id}");
             console.note(None, "backup", &text);
         }
     }
-    done
+    result
 }
 
 #[cfg(test)]
@@ -400,16 +408,17 @@ mod tests {
     use crate::forks::tests::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_base_that_the_last_console_did_not_prove_is_and_a_proof_that_fails_is_told() {
+    async fn a_pending_verification_resumes_and_its_failure_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
         let store = &console.store;
         store.archived("s-1", "c-one", 1).unwrap();
         store.set("unproven/s-1", "c-one 1").unwrap();
+
         let mut changes = console.changes();
-        // Its archive is gone, and this program is not the one that proves.
+        // The verification fails: there is no archive, and the test binary has no such command.
         tokio::spawn(keep(console.clone(), "s-1".into()));
-        let told = async {
+        let message = async {
             loop {
                 let events = store.events("o-1", Some("s-1"), 9).unwrap();
                 if let Some(event) = events.into_iter().find(|e| e.kind == "problem") {
@@ -418,10 +427,11 @@ mod tests {
                 changes.changed().await.unwrap();
             }
         };
-        let told = tokio::time::timeout(Duration::from_secs(60), told).await;
-        let told = told.unwrap();
-        assert!(told.starts_with("cannot verify the newest full backup: "));
-        let base = unproven(&console, "s-1");
+        let message = tokio::time::timeout(Duration::from_secs(60), message).await;
+        let message = message.unwrap();
+
+        assert!(message.starts_with("cannot verify the newest full backup: "));
+        let base = unverified_backup(&console, "s-1");
         assert_eq!(base.as_deref(), Some("c-one 1"), "it is tried again");
         assert!(crate::webhooks::KINDS.contains(&"problem"));
     }
@@ -430,7 +440,7 @@ mod tests {
     async fn pruning_waits_for_a_restore() {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
-        let may_prune = || console.turn_to_prune("s-1").now_or_never().is_some();
+        let may_prune = || console.lock_for_pruning("s-1").now_or_never().is_some();
         console.store.set_restore("s-1", "index=7").unwrap();
         assert!(!may_prune());
         console.store.end_restore("s-1", "index=7").unwrap();
@@ -438,47 +448,49 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_that_failed_rests_and_that_of_a_newer_base_does_not() {
+    fn a_failed_verification_delays_only_that_of_the_same_backup() {
         let now = Instant::now();
-        let doubt = Doubt {
+        let failure = VerifyFailure {
             base: "c-one 1".into(),
-            gist: String::new(),
+            last: LastFailure::default(),
             until: now + verify_retry_delay(Duration::ZERO),
         };
-        assert!(doubt.rests("c-one 1", now));
-        assert!(!doubt.rests("c-one 1", now + verify_retry_delay(Duration::ZERO)));
-        assert!(!doubt.rests("c-one 5", now));
+        assert!(failure.is_backing_off("c-one 1", now));
+        assert!(!failure.is_backing_off("c-one 1", now + verify_retry_delay(Duration::ZERO)));
+        assert!(!failure.is_backing_off("c-one 5", now));
     }
 
     #[test]
-    fn what_fails_at_each_look_is_told_once() {
-        let mut troubles = Troubles::default();
+    fn a_recurring_failure_is_reported_once() {
+        let mut failures = Troubles::default();
         let full = |at: u32| Err(Error::Conflict(format!("no room at {at}")));
-        let told = troubles.news("it cannot be kept", full(7)).unwrap();
-        assert_eq!(told, "it cannot be kept: no room at 7");
-        assert_eq!(troubles.news("it cannot be kept", full(8)), None);
-        assert!(troubles.news("another cannot", full(8)).is_some());
-        assert_eq!(troubles.news("it cannot be kept", Ok(())), None);
-        assert!(troubles.news("it cannot be kept", full(9)).is_some());
+        let message = failures.news("it cannot be kept", full(7)).unwrap();
+        assert_eq!(message, "it cannot be kept: no room at 7");
+        assert_eq!(failures.news("it cannot be kept", full(8)), None);
+        assert!(failures.news("another cannot", full(8)).is_some());
+        assert_eq!(failures.news("it cannot be kept", Ok(())), None);
+        assert!(failures.news("it cannot be kept", full(9)).is_some());
     }
 
     #[tokio::test]
-    async fn a_service_waits_for_itself_and_a_base_for_others() {
-        let turns = Turns::default();
-        let one = turns.of("a").await;
-        assert!(turns.of("a").now_or_never().is_none());
-        assert!(turns.of("b").now_or_never().is_some());
-        drop(one);
-        assert!(turns.of("a").now_or_never().is_some());
-        assert!(turns.base(Base::No).await.is_none());
-        let mut taken = Vec::new();
+    async fn backups_are_limited_per_service_and_full_backups_in_total() {
+        let locks = Turns::default();
+        let guard = locks.of("a").await;
+        assert!(locks.of("a").now_or_never().is_none());
+        assert!(locks.of("b").now_or_never().is_some());
+        drop(guard);
+        assert!(locks.of("a").now_or_never().is_some());
+
+        assert!(locks.base(Base::No).await.is_none());
+        let mut permits = Vec::new();
         for _ in 0..limits::BASES_TAKEN_MAX {
-            taken.push(turns.base(Base::Due).await.unwrap());
+            permits.push(locks.base(Base::Due).await.unwrap());
         }
-        assert!(turns.base(Base::Due).await.is_none());
-        assert!(turns.base(Base::Now).now_or_never().is_none());
-        assert!(turns.logs.try_acquire().is_ok(), "logs go on");
-        drop(taken.pop());
-        assert!(turns.base(Base::Now).now_or_never().flatten().is_some());
+
+        assert!(locks.base(Base::Due).await.is_none());
+        assert!(locks.base(Base::Now).now_or_never().is_none());
+        assert!(locks.logs.try_acquire().is_ok(), "logs go on");
+        drop(permits.pop());
+        assert!(locks.base(Base::Now).now_or_never().flatten().is_some());
     }
 }

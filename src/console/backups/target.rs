@@ -1,7 +1,8 @@
 //! The point in a service's history that a restore or a fork reaches.
 //!
-//! Always: a stored target names the same point whenever it is read.
+//! Invariant: a stored target names the same point whenever it is read.
 
+use pontoon_backup::target::Target;
 use pontoon_backup::{check_restore_time, now_ms};
 use pontoon_common::input::{self, Zone};
 use pontoon_common::time::{millis, stamp};
@@ -11,7 +12,7 @@ use crate::Error;
 /// A moment in the history of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PointInTime {
-    /// All that there is.
+    /// The latest state.
     Newest,
     /// Up to that log index.
     Index(u64),
@@ -28,7 +29,7 @@ impl PointInTime {
         PointInTime::in_zone(index, time, &Zone::utc())
     }
 
-    /// The same, with another default time zone.
+    /// Like [`PointInTime::of`], but a time without a zone is in `zone`.
     pub(crate) fn in_zone(
         index: Option<u64>,
         time: Option<&str>,
@@ -42,6 +43,7 @@ impl PointInTime {
                 if moment.is_now {
                     return Ok(PointInTime::Newest);
                 }
+
                 let ms = check_restore_time(moment.ms).map_err(Error::Invalid)?;
                 // The text is stored and read again later, when `10m ago` would be another time.
                 let text = millis(time).map_or_else(|_| stamp(ms), |_| time.to_string());
@@ -53,7 +55,15 @@ impl PointInTime {
         }
     }
 
-    /// The point as the object of "restore to".
+    pub(super) fn to_target(&self) -> Target {
+        match *self {
+            PointInTime::Newest => Target::Newest,
+            PointInTime::Index(index) => Target::Index(index),
+            PointInTime::Time(_, ms) => Target::Time(ms),
+        }
+    }
+
+    /// Describes the point, to complete the phrase "restore to ...".
     pub(crate) fn text(&self) -> String {
         match self {
             PointInTime::Newest => "the latest state".into(),
@@ -81,26 +91,27 @@ impl PointInTime {
     }
 }
 
-/// What a restore or fork is to hold.
+/// The state that a restore or fork produces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreTarget {
-    /// Up to when.
+    /// The point at which the restore stops.
     pub moment: PointInTime,
-    /// Keys have as much time left as they had then; otherwise they expire when they did.
+    /// Give each key the time to live that it had at that point, instead of its original expiry
+    /// time.
     pub shift_expiry: bool,
 }
 
-/// How the name of an aim ends that shifts.
+/// The suffix of a stored target that has `shift_expiry`.
 const SHIFTED: &str = " shift-expiry";
 
 impl RestoreTarget {
-    /// All that there is, as it was.
+    /// The latest state, with the original expiry times.
     pub const NEWEST: RestoreTarget = RestoreTarget {
         moment: PointInTime::Newest,
         shift_expiry: false,
     };
 
-    /// As it is stored.
+    /// The form stored in the database.
     pub(crate) fn name(&self) -> String {
         let shifted = if self.shift_expiry { SHIFTED } else { "" };
         format!("{}{shifted}", self.moment.name())
@@ -126,7 +137,7 @@ pub(crate) struct RestoreChoice {
     pub timeline: Option<String>,
 }
 
-/// What the stored form of a choice adds to that of its target.
+/// The suffixes that the stored form of a choice adds to that of its target.
 const FULL_BACKUP: &str = " full-backup";
 const TIMELINE: &str = " timeline=";
 
@@ -184,8 +195,10 @@ mod tests {
             of("2020-02-03 14:03").unwrap().text(),
             "2020-02-03T14:03:00Z"
         );
+
         let exact = "2020-02-03T14:03:07+01:00";
         assert_eq!(of(exact).unwrap().text(), exact);
+
         let relative = of("10m ago").unwrap();
         assert_eq!(PointInTime::named(&relative.name()).unwrap(), relative);
         assert!(millis(&relative.text()).is_ok());

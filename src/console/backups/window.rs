@@ -1,18 +1,18 @@
 //! The recovery window of a service, and the outcome of each full backup's verification.
 //!
-//! Always: the window reaches the present only while the service has a primary, because a restore
-//! then archives the rest of the log first.
+//! Invariant: the window reaches the present only while the service has a primary, because a
+//! restore then archives the rest of the log first.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use pontoon_control::model::{DesiredState, Overview};
 
-use super::{Backup, UNPROVEN};
+use super::{Backup, UNVERIFIED};
 use crate::limits::VERIFICATIONS_MAX;
 use crate::{Console, now_ms};
 
-/// The setting, of each service, that stores its [`Outcome`]s, oldest first.
+/// The per-service setting that stores the [`Outcome`]s, oldest first.
 const OUTCOMES: &str = "verifications";
 
 /// The range of points to which a service can be restored.
@@ -101,22 +101,25 @@ impl Console {
             base: base.into(),
             result: result.map_err(|error| pontoon_common::secret::redact(&error)),
         };
-        let mut all = self.outcomes(id)?;
-        // The settings of a deleted service have been removed, and would never be again.
-        if all.contains(&outcome) || self.store.service(id)?.is_none() {
+
+        let mut outcomes = self.outcomes(id)?;
+        // Do not recreate a setting of a deleted service, because nothing would remove it.
+        if outcomes.contains(&outcome) || self.store.service(id)?.is_none() {
             return Ok(());
         }
-        all.retain(|other| other.base != base);
-        all.push(outcome);
-        all.drain(..all.len().saturating_sub(VERIFICATIONS_MAX));
-        self.store.set_json(&format!("{OUTCOMES}/{id}"), &all)
+
+        outcomes.retain(|other| other.base != base);
+        outcomes.push(outcome);
+        outcomes.drain(..outcomes.len().saturating_sub(VERIFICATIONS_MAX));
+        self.store.set_json(&format!("{OUTCOMES}/{id}"), &outcomes)
     }
 
     fn full_backups(&self, id: &str, files: &[Backup]) -> anyhow::Result<Vec<FullBackup>> {
         let outcomes = self.outcomes(id)?;
         let newest = files.iter().rfind(|file| file.kind == "base");
         let is_due = self.kubernetes.of(id).is_some()
-            || self.store.setting(&format!("{UNPROVEN}/{id}"))?.is_some();
+            || self.store.setting(&format!("{UNVERIFIED}/{id}"))?.is_some();
+
         let describe = |file: &Backup| {
             let base = format!("{} {}", file.timeline, file.number);
             let result = outcomes.iter().find(|o| o.base == base).map(|o| &o.result);
@@ -136,26 +139,29 @@ impl Console {
                 error: result.and_then(|result| result.clone().err()),
             }
         };
+
         let bases = files.iter().filter(|file| file.kind == "base");
         Ok(bases.map(describe).collect())
     }
 
-    /// The window that `files`, a service's backups from oldest to newest, give it.
+    /// Computes the recovery window from `files`, a service's backups from oldest to newest.
     pub(crate) fn recovery_window(
         &self,
-        seen: &Overview,
+        overview: &Overview,
         files: &[Backup],
     ) -> anyhow::Result<RecoveryWindow> {
-        let service = &seen.service;
-        let id = &seen.service.id;
+        let service = &overview.service;
+        let id = &overview.service.id;
         let full_backups = self.full_backups(id, files)?;
+
         let archived_ms = self.archived_ms(id)?.map(i64::cast_unsigned);
-        let is_serving =
-            service.wanted == DesiredState::On && seen.nodes.iter().any(|n| n.role == "primary");
+        let is_serving = service.wanted == DesiredState::On
+            && overview.nodes.iter().any(|n| n.role == "primary");
         let present = is_serving.then(|| now_ms().cast_unsigned());
         let times = files.iter().map(|file| file.time_ms);
         let to_ms = times.chain(archived_ms).chain(present).max();
         let to_ms = to_ms.filter(|_| !full_backups.is_empty());
+
         let point_in_time = self.has_history(service)?;
         // A backup from before the first write has no cluster time.
         let start = |backup: &FullBackup| match backup.time_ms {
@@ -163,10 +169,12 @@ impl Console {
             time_ms => time_ms,
         };
         let earliest = full_backups.iter().map(start).min();
+
         let timeline = full_backups.last().map(|backup| &backup.timeline);
         let current = files.iter().filter(|file| Some(&file.timeline) == timeline);
         let history_days = self.history_days(service);
         let hold = self.hold(id)?.filter(|hold| hold.days > history_days);
+
         Ok(RecoveryWindow {
             from_ms: if point_in_time { earliest } else { to_ms },
             to_ms,
@@ -204,22 +212,24 @@ mod tests {
     async fn the_window_reaches_the_present_only_while_a_primary_serves() {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
-        let mut seen = console.overview("s-1").unwrap();
+        let mut overview = console.overview("s-1").unwrap();
         let files = [file("base", 1), file("log", 2)];
-        let range = |seen: &Overview, files: &[Backup]| {
-            let window = console.recovery_window(seen, files).unwrap();
+        let range = |overview: &Overview, files: &[Backup]| {
+            let window = console.recovery_window(overview, files).unwrap();
             (window.from_ms, window.to_ms)
         };
-        assert_eq!(range(&seen, &files), (Some(2000), Some(2000)));
-        seen.service.plan = "startup-4".into();
-        assert_eq!(range(&seen, &files), (Some(1000), Some(2000)));
-        seen.nodes.push(Node {
+
+        assert_eq!(range(&overview, &files), (Some(2000), Some(2000)));
+        overview.service.plan = "startup-4".into();
+        assert_eq!(range(&overview, &files), (Some(1000), Some(2000)));
+
+        overview.nodes.push(Node {
             role: "primary".into(),
             ..Node::default()
         });
         let before = now_ms().cast_unsigned();
-        assert!(range(&seen, &files).1 >= Some(before));
-        assert_eq!(range(&seen, &[]), (None, None));
+        assert!(range(&overview, &files).1 >= Some(before));
+        assert_eq!(range(&overview, &[]), (None, None));
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -232,8 +242,10 @@ mod tests {
             let backups = console.full_backups("s-1", &files).unwrap();
             backups.iter().map(|backup| backup.verification).collect()
         };
+
         assert_eq!(states(), [Unknown; 4]);
         console.store.set("unproven/s-1", "c 4").unwrap();
+
         let record = |base, result| console.record_verification("s-1", base, result).unwrap();
         record("c 1", Err("no space".into()));
         record("c 1", Ok(7));

@@ -1,6 +1,6 @@
 //! Opens and deletes archives with the Secrets of one namespace.
 //!
-//! Always: Secrets are read when they are needed, so a rotation takes effect with the next job.
+//! Invariant: Secrets are read when they are needed, so a rotation takes effect with the next job.
 
 use std::path::PathBuf;
 
@@ -65,6 +65,7 @@ impl Access<'_> {
             "kind": "TokenRequest",
             "spec": { "audiences": [identity.audience], "expirationSeconds": TOKEN_LIFETIME_S },
         });
+
         let reply = accounts
             .create_subresource("token", account, &PostParams::default(), &request)
             .await;

@@ -1,8 +1,8 @@
 //! Deletes the backups of deleted caches after a grace period.
 //!
-//! Always: nothing is deleted on the word of a watch, only after the API server has confirmed that
-//! the cache is gone. The Secret is deleted last, so an interrupted deletion is resumed. An archive
-//! that another record lists is left alone, and so is a key that anything else still needs.
+//! Invariants: nothing is deleted until the API server has confirmed that the cache is gone, since
+//! a watch may be stale. The Secret is deleted last, so an interrupted deletion is resumed. An
+//! archive that another record lists is left alone, and so is a key that anything else still needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub enum Step {
     Delete,
 }
 
-/// What to do now with the record of a cache that is gone.
+/// The next step for the record of a deleted cache, if one is due.
 pub fn step(record: &Record, now: u64) -> Option<Step> {
     match record.gone_ms {
         _ if !record.has_backups() => Some(Step::Delete),
@@ -44,19 +44,21 @@ pub fn step(record: &Record, now: u64) -> Option<Step> {
     }
 }
 
-/// Runs for ever.
+/// Watches for the backups of deleted caches, and deletes them when they expire. Never returns.
 pub async fn collect(ctx: Arc<Context>) {
     // When each Secret, by its UID, last failed.
     let mut failed: BTreeMap<Option<String>, Instant> = BTreeMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         failed.retain(|_, at| at.elapsed() < RETRY_DELAY);
+
         let caches = ctx.stores.caches.state();
         let live: BTreeSet<String> = caches.iter().filter_map(|cache| cache.uid()).collect();
         let is_record = |secret: &Secret| secret.labels().contains_key(BACKUPS_OF);
         let secrets = ctx.stores.secrets.state_filter(is_record);
         let decode = |secret: &Arc<Secret>| Stored::decode((**secret).clone()).ok();
         let records: Vec<Stored> = secrets.iter().filter_map(decode).collect();
+
         for stored @ Stored { secret, record } in &records {
             let now = now_ms();
             let namespace = secret.metadata.namespace.as_deref();
@@ -69,8 +71,10 @@ pub async fn collect(ctx: Arc<Context>) {
             {
                 continue;
             }
-            let done = tokio::time::timeout(DELETE_TIMEOUT, act(&ctx, secret, &records)).await;
-            if let Err(error) = done.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
+
+            let result =
+                tokio::time::timeout(DELETE_TIMEOUT, run_step(&ctx, secret, &records)).await;
+            if let Err(error) = result.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
                 let cache = &record.cache;
                 tracing::warn!(namespace, cache, %error, "cannot delete a deleted cache's backups");
                 failed.insert(secret.uid(), Instant::now());
@@ -108,7 +112,7 @@ fn is_needed(ctx: &Context, stored: &Stored, records: &[Stored]) -> bool {
         || ctx.stores.claims.find(is_orphan).is_some()
 }
 
-async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), Error> {
+async fn run_step(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), Error> {
     let name = watched.name_any();
     let namespace = watched.namespace().unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
@@ -117,6 +121,7 @@ async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), 
         return Ok(());
     };
     let mut stored = Stored::decode(secret)?;
+
     let cache = stored.record.cache.clone();
     let caches: Api<Cache> = Api::namespaced(ctx.client.clone(), &namespace);
     let found = caches.get_metadata_opt(&cache).await;
@@ -124,6 +129,7 @@ async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), 
     if found.is_some_and(|found| found.metadata.uid.as_ref() == Some(&stored.record.uid)) {
         return Ok(());
     }
+
     let now = now_ms();
     match step(&stored.record, now) {
         None => {}
@@ -157,6 +163,7 @@ async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), 
                     tracing::warn!(namespace, cache, "{warning}");
                 }
             }
+
             let params = DeleteParams::default().preconditions(Preconditions {
                 resource_version: stored.secret.resource_version(),
                 uid: stored.secret.uid(),

@@ -1,6 +1,6 @@
 //! The errors of backups and restores. Their messages appear in events and in the status.
 //!
-//! Always: a message contains no value from a Secret and no response body from a store.
+//! Invariant: a message contains no value from a Secret and no response body from a store.
 
 use pontoon_backup as backup;
 

@@ -1,7 +1,7 @@
 //! Lets a fork, a new cache with `spec.restore.cache`, wait until its source has archived its log.
 //!
-//! The waits are in memory only: after a restart of the operator, a fork asks again. Always: there
-//! is at most one wait for each fork, and it ends if the source has no primary.
+//! The waits are in memory only: after a restart of the operator, a fork asks again. Invariant:
+//! there is at most one wait for each fork, and it ends if the source has no primary.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,15 @@ use pontoon_backup::now_ms;
 use pontoon_backup::schedule::DAY_MS;
 use pontoon_kube::Cache;
 
-use super::work::Work;
+use super::task::TaskContext;
 use crate::context::Context;
 
 /// How long a fork waits for a source that has no primary.
 const PRIMARY_TIMEOUT_MS: u64 = 30_000;
-/// A wait is forgotten if its fork has not asked for so long.
+/// A wait is dropped if its fork has not polled it for this long.
 const FORGET_AFTER_MS: u64 = 10 * 60 * 1000;
 
-/// By the UID of the fork.
+/// The pending waits, by the UID of the fork.
 static WAITS: Mutex<BTreeMap<String, Wait>> = Mutex::new(BTreeMap::new());
 
 struct Wait {
@@ -42,6 +42,7 @@ pub fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), Str
         let is_outdated = *key == uid && wait.fork.spec.restore != fork.spec.restore;
         !is_outdated && now < wait.polled_ms + FORGET_AFTER_MS
     });
+
     let wait = waits.entry(uid).or_insert_with(|| {
         ctx.wake(source);
         Wait {
@@ -53,6 +54,7 @@ pub fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), Str
             outcome: None,
         }
     });
+
     wait.polled_ms = now;
     if wait.outcome.is_none() && now >= wait.served_ms + PRIMARY_TIMEOUT_MS {
         wait.outcome = Some(Err("it has no primary".into()));
@@ -80,7 +82,7 @@ pub fn keep_waiting(source: &Cache, now: u64) -> bool {
 }
 
 /// Ends the waits that began before an attempt to archive the log, which started at `started_ms`.
-pub fn answer(source: &Work, started_ms: u64, error: Option<&str>) {
+pub fn answer(source: &TaskContext, started_ms: u64, error: Option<&str>) {
     for_each_waiting(&source.cache, |wait| {
         if wait.since_ms <= started_ms {
             wait.outcome = Some(error.map_or(Ok(()), |error| Err(error.into())));

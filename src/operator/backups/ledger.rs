@@ -1,8 +1,8 @@
 //! The Secret that holds a cache's backup record, its generated master key and the copy of its
 //! rules. It has no owner, so it outlives the cache.
 //!
-//! Always: the Secret is replaced by resourceVersion, only when its content changes, and never when
-//! this release cannot read it. A master key is used only after it has been stored.
+//! Invariants: the Secret is replaced by resourceVersion, only when its content changes, and never
+//! when this release cannot read it. A master key is used only after it has been stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,12 +69,14 @@ impl Stored {
                 "cannot read {RECORD} in the Secret {name}: {problem}"
             ))
         };
+
         let text = value_of(&secret, RECORD).unwrap_or_default();
         // The parser's own message may quote the content.
         let json: serde_json::Value = serde_json::from_slice(text).unwrap_or_default();
         if json["version"].as_u64() > Some(VERSION.into()) {
             return Err(unreadable("a newer release wrote it; upgrade the operator"));
         }
+
         let record = serde_json::from_value::<Record>(json).ok();
         let record = record.filter(|r| secret_name(&r.cache, &r.uid) == secret.name_any());
         let record = record.ok_or_else(|| unreadable("it was changed; restore its content"))?;
@@ -213,6 +215,7 @@ impl Ledger {
         let mut before = known.unwrap_or_else(|| Arc::new(Stored::new(cache)));
         let name = before.secret.name_any();
         let failed = |error| Error::api(&format!("write the Secret {name}"), &error);
+
         for _ in 0..UPDATE_ATTEMPTS_MAX {
             let exists = before.secret.metadata.resource_version.is_some();
             let mut after = (*before).clone();
@@ -222,6 +225,7 @@ impl Ledger {
                 *self.known.lock() = Some(before.clone());
                 return Ok(before);
             }
+
             let secret = after.encode()?;
             let params = PostParams::default();
             let written = if exists {
@@ -238,9 +242,10 @@ impl Ledger {
                 Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
                 Err(error) => return Err(failed(error)),
             }
+
             before = Arc::new(match api.get_opt(&name).await.map_err(failed)? {
                 Some(secret) => Stored::decode(secret)?,
-                // Somebody deleted it. Its master key is still needed.
+                // The Secret was deleted. Create it again, because its master key is still needed.
                 None => {
                     let mut again = (*before).clone();
                     again.secret.metadata = Stored::new(cache).secret.metadata;
@@ -248,6 +253,7 @@ impl Ledger {
                 }
             });
         }
+
         Err(Error::Other(format!(
             "cannot write the Secret {name}: another client keeps changing it"
         )))

@@ -1,75 +1,74 @@
 //! Deletes the backups that a cache's retention period no longer needs.
 //!
-//! Always: a timeline is marked as expired before its deletion starts, so that no restore chooses
-//! it and an interrupted deletion is resumed.
+//! Invariant: a timeline is marked as expired before its deletion starts, so that no restore
+//! chooses it and an interrupted deletion is resumed.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use pontoon_backup::now_ms;
-use pontoon_common::time::stamp;
+use pontoon_backup::{events, now_ms};
 use pontoon_kube::names::reason;
 
 use super::error::Error;
 use super::ledger::Stored;
 use super::record::Timeline;
-use super::work::Work;
+use super::task::TaskContext;
 
 /// Limits the caches that are pruned at once.
-pub static TURNS: Semaphore = Semaphore::const_new(2);
+pub static PERMITS: Semaphore = Semaphore::const_new(2);
 
-pub async fn prune(work: Work, _turn: SemaphorePermit<'static>) -> Result<(), Error> {
+pub async fn prune(task: TaskContext, _permit: SemaphorePermit<'static>) -> Result<(), Error> {
     let now = now_ms();
     let expire = |stored: &mut Stored| {
-        stored.record.follow(&work.cache.spec, None);
+        stored.record.follow(&task.cache.spec, None);
         stored.record.expire(now);
     };
-    let stored = work.update(expire).await?;
+    let stored = task.update(expire).await?;
+
     if let Some(from) = stored.record.clone().expire(now) {
-        work.shared.forget_manifests();
+        task.shared.forget_manifests();
         let mut has_deleted = false;
         let mut failure = None;
         // A store that is no longer in use must not block the others.
         for timeline in stored.record.timelines.iter().rev() {
-            match prune_timeline(&work, &stored, timeline, from).await {
+            match prune_timeline(&task, &stored, timeline, from).await {
                 Ok(deleted) => has_deleted |= deleted,
                 Err(error) => failure = Some(error),
             }
         }
+
         if has_deleted {
-            let text = format!(
-                "deleted expired backups that are not needed to restore to {} or later",
-                stamp(from)
-            );
-            work.note(reason::BACKUP, text).await;
+            task.note(reason::BACKUP, events::pruned(from)).await;
         }
         if let Some(error) = failure {
             return Err(error);
         }
     }
-    // A verification that finished meanwhile has made more of them expire.
+
+    // If a verification finished meanwhile, more backups may have expired, so pruning stays due.
     let verified_ms = stored.record.verified_ms;
     let done = |s: &mut Stored| s.record.is_prune_due = s.record.verified_ms != verified_ms;
-    work.update(done).await.map(drop)
+    task.update(done).await.map(drop)
 }
 
 /// Returns whether any backup was deleted.
 async fn prune_timeline(
-    work: &Work,
+    task: &TaskContext,
     stored: &Stored,
     timeline: &Timeline,
     from: u64,
 ) -> Result<bool, Error> {
-    let access = work.access(stored);
+    let access = task.access(stored);
     let source = &timeline.source;
     if timeline.is_expired {
         let warning = access.delete(timeline).await?;
-        work.update(|s| s.record.forget(source)).await?;
+        task.update(|s| s.record.forget(source)).await?;
         let has_deleted = warning.is_none() && source.seen > 0;
         if let Some(warning) = warning {
-            work.warn(reason::PROBLEM, warning).await;
+            task.warn(reason::PROBLEM, warning).await;
         }
         return Ok(has_deleted);
     }
+
     if timeline.is_inherited || now_ms() < timeline.kept_until_ms {
         return Ok(false);
     }
@@ -78,7 +77,7 @@ async fn prune_timeline(
     let deleted = repository.prune(source.seen, from).await?;
     let chain = repository.chain(source.seen).await?;
     let now = now_ms();
-    let pruned = |s: &mut Stored| s.record.change(source, |t| t.absorb(&chain, now));
-    work.update(pruned).await?;
+    let pruned = |s: &mut Stored| s.record.change(source, |t| t.update_from(&chain, now));
+    task.update(pruned).await?;
     Ok(deleted > 0)
 }

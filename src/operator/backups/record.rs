@@ -1,12 +1,13 @@
 //! The durable record of a cache's backups, and the changes that are made to it. No I/O.
 //!
-//! Always: a timeline is recorded before anything is written to its archive, and is forgotten only
-//! after the archive has been deleted. An inherited timeline is the exception: it is only read.
-//! Times are Unix milliseconds.
+//! Invariants: a timeline is recorded before anything is written to its archive, and is forgotten
+//! only after the archive has been deleted. An inherited timeline is the exception: it is only
+//! read. Times are Unix milliseconds.
 
 use serde::{Deserialize, Serialize};
 
 use pontoon_backup::manifest::{Coverage, Kind, Manifest};
+use pontoon_backup::retention;
 use pontoon_backup::schedule::DAY_MS;
 use pontoon_common::time::stamp;
 use pontoon_kube::CacheSpec;
@@ -31,12 +32,12 @@ pub struct Record {
     pub uid: String,
     /// The UID of the Secret that holds this record. A copy of the Secret has another.
     pub secret_uid: Option<String>,
-    /// From the spec, for deleting the backups after the cache.
+    /// Copied from the spec, so that the backups can be deleted after the cache is gone.
     pub service_account: Option<String>,
     /// A path below the store for the current cluster's backups, because its archive in the store
     /// itself has another writer or another history.
     pub branch: Option<String>,
-    /// From the spec, for a restore after the cache has been deleted.
+    /// Copied from the spec, for a restore after the cache has been deleted.
     pub retention_days: u32,
     /// The ID of the cache's cluster.
     pub cluster: String,
@@ -90,7 +91,7 @@ pub struct Timeline {
     pub files: Vec<BackupFile>,
 }
 
-/// The one spelling of a store's URL, so that two timelines never share an archive.
+/// Normalizes a store's URL, so that two timelines never share an archive.
 pub fn canonical(store: &str) -> String {
     let url = url::Url::parse(store).map_or_else(|_| store.into(), String::from);
     url.trim_end_matches('/').into()
@@ -110,14 +111,19 @@ impl Timeline {
         })
     }
 
-    /// Takes over what the archive holds. A full backup that is new counts as started at `now`.
-    pub fn absorb(&mut self, chain: &[Manifest], now: u64) {
+    /// Updates the timeline from the archive's manifests. A new full backup counts as started at
+    /// `now`.
+    pub fn update_from(&mut self, chain: &[Manifest], now: u64) {
         let of = |kind| chain.iter().filter(move |m| m.part.kind == kind);
         self.source.seen = chain.last().map_or(self.source.seen, |m| m.number);
         self.coverage = Coverage::of(chain);
+
         if let Some(base) = of(Kind::Base).rfind(|base| base.number > self.base_number) {
-            (self.base_number, self.base_ms, self.unverified) = (base.number, now, Some(now));
+            self.base_number = base.number;
+            self.base_ms = now;
+            self.unverified = Some(now);
         }
+
         let log = of(Kind::Log).map(file).reduce(|before, next| BackupFile {
             first: before.first,
             bytes: before.bytes + next.bytes,
@@ -127,7 +133,9 @@ impl Timeline {
     }
 
     pub fn expire(&mut self) {
-        (self.is_expired, self.coverage, self.unverified) = (true, None, None);
+        self.is_expired = true;
+        self.coverage = None;
+        self.unverified = None;
         self.files.clear();
     }
 }
@@ -158,6 +166,7 @@ impl Record {
                 source.credentials_secret = backup.credentials_secret.clone();
             }
         }
+
         let Some(cluster) = cluster.filter(|cluster| *cluster != self.cluster) else {
             return;
         };
@@ -188,7 +197,7 @@ impl Record {
         self.branch = Some(format!("{BRANCH_PREFIX}{now}"));
     }
 
-    /// The archive that takes the place of `source`, which the spec names.
+    /// Redirects `source`, the archive that the spec names, to the branch if there is one.
     pub fn branched(&self, mut source: ArchiveSource) -> ArchiveSource {
         if let Some(branch) = self
             .branch
@@ -227,6 +236,7 @@ impl Record {
         if self.current(source).is_some() {
             return;
         }
+
         let known = self.timelines.iter().position(|t| t.is(source));
         let mut timeline = match known {
             Some(at) => self.timelines.remove(at),
@@ -243,6 +253,7 @@ impl Record {
                 files: Vec::new(),
             },
         };
+
         timeline.source.master_key_secret = source.master_key_secret.clone();
         timeline.base_ms = 0;
         self.timelines.push(timeline);
@@ -273,17 +284,15 @@ impl Record {
 
     /// Marks the timelines that have expired, and returns the earliest time that must stay
     /// restorable. `None` if nothing may be deleted yet.
-    ///
-    /// The last full backup may be all that remains, so it replaces the others only once it has
-    /// been verified.
     pub fn expire(&mut self, now: u64) -> Option<u64> {
         let (current, older) = self.timelines.split_last_mut()?;
         let is_verified = current.unverified.is_none();
         let is_own = current.source.timeline == self.cluster && current.coverage.is_some();
-        if !is_own || !is_verified && self.retention_days == 0 {
+        if !is_own || !retention::may_prune(self.retention_days, is_verified) {
             return None;
         }
-        let from = now.saturating_sub(u64::from(self.retention_days) * DAY_MS);
+
+        let from = retention::start_ms(self.retention_days, now);
         let excess = (older.len() + 1).saturating_sub(TIMELINES_MAX);
         for (at, timeline) in older.iter_mut().enumerate() {
             let is_kept = now < timeline.kept_until_ms;

@@ -1,7 +1,7 @@
 //! Derives `status.backup` and the Archiving condition from the record. No I/O.
 //!
-//! Always: neither changes with the time alone, except when archiving becomes late, so that a pass
-//! without news writes no status.
+//! Invariant: neither changes with the time alone, except when archiving becomes late, so an idle
+//! pass writes no status.
 
 use pontoon_backup::schedule::LOG_INTERVAL_MS;
 use pontoon_common::time::stamp;
@@ -9,7 +9,7 @@ use pontoon_kube::status::{BackupReport, RecoveryWindow};
 
 use super::record::{Record, Timeline};
 
-/// Archiving is late when the log has not been archived for so long.
+/// Archiving is late when the log has not been archived for this long.
 const LATE_AFTER_MS: u64 = 3 * LOG_INTERVAL_MS;
 
 /// The Archiving condition.

@@ -1,7 +1,7 @@
 //! Prepares a restore: has the latest log archived, chooses the timeline, and checks in the store
 //! that the requested point can be reached. The restore itself runs in a node's pod.
 //!
-//! Always: a fork only reads the archive of its source, and every wait here has a limit.
+//! Invariant: a fork only reads the archive of its source, and every wait here has a limit.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -12,6 +12,8 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use tokio::time::timeout;
 
+use pontoon_backup::schedule::Base;
+use pontoon_backup::target::{check_reachable, full_backup};
 use pontoon_backup::{self as backup, check_restore_time, now_ms};
 use pontoon_common::time::stamp;
 use pontoon_kube::Cache;
@@ -20,7 +22,7 @@ use pontoon_kube::names::reason;
 use pontoon_kube::spec::{Point, RestoreFrom};
 
 use super::access::Access;
-use super::choose::{check_offered, check_reachable, choose, full_backup, needs_log};
+use super::choose::{check_offered, choose, needs_log};
 use super::error::RestoreError::{Refused, Retry};
 use super::error::{Error, RestoreError};
 use super::forks;
@@ -28,8 +30,7 @@ use super::job::{Job, Requests};
 use super::ledger::{self, BACKUPS_OF, Stored, destination};
 use super::record::RestorePoint;
 use super::rules::RulesCopy;
-use super::schedule::Base;
-use super::work::Work;
+use super::task::TaskContext;
 use crate::context::Context;
 use crate::observe::Cluster;
 
@@ -38,7 +39,7 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long reading an archive's manifests may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where the restore stops, once that point has passed.
+/// The target of a restore. Asks for a retry while its time is still in the future.
 pub fn target_of(point: &Point) -> Result<Target, RestoreError> {
     let target = point.target().map_err(Refused)?;
     match target {
@@ -49,14 +50,15 @@ pub fn target_of(point: &Point) -> Result<Target, RestoreError> {
     }
 }
 
-/// Refuses what needs no look at the store, so that such a request interrupts no backup.
-pub fn check_request(work: &Work, point: &Point) -> Result<(), RestoreError> {
+/// Runs the checks that need no access to the store, so that an invalid request interrupts no
+/// backup.
+pub fn check_request(task: &TaskContext, point: &Point) -> Result<(), RestoreError> {
     let target = target_of(point)?;
-    let Some(stored) = work.shared.ledger.get(&work.ctx, &work.cache)? else {
-        return Err(no_backups(&work.cache.name_any()));
+    let Some(stored) = task.shared.ledger.get(&task.ctx, &task.cache)? else {
+        return Err(no_backups(&task.cache.name_any()));
     };
     let mut record = stored.record.clone();
-    record.follow(&work.cache.spec, None);
+    record.follow(&task.cache.spec, None);
     check_offered(&record, target).map_err(Refused)
 }
 
@@ -69,22 +71,22 @@ fn no_backups(name: &str) -> RestoreError {
 
 /// Prepares the replacement of `cluster`. No other job of the cache may be running.
 pub async fn in_place(
-    work: &Work,
+    task: &TaskContext,
     cluster: &Cluster,
     point: &Point,
 ) -> Result<Restore, RestoreError> {
     let target = target_of(point)?;
-    if cluster.topology.primary.is_some() && work.cache.spec.backup.is_some() {
+    if cluster.topology.primary.is_some() && task.cache.spec.backup.is_some() {
         let job = Job {
-            work: work.clone(),
+            task: task.clone(),
             cluster: cluster.clone(),
             base: Base::Never,
             requests: Requests::default(),
         };
-        let done = timeout(ARCHIVE_TIMEOUT, job.run()).await;
-        if let Err(error) = done.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
+        let result = timeout(ARCHIVE_TIMEOUT, job.run()).await;
+        if let Err(error) = result.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
             let text = format!("cannot archive the latest log before the restore: {error}");
-            work.warn(reason::BACKUP_FAILED, text).await;
+            task.warn(reason::BACKUP_FAILED, text).await;
         } else if target == Target::Newest
             && point.full_backup != Some(true)
             && point.timeline.is_none()
@@ -94,25 +96,27 @@ pub async fn in_place(
                  back, restore with {{timeline: {}, fullBackup: true}}",
                 cluster.id
             );
-            work.warn(reason::PROBLEM, text).await;
+            task.warn(reason::PROBLEM, text).await;
         }
     }
+
     let rules = RulesCopy::read(cluster).await.ok().flatten();
     let refresh = |stored: &mut Stored| {
-        stored.follow(&work.cache, Some(&cluster.id));
+        stored.follow(&task.cache, Some(&cluster.id));
         if let Some(rules) = &rules {
             rules.store(stored);
         }
     };
-    let stored = work.update(refresh).await?;
-    let restore = from_record(&work.ctx, &work.cache, &stored, target, point).await?;
+    let stored = task.update(refresh).await?;
+
+    let restore = from_record(&task.ctx, &task.cache, &stored, target, point).await?;
     let prepared = RestorePoint {
         cluster: restore.source.timeline.clone(),
         target: restore.target,
         shift_expiry: restore.shift_expiry,
     };
     let prepare = |stored: &mut Stored| stored.record.prepared = Some(prepared.clone());
-    work.update(prepare).await?;
+    task.update(prepare).await?;
     Ok(restore)
 }
 
@@ -138,6 +142,7 @@ pub async fn source_of(
                 own: None,
                 account: cache.spec.service_account_name.as_deref(),
             };
+
             let chain = read_chain(&access, &source).await?;
             let target = resolve(&chain, target, &from.point)?;
             let seen = chain.last().map_or(0, |manifest| manifest.number);
@@ -171,6 +176,7 @@ async fn fork(
         let waiting = || Retry(format!("waiting for cache {name} to archive its log"));
         failure = forks::ask(ctx, cache, live).ok_or_else(waiting)?.err();
     }
+
     // The watch may not have the last update yet.
     let api: Api<Secret> = ctx.api(cache);
     let selector = kube::api::ListParams::default().labels(&format!("{BACKUPS_OF}={name}"));
@@ -179,9 +185,11 @@ async fn fork(
     let records: Result<Vec<Stored>, Error> = listed.into_iter().map(Stored::decode).collect();
     let mut records = records?;
     records.retain(|stored| Some(&stored.record.uid) != cache.metadata.uid.as_ref());
+
     let live_uid = live.as_ref().and_then(|live| live.uid());
     let stored = source_record(records, live_uid.as_deref(), target);
     let stored = stored.ok_or_else(|| no_backups(name))?;
+
     let restore = from_record(ctx, cache, &stored, target, point).await;
     match (restore, failure) {
         (Err(Refused(why)), Some(failure)) => {
@@ -223,6 +231,7 @@ pub fn source_record(
         Some(uid) => stored.record.uid == uid,
         None => stored.record.has_backups(),
     };
+
     let at = records.iter().position(has_time);
     let at = at.or_else(|| records.iter().position(is_default))?;
     Some(records.swap_remove(at))
@@ -241,13 +250,15 @@ async fn from_record(
         own: Some(&stored.secret),
         account: cache.spec.service_account_name.as_deref(),
     };
+
     let mut record = stored.record.clone();
-    // An operator may have been killed after storing the first full backup.
+    // An operator may have been killed after storing the first full backup but before recording it.
     if let Some(last) = record.timelines.last_mut().filter(|t| t.coverage.is_none())
         && let Ok(chain) = read_chain(&access, &last.source).await
     {
-        last.absorb(&chain, now_ms());
+        last.update_from(&chain, now_ms());
     }
+
     if let Some(timeline) = &point.timeline {
         record.timelines.retain(|t| t.source.timeline == *timeline);
         record.cluster.clone_from(timeline);
@@ -261,7 +272,8 @@ async fn from_record(
     let shift_expiry = point.shift_expiry == Some(true);
     let mut restore = choose(&record, target, shift_expiry).map_err(Refused)?;
     let mut chain = read_chain(&access, &restore.source).await;
-    // Or after changing the archive's master key.
+
+    // An operator may have been killed after rotating the master key but before recording that.
     if matches!(chain, Err(Error::Archive(backup::Error::WrongKey(_))))
         && let Some(owner) = live_cache(ctx, cache, &record.cache)
         && let Some(wanted) = destination(&owner, &record.cluster)
@@ -270,6 +282,7 @@ async fn from_record(
         restore.source.master_key_secret = wanted.master_key_secret;
         chain = read_chain(&access, &restore.source).await.or(chain);
     }
+
     restore.target = resolve(&chain?, restore.target, point)?;
     restore.rules_secret = Some(stored.secret.name_any());
     Ok(restore)
@@ -293,6 +306,6 @@ async fn read_chain(
     source: &ArchiveSource,
 ) -> Result<Vec<backup::manifest::Manifest>, Error> {
     let read = async { Ok(access.open(source).await?.chain(source.seen).await?) };
-    let late = |_| Error::Other(format!("the store {} did not answer in time", source.store));
-    timeout(READ_TIMEOUT, read).await.map_err(late)?
+    let timed_out = |_| Error::Other(format!("the store {} did not answer in time", source.store));
+    timeout(READ_TIMEOUT, read).await.map_err(timed_out)?
 }

@@ -1,12 +1,12 @@
 //! Copies a cache's users, allow-list and settings from its primary, so that a restore can start
 //! with the current ones.
 //!
-//! Always: a copy is never replaced by an older one of the same cluster.
+//! Invariant: a copy is never replaced by an older one of the same cluster.
 
 use std::time::Duration;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_backup::rules::{FILE, SavedRules};
+use pontoon_backup::rules::{FILE, SavedRules, may_replace};
 use pontoon_resp::Value;
 
 use super::error::Error;
@@ -61,8 +61,7 @@ impl RulesCopy {
     /// Stores the copy even if only its log position is new. A restore prefers the rules in data
     /// that reaches beyond that position, and they may have been changed and changed back.
     pub fn store(&self, stored: &mut Stored) {
-        let previous = self.previous(stored);
-        if previous.is_none_or(|previous| previous.position() <= self.saved.position()) {
+        if may_replace(self.previous(stored), &self.saved) {
             stored.set(FILE, self.json.clone());
         }
     }

@@ -1,61 +1,79 @@
-//! A slot for one background task, whose result is collected by a later pass.
-//!
-//! Always: dropping the slot aborts its task.
+//! The state that the background tasks of one cache share.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use tokio::sync::oneshot::{self, error::TryRecvError};
-use tokio::task::JoinSet;
+use parking_lot::Mutex;
 
+use pontoon_backup::ManifestCache;
+use pontoon_kube::Cache;
+use pontoon_kube::launch::ArchiveSource;
+
+use super::access::Access;
 use super::error::Error;
+use super::ledger::{Ledger, Stored};
+use crate::context::Context;
 
+/// The state that lives as long as the operator manages the cache.
 #[derive(Default)]
-pub struct Slot(Option<Task>);
-
-struct Task {
-    running: JoinSet<()>,
-    result: oneshot::Receiver<(Result<(), Error>, Duration)>,
+pub struct Shared {
+    pub ledger: Ledger,
+    /// The files that an earlier operator left unfinished have been removed.
+    pub is_swept: AtomicBool,
+    /// The manifests of the archive that was used last, with its store and cluster.
+    manifests: Mutex<((String, String), Arc<ManifestCache>)>,
 }
 
-impl Slot {
-    pub fn is_free(&self) -> bool {
-        self.0.is_none()
-    }
-
-    /// Starts `work`, and calls `done` once its result can be collected.
-    pub fn start(
-        &mut self,
-        work: impl Future<Output = Result<(), Error>> + Send + 'static,
-        done: impl FnOnce() + Send + 'static,
-    ) {
-        let (sender, result) = oneshot::channel();
-        let mut running = JoinSet::new();
-        running.spawn(async move {
-            let started = Instant::now();
-            let _ = sender.send((work.await, started.elapsed()));
-            done();
-        });
-        self.0 = Some(Task { running, result });
-    }
-
-    /// The result of a task that has finished, and the time that it took. Frees the slot.
-    pub fn collect(&mut self) -> Option<(Result<(), Error>, Duration)> {
-        let finished = match self.0.as_mut()?.result.try_recv() {
-            Ok(finished) => finished,
-            Err(TryRecvError::Empty) => return None,
-            Err(TryRecvError::Closed) => {
-                let error = Error::Other("internal error; see the operator's log".into());
-                (Err(error), Duration::ZERO)
-            }
-        };
-        self.0 = None;
-        Some(finished)
-    }
-
-    /// Aborts the task and waits until it has stopped.
-    pub async fn stop(&mut self) {
-        if let Some(mut task) = self.0.take() {
-            task.running.shutdown().await;
+impl Shared {
+    pub fn manifests(&self, source: &ArchiveSource) -> Arc<ManifestCache> {
+        let archive = (source.store.clone(), source.timeline.clone());
+        let mut known = self.manifests.lock();
+        if known.0 != archive {
+            *known = (archive, Arc::default());
         }
+        known.1.clone()
+    }
+
+    /// Makes the next job read and authenticate every manifest again.
+    pub fn forget_manifests(&self) {
+        self.manifests.lock().1 = Arc::default();
+    }
+}
+
+/// The context of a task, with the cache as it was when the task started.
+#[derive(Clone)]
+pub struct TaskContext {
+    pub ctx: Arc<Context>,
+    pub cache: Arc<Cache>,
+    pub shared: Arc<Shared>,
+}
+
+impl TaskContext {
+    pub async fn update(&self, change: impl Fn(&mut Stored)) -> Result<Arc<Stored>, Error> {
+        let ledger = &self.shared.ledger;
+        ledger.update(&self.ctx, &self.cache, change).await
+    }
+
+    pub fn access<'a>(&self, stored: &'a Stored) -> Access<'a> {
+        Access {
+            secrets: self.ctx.api(&self.cache),
+            own: Some(&stored.secret),
+            account: stored.record.service_account.as_deref(),
+        }
+    }
+
+    /// A function that requests a pass over the cache.
+    pub fn waker(&self) -> impl FnOnce() + Send + use<> {
+        let ctx = self.ctx.clone();
+        let cache = self.cache.clone();
+        move || ctx.wake(&cache)
+    }
+
+    pub async fn note(&self, reason: &str, text: String) {
+        self.ctx.note(&self.cache, reason, text).await;
+    }
+
+    pub async fn warn(&self, reason: &str, text: String) {
+        self.ctx.warn(&self.cache, reason, text).await;
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of the decisions about backups: what is due, restored, reported and deleted.
 
+mod releases;
+
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -7,12 +9,13 @@ use serde_json::{Value, json};
 
 use pontoon_backup::manifest::{Kind, LogPosition, Manifest, Part};
 use pontoon_backup::rules::{FILE, Rules, SavedRules};
-use pontoon_backup::schedule::{DAY_MS, LOG_INTERVAL_MS};
+use pontoon_backup::schedule::DAY_MS;
+use pontoon_backup::target::check_reachable;
 use pontoon_kube::launch::Target::{self, Index, Newest, Time};
 use pontoon_kube::launch::{ArchiveSource, Verified};
 use pontoon_kube::names::request;
 
-use super::choose::{check_reachable, choose, needs_log};
+use super::choose::{choose, needs_log};
 use super::collect::{Step, step};
 use super::ledger::{secret_name, value_of};
 use super::record::{FILES_MAX, RestorePoint, VERSION, canonical};
@@ -25,7 +28,7 @@ fn time_of(index: u64) -> u64 {
     START + index * 1000
 }
 
-/// A full backup for each empty range of indexes, and a file of the log for each other range.
+/// Builds a chain with a full backup for each range of one index, and a log file for each other.
 fn chain(ranges: &[(u64, u64)]) -> Vec<Manifest> {
     let position = |index| LogPosition { term: 1, index };
     let manifest = |(number, &(first, last))| Manifest {
@@ -66,7 +69,7 @@ fn back_up(record: &mut Record, cluster: &str, ranges: &[(u64, u64)]) {
     record.follow(&cache(Value::Null).spec, Some(cluster));
     record.begin(&source(cluster));
     record.change(&source(cluster), |timeline| {
-        timeline.absorb(&chain(ranges), START);
+        timeline.update_from(&chain(ranges), START);
         timeline.unverified = None;
     });
 }
@@ -103,44 +106,13 @@ fn prepare(record: &mut Record, target: Target) {
 }
 
 #[test]
-fn the_schedule_takes_a_full_backup_at_once_then_the_log_then_one_daily() {
-    let mut timeline = record().timelines.remove(0);
-    timeline.archived_ms = START;
-    let due = |timeline, after, change: fn(&mut Situation)| {
-        let mut situation = Situation {
-            now: START + after,
-            timeline,
-            finished_ms: START,
-            ..Situation::default()
-        };
-        change(&mut situation);
-        schedule::due(&situation)
-    };
-    let started = Some(&timeline);
-    let log = Some(Base::IfNeeded);
-    assert_eq!(due(None, 0, |_| ()), log);
-    assert_eq!(due(started, LOG_INTERVAL_MS - 1, |_| ()), None);
-    assert_eq!(due(started, LOG_INTERVAL_MS, |_| ()), log);
-    assert_eq!(due(started, DAY_MS, |_| ()), Some(Base::Daily));
-    assert_eq!(due(started, DAY_MS, |s| s.are_bases_busy = true), log);
-    assert_eq!(due(started, PAUSE_MS, |s| s.segment_due = true), log);
-    assert_eq!(due(started, PAUSE_MS - 1, |s| s.archive_due = true), None);
-    assert_eq!(due(started, 0, |s| s.is_log_requested = true), log);
-    assert_eq!(due(started, DAY_MS, |s| s.is_backing_off = true), None);
-    let urgent = |s: &mut Situation| (s.is_backing_off, s.archive_due) = (true, true);
-    assert_eq!(due(started, DAY_MS, urgent), Some(Base::Never));
-    let asked = |s: &mut Situation| (s.is_backing_off, s.is_backup_requested) = (true, true);
-    assert_eq!(due(started, 0, asked), None);
-    assert_eq!(due(started, PAUSE_MS, asked), Some(Base::Requested));
-}
-
-#[test]
 fn a_failure_is_reported_once_and_a_transient_one_only_if_it_lasts() {
-    let mut trouble = Trouble::default();
+    let mut backoff = Backoff::default();
     let mut fail = |text: &str, is_transient| {
-        let news = trouble.fail(text.into(), is_transient, Duration::from_secs(60), 0);
-        (news.is_some(), trouble.is_backing_off(PAUSE_MS))
+        let news = backoff.fail(text.into(), is_transient, Duration::from_secs(60), 0);
+        (news.is_some(), backoff.is_backing_off(PAUSE_MS))
     };
+
     assert_eq!(fail("node 1 stopped", true), (false, false));
     assert_eq!(fail("node 2 stopped", true), (false, false));
     assert_eq!(fail("node 3 stopped", true), (true, true));
@@ -159,6 +131,7 @@ fn a_request_is_answered_once() {
         requests.fail(&mut record, "failed");
         (requests.backup, requests.archive)
     };
+
     assert_eq!(annotate("1"), (Some("1".into()), None));
     assert_eq!(annotate("1"), (None, None));
     let long = "é".repeat(1000);
@@ -171,6 +144,7 @@ fn a_point_is_restored_from_the_newest_timeline_that_covers_it() {
     let mut record = record();
     record.timelines[0].archived_ms = time_of(60);
     back_up(&mut record, "b", &[(70, 70), (71, 90)]);
+
     for (target, cluster) in [
         (Newest, "b"),
         (Index(50), "a"),
@@ -180,11 +154,13 @@ fn a_point_is_restored_from_the_newest_timeline_that_covers_it() {
     ] {
         assert_eq!(chosen(&record, target), Ok((cluster.into(), target)));
     }
+
     let times = [9, 61, 91].map(|index| Time(time_of(index)));
     for target in times.into_iter().chain([Index(9), Index(91)]) {
         let error = chosen(&record, target).unwrap_err();
         assert!(error.contains("cover log index 70"), "{error}");
     }
+
     record.timelines[1].archived_ms = time_of(80);
     let targets = [Newest, Index(91), Time(time_of(81)), Time(time_of(80))];
     let needed = targets.map(|target| needs_log(&record, target));
@@ -211,12 +187,14 @@ fn a_restored_cluster_without_a_backup_repeats_its_restore() {
     // The restore failed, and the cache returned to its cluster.
     record.follow(&spec, Some("a"));
     assert_eq!(chosen(&record, Newest), Ok(("a".into(), Newest)));
+
     for cluster in ["b", "c"] {
         record.follow(&spec, Some(cluster));
         assert_eq!(chosen(&record, Newest), Ok(("a".into(), Index(20))));
         assert_eq!(record.expire(START + 9 * DAY_MS), None);
         prepare(&mut record, Newest);
     }
+
     back_up(&mut record, "c", &[(22, 22)]);
     assert_eq!(chosen(&record, Newest), Ok(("c".into(), Newest)));
 }
@@ -239,6 +217,7 @@ fn a_change_of_store_or_key_keeps_the_backups_and_makes_a_full_one_due() {
     moved.store = "s3://other".into();
     record.begin(&moved);
     assert_eq!(choose(&record, Newest, false).unwrap().source.seen, 3);
+
     let mut back = source("a");
     back.master_key_secret = "new".into();
     record.begin(&back);
@@ -261,9 +240,11 @@ fn a_gap_in_the_log_is_found_before_the_restore() {
     ] {
         assert_eq!(check(target), Ok(()), "{target:?}");
     }
+
     for target in [Index(31), Time(time_of(45))] {
         assert!(check(target).unwrap_err().contains("after index 30"));
     }
+
     for target in [Index(9), Index(71), Time(time_of(9))] {
         assert!(check(target).unwrap_err().contains("the backups cover"));
     }
@@ -274,11 +255,13 @@ fn an_old_timeline_expires_after_the_retention_period_and_a_verification() {
     let expired = |days, unverified, now| {
         let mut record = record();
         back_up(&mut record, "b", &[(70, 70)]);
-        (record.retention_days, record.timelines[1].unverified) = (days, unverified);
+        record.retention_days = days;
+        record.timelines[1].unverified = unverified;
         let from = record.expire(now);
         assert!(!record.timelines[1].is_expired);
         (from, record.timelines[0].is_expired)
     };
+
     let end = time_of(50);
     assert_eq!(expired(1, None, end + DAY_MS), (Some(end), false));
     assert_eq!(expired(1, None, end + DAY_MS + 1), (Some(end + 1), true));
@@ -311,6 +294,7 @@ fn a_fork_reads_a_deleted_namesake_only_if_that_is_what_it_asks_for() {
         let found = restore::source_record(records.clone(), live_uid, target);
         found.map(|stored| stored.record.uid).unwrap_or_default()
     };
+
     assert_eq!(uid(Some("live"), Newest), "live");
     assert_eq!(uid(Some("live"), Time(time_of(20))), "0123456789");
     assert_eq!(uid(Some("without a record"), Newest), "");
@@ -327,6 +311,7 @@ fn the_report_has_the_window_and_the_newest_files() {
         .map(|f| (&*f.kind, f.first, f.last, f.bytes));
     let expected = [("base", 10, 10, 10), ("log", 11, 50, 20)];
     assert_eq!(files.collect::<Vec<_>>(), expected);
+
     let bases: Vec<_> = (100..200).map(|index| (index, index)).collect();
     back_up(&mut record, "b", &bases);
     let second = report::report(&record, String::new());
@@ -334,6 +319,7 @@ fn the_report_has_the_window_and_the_newest_files() {
     assert_eq!(second.files[FILES_MAX - 1].last, 199);
     let window = second.recovery_window.unwrap();
     assert_eq!((window.from_index, window.to_index), (10, 199));
+
     let late = START + DAY_MS;
     let reason = |timeline, since| Archiving::of(timeline, since, late).reason;
     assert_eq!(reason(None, START), "FirstBackupPending");
@@ -349,9 +335,11 @@ fn the_secret_keeps_its_key_and_a_newer_record_is_not_read() {
     let read = Stored::decode(stored.clone().encode().unwrap()).unwrap();
     assert_eq!(read.record, stored.record);
     assert_eq!(value_of(&read.secret, "master.key").unwrap().len(), 64);
+
     let mut again = read.clone();
     again.follow(&cache, Some("a"));
     assert!(again == read);
+
     stored.record.version += 1;
     let error = Stored::decode(stored.encode().unwrap()).err().unwrap();
     assert!(error.to_string().contains("newer release"), "{error}");
@@ -374,6 +362,7 @@ fn the_rules_are_written_when_they_change_and_never_go_back() {
         let text = value_of(&stored.secret, FILE).unwrap();
         SavedRules::parse(text).unwrap().index
     };
+
     assert_eq!(offer("a", 5, "1", RulesCopy::store_if_changed), 5);
     assert_eq!(offer("a", 6, "1", RulesCopy::store_if_changed), 5);
     assert_eq!(offer("a", 7, "1", RulesCopy::store), 7);
@@ -397,6 +386,7 @@ fn a_verification_ends_with_its_pod() {
         let status = json!({ "containerStatuses": [sidecar, own] });
         outcome(status, 0).unwrap()
     };
+
     let verified = exited(json!({ "exitCode": 0, "message": r#"{"index":7,"keys":3}"# }));
     assert_eq!(verified, Ok(Verified { index: 7, keys: 3 }));
     assert!(exited(json!({ "exitCode": 0 })).is_err());
@@ -404,6 +394,7 @@ fn a_verification_ends_with_its_pod() {
     assert_eq!(corrupt, Err("corrupt".into()));
     let killed = exited(json!({ "exitCode": 137, "reason": "OOMKilled" }));
     assert!(killed.unwrap_err().contains("OOMKilled"));
+
     let pending = json!({ "phase": "Pending", "conditions": [{ "message": "no memory" }] });
     assert_eq!(outcome(pending.clone(), 9), None);
     let stuck = outcome(pending, 10).unwrap().unwrap_err();
@@ -433,7 +424,7 @@ fn a_branch_is_the_newest_state_although_its_log_is_shorter() {
     record.branch_off(START);
     let branch = record.branched(source("a"));
     record.begin(&branch);
-    record.change(&branch, |t| t.absorb(&chain(&[(20, 20)]), START));
+    record.change(&branch, |t| t.update_from(&chain(&[(20, 20)]), START));
 
     assert_ne!(branch.store, source("a").store);
     assert_eq!(

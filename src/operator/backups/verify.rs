@@ -1,8 +1,8 @@
 //! Verifies a cache's newest full backup in a pod, because that takes more CPU and disk than the
 //! operator has.
 //!
-//! Always: a pod's name identifies its backup, so a restarted operator adopts the pod; and a pod is
-//! deleted only after its success has been recorded.
+//! Invariants: a pod's name identifies its backup, so a restarted operator adopts the pod; and a
+//! pod is deleted only after its success has been recorded.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,8 +13,8 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use tokio::sync::Semaphore;
 
-use pontoon_backup::now_ms;
 use pontoon_backup::schedule::VERIFY_TIMEOUT;
+use pontoon_backup::{events, now_ms};
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Verified};
 use pontoon_kube::names::CONTAINER;
@@ -23,7 +23,7 @@ use pontoon_kube::names::{label, reason};
 use super::error::Error;
 use super::ledger::Stored;
 use super::record::Record;
-use super::work::Work;
+use super::task::TaskContext;
 use crate::pods;
 
 /// How often the watched pod is inspected. This sends no request.
@@ -38,7 +38,7 @@ const RATE_MIN: u64 = 1 << 20;
 const MESSAGE_LEN_MAX: usize = 600;
 
 /// Limits the pods that run at once.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// A full backup that awaits its verification.
 pub struct Unverified {
@@ -67,18 +67,18 @@ impl Unverified {
 }
 
 /// A verification pod of the cache that is no longer needed.
-pub fn leftover(work: &Work, wanted: Option<&Unverified>) -> Option<Arc<Pod>> {
-    let wanted = wanted.map(|backup| backup.pod_name(&work.cache));
-    work.ctx.stores.pods.find(|pod| {
-        pod.labels().get(label::VERIFIES) == work.cache.metadata.name.as_ref()
-            && pod.metadata.namespace == work.cache.metadata.namespace
+pub fn leftover(task: &TaskContext, wanted: Option<&Unverified>) -> Option<Arc<Pod>> {
+    let wanted = wanted.map(|backup| backup.pod_name(&task.cache));
+    task.ctx.stores.pods.find(|pod| {
+        pod.labels().get(label::VERIFIES) == task.cache.metadata.name.as_ref()
+            && pod.metadata.namespace == task.cache.metadata.namespace
             && pod.metadata.deletion_timestamp.is_none()
             && pod.metadata.name != wanted
     })
 }
 
-pub async fn delete_pod(work: &Work, name: &str) -> Result<(), Error> {
-    let api: Api<Pod> = work.ctx.api(&work.cache);
+pub async fn delete_pod(task: &TaskContext, name: &str) -> Result<(), Error> {
+    let api: Api<Pod> = task.ctx.api(&task.cache);
     match api.delete(name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
         Err(error) => Err(Error::api(&format!("delete the pod {name}"), &error)),
@@ -86,10 +86,11 @@ pub async fn delete_pod(work: &Work, name: &str) -> Result<(), Error> {
     }
 }
 
-pub async fn verify(work: Work, backup: Unverified) -> Result<(), Error> {
-    let _turn = TURNS.acquire().await;
-    let name = backup.pod_name(&work.cache);
-    let outcome = run_pod(&work, &name, &backup).await;
+pub async fn verify(task: TaskContext, backup: Unverified) -> Result<(), Error> {
+    let _permit = PERMITS.acquire().await;
+    let name = backup.pod_name(&task.cache);
+    let outcome = run_pod(&task, &name, &backup).await;
+
     let now = now_ms();
     let finished = |stored: &mut Stored| {
         let record = &mut stored.record;
@@ -102,22 +103,20 @@ pub async fn verify(work: Work, backup: Unverified) -> Result<(), Error> {
             });
         }
     };
-    work.update(finished).await?;
+    task.update(finished).await?;
+
     if let Ok(Verified { index, keys }) = &outcome {
-        let text = format!(
-            "verified the full backup at log index {index}: {keys} keys loaded, and the digest \
-             matches"
-        );
-        work.note(reason::VERIFIED, text).await;
+        task.note(reason::VERIFIED, events::verified(*index, *keys))
+            .await;
     }
-    outcome.and(delete_pod(&work, &name).await)
+    outcome.and(delete_pod(&task, &name).await)
 }
 
-async fn run_pod(work: &Work, name: &str, backup: &Unverified) -> Result<Verified, Error> {
-    let api: Api<Pod> = work.ctx.api(&work.cache);
+async fn run_pod(task: &TaskContext, name: &str, backup: &Unverified) -> Result<Verified, Error> {
+    let api: Api<Pod> = task.ctx.api(&task.cache);
     let pod = pods::verification(
-        &work.ctx.options,
-        &work.cache,
+        &task.ctx.options,
+        &task.cache,
         name,
         &backup.source,
         backup.len,
@@ -127,11 +126,12 @@ async fn run_pod(work: &Work, name: &str, backup: &Unverified) -> Result<Verifie
         Err(error) => return Err(Error::api(&format!("create the pod {name}"), &error)),
         Ok(_) => {}
     }
-    let key = ObjectRef::new(name).within(&work.cache.namespace().unwrap_or_default());
+
+    let key = ObjectRef::new(name).within(&task.cache.namespace().unwrap_or_default());
     let started = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let pod = work.ctx.stores.pods.get(&key);
+        let pod = task.ctx.stores.pods.get(&key);
         if let Some(outcome) = outcome(pod.as_deref(), started.elapsed(), backup.len) {
             let shortened = |text: String| text.chars().take(MESSAGE_LEN_MAX).collect();
             return outcome.map_err(|text| Error::Other(shortened(text)));
@@ -139,7 +139,7 @@ async fn run_pod(work: &Work, name: &str, backup: &Unverified) -> Result<Verifie
     }
 }
 
-/// The result of a pod that was created `age` ago; `None` while it is at work.
+/// The result of a pod that was created `age` ago; `None` if it has not finished.
 pub fn outcome(
     pod: Option<&Pod>,
     age: Duration,
@@ -148,6 +148,7 @@ pub fn outcome(
     let Some(status) = pod.and_then(|pod| pod.status.as_ref()) else {
         return (age >= APPEAR_TIMEOUT).then(|| Err("the pod was deleted".into()));
     };
+
     let mut containers = status.container_statuses.iter().flatten();
     let state = containers
         .find(|container| container.name == CONTAINER)
@@ -163,18 +164,19 @@ pub fn outcome(
             _ => Err(message.into()),
         });
     }
+
     let waiting = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
     let mut conditions = status.conditions.iter().flatten();
-    let why = status.message.clone().or(waiting);
-    let why = why.or_else(|| conditions.find_map(|condition| condition.message.clone()));
-    let why = why.unwrap_or_else(|| "no reason was given".into());
+    let cause = status.message.clone().or(waiting);
+    let cause = cause.or_else(|| conditions.find_map(|condition| condition.message.clone()));
+    let cause = cause.unwrap_or_else(|| "no reason was given".into());
 
     // A pod exits when it stops making progress. This limit is for one whose machine is lost.
     let age_max = VERIFY_TIMEOUT + Duration::from_secs(backup_len / RATE_MIN);
     match status.phase.as_deref() {
-        Some("Failed") => Some(Err(format!("the pod failed: {why}"))),
+        Some("Failed") => Some(Err(format!("the pod failed: {cause}"))),
         Some("Pending") if age >= START_TIMEOUT => {
-            Some(Err(format!("the pod did not start: {why}")))
+            Some(Err(format!("the pod did not start: {cause}")))
         }
         _ => (age >= age_max).then(|| Err("the pod timed out".into())),
     }

@@ -6,7 +6,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
-use super::ledger::Stored;
+use crate::backups::ledger::Stored;
 use crate::state::State;
 
 /// Later releases may add fields.
@@ -28,15 +28,15 @@ fn assert_contains(actual: &Value, expected: &Value, path: &str) {
 }
 
 #[test]
-fn the_state_of_release_6c20397_decodes() {
-    let text = include_str!("../../../tests/e2e/releases/6c20397/operator-state.json");
+fn the_state_of_release_0_2_0_decodes() {
+    let text = include_str!("../../../../tests/e2e/releases/6c20397/operator-state.json");
     let state: State = serde_json::from_str(text).unwrap();
     assert_contains(&json!(state), &text.parse().unwrap(), "state");
 }
 
 #[test]
-fn the_backup_record_of_release_6c20397_decodes() {
-    let text = include_str!("../../../tests/e2e/releases/6c20397/operator-backups.json");
+fn the_backup_record_of_release_0_2_0_decodes() {
+    let text = include_str!("../../../../tests/e2e/releases/6c20397/operator-backups.json");
     let mut secret = Secret::default();
     secret.metadata.name = Some("shop-backups-01234567".into());
     secret.data = Some([("record.json".into(), ByteString(text.into()))].into());

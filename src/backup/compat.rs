@@ -1,0 +1,91 @@
+//! Items that exist only because past releases exported them. Product code does not use them.
+
+use std::io;
+use std::path::Path;
+
+use tempfile::TempDir;
+
+use crate::manifest::{Manifest, Part};
+use crate::scratch::check_room;
+use crate::{Error, Repository};
+
+/// The types that statfs(2) reports for in-memory file systems.
+const TMPFS: i64 = 0x0102_1994;
+const RAMFS: i64 = 0x8584_58f6;
+/// The space that an unpacked full backup needs, as a multiple of its stored size.
+const UNPACKED_SIZE_FACTOR: u64 = 3;
+
+/// Creates a temporary directory in `dir` for unpacking a backup file of `len` bytes.
+///
+/// # Errors
+/// When it cannot be created, or `dir` is in memory and has too little space.
+pub fn below(dir: &Path, len: u64) -> Result<TempDir, Error> {
+    let io = |e: io::Error| Error::Io(dir.display().to_string(), e);
+    std::fs::create_dir_all(dir).map_err(io)?;
+
+    let stats = rustix::fs::statfs(dir).map_err(|e| io(e.into()))?;
+    let free = u64::try_from(stats.f_bsize).unwrap_or(0) * stats.f_bavail;
+    let need = len.saturating_mul(UNPACKED_SIZE_FACTOR);
+    if is_memory(stats.f_type as i64) && free < need {
+        return Err(Error::Reach(format!(
+            "verification needs {} MiB in {}, which has {} MiB free; enlarge it, or pass \
+             --scratch with a directory on an encrypted disk",
+            need.div_ceil(1 << 20),
+            dir.display(),
+            free >> 20
+        )));
+    }
+    tempfile::tempdir_in(dir).map_err(io)
+}
+
+fn is_memory(kind: i64) -> bool {
+    matches!(kind, TMPFS | RAMFS)
+}
+
+impl Repository {
+    /// Downloads a backup file to `file` without decrypting it, and checks it against its manifest.
+    ///
+    /// # Errors
+    /// When the file is missing or has been tampered with.
+    pub async fn fetch(&self, part: &Part, chain: &[Manifest], file: &Path) -> Result<(), Error> {
+        let out = tokio::fs::File::create(file).await;
+        let out = out.map_err(|e| Error::Io(file.display().to_string(), e))?;
+        check_room(file.parent().unwrap_or(file), part.len)
+            .map_err(|e| Error::Io(part.name.clone(), e))?;
+        self.download(part, chain, out).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+    use crate::scratch::{MEMORY, home};
+
+    #[test]
+    fn a_scratch_directory_is_in_memory_private_and_temporary() {
+        let owner = format!("test-{}", std::process::id());
+        let memory = Path::new(MEMORY);
+        let dir = home(memory, &owner).unwrap();
+        let kind = rustix::fs::statfs(&dir).unwrap().f_type;
+        assert!(is_memory(kind as i64), "{kind:x}");
+        assert_eq!(std::fs::metadata(&dir).unwrap().mode() & 0o777, 0o700);
+
+        let scratch = below(&dir, 1000).unwrap();
+        let inside = scratch.path().to_path_buf();
+        std::fs::write(inside.join("a"), "b").unwrap();
+        drop(scratch);
+        assert!(!inside.exists());
+
+        let Err(full) = below(&dir, 1 << 60) else {
+            panic!("an exbibyte had room");
+        };
+        assert!(full.to_string().contains("--scratch"), "{full}");
+
+        std::fs::remove_dir(&dir).unwrap();
+        std::os::unix::fs::symlink("/tmp", &dir).unwrap();
+        assert!(home(memory, &owner).is_err(), "a symbolic link");
+        std::fs::remove_file(&dir).unwrap();
+    }
+}

@@ -1,0 +1,44 @@
+//! The texts of the backup events that both the console and the operator report.
+
+use pontoon_common::time::stamp;
+
+use crate::schedule::gist;
+
+pub const BACKUP_FAILED: &str = "backup failed";
+pub const VERIFY_FAILED: &str = "cannot verify the newest full backup";
+pub const PRUNE_FAILED: &str = "cannot delete expired backups";
+
+pub fn base_taken(index: u64) -> String {
+    format!("full backup taken at log index {index}")
+}
+
+pub fn verified(index: u64, keys: u64) -> String {
+    format!(
+        "verified the full backup at log index {index}: {keys} keys loaded, and the digest matches"
+    )
+}
+
+pub fn pruned(from_ms: u64) -> String {
+    let from = stamp(from_ms);
+    format!("deleted expired backups that are not needed to restore to {from} or later")
+}
+
+pub(crate) fn fell_behind(reason: &str) -> String {
+    format!(
+        "the archive fell behind the log and continues with a new full backup; the time between \
+         the last archived log and that backup cannot be restored: {reason}"
+    )
+}
+
+/// The last failure of a task, kept so that a recurring failure is reported only once.
+#[derive(Default)]
+pub struct LastFailure(pub Option<String>);
+
+impl LastFailure {
+    /// Records a failure, and returns it unless it repeats the previous one.
+    pub fn record(&mut self, message: String) -> Option<String> {
+        let previous = self.0.replace(message.clone());
+        let is_new = previous.is_none_or(|previous| gist(&previous) != gist(&message));
+        is_new.then_some(message)
+    }
+}

@@ -1,0 +1,14 @@
+//! Decides which backups the console and the operator may delete. Times are Unix milliseconds.
+
+use crate::schedule::DAY_MS;
+
+/// Whether anything may be deleted. Without a retention period, only the newest full backup
+/// remains, so it must have been verified.
+pub fn may_prune(days: u32, is_newest_verified: bool) -> bool {
+    is_newest_verified || days > 0
+}
+
+/// The earliest time that must stay restorable.
+pub fn start_ms(days: u32, now: u64) -> u64 {
+    now.saturating_sub(u64::from(days) * DAY_MS)
+}

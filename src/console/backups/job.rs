@@ -1,0 +1,197 @@
+//! Runs a backup job for a service, and records its result in the console's database.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use pontoon_backup::job::{Job, Owner, connect_sources};
+use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::schedule::ranked_sources;
+use pontoon_backup::{Client, events, writer};
+use pontoon_control::model::Node;
+
+use super::{Backup, Base, UNVERIFIED, ensure_on};
+use crate::db::ARCHIVED;
+use crate::provider::Deployment;
+use crate::{Console, Error, now_ms, reconciler};
+
+/// How long a job waits for a data node to become reachable.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Console {
+    /// Archives the log of a service, and takes a full backup as `base` specifies. Returns the new
+    /// files, newest first.
+    pub(crate) async fn back_up(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
+        if let Some(remote) = self.kubernetes.of(id) {
+            ensure_on(&self.service(id)?)?;
+            return remote.back_up(base == Base::Now).await;
+        }
+
+        let _guard = self.backing_up.of(id).await;
+        ensure_on(&self.service(id)?)?;
+        self.archive(id, base).await
+    }
+
+    /// The work of [`Console::back_up`], for a caller that holds the service's backup lock.
+    pub(crate) async fn archive(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
+        let deployment = self.started_deployment(id)?;
+        let cluster = &deployment.cluster;
+        let log_permit = self.backing_up.logs.acquire().await.ok();
+        // The interval counts from here, so that a slow full backup does not postpone the next log.
+        let started_ms = now_ms().to_string();
+
+        let repository = self.open_repository(id, cluster, true).await?;
+        writer::claim(&repository, &self.cluster_dir(id)?).await?;
+        let timelines = self.store.timelines(id)?;
+        let timeline = timelines.iter().find(|(name, _)| name == cluster);
+
+        let job = Job {
+            repository: &repository,
+            seen: timeline.map_or(0, |(_, seen)| *seen),
+            base,
+            bases: &self.backing_up.bases,
+            catch_up: false,
+        };
+        let mut recorder = Recorder {
+            console: self,
+            id,
+            deployment: &deployment,
+            added: Vec::new(),
+            was_due: false,
+        };
+        let result = job.run(&mut recorder, log_permit).await;
+
+        // The log is recorded even if the full backup after it failed.
+        if !recorder.added.is_empty() || matches!(result, Ok(true)) {
+            recorder.commit(&started_ms)?;
+        }
+        result?;
+        Ok(recorder.added.iter().rev().map(Backup::from).collect())
+    }
+}
+
+/// Collects the files that a job adds to a service's archive.
+struct Recorder<'a> {
+    console: &'a Console,
+    id: &'a str,
+    deployment: &'a Deployment,
+    added: Vec<Manifest>,
+    /// The daily full backup was due, so the job's full backup counts as that one.
+    was_due: bool,
+}
+
+impl Recorder<'_> {
+    /// Writes the added files to the database, with an event for each.
+    fn commit(&self, started_ms: &str) -> anyhow::Result<()> {
+        let id = self.id;
+        let store = &self.console.store;
+        let cluster = &self.deployment.cluster;
+
+        for Manifest { number, part, .. } in &self.added {
+            // This comes first, because a verification reads the newest recorded timeline.
+            store.archived(id, cluster, *number)?;
+
+            let first = part.first.index;
+            let last = part.last.index;
+            let (kind, text) = match part.kind {
+                Kind::Base => {
+                    store.set(
+                        &format!("{UNVERIFIED}/{id}"),
+                        &format!("{cluster} {number}"),
+                    )?;
+                    if self.was_due {
+                        // Otherwise the schedule would supersede a user's backup within seconds.
+                        store.set(&format!("base/{id}"), started_ms)?;
+                    }
+                    ("backup", events::base_taken(last))
+                }
+                Kind::Log => (ARCHIVED, format!("archived log entries {first} to {last}")),
+            };
+            self.console.note(Some(id), kind, &text);
+        }
+        store.set(&format!("archived/{id}"), started_ms)
+    }
+}
+
+#[async_trait]
+impl Owner for Recorder<'_> {
+    type Error = Error;
+
+    async fn sources(&self) -> Result<Vec<Client>, Error> {
+        let deployment = self.deployment;
+        let mut changes = self.console.changes();
+        let attempts = async {
+            loop {
+                let attempts: Vec<_> = rank_nodes(&self.console.overview(self.id)?.nodes)
+                    .into_iter()
+                    .filter_map(|id| deployment.nodes.iter().find(|node| node.id == id))
+                    .map(|node| reconciler::connect(deployment, &node.address.peer, node.id))
+                    .collect();
+                if !attempts.is_empty() {
+                    return Ok(attempts);
+                }
+
+                // A console that has just started has not polled the nodes yet.
+                if changes.changed().await.is_err() {
+                    return Err(Error::Conflict("the console is shutting down".into()));
+                }
+            }
+        };
+
+        let attempts = tokio::time::timeout(SOURCE_TIMEOUT, attempts).await;
+        let attempts = attempts.unwrap_or(Ok(Vec::new()))?;
+        connect_sources(attempts).await.map_err(Error::Conflict)
+    }
+
+    async fn record_log(&mut self, log: Option<Manifest>, _started_ms: u64) -> Result<(), Error> {
+        self.added.extend(log);
+        Ok(())
+    }
+
+    async fn record_base(&mut self, base: Manifest, _started_ms: u64) -> Result<(), Error> {
+        self.added.push(base);
+        Ok(())
+    }
+
+    async fn warn(&self, text: String) {
+        self.console.note(Some(self.id), "problem", &text);
+    }
+
+    fn confirm_due(&mut self) -> Result<bool, Error> {
+        self.was_due = self.console.is_base_due(&self.console.service(self.id)?)?;
+        Ok(self.was_due)
+    }
+}
+
+/// The IDs of the nodes that can be backed up, the best first.
+fn rank_nodes(nodes: &[Node]) -> Vec<u64> {
+    let reachable = nodes.iter().filter(|n| n.answers);
+    ranked_sources(reachable.map(|n| (n.id, n.role.as_str(), n.lag)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_taken_from_a_reachable_standby() {
+        let node = |id, role: &str, answers, lag| Node {
+            id,
+            role: role.into(),
+            answers,
+            lag,
+            ..Node::default()
+        };
+        let mut nodes = vec![
+            node(1, "primary", true, 0),
+            node(2, "standby", true, crate::alerts::LAG_MAX + 1),
+            node(3, "standby", true, 7),
+            node(4, "witness", true, 0),
+            node(5, "standby", false, 0),
+        ];
+
+        assert_eq!(rank_nodes(&nodes), [3, 1, 2]);
+        nodes.truncate(1);
+        assert_eq!(rank_nodes(&nodes), [1]);
+    }
+}
