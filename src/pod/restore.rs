@@ -153,7 +153,7 @@ async fn restore_backup(
                 }
             };
             tokio::select! {
-                done = restore_into_staging(pod, &repository, restore, &rules, capacity, &staging) => done,
+                done = stage(pod, &repository, restore, &rules, capacity, &staging) => done,
                 never = follow => never,
             }
         };
@@ -178,7 +178,7 @@ async fn restore_backup(
 }
 
 /// Restores the backup into `staging`, after deleting what an earlier attempt left there.
-async fn restore_into_staging(
+async fn stage(
     pod: &Pod,
     repository: &Repository,
     restore: &Restore,

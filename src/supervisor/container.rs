@@ -9,7 +9,7 @@
 //!   they change.
 //! - Only the CPU limit follows a plan change while the container runs (`cpu_quota.rs`). Everything
 //!   else takes effect at the next restart.
-//! - An unreachable host is not a lost disk. The file `marker_path` records since when it is unreachable.
+//! - An unreachable host is not a lost disk. The file `away` records since when it is unreachable.
 //! - A new image, whether from a release or from the hosts file, applies to containers that start
 //!   later. A running container is left alone.
 

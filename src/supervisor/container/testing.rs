@@ -60,10 +60,10 @@ impl FakeDocker {
             ("DELETE", ["volumes", _]) => self.volume.take().and(done),
             // List the container if the filter has its label.
             ("GET", ["containers", "json"]) => {
-                let has = |container: &&Value| query.contains(container["Labels"][SERVICE].as_str().unwrap());
+                let has = |body: &&Value| query.contains(body["Labels"][SERVICE].as_str().unwrap());
                 let found = self.container.as_ref().filter(has);
                 let found =
-                    found.map(|container| json!({ "Names": ["/one"], "Labels": container["Labels"] }));
+                    found.map(|body| json!({ "Names": ["/one"], "Labels": body["Labels"] }));
                 Some(found.into_iter().collect())
             }
             ("GET", ["volumes"]) => Some(json!({ "Volumes": [], "Warnings": [] })),
