@@ -118,10 +118,10 @@ pub mod limits {
     pub use pontoon_resp::limits::{
         REPLY_DEPTH_MAX, UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_LEN_MAX,
     };
+    pub use pontoon_script::compat::SCRIPT_UNBOUNDED_MAX;
     pub use pontoon_script::limits::{
         LIBRARY_FUNCTIONS_MAX, SCRIPT_MEMORY_KEPT, SCRIPT_PATTERN_DEPTH_MAX,
         SCRIPT_REPLY_DEPTH_MAX, SCRIPT_REPLY_LEN_MAX, SCRIPT_REQUEST_MAX, SCRIPT_STRING_MAX,
-        SCRIPT_UNBOUNDED_MAX,
     };
     pub use pontoon_server::limits::{
         ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, CLIENT_NAME_LEN_MAX, CLIENTS_MEMORY_LEAST,

@@ -1,5 +1,4 @@
-//! The table `redis` of scripts, which is also named `server`; `os.clock`; and the random numbers
-//! of `math`.
+//! The `redis` table (also named `server`), `os.clock`, and `math.random`.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -21,10 +20,10 @@ use crate::vm::sha1_hex;
 /// The Redis and Valkey version that scripts see.
 const VERSION: &str = "7.2.6";
 const VERSION_NUMBER: u32 = 0x0007_0206;
-/// Bytes of a line that a script logs, as in Redis.
+/// The maximum length of a `redis.log` message, as in Redis.
 const LOG_LINE_MAX: usize = 1024;
 /// Larger integer arguments are written with an exponent, as in Redis.
-const PLAIN_MAX: u64 = i64::MAX as u64 / 2;
+const PLAIN_INTEGER_MAX: u64 = i64::MAX as u64 / 2;
 
 const CONSTANTS: &[(&str, u32)] = &[
     ("LOG_DEBUG", 0),
@@ -55,16 +54,16 @@ const FUNCTIONS: &[(&str, Native)] = &[
     ("breakpoint", |lua| lua.push_boolean(false)),
     ("debug", |_| Ok(())),
 ];
-pub const RANDOM: &[(&str, Native)] = &[("random", random), ("randomseed", randomseed)];
+pub(crate) const RANDOM: &[(&str, Native)] = &[("random", random), ("randomseed", randomseed)];
 
 /// Pushes the table `redis`.
-pub fn push_library(lua: &Lua) -> Result<()> {
+pub(crate) fn push_library(lua: &Lua) -> Result<()> {
     lua.push_library(FUNCTIONS)?;
     set_constants(lua, REPLICATION_FLAGS)
 }
 
 /// Pushes the table `redis` as a function library sees it while it is loaded.
-pub fn push_loading_library(lua: &Lua) -> Result<()> {
+pub(crate) fn push_loading_library(lua: &Lua) -> Result<()> {
     lua.push_library(&[("log", log), ("register_function", register_function)])?;
     set_constants(lua, &[])
 }
@@ -73,7 +72,7 @@ pub fn push_loading_library(lua: &Lua) -> Result<()> {
 ///
 /// The clock measures elapsed time. The process's CPU time would include the other threads' work,
 /// and a thread's own would jump, because scripts run on several threads.
-pub fn push_os_library(lua: &Lua) -> Result<()> {
+pub(crate) fn push_os_library(lua: &Lua) -> Result<()> {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     LazyLock::force(&START);
 
@@ -110,7 +109,7 @@ fn call(lua: &Lua, raises: bool) -> Result<()> {
 
 fn acl_check_cmd(lua: &Lua) -> Result<()> {
     match with_command(lua, |host, args| host.may(args)) {
-        Ok(Some(may)) => lua.push_boolean(may),
+        Ok(Some(is_allowed)) => lua.push_boolean(is_allowed),
         Ok(None) => Err(error::table(
             "Invalid command passed to redis.acl_check_cmd()",
         )),
@@ -126,6 +125,7 @@ fn with_command<T>(
     if lua.count() == 0 {
         return Err("Please specify at least one argument for this redis lib call");
     }
+
     let mut digits = SmallVec::<[u8; 128]>::new();
     let mut numbers = SmallVec::<[_; 8]>::new();
     let mut args = SmallVec::<[&[u8]; 16]>::with_capacity(lua.count());
@@ -134,7 +134,7 @@ fn with_command<T>(
             Value::String(text) => args.push(text),
             Value::Number(n) => {
                 let from = digits.len();
-                match integer(n).filter(|n| n.unsigned_abs() <= PLAIN_MAX) {
+                match integer(n).filter(|n| n.unsigned_abs() <= PLAIN_INTEGER_MAX) {
                     Some(n) => digits.extend_from_slice(itoa::Buffer::new().format(n).as_bytes()),
                     None => digits.extend_from_slice(format_double(n).as_str().as_bytes()),
                 }
@@ -144,10 +144,12 @@ fn with_command<T>(
             _ => return Err("Lua redis lib command arguments must be strings or integers"),
         }
     }
-    // One string can be passed many times.
+
+    // Lua's memory limit does not bound this sum, because one string can be passed many times.
     if args.iter().map(|arg| arg.len()).sum::<usize>() > SCRIPT_REQUEST_MAX {
         return Err("not enough memory");
     }
+
     for &(at, from, to) in &numbers {
         args[at] = &digits[from..to];
     }
@@ -222,12 +224,14 @@ fn log(lua: &Lua) -> Result<()> {
     if !(0..=3).contains(&level) {
         return Err(error::table("Invalid debug level."));
     }
+
     let mut line = Vec::new();
     for text in (1..lua.count()).filter_map(|at| lua.argument(at).to_text()) {
         let space = (!line.is_empty()).then_some(&b' ');
         let room = LOG_LINE_MAX - line.len();
         line.extend(space.into_iter().chain(&*text).take(room));
     }
+
     let message = String::from_utf8_lossy(&line);
     match level {
         0 | 1 => tracing::debug!(target: "pontoon::script", "{message}"),
@@ -249,6 +253,7 @@ fn random(lua: &Lua) -> Result<()> {
     state.set(state.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & 0xFFFF_FFFF_FFFF);
     let max = f64::from(i32::MAX);
     let r = ((state.get() >> 17) as f64 % max) / max;
+
     let bound = |at| lua.number(at).map(f64::trunc);
     let (low, high) = match lua.count() {
         0 => return lua.push_number(r),
@@ -256,6 +261,7 @@ fn random(lua: &Lua) -> Result<()> {
         2 => (bound(0)?, bound(1)?),
         _ => return Err(error::text(lua, "wrong number of arguments")),
     };
+
     if low > high {
         return Err(error::argument(lua, lua.count(), "interval is empty"));
     }

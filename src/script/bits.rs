@@ -1,4 +1,4 @@
-//! The library `bit`: operations on 32-bit integers, as LuaBitOp has them.
+//! The `bit` library: operations on 32-bit integers, compatible with LuaBitOp.
 
 use crate::error::Result;
 use crate::lua::{Lua, Native};
@@ -7,7 +7,7 @@ use crate::lua::{Lua, Native};
 /// bits of the sum.
 const SHIFT: f64 = 6_755_399_441_055_744.0;
 
-pub const FUNCTIONS: &[(&str, Native)] = &[
+pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
     ("tobit", |lua| unary(lua, |a| a)),
     ("bnot", |lua| unary(lua, |a| !a)),
     ("bswap", |lua| unary(lua, i32::swap_bytes)),
@@ -32,11 +32,11 @@ fn unary(lua: &Lua, f: fn(i32) -> i32) -> Result<()> {
 }
 
 fn fold(lua: &Lua, f: fn(i32, i32) -> i32) -> Result<()> {
-    let mut all = bits(lua, 0)?;
+    let mut result = bits(lua, 0)?;
     for at in 1..lua.count() {
-        all = f(all, bits(lua, at)?);
+        result = f(result, bits(lua, at)?);
     }
-    lua.push_number(all.into())
+    lua.push_number(result.into())
 }
 
 fn shift(lua: &Lua, f: fn(i32, u32) -> i32) -> Result<()> {

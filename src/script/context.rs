@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use crate::Registered;
-use crate::interrupt::Watch;
+use crate::interrupt::Watchdog;
 
-/// A larger scratch buffer is freed after its use, in bytes.
+/// The largest capacity, in bytes, of a scratch buffer that is kept for reuse.
 const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
 pub struct Context {
-    pub watch: Watch,
+    pub watchdog: Watchdog,
     /// Whether the script has called `redis.setresp(3)`.
     pub resp3: Cell<bool>,
     /// The functions of the library that is being loaded.
@@ -24,7 +24,7 @@ pub struct Context {
 impl Context {
     pub fn new(kill: Arc<AtomicBool>) -> Context {
         Context {
-            watch: Watch::new(kill),
+            watchdog: Watchdog::new(kill),
             resp3: Cell::new(false),
             loading: RefCell::new(None),
             random: Cell::new(0x1234_ABCD_330E),
@@ -34,7 +34,7 @@ impl Context {
 
     /// Lends an empty buffer, which usually has capacity from an earlier use.
     #[inline]
-    pub fn with_buffer<T>(&self, f: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+    pub(crate) fn with_buffer<T>(&self, f: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let mut buffer = self.buffer.take();
         let result = f(&mut buffer);
         if buffer.capacity() <= BUFFER_KEPT_MAX {

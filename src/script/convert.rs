@@ -19,10 +19,11 @@ fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
 }
 
 /// Takes one encoded reply from `input` and pushes its Lua value.
-pub fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()> {
+pub(crate) fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()> {
     let kind = *input.split_off_first().ok_or_else(malformed)?;
     let end = input.iter().position(|byte| *byte == b'\r');
     let line = take(input, end.ok_or_else(malformed)?)?;
+
     let integer = || parse_i64(line).ok_or_else(malformed);
     let left = input.len();
     let count = || {
@@ -31,6 +32,7 @@ pub fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()> {
             .filter(|n| *n <= left)
             .ok_or_else(malformed)
     };
+
     match (kind, line) {
         (b'_', _) | (b'$', b"-1") if resp3 => lua.push_nil(),
         (b'_', _) | (b'$' | b'*', b"-1") => lua.push_boolean(false),
@@ -82,7 +84,7 @@ pub fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()> {
 }
 
 /// An error's text as a code, a space and a message. A single word gets the code `ERR`.
-pub fn error_text(mut text: &[u8]) -> Vec<u8> {
+pub(crate) fn error_text(mut text: &[u8]) -> Vec<u8> {
     while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
     }
@@ -93,9 +95,14 @@ pub fn error_text(mut text: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Writes a Lua value as a reply. `depth` is the number of tables around it.
-pub fn write_reply(lua: &Lua, value: Value<'_>, out: &mut ReplyBuffer, depth: usize) -> Result<()> {
-    // A table can contain itself many times.
+/// Writes a Lua value as a reply. `depth` is the number of enclosing tables.
+pub(crate) fn write_reply(
+    lua: &Lua,
+    value: Value<'_>,
+    out: &mut ReplyBuffer,
+    depth: usize,
+) -> Result<()> {
+    // Check the limits for every value, because shared or cyclic tables can expand enormously.
     spend(lua, 1)?;
     if out.len() > SCRIPT_REPLY_LEN_MAX {
         return Err(error::out_of_memory());
@@ -118,7 +125,8 @@ pub fn write_reply(lua: &Lua, value: Value<'_>, out: &mut ReplyBuffer, depth: us
     Ok(())
 }
 
-/// Whether a reply may grow by another step. The buffer itself asks only for bulk strings.
+/// Whether the memory budget lets a reply grow by another step. `ReplyBuffer` itself checks the
+/// budget only for bulk strings.
 #[cold]
 fn may_grow(out: &mut ReplyBuffer) -> bool {
     let len = out.len();
@@ -126,7 +134,7 @@ fn may_grow(out: &mut ReplyBuffer) -> bool {
     len < 2 * STEP || memory::fits(STEP + if is_copied { len } else { 0 })
 }
 
-/// A number as C converts it to a `long long` on x86: out of range and NaN give the smallest.
+/// Converts as C does to `long long` on x86: NaN and out-of-range values give `i64::MIN`.
 fn truncated(n: f64) -> i64 {
     if (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&n) {
         n as i64
@@ -152,6 +160,7 @@ fn write_table(lua: &Lua, table: Table<'_>, out: &mut ReplyBuffer, depth: usize)
             return Ok(());
         }
     }
+
     let start = out.deferred();
     let mut length = 0;
     while table.index(length as i64 + 1, |item| match item {

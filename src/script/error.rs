@@ -2,17 +2,17 @@
 
 use crate::lua::Lua;
 
-/// The chunk name of `sandbox.lua`, whose frames no error names.
-pub const SANDBOX: &str = "@sandbox";
-/// The field of an error table which says that the error statistics already have it.
-pub const COUNTED: &str = "ignore_error_stats_update";
+/// The chunk name of `sandbox.lua`. Its frames are skipped when locating an error.
+pub(crate) const SANDBOX: &str = "@sandbox";
+/// The field that marks an error table as already counted in the error statistics.
+pub(crate) const COUNTED: &str = "ignore_error_stats_update";
 
 /// Boxed, so that a result fits in a register.
 pub type Error = Box<Raised>;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug)]
-pub enum Raised {
+pub(crate) enum Raised {
     /// A string, like Lua's own errors.
     Text(String),
     /// A table `{err = ...}`, as `redis.call` raises it.
@@ -27,21 +27,22 @@ pub fn text(lua: &Lua, text: impl Into<String>) -> Error {
     // If the caller is a C function such as pcall, there is no position.
     let mut frames = (1..4).map_while(|level| lua.frame(level));
     let caller = frames.find(|frame| frame.source != SANDBOX);
-    let place = caller.and_then(|frame| Some(format!("{}:{}: ", frame.short_source, frame.line?)));
-    Box::new(Raised::Text(place.unwrap_or_default() + &text.into()))
+    let location =
+        caller.and_then(|frame| Some(format!("{}:{}: ", frame.short_source, frame.line?)));
+    Box::new(Raised::Text(location.unwrap_or_default() + &text.into()))
 }
 
-/// An invalid argument, counted from 1. As in Lua, a method's receiver is not counted, and the
-/// function has the name that its caller uses.
+/// The error for invalid argument `at`, counted from 1. As in Lua, a method's receiver is not
+/// counted, and the function is named as at the call site.
 #[cold]
-pub fn argument(lua: &Lua, at: usize, why: &str) -> Error {
+pub fn argument(lua: &Lua, at: usize, reason: &str) -> Error {
     let (name, is_method) = lua
         .frame(0)
         .map_or((None, false), |f| (f.name, f.is_method));
     let name = name.as_deref().unwrap_or("?");
     match at.saturating_sub(is_method.into()) {
-        0 if is_method => text(lua, format!("calling '{name}' on bad self ({why})")),
-        at => text(lua, format!("bad argument #{at} to '{name}' ({why})")),
+        0 if is_method => text(lua, format!("calling '{name}' on bad self ({reason})")),
+        at => text(lua, format!("bad argument #{at} to '{name}' ({reason})")),
     }
 }
 
@@ -72,7 +73,7 @@ pub fn push(lua: &Lua, error: &Raised) -> Result<()> {
 }
 
 /// Pushes the table that stands for an error reply.
-pub fn push_table(lua: &Lua, err: &[u8], counted: bool) -> Result<()> {
+pub(crate) fn push_table(lua: &Lua, err: &[u8], counted: bool) -> Result<()> {
     lua.push_record("err", || lua.push_string(err))?;
     if counted {
         lua.set_field(COUNTED, || lua.push_boolean(true))?;
@@ -94,7 +95,7 @@ pub fn message(lua: &Lua, error: &Raised) -> String {
 }
 
 /// Pushes the chunk and the line of the innermost frame that belongs to a script.
-pub fn push_place(lua: &Lua) -> Result<()> {
+pub(crate) fn push_location(lua: &Lua) -> Result<()> {
     // Level 0 is this function, and level 1 the error handler.
     for frame in (2..u16::MAX).map_while(|level| lua.frame(level)) {
         if let Some(line) = frame.line.filter(|_| frame.source != SANDBOX) {

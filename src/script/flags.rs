@@ -1,6 +1,6 @@
 //! The flags that a script declares in its shebang line, or a function at registration.
 
-/// What a script or function declared of itself.
+/// The set of flags that a script or function has declared.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ScriptFlags(u8);
 
@@ -14,51 +14,52 @@ const NAMES: [&str; 5] = [
 ];
 
 impl ScriptFlags {
-    /// Adds a flag by its name; says whether there is such.
+    /// Sets a flag by name. Returns false if the name is unknown.
     pub fn add(&mut self, name: &str) -> bool {
-        let at = NAMES.iter().position(|n| *n == name);
-        if let Some(at) = at {
-            self.0 |= 1 << at;
+        let bit = NAMES.iter().position(|n| *n == name);
+        if let Some(bit) = bit {
+            self.0 |= 1 << bit;
         }
-        at.is_some()
+        bit.is_some()
     }
 
     /// The names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        let set = move |(at, name): (usize, &'static str)| (self.0 >> at & 1 == 1).then_some(name);
+        let set =
+            move |(bit, name): (usize, &'static str)| (self.0 >> bit & 1 == 1).then_some(name);
         NAMES.into_iter().enumerate().filter_map(set)
     }
 
-    fn has(self, at: u8) -> bool {
-        self.0 >> at & 1 == 1
+    fn has(self, bit: u8) -> bool {
+        self.0 >> bit & 1 == 1
     }
 
-    /// It calls no command that writes.
+    /// `no-writes`: the script may not call write commands.
     pub fn no_writes(self) -> bool {
         self.has(0)
     }
 
-    /// It may run where memory is full; one that does not write may, too.
+    /// Whether the script may start above maxmemory, which needs `allow-oom` or `no-writes`.
     pub fn runs_when_full(self) -> bool {
         self.has(0) || self.has(1)
     }
 
-    /// It may grow the data where memory is full.
+    /// `allow-oom`: the script may add data even above maxmemory.
     pub fn allow_oom(self) -> bool {
         self.has(1)
     }
 
-    /// It may run where the data may be old.
+    /// `allow-stale`: the script may run on a stale standby.
     pub fn allow_stale(self) -> bool {
         self.has(2)
     }
 
-    /// It is not to run in a cluster.
+    /// `no-cluster`: the script must not run in cluster mode.
     pub fn no_cluster(self) -> bool {
         self.has(3)
     }
 
-    /// It may use keys of several slots.
+    /// `allow-cross-slot-keys`: the script may access keys in several hash slots.
     pub fn cross_slot(self) -> bool {
         self.has(4)
     }

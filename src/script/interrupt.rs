@@ -19,15 +19,16 @@ const KILLED: &str = "Script killed by user with SCRIPT KILL...";
 /// Bytes or items that native functions process between two checks.
 const STEPS: usize = 16 * 1024;
 /// Spending this much forces a check. For work whose size is unknown.
-pub const FORCE_CHECK: usize = STEPS;
+pub(crate) const FORCE_CHECK: usize = STEPS;
 /// Instructions between two checks.
 const INSTRUCTIONS: u16 = 1000;
-/// The same once two checks were `SLOW_GAP` apart. One instruction can join two large strings.
+/// The interval after two checks were more than `SLOW_GAP` apart. A single instruction can be slow,
+/// for example if it concatenates large strings.
 const SLOW_INSTRUCTIONS: u16 = 20;
 const SLOW_GAP: Duration = Duration::from_millis(5);
 
 /// Decides when the running script must stop.
-pub struct Watch {
+pub struct Watchdog {
     kill: Arc<AtomicBool>,
     /// The deadline, and the error for missing it. `None` between runs.
     deadline: Cell<Option<(Instant, &'static str)>>,
@@ -38,10 +39,10 @@ pub struct Watch {
     spent: Cell<usize>,
 }
 
-impl Watch {
+impl Watchdog {
     /// Scripts stop soon after `kill` is raised.
-    pub fn new(kill: Arc<AtomicBool>) -> Watch {
-        Watch {
+    pub fn new(kill: Arc<AtomicBool>) -> Watchdog {
+        Watchdog {
             kill,
             deadline: Cell::new(None),
             stopping: Cell::new(None),
@@ -51,15 +52,15 @@ impl Watch {
         }
     }
 
-    /// Starts a run, which fails with `late` after `until`.
-    pub fn start(&self, until: Instant, late: &'static str) {
+    /// Starts a run, which fails with the message `timeout_error` after `until`.
+    pub fn start(&self, until: Instant, timeout_error: &'static str) {
         self.finish();
-        self.deadline.set(Some((until, late)));
+        self.deadline.set(Some((until, timeout_error)));
         self.checked_at.set(Instant::now());
     }
 
     /// Discards a kill that was meant for an earlier run.
-    pub fn clear_kill(&self) {
+    pub(crate) fn clear_kill(&self) {
         self.kill.store(false, Relaxed);
     }
 
@@ -75,7 +76,7 @@ impl Watch {
         self.interval.get()
     }
 
-    pub fn between_instructions(&self) -> Result<()> {
+    pub(crate) fn between_instructions(&self) -> Result<()> {
         let now = Instant::now();
         if now.duration_since(self.checked_at.replace(now)) > SLOW_GAP {
             self.interval.set(SLOW_INSTRUCTIONS);
@@ -84,35 +85,37 @@ impl Watch {
     }
 
     fn check(&self, now: Instant) -> Result<()> {
-        let why = match (self.stopping.get(), self.deadline.get()) {
-            (Some(why), _) => why,
+        let reason = match (self.stopping.get(), self.deadline.get()) {
+            (Some(reason), _) => reason,
             (_, Some(_)) if self.kill.load(Relaxed) => KILLED,
-            (_, Some((until, late))) if now >= until => late,
+            (_, Some((until, timeout_error))) if now >= until => timeout_error,
             _ => return Ok(()),
         };
-        self.stopping.set(Some(why));
+        self.stopping.set(Some(reason));
         // If the script catches the error, its next instruction raises it again.
         self.interval.set(1);
-        Err(error::table(why))
+        Err(error::table(reason))
     }
 }
 
 /// Reports work on `steps` bytes or items. Fails if the script must stop.
 #[inline]
 pub fn spend(lua: &Lua, steps: usize) -> Result<()> {
-    let watch = &lua.context().watch;
-    watch.spent.set(watch.spent.get().saturating_add(steps));
-    if watch.spent.get() < STEPS {
+    let watchdog = &lua.context().watchdog;
+    watchdog
+        .spent
+        .set(watchdog.spent.get().saturating_add(steps));
+    if watchdog.spent.get() < STEPS {
         return Ok(());
     }
-    watch.spent.set(0);
-    watch.check(Instant::now())
+    watchdog.spent.set(0);
+    watchdog.check(Instant::now())
 }
 
-/// Fails if a library may not make a string of that many bytes.
+/// Fails if a library function may not create a string of this length.
 #[inline]
-pub fn may_hold(bytes: usize) -> Result<()> {
-    // The string is built outside Lua and then copied into it, where it would not fit either.
+pub(crate) fn check_string_len(bytes: usize) -> Result<()> {
+    // The string is built outside Lua's heap, so apply Lua's memory limit before building it.
     if bytes > SCRIPT_STRING_MAX || bytes > STEP && bytes > memory::limit(0) {
         return Err(error::out_of_memory());
     }

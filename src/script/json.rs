@@ -13,7 +13,7 @@ const DEPTH_MAX: i64 = 1000;
 const INT_MAX: i64 = i32::MAX as i64;
 const SWITCH: &[&str] = &["off", "on"];
 
-/// A setting's index in the upvalue, and its default. A word is stored as its position in a list.
+/// A setting's index in the upvalue, and its default. A keyword value is stored as its list index.
 #[derive(Clone, Copy)]
 struct Setting(i64, i64);
 
@@ -23,7 +23,7 @@ const SPARSE_SAFE: Setting = Setting(3, 10);
 const ENCODE_DEPTH: Setting = Setting(4, 1000);
 const DECODE_DEPTH: Setting = Setting(5, 1000);
 const PRECISION: Setting = Setting(6, 14);
-/// Has no effect.
+/// Accepted for compatibility, but has no effect.
 const KEEP_BUFFER: Setting = Setting(7, 1);
 const ENCODE_INVALID: Setting = Setting(8, 0);
 const DECODE_INVALID: Setting = Setting(9, 1);
@@ -33,32 +33,32 @@ const FUNCTIONS: &[(&str, Native)] = &[
     ("decode", |lua| decode::decode(one_argument(lua)?)),
     ("new", push_library),
     ("encode_keep_buffer", |lua| {
-        KEEP_BUFFER.word(at_most(lua, 1)?, SWITCH)
+        KEEP_BUFFER.configure_keyword(at_most(lua, 1)?, SWITCH)
     }),
     ("encode_invalid_numbers", |lua| {
-        ENCODE_INVALID.word(at_most(lua, 1)?, &["off", "on", "null"])
+        ENCODE_INVALID.configure_keyword(at_most(lua, 1)?, &["off", "on", "null"])
     }),
     ("decode_invalid_numbers", |lua| {
-        DECODE_INVALID.word(at_most(lua, 1)?, SWITCH)
+        DECODE_INVALID.configure_keyword(at_most(lua, 1)?, SWITCH)
     }),
     ("encode_max_depth", |lua| {
-        ENCODE_DEPTH.integer(at_most(lua, 1)?, 0, (1, INT_MAX))
+        ENCODE_DEPTH.configure_integer(at_most(lua, 1)?, 0, (1, INT_MAX))
     }),
     ("decode_max_depth", |lua| {
-        DECODE_DEPTH.integer(at_most(lua, 1)?, 0, (1, INT_MAX))
+        DECODE_DEPTH.configure_integer(at_most(lua, 1)?, 0, (1, INT_MAX))
     }),
     ("encode_number_precision", |lua| {
-        PRECISION.integer(at_most(lua, 1)?, 0, (1, 14))
+        PRECISION.configure_integer(at_most(lua, 1)?, 0, (1, 14))
     }),
     ("encode_sparse_array", |lua| {
-        SPARSE_CONVERT.word(at_most(lua, 3)?, SWITCH)?;
-        SPARSE_RATIO.integer(lua, 1, (0, INT_MAX))?;
-        SPARSE_SAFE.integer(lua, 2, (0, INT_MAX))
+        SPARSE_CONVERT.configure_keyword(at_most(lua, 3)?, SWITCH)?;
+        SPARSE_RATIO.configure_integer(lua, 1, (0, INT_MAX))?;
+        SPARSE_SAFE.configure_integer(lua, 2, (0, INT_MAX))
     }),
 ];
 
 /// Pushes a table `cjson` with settings of its own.
-pub fn push_library(lua: &Lua) -> Result<()> {
+pub(crate) fn push_library(lua: &Lua) -> Result<()> {
     lua.with_new_table(|settings| {
         lua.push_record("null", || lua.push_null())?;
         lua.set_strings(&[("_NAME", "cjson"), ("_VERSION", "2.1.0")])?;
@@ -73,9 +73,9 @@ fn one_argument(lua: &Lua) -> Result<&Lua> {
     Ok(lua)
 }
 
-fn at_most(lua: &Lua, most: usize) -> Result<&Lua> {
-    if lua.count() > most {
-        return Err(error::argument(lua, most + 1, "found too many arguments"));
+fn at_most(lua: &Lua, max: usize) -> Result<&Lua> {
+    if lua.count() > max {
+        return Err(error::argument(lua, max + 1, "found too many arguments"));
     }
     Ok(lua)
 }
@@ -91,19 +91,20 @@ impl Setting {
         lua.upvalue().set_index(self.0)
     }
 
-    /// Sets it to an argument, unless that is nil, and pushes its value.
-    fn integer(self, lua: &Lua, at: usize, (min, max): (i64, i64)) -> Result<()> {
+    /// Updates an integer setting from argument `at`, unless that is nil, and pushes the result.
+    fn configure_integer(self, lua: &Lua, at: usize, (min, max): (i64, i64)) -> Result<()> {
         let value = lua.integer_or(at, self.get(lua)?)?;
         if !(min..=max).contains(&value) {
-            let why = format!("expected integer between {min} and {max}");
-            return Err(error::argument(lua, 1, &why));
+            let reason = format!("expected integer between {min} and {max}");
+            return Err(error::argument(lua, 1, &reason));
         }
         self.set(lua, value)?;
         lua.push_number(value as f64)
     }
 
-    /// Likewise for one of `words`. Booleans stand for the first two.
-    fn word(self, lua: &Lua, words: &[&str]) -> Result<()> {
+    /// Like `configure_integer`, for a setting that is one of `words`. `false` and `true` select
+    /// the first two.
+    fn configure_keyword(self, lua: &Lua, words: &[&str]) -> Result<()> {
         let value = match lua.argument(0) {
             Value::Nil => self.get(lua)? as usize,
             Value::Boolean(on) => on.into(),
@@ -114,6 +115,7 @@ impl Setting {
                 known.ok_or_else(|| error::argument(lua, 1, &format!("invalid option '{word}'")))?
             }
         };
+
         self.set(lua, value as i64)?;
         match value {
             0 | 1 => lua.push_boolean(value == 1),

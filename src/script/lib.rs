@@ -6,6 +6,8 @@
 
 mod api;
 mod bits;
+#[doc(hidden)]
+pub mod compat;
 mod context;
 mod convert;
 mod error;
@@ -30,11 +32,11 @@ pub use flags::ScriptFlags;
 pub use library::{BAD_NAME, Registered, is_name};
 pub use vm::{Ended, Run, Script, Vm, collect_garbage, compiled_bytes, sha1_hex};
 
-/// What `redis.call` and `redis.acl_check_cmd` reach.
+/// The server side of `redis.call` and `redis.acl_check_cmd`.
 pub trait Host {
     /// Runs a command and puts its whole reply, in RESP2 or RESP3, into `reply`, which is empty.
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>);
 
-    /// Whether the client may run the command; `None`: there is no such command.
+    /// Whether the client's ACL allows the command, or `None` if the command is unknown.
     fn may(&mut self, args: &[&[u8]]) -> Option<bool>;
 }

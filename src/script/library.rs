@@ -1,4 +1,4 @@
-//! Libraries of functions: `redis.register_function`, and what a library registered.
+//! `redis.register_function`, by which a library declares its functions.
 
 use crate::ScriptFlags;
 use crate::error::{self, Result};
@@ -11,50 +11,54 @@ use crate::vm::Script;
 pub struct Registered {
     pub name: Vec<u8>,
     pub description: Option<Vec<u8>>,
+    /// The flags that the function declared.
     pub marks: ScriptFlags,
     pub callback: Script,
 }
 
-/// What a name of a library or function that cannot be one is answered with.
+/// The error message for an invalid library or function name.
 pub const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-/// Whether a library or function may have that name.
+/// Whether `name` is valid for a library or function.
 pub fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|b| b.is_ascii_alphanumeric() || *b == b'_')
 }
 
-/// `redis.register_function`, which adds to what the library that is being loaded has registered.
+/// `redis.register_function`, which adds a function to the library that is being loaded.
 pub fn register_function(lua: &Lua) -> Result<()> {
     let mut loading = lua.context().loading.borrow_mut();
-    let Some(known) = &mut *loading else {
+    let Some(functions) = &mut *loading else {
         return Err(error::table(
             "redis.register_function can only be called on FUNCTION LOAD command",
         ));
     };
+
     let new = match lua.count() {
-        1 => named(lua, lua.argument(0))?,
-        2 => positional(lua, lua.argument(0), lua.argument(1))?,
+        1 => parse_named_arguments(lua, lua.argument(0))?,
+        2 => parse_positional_arguments(lua, lua.argument(0), lua.argument(1))?,
         _ => {
             return Err(error::table(
                 "wrong number of arguments to redis.register_function",
             ));
         }
     };
+
     if !is_name(&new.name) {
         return Err(error::table(BAD_NAME));
     }
-    if known.iter().any(|f| f.name == new.name) {
+    if functions.iter().any(|f| f.name == new.name) {
         return Err(error::table("Function already exists in the library"));
     }
-    if known.len() >= LIBRARY_FUNCTIONS_MAX {
+    if functions.len() >= LIBRARY_FUNCTIONS_MAX {
         return Err(error::table("too many functions in the library"));
     }
-    known.push(new);
+
+    functions.push(new);
     Ok(())
 }
 
-fn string(value: Value<'_>, otherwise: &str) -> Result<Vec<u8>> {
-    let text = value.to_text().ok_or_else(|| error::table(otherwise))?;
+fn string(value: Value<'_>, message: &str) -> Result<Vec<u8>> {
+    let text = value.to_text().ok_or_else(|| error::table(message))?;
     Ok(text.into_owned())
 }
 
@@ -63,7 +67,11 @@ fn script(lua: &Lua, function: Function<'_>) -> Result<Script> {
     Script::pop(lua)
 }
 
-fn positional(lua: &Lua, name: Value<'_>, callback: Value<'_>) -> Result<Registered> {
+fn parse_positional_arguments(
+    lua: &Lua,
+    name: Value<'_>,
+    callback: Value<'_>,
+) -> Result<Registered> {
     let name = string(
         name,
         "first argument to redis.register_function must be a string",
@@ -81,30 +89,31 @@ fn positional(lua: &Lua, name: Value<'_>, callback: Value<'_>) -> Result<Registe
     })
 }
 
-fn named(lua: &Lua, table: Value<'_>) -> Result<Registered> {
+fn parse_named_arguments(lua: &Lua, table: Value<'_>) -> Result<Registered> {
     let Value::Table(table) = table else {
         return Err(error::table(
             "calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).",
         ));
     };
+
     let mut name = None;
     let mut description = None;
     let mut callback = None;
-    let mut marks = ScriptFlags::default();
+    let mut flags = ScriptFlags::default();
     table.all(|key, value| {
         let key = string(key,
             "named argument key given to redis.register_function is not a string",
         )?;
         match &key.to_ascii_lowercase()[..] {
             b"function_name" => {
-                let wrong =
+                let message =
                     "function_name argument given to redis.register_function must be a string";
-                name = Some(string(value, wrong)?);
+                name = Some(string(value, message)?);
             }
             b"description" => {
-                let wrong =
+                let message =
                     "description argument given to redis.register_function must be a string";
-                description = Some(string(value, wrong)?);
+                description = Some(string(value, message)?);
             }
             b"callback" => {
                 let Value::Function(f) = value else {
@@ -115,12 +124,12 @@ fn named(lua: &Lua, table: Value<'_>) -> Result<Registered> {
                 callback = Some(script(lua, f)?);
             }
             b"flags" => {
-                let Value::Table(flags) = value else {
+                let Value::Table(names) = value else {
                     return Err(error::table(
                         "flags argument to redis.register_function must be a table representing function flags",
                     ));
                 };
-                marks = marks_of(flags)?;
+                flags = parse_flags(names)?;
             }
             _ => {
                 return Err(error::table(
@@ -130,6 +139,7 @@ fn named(lua: &Lua, table: Value<'_>) -> Result<Registered> {
         }
         Ok(true)
     })?;
+
     let name = name
         .ok_or_else(|| error::table("redis.register_function must get a function name argument"))?;
     let callback = callback
@@ -137,22 +147,22 @@ fn named(lua: &Lua, table: Value<'_>) -> Result<Registered> {
     Ok(Registered {
         name,
         description,
-        marks,
+        marks: flags,
         callback,
     })
 }
 
-fn marks_of(flags: Table<'_>) -> Result<ScriptFlags> {
-    let mut marks = ScriptFlags::default();
+fn parse_flags(names: Table<'_>) -> Result<ScriptFlags> {
+    let mut flags = ScriptFlags::default();
     let mut at = 1;
-    while flags.index(at, |flag| match flag {
+    while names.index(at, |flag| match flag {
         Value::Nil => Ok(false),
-        Value::String(name) if marks.add(&String::from_utf8_lossy(name).to_ascii_lowercase()) => {
+        Value::String(name) if flags.add(&String::from_utf8_lossy(name).to_ascii_lowercase()) => {
             Ok(true)
         }
         _ => Err(error::table("unknown flag given")),
     })? {
         at += 1;
     }
-    Ok(marks)
+    Ok(flags)
 }

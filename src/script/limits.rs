@@ -1,8 +1,6 @@
 //! The limits of this crate, each with what happens when it is reached.
 
-/// Unused, because every allocation respects `SCRIPT_MEMORY_MAX`. Kept for programs that name it.
-pub const SCRIPT_UNBOUNDED_MAX: usize = 256 * 1024;
-/// The longest string that a function of Lua's libraries makes in one call, bytes. Beyond: "not
+/// The maximum length of a string that one library function call creates. Beyond: "not
 /// enough memory".
 pub const SCRIPT_STRING_MAX: usize = 64 * 1024 * 1024;
 /// The nesting depth of repetitions and captures in a Lua pattern. Beyond: "pattern too complex".

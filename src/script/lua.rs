@@ -38,25 +38,26 @@ use crate::error::{self, Result};
 pub use stack::{Function, Lua, Table, Value};
 
 /// A function that scripts can call. Its results are the values that it leaves on the stack.
-pub type Native = fn(&Lua) -> Result<()>;
+pub(crate) type Native = fn(&Lua) -> Result<()>;
 
 /// The alignment of Lua's widest types: pointers and doubles.
 const ALIGN: usize = 8;
-/// Messages that Lua creates outside any protected call. While they exist, it allocates nothing for
-/// them.
+/// Error messages that Lua creates outside any protected call. Keeping them interned ensures that
+/// this needs no allocation.
 const PINNED_MESSAGES: [&CStr; 3] = [
     c"error in error handling",
     c"C stack overflow",
     c"cannot resume non-suspended coroutine",
 ];
 
-/// What the callbacks of one state share. They find it as the allocator's user data.
+/// State shared by all callbacks of one VM, which find it through the allocator's user data.
 struct Shared {
     used: Cell<usize>,
-    /// All growth so far, wrapping.
+    /// A wrapping total of all bytes ever allocated.
     allocated: Cell<usize>,
     limit: Cell<usize>,
-    /// Whether the allocator may refuse: the nearest Rust frame is behind a protected call.
+    /// Whether the allocator may fail, because a protected call will catch the error before it
+    /// reaches a Rust frame.
     protected: Cell<bool>,
     /// The registry index of [`run_operation`].
     operation: Cell<c_int>,
@@ -69,7 +70,7 @@ struct Shared {
 }
 
 /// Keeps a Lua value alive. After it is dropped, [`State::release`] frees the value.
-pub struct Reference {
+pub(crate) struct Reference {
     index: c_int,
     dropped: Arc<Mutex<Vec<c_int>>>,
 }
@@ -103,12 +104,14 @@ impl State {
             dropped: Arc::default(),
             context,
         })));
+
         let libraries: [ffi::lua_CFunction; 4] = [
             ffi::luaopen_base,
             ffi::luaopen_string,
             ffi::luaopen_table,
             ffi::luaopen_math,
         ];
+
         // SAFETY: `shared` outlives the state. These calls can fail only for lack of memory, which
         // the allocator does not report here. Each step uses one stack slot.
         unsafe {
@@ -117,13 +120,16 @@ impl State {
                 ffi::lua_pushcfunction(main, open);
                 ffi::lua_call(main, 0, 0);
             }
+
             // The only source of userdata; see rule 2.
             ffi::lua_pushnil(main);
             ffi::lua_setglobal(main, c"newproxy".as_ptr());
+
             for message in PINNED_MESSAGES {
                 ffi::lua_pushliteral(main, message);
                 ffi::luaL_ref(main, ffi::LUA_REGISTRYINDEX);
             }
+
             ffi::lua_pushcfunction(main, run_operation);
             let operation = ffi::luaL_ref(main, ffi::LUA_REGISTRYINDEX);
             shared.as_ref().operation.set(operation);
@@ -132,7 +138,7 @@ impl State {
     }
 
     fn shared(&self) -> &Shared {
-        // SAFETY: it lives until `drop`, and is never borrowed mutably.
+        // SAFETY: `Shared` lives until `drop`, and is never borrowed mutably.
         unsafe { self.shared.as_ref() }
     }
 
@@ -150,7 +156,7 @@ impl State {
         self.shared().allocated.get()
     }
 
-    pub fn set_memory_limit(&mut self, bytes: usize) {
+    pub(crate) fn set_memory_limit(&mut self, bytes: usize) {
         self.shared().limit.set(bytes);
     }
 
@@ -162,12 +168,14 @@ impl State {
         shared.host.set(host.map(|host| unsafe {
             std::mem::transmute::<NonNull<dyn Host + '_>, NonNull<dyn Host>>(NonNull::from(host))
         }));
+
         // SAFETY: `&mut self` proves that no Lua code runs and that no slot is borrowed.
         let lua = unsafe {
             ffi::lua_settop(self.main, 0);
-            set_hook(self.main, shared.context.watch.interval());
+            set_hook(self.main, shared.context.watchdog.interval());
             Lua::new(self.main, false)
         };
+
         let result = f(&lua);
         lua.clear();
         if let Some(panic) = shared.panic.take() {
@@ -192,7 +200,8 @@ impl State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        // SAFETY: both were created in `new`. Closing the state is the last use of the allocator.
+        // SAFETY: both pointers come from `new`. Closing the state is the last use of the
+        // allocator.
         unsafe {
             ffi::lua_close(self.main);
             drop(Box::from_raw(self.shared.as_ptr()));
@@ -213,10 +222,12 @@ unsafe extern "C" fn allocate(
     if new > old && used > shared.limit.get() && shared.protected.get() {
         return ptr::null_mut();
     }
+
     shared.used.set(used);
     shared
         .allocated
         .update(|sum| sum.wrapping_add(new.saturating_sub(old)));
+
     let Ok(layout) = Layout::from_size_align(new, ALIGN) else {
         alloc::handle_alloc_error(Layout::new::<u8>());
     };
@@ -245,12 +256,14 @@ unsafe extern "C" fn allocate(
 fn call_rust(lua: &Lua, f: Native) -> Option<c_int> {
     let shared = lua.shared();
     shared.protected.set(false);
+
     // A script can catch the error that stands for a panic, but must not reach the host again.
     let has_panicked = shared.panic.borrow().is_some();
     let run = || match f(lua) {
         Ok(()) => Ok(Some(lua.pushed() as c_int)),
         Err(raised) => error::push(lua, &raised).map(|()| None),
     };
+
     let outcome = match (!has_panicked).then(|| catch_unwind(AssertUnwindSafe(run))) {
         Some(Ok(Ok(results))) if results.is_some() || lua.pushed() > 0 => results,
         failed => {
@@ -261,6 +274,7 @@ fn call_rust(lua: &Lua, f: Native) -> Option<c_int> {
             None
         }
     };
+
     shared.protected.set(true);
     outcome
 }
@@ -279,7 +293,7 @@ unsafe extern "C-unwind" fn run_native(state: *mut lua_State) -> c_int {
     }
 }
 
-/// An operation of the C API that may throw, and therefore must own nothing.
+/// An operation of the C API that may throw, and therefore must own no value with a destructor.
 type Operation<'a> = &'a dyn Fn(*mut lua_State);
 
 /// The C function that runs an [`Operation`] inside a protected call.
@@ -304,8 +318,8 @@ unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) 
     // SAFETY: a hook has as many free slots as a C function, and may throw as in `run_native`.
     unsafe {
         let lua = Lua::new(state, false);
-        let outcome = call_rust(&lua, |lua| lua.context().watch.between_instructions());
-        set_hook(state, lua.context().watch.interval());
+        let outcome = call_rust(&lua, |lua| lua.context().watchdog.between_instructions());
+        set_hook(state, lua.context().watchdog.interval());
         if outcome.is_none() {
             ffi::lua_error(state);
         }

@@ -10,7 +10,8 @@ const ALLOWANCE_MIN: usize = 8 * 1024 * 1024;
 
 /// The limit for a script that is about to run in a VM of `used` bytes.
 pub fn limit(used: usize) -> usize {
-    // Lua does not count size classes, nor the old block while a table is moved.
+    // Leave a margin, because Lua counts neither allocator rounding nor the old block of a table
+    // that is being resized.
     let allowance = (memory::recently_free() / 3 * 2).max(ALLOWANCE_MIN);
     SCRIPT_MEMORY_MAX.min(used.saturating_add(allowance))
 }
@@ -19,7 +20,7 @@ pub fn limit(used: usize) -> usize {
 ///
 /// A collection takes time in proportion to `live`. It therefore waits for a proportional amount of
 /// garbage, however little memory is free, so that each script pays only for what it allocated.
-pub fn needs_collection(live: usize, used: usize, limit: usize) -> bool {
+pub(crate) fn needs_collection(live: usize, used: usize, limit: usize) -> bool {
     let tolerated = (limit.saturating_sub(live) / 2).max(live / 2);
     let near_maximum = SCRIPT_MEMORY_MAX.saturating_sub(live) / 2;
     used.saturating_sub(live)
@@ -29,7 +30,7 @@ pub fn needs_collection(live: usize, used: usize, limit: usize) -> bool {
 }
 
 /// Lets the next script use the `freed` bytes of a garbage collection.
-pub fn collected(freed: usize, limit: usize) {
+pub(crate) fn release_freed(freed: usize, limit: usize) {
     if limit < SCRIPT_MEMORY_MAX && freed > 2 * ALLOWANCE_MIN {
         let _ = memory::purge();
         memory::relieve();

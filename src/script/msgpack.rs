@@ -1,13 +1,13 @@
 //! The library `cmsgpack`: MessagePack as lua-cmsgpack 0.4 reads and writes it.
 
 use crate::error::{self, Result};
-use crate::interrupt::{may_hold, spend};
+use crate::interrupt::{check_string_len, spend};
 use crate::lua::{Lua, Native, Table, Value};
 use crate::values::integer;
 
 /// Tables nested deeper are packed as nil.
 const NESTING_MAX: usize = 16;
-/// How deep packed data may nest. Beyond: "reached lua stack limit".
+/// The maximum nesting depth when unpacking. Beyond: "reached lua stack limit".
 const UNPACK_DEPTH_MAX: usize = 200;
 
 const FUNCTIONS: &[(&str, Native)] = &[
@@ -20,7 +20,7 @@ const FUNCTIONS: &[(&str, Native)] = &[
 ];
 
 /// Pushes the table `cmsgpack`.
-pub fn push_library(lua: &Lua) -> Result<()> {
+pub(crate) fn push_library(lua: &Lua) -> Result<()> {
     lua.push_library(FUNCTIONS)?;
     lua.set_strings(&[
         ("_NAME", "cmsgpack"),
@@ -37,8 +37,8 @@ fn pack_arguments(lua: &Lua) -> Result<()> {
     lua.push_written(|out| (0..lua.count()).try_for_each(|at| pack(lua, lua.argument(at), out, 0)))
 }
 
-/// Pushes the next offset and up to `limit` values. If both numbers are 0, it pushes all values and
-/// no offset.
+/// Pushes the next offset and up to `limit` values. If `limit` and `offset` are both 0, pushes all
+/// values and no offset.
 fn unpack(lua: &Lua, limit: i64, offset: i64) -> Result<()> {
     let bytes = &*lua.string(0)?;
     let length = bytes.len();
@@ -52,15 +52,17 @@ fn unpack(lua: &Lua, limit: i64, offset: i64) -> Result<()> {
         let text = format!("Start offset {offset} greater than input length {length}.");
         return Err(error::text(lua, text));
     }
+
     let mut reader = Reader { lua, bytes, at };
     let all = limit == 0 && offset == 0;
     while reader.at < length && (all || (lua.pushed() as i64) < limit) {
         if lua.reserve(1).is_err() {
-            let why = "too many return values at once; use unpack_one or unpack_limit instead.";
-            return Err(error::text(lua, format!("stack overflow ({why})")));
+            let reason = "too many return values at once; use unpack_one or unpack_limit instead.";
+            return Err(error::text(lua, format!("stack overflow ({reason})")));
         }
         reader.value(0)?;
     }
+
     if !all {
         let is_done = reader.at == length;
         lua.push_number(if is_done { -1.0 } else { reader.at as f64 })?;
@@ -69,17 +71,18 @@ fn unpack(lua: &Lua, limit: i64, offset: i64) -> Result<()> {
     Ok(())
 }
 
-/// A length with the shortest of the headers that can hold it: fix (up to `fix_max`), 8 bits where there is such, 16, 32.
-fn header(out: &mut Vec<u8>, length: usize, fix: (u8, usize), eight: Option<u8>, sixteen: u8) {
+/// Writes a length with the shortest header that fits. `fix` is the tag and maximum length of the
+/// one-byte form. The 32-bit form's tag follows `tag16`.
+fn write_header(out: &mut Vec<u8>, length: usize, fix: (u8, usize), tag8: Option<u8>, tag16: u8) {
     if length <= fix.1 {
         out.push(fix.0 | length as u8);
-    } else if let (Some(kind), true) = (eight, length <= 0xFF) {
+    } else if let (Some(kind), true) = (tag8, length <= 0xFF) {
         out.extend_from_slice(&[kind, length as u8]);
     } else if length <= 0xFFFF {
-        out.push(sixteen);
+        out.push(tag16);
         out.extend_from_slice(&(length as u16).to_be_bytes());
     } else {
-        out.push(sixteen + 1);
+        out.push(tag16 + 1);
         out.extend_from_slice(&(length as u32).to_be_bytes());
     }
 }
@@ -129,15 +132,16 @@ fn pack_number(n: f64, out: &mut Vec<u8>) {
 }
 
 fn pack(lua: &Lua, value: Value<'_>, out: &mut Vec<u8>, level: usize) -> Result<()> {
-    // A table can contain itself many times.
-    may_hold(out.len())?;
+    // Check the limits for every value, because shared or cyclic tables can expand enormously.
+    check_string_len(out.len())?;
     spend(lua, 1)?;
+
     match value {
         Value::Boolean(b) => out.push(if b { 0xc3 } else { 0xc2 }),
         Value::Number(n) => pack_number(n, out),
         Value::String(text) => {
             spend(lua, text.len())?;
-            header(out, text.len(), (0xa0, 31), Some(0xd9), 0xda);
+            write_header(out, text.len(), (0xa0, 31), Some(0xd9), 0xda);
             out.extend_from_slice(text);
         }
         Value::Table(table) if level < NESTING_MAX => pack_table(lua, table, out, level + 1)?,
@@ -147,7 +151,7 @@ fn pack(lua: &Lua, value: Value<'_>, out: &mut Vec<u8>, level: usize) -> Result<
 }
 
 fn pack_table(lua: &Lua, table: Table<'_>, out: &mut Vec<u8>, level: usize) -> Result<()> {
-    // An array has the keys 1 to its count, and no other.
+    // A table is an array if its keys are exactly 1 to `count`.
     let mut count = 0;
     let mut max = 0;
     table.all(|key, _| {
@@ -159,11 +163,13 @@ fn pack_table(lua: &Lua, table: Table<'_>, out: &mut Vec<u8>, level: usize) -> R
         count += 1;
         spend(lua, 1).map(|()| true)
     })?;
+
     if max == count as i64 {
-        header(out, count, (0x90, 15), None, 0xdc);
+        write_header(out, count, (0x90, 15), None, 0xdc);
         return (1..=max).try_for_each(|i| table.index(i, |item| pack(lua, item, out, level)));
     }
-    header(out, count, (0x80, 15), None, 0xde);
+
+    write_header(out, count, (0x80, 15), None, 0xde);
     table.all(|key, value| {
         pack(lua, key, out, level)?;
         pack(lua, value, out, level).map(|()| true)
@@ -206,6 +212,7 @@ impl Reader<'_> {
         let lua = self.lua;
         spend(lua, 1)?;
         let number = |n: f64| lua.push_number(n);
+
         let kind = self.take(1)?[0];
         match kind {
             0x00..=0x7f => number(f64::from(kind)),
@@ -218,7 +225,7 @@ impl Reader<'_> {
             0xc3 => lua.push_boolean(true),
             0xca => number(f64::from(f32::from_bits(self.uint(4)? as u32))),
             0xcb => number(f64::from_bits(self.uint(8)?)),
-            // The largest are negative to Redis, too.
+            // As in Redis, values above `i64::MAX` wrap to negative numbers.
             0xcc..=0xcf => number(self.uint(1 << (kind - 0xcc))? as i64 as f64),
             0xd0 => number(f64::from(self.uint(1)? as i8)),
             0xd1 => number(f64::from(self.uint(2)? as i16)),
@@ -254,7 +261,7 @@ impl Reader<'_> {
     }
 
     fn map(&mut self, n: usize, depth: usize) -> Result<()> {
-        // Sizing the table here would give its keys another order than in Redis.
+        // Presizing the table would make its iteration order differ from Redis's.
         self.lua.push_table(0, 0)?;
         (0..n).try_for_each(|_| {
             self.value(depth + 1)?;

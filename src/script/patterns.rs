@@ -2,6 +2,8 @@
 //!
 //! Invariant: backtracking checks the script's deadline, and recursion is bounded. Lua's own
 //! matcher could run forever in C or overflow the thread's stack.
+//!
+//! As in Lua's `lstrlib.c`, `s` is an index into the text and `p` an index into the pattern.
 
 use smallvec::SmallVec;
 
@@ -10,9 +12,9 @@ use crate::interrupt::spend;
 use crate::limits::SCRIPT_PATTERN_DEPTH_MAX;
 use crate::lua::{Lua, Value};
 
-/// Parts of a match that a pattern may capture.
+/// The maximum number of captures in a pattern.
 const CAPTURES_MAX: usize = 32;
-/// Steps between two looks at the script's time.
+/// The number of matching steps that are reported to the deadline check at a time.
 const DEADLINE_CHECK_STEPS: usize = 4096;
 
 #[derive(Clone, Copy)]
@@ -24,13 +26,13 @@ struct Capture {
 #[derive(Clone, Copy)]
 enum End {
     Open,
-    /// `()`: its place alone is wanted.
+    /// `()`, which captures a position instead of text.
     Position,
     At(usize),
 }
 
-/// A pattern at work on a text.
-pub struct Matcher<'a> {
+/// The state of matching one pattern against one text.
+pub(crate) struct Matcher<'a> {
     lua: &'a Lua,
     text: &'a [u8],
     pattern: &'a [u8],
@@ -39,10 +41,11 @@ pub struct Matcher<'a> {
     steps: usize,
 }
 
-type Found = Result<Option<usize>>;
+/// The end of the match in the text, if there is one.
+type MatchEnd = Result<Option<usize>>;
 
 impl<'a> Matcher<'a> {
-    /// A pattern without its anchor; as in C it ends at its first zero byte.
+    /// `pattern` must not include the leading `^`. As in Lua 5.1, it ends at its first NUL.
     pub fn new(lua: &'a Lua, text: &'a [u8], pattern: &'a [u8]) -> Self {
         let end = pattern.iter().position(|&b| b == 0);
         Matcher {
@@ -55,11 +58,11 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Where the match ends that begins at `from`.
+    /// Matches the pattern starting exactly at `from`.
     ///
     /// # Errors
-    /// The pattern is malformed or too deep, or the script is to end.
-    fn at(&mut self, from: usize) -> Found {
+    /// Fails if the pattern is malformed or too complex, or the script is interrupted.
+    fn match_at(&mut self, from: usize) -> MatchEnd {
         self.captures.clear();
         self.depth = 0;
         self.run(from, 0)
@@ -70,9 +73,9 @@ impl<'a> Matcher<'a> {
         // Most positions fail at the first item, which is cheap to test alone.
         let first = if anchor { None } else { self.required_item() };
         for at in from..self.text.len() + 1 {
-            if first.is_some_and(|(p, end)| !self.single(at, p, end)) {
+            if first.is_some_and(|(p, end)| !self.matches_item(at, p, end)) {
                 self.step()?;
-            } else if let Some(end) = self.at(at)? {
+            } else if let Some(end) = self.match_at(at)? {
                 return Ok(Some((at, end)));
             } else if anchor {
                 break;
@@ -93,15 +96,15 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Pushes the captures and returns their number. A pattern without any captures `whole`, if
-    /// that is given.
-    pub fn push_captures(&self, whole: Option<(usize, usize)>) -> Result<usize> {
+    /// Pushes the captures and returns their number. If the pattern has none, pushes the `whole`
+    /// match instead, if that is given.
+    pub(crate) fn push_captures(&self, whole: Option<(usize, usize)>) -> Result<usize> {
         let count = self.captures.len().max(whole.is_some().into());
         (0..count).try_for_each(|i| self.push_capture(i, whole.unwrap_or_default()))?;
         Ok(count)
     }
 
-    pub fn push_capture(&self, i: usize, whole: (usize, usize)) -> Result<()> {
+    pub(crate) fn push_capture(&self, i: usize, whole: (usize, usize)) -> Result<()> {
         match self.capture(i, whole)? {
             Value::Number(position) => self.lua.push_number(position),
             text => self.lua.push_string(text.as_bytes().unwrap_or_default()),
@@ -109,7 +112,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// One capture of the match `whole`: a string or a position.
-    pub fn capture(&self, i: usize, whole: (usize, usize)) -> Result<Value<'a>> {
+    pub(crate) fn capture(&self, i: usize, whole: (usize, usize)) -> Result<Value<'a>> {
         let Some(&Capture { from, end }) = self.captures.get(i) else {
             return match i {
                 0 => Ok(Value::String(self.slice(whole))),
@@ -141,12 +144,12 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// The pattern's byte there; zero behind its end.
+    /// The pattern's byte at `p`, or 0 beyond its end.
     fn byte(&self, p: usize) -> u8 {
         self.pattern.get(p).copied().unwrap_or(0)
     }
 
-    /// Where the item that begins at `p` ends.
+    /// The end of the single-character item that starts at `p`.
     #[inline]
     fn item_end(&self, p: usize) -> Result<usize> {
         match self.byte(p) {
@@ -175,9 +178,9 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Whether the text's byte at `s` is of the item from `p` to `end`.
+    /// Whether the text's byte at `s` matches the pattern item `p..end`.
     #[inline]
-    fn single(&self, s: usize, p: usize, end: usize) -> bool {
+    fn matches_item(&self, s: usize, p: usize, end: usize) -> bool {
         let Some(&byte) = self.text.get(s) else {
             return false;
         };
@@ -191,60 +194,63 @@ impl<'a> Matcher<'a> {
 
     /// Whether a byte is in the set that begins at `p` and whose `]` is at `end`.
     fn in_set(&self, byte: u8, mut p: usize, end: usize) -> bool {
-        let wanted = self.byte(p + 1) != b'^';
-        if !wanted {
+        let is_positive = self.byte(p + 1) != b'^';
+        if !is_positive {
             p += 1;
         }
         p += 1;
+
         while p < end {
             if self.byte(p) == b'%' {
                 p += 1;
                 if in_class(byte, self.byte(p)) {
-                    return wanted;
+                    return is_positive;
                 }
             } else if self.byte(p + 1) == b'-' && p + 2 < end {
                 if (self.byte(p)..=self.byte(p + 2)).contains(&byte) {
-                    return wanted;
+                    return is_positive;
                 }
                 p += 2;
             } else if self.byte(p) == byte {
-                return wanted;
+                return is_positive;
             }
             p += 1;
         }
-        !wanted
+        !is_positive
     }
 
-    fn run(&mut self, s: usize, p: usize) -> Found {
+    fn run(&mut self, s: usize, p: usize) -> MatchEnd {
         if self.depth >= SCRIPT_PATTERN_DEPTH_MAX {
             return Err(self.error("pattern too complex"));
         }
         self.depth += 1;
-        let found = self.items(s, p);
+        let found = self.match_items(s, p);
         self.depth -= 1;
         found
     }
 
-    fn items(&mut self, mut s: usize, mut p: usize) -> Found {
+    fn match_items(&mut self, mut s: usize, mut p: usize) -> MatchEnd {
         loop {
             self.step()?;
             match (self.byte(p), self.byte(p + 1)) {
                 (0, _) => return Ok(Some(s)),
-                (b'(', b')') => return self.open(s, p + 2, End::Position),
-                (b'(', _) => return self.open(s, p + 1, End::Open),
-                (b')', _) => return self.close(s, p + 1),
+                (b'(', b')') => return self.start_capture(s, p + 2, End::Position),
+                (b'(', _) => return self.start_capture(s, p + 1, End::Open),
+                (b')', _) => return self.end_capture(s, p + 1),
                 (b'$', 0) => return Ok((s == self.text.len()).then_some(s)),
                 (b'%', b'b') => {
-                    let Some(end) = self.balanced(s, p + 2)? else {
+                    let Some(end) = self.match_balanced(s, p + 2)? else {
                         return Ok(None);
                     };
-                    (s, p) = (end, p + 4);
+                    s = end;
+                    p += 4;
                 }
                 (b'%', b'f') => {
                     p += 2;
                     if self.byte(p) != b'[' {
                         return Err(self.error("missing '[' after '%f' in pattern"));
                     }
+
                     let end = self.item_end(p)?;
                     let before = s.checked_sub(1).map_or(0, |at| self.text[at]);
                     let here = self.text.get(s).copied().unwrap_or(0);
@@ -254,26 +260,30 @@ impl<'a> Matcher<'a> {
                     p = end;
                 }
                 (b'%', digit @ b'0'..=b'9') => {
-                    let Some(end) = self.again(s, digit)? else {
+                    let Some(end) = self.match_back_reference(s, digit)? else {
                         return Ok(None);
                     };
-                    (s, p) = (end, p + 2);
+                    s = end;
+                    p += 2;
                 }
                 _ => {
                     let end = self.item_end(p)?;
-                    let one = self.single(s, p, end);
+                    let is_match = self.matches_item(s, p, end);
                     match self.byte(end) {
                         b'?' => {
-                            if one && let Some(found) = self.run(s + 1, end + 1)? {
+                            if is_match && let Some(found) = self.run(s + 1, end + 1)? {
                                 return Ok(Some(found));
                             }
                             p = end + 1;
                         }
-                        b'*' => return self.most(s, p, end),
-                        b'+' if one => return self.most(s + 1, p, end),
+                        b'*' => return self.match_greedy(s, p, end),
+                        b'+' if is_match => return self.match_greedy(s + 1, p, end),
                         b'+' => return Ok(None),
-                        b'-' => return self.least(s, p, end),
-                        _ if one => (s, p) = (s + 1, end),
+                        b'-' => return self.match_lazy(s, p, end),
+                        _ if is_match => {
+                            s += 1;
+                            p = end;
+                        }
                         _ => return Ok(None),
                     }
                 }
@@ -281,9 +291,9 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn most(&mut self, s: usize, p: usize, end: usize) -> Found {
+    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> MatchEnd {
         let mut last = s;
-        while self.single(last, p, end) {
+        while self.matches_item(last, p, end) {
             self.step()?;
             last += 1;
         }
@@ -295,19 +305,19 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn least(&mut self, mut s: usize, p: usize, end: usize) -> Found {
+    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> MatchEnd {
         loop {
             if let Some(found) = self.run(s, end + 1)? {
                 return Ok(Some(found));
             }
-            if !self.single(s, p, end) {
+            if !self.matches_item(s, p, end) {
                 return Ok(None);
             }
             s += 1;
         }
     }
 
-    fn open(&mut self, s: usize, p: usize, end: End) -> Found {
+    fn start_capture(&mut self, s: usize, p: usize, end: End) -> MatchEnd {
         if self.captures.len() >= CAPTURES_MAX {
             return Err(self.error("too many captures"));
         }
@@ -319,7 +329,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    fn close(&mut self, s: usize, p: usize) -> Found {
+    fn end_capture(&mut self, s: usize, p: usize) -> MatchEnd {
         let open = |c: &Capture| matches!(c.end, End::Open);
         let Some(i) = self.captures.iter().rposition(open) else {
             return Err(self.error("invalid pattern capture"));
@@ -332,14 +342,14 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
-    /// What an earlier part captured, once more.
-    fn again(&mut self, s: usize, digit: u8) -> Found {
+    /// Matches a back-reference, `%1` to `%9`.
+    fn match_back_reference(&mut self, s: usize, digit: u8) -> MatchEnd {
         let i = usize::from(digit).wrapping_sub(usize::from(b'1'));
         let length = match self.captures.get(i) {
             None | Some(Capture { end: End::Open, .. }) => {
                 return Err(self.error("invalid capture index"));
             }
-            // C takes its mark for a length that no text has.
+            // As in Lua, a reference to a position capture never matches.
             Some(Capture {
                 end: End::Position, ..
             }) => return Ok(None),
@@ -348,13 +358,14 @@ impl<'a> Matcher<'a> {
                 end: End::At(end),
             }) => end - from,
         };
+
         spend(self.lua, length / 16)?;
         let from = self.captures[i].from;
         let same = self.text[s..].starts_with(&self.text[from..from + length]);
         Ok(same.then_some(s + length))
     }
 
-    fn balanced(&mut self, s: usize, p: usize) -> Found {
+    fn match_balanced(&mut self, s: usize, p: usize) -> MatchEnd {
         let open = self.byte(p);
         let close = self.byte(p + 1);
         if open == 0 || close == 0 {
@@ -363,6 +374,7 @@ impl<'a> Matcher<'a> {
         if self.text.get(s) != Some(&open) {
             return Ok(None);
         }
+
         let mut depth = 1;
         for at in s + 1..self.text.len() {
             self.step()?;
@@ -380,7 +392,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// Whether a byte is of a class such as `%a`; the upper-case letter stands for all others.
+/// Whether a byte is in a class such as `%a`. An uppercase letter denotes the complement.
 fn in_class(byte: u8, class: u8) -> bool {
     let within = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -1,7 +1,7 @@
--- What scripts and functions see: built once per VM, from the real globals and `native` (functions written in Rust).
--- A protected table is an empty one whose metatable reads the real table and refuses writes; the real ones
--- never reach a script. Everything here works on locals alone, so that a changed environment harms nothing.
--- Scripts, functions and the code that registers functions each have globals of their own; libraries are shared.
+-- Builds the environment of scripts, once per VM, from Lua's globals and `native` (Rust functions).
+-- A protected table is an empty proxy that reads the real table and refuses writes; scripts never
+-- see the real one. This file uses only locals, so a changed environment cannot affect it. Scripts,
+-- functions and library-loading code each have their own globals, but share the libraries.
 local native, libraries, redis, load_redis = ...
 
 local error, getfenv, getmetatable, loadstring, next, pcall, rawget, rawset, select, setfenv, setmetatable, tonumber,
@@ -21,7 +21,7 @@ local shared = {
 }
 local kept = { string = string, math = math, table = table, coroutine = coroutine }
 local string_metatable = getmetatable("")
--- What the functions here have as their environment, which tells them from a script's. No script sees it.
+-- The hidden environment of the sandbox's functions, which distinguishes them from a script's.
 local own = {}
 setfenv(1, own)
 
@@ -39,7 +39,7 @@ local function nonexistent(_, name)
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end
 
--- Protected, and names that are not there are errors.
+-- Like `protect`, but reading a missing name is an error.
 local function protect_strict(t)
     return protect(setmetatable(t, { __index = nonexistent }))
 end
@@ -67,8 +67,8 @@ local function settle_handled(handler, ok, ...)
     return false, handled and result or not handled and "error in error handling" or result
 end
 
--- The handler runs when the call has been left: within it, where a script that is out of time is told so, nothing would
--- look at its time any more.
+-- Calls the handler after the stack has unwound. Lua's own xpcall would run it inside the hook that
+-- raises a timeout, where hooks are disabled and the handler could not be interrupted.
 function shared.xpcall(f, handler)
     return settle_handled(handler, pcall(f))
 end
@@ -121,7 +121,7 @@ function shared.pairs(t)
 end
 
 function shared.setfenv(f, t)
-    -- Lua takes text for a number, and -1 is its 0 below: that is the environment of all that runs here.
+    -- Lua accepts numeric strings. Level -1 would become 0 below, the whole VM's environment.
     f = tonumber(f) or f
     if type(f) == "number" and f <= 0 then
         error(READONLY, 2)
@@ -130,7 +130,7 @@ function shared.setfenv(f, t)
     if type(f) == "number" then
         f, level = f + 1, f + 2
     end
-    -- They outlive the script, as functions of C do, whose environment cannot be changed either.
+    -- Sandbox functions outlive the script, so their environment is fixed, as for C functions.
     local known, before = pcall(getfenv, level)
     if known and before == own then
         error("'setfenv' cannot change environment of given object", 2)
@@ -138,7 +138,7 @@ function shared.setfenv(f, t)
     return setfenv(f, t)
 end
 
--- The globals that lead to an environment: those of scripts, or of functions.
+-- Creates the globals that expose or assign the environment `env`.
 local function of(env)
     local globals = {}
 
@@ -197,7 +197,7 @@ local function of(env)
                 return nil, "reader function must return a string"
             end
             if #pieces == 0 and byte(piece, 1) == 27 then
-                -- A reader that never ends would else be read until memory ends.
+                -- Reject bytecode now, or an endless reader would run until memory is exhausted.
                 return load_text(piece)
             end
             pieces[#pieces + 1] = piece
@@ -239,7 +239,7 @@ local function sorted(t, order)
     expect(1, "sort", "table", t)
     if order ~= nil then
         expect(2, "sort", "function", order)
-        -- Between two functions of C nothing would look at the script's time until all is sorted.
+        -- Wrap a native comparator in Lua, so that the deadline is checked during the sort.
         return settle_sort(pcall(sort, t, is_native(order) and function(a, b)
             return order(a, b)
         end or order))
@@ -281,7 +281,7 @@ for name, library in next, libraries do
     shared[name] = protect(library)
 end
 
--- What redis.breakpoint and the like are to scripts, functions do not have.
+-- Only scripts have these members of `redis`; functions do not.
 local function_redis = copy(redis)
 function_redis.breakpoint, function_redis.debug, function_redis.replicate_commands = nil, nil, nil
 
@@ -303,7 +303,7 @@ local function_globals, function_metatable = close(function_env, function_redis)
 local load_globals = setmetatable({ redis = protect_strict(load_redis) }, { __index = nonexistent })
 load_globals.server = load_globals.redis
 
--- Gives every error that ends a script its place.
+-- Adds the source and line to an error that ends a script.
 local function handler(e)
     if type(e) ~= "table" or real[e] then
         e = { err = "ERR " .. tostring(e) }

@@ -2,11 +2,11 @@
 //! unbounded. These versions are bounded and can be interrupted.
 
 use crate::error::{self, Result};
-use crate::interrupt::{may_hold, spend};
+use crate::interrupt::{check_string_len, spend};
 use crate::lua::{Lua, Native, Value};
 use crate::patterns::Matcher;
 
-pub const FUNCTIONS: &[(&str, Native)] = &[
+pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
     ("rep", rep),
     ("gsub", gsub),
     ("gmatch", gmatch),
@@ -29,36 +29,37 @@ fn rep(lua: &Lua) -> Result<()> {
     let text = lua.string(0)?;
     let times = lua.number(1)? as usize;
     let length = text.len().saturating_mul(times);
-    may_hold(length)?;
+    check_string_len(length)?;
     spend(lua, length)?;
     lua.push_string(&text.repeat(times.min(length)))
 }
 
-/// Where a text has another, which is not a pattern.
-fn plain(lua: &Lua, text: &[u8], wanted: &[u8]) -> Result<Option<usize>> {
-    let Some((&first, rest)) = wanted.split_first() else {
+/// Finds the first occurrence of a literal substring.
+fn find_plain(lua: &Lua, text: &[u8], needle: &[u8]) -> Result<Option<usize>> {
+    let Some((&first, rest)) = needle.split_first() else {
         return Ok(Some(0));
     };
+
     let mut at = 0;
-    let mut worked = 0;
+    let mut steps = 0;
     while let Some(next) = text[at..].iter().position(|&b| b == first) {
         let found = at + next;
         if text[found + 1..].starts_with(rest) {
             return Ok(Some(found));
         }
-        // At worst all of what is wanted was compared.
-        worked += next + 1 + rest.len() / 8;
-        if worked > 4096 {
-            spend(lua, worked)?;
-            worked = 0;
+        // Charge for the worst case, in which the whole needle was compared.
+        steps += next + 1 + rest.len() / 8;
+        if steps > 4096 {
+            spend(lua, steps)?;
+            steps = 0;
         }
         at = found + 1;
     }
     Ok(None)
 }
 
-/// A pattern without the `^` that it may begin with, and whether it did.
-fn anchored(pattern: &[u8]) -> (&[u8], bool) {
+/// Strips a pattern's leading `^`, and returns whether it had one.
+fn strip_anchor(pattern: &[u8]) -> (&[u8], bool) {
     match pattern.strip_prefix(b"^") {
         Some(rest) => (rest, true),
         None => (pattern, false),
@@ -75,7 +76,8 @@ fn search(lua: &Lua, find: bool) -> Result<()> {
     let from = usize::try_from(from.saturating_sub(1))
         .unwrap_or(0)
         .min(text.len());
-    let special = || {
+
+    let has_special_characters = || {
         let mut seen = pattern.iter().take_while(|&&b| b != 0);
         seen.any(|b| b"^$*+?.([%-".contains(b))
     };
@@ -83,13 +85,15 @@ fn search(lua: &Lua, find: bool) -> Result<()> {
         lua.push_number((start + 1) as f64)?;
         lua.push_number(end as f64)
     };
-    if find && (lua.argument(3).is_true() || !special()) {
-        return match plain(lua, &text[from..], &pattern)? {
+
+    if find && (lua.argument(3).is_true() || !has_special_characters()) {
+        return match find_plain(lua, &text[from..], &pattern)? {
             None => lua.push_nil(),
             Some(at) => push_bounds(from + at, from + at + pattern.len()),
         };
     }
-    let (pattern, anchor) = anchored(&pattern);
+
+    let (pattern, anchor) = strip_anchor(&pattern);
     let mut matcher = Matcher::new(lua, &text, pattern);
     let Some(found) = matcher.search(from, anchor)? else {
         return lua.push_nil();
@@ -108,6 +112,7 @@ fn gmatch(lua: &Lua) -> Result<()> {
         lua.push_argument(at)?;
         lua.set_index(at + 1)?;
     }
+
     lua.push_native(|lua| {
         lua.upvalue().push_index(1)?;
         lua.replace(|text| {
@@ -134,26 +139,32 @@ fn gsub(lua: &Lua) -> Result<()> {
     let text = lua.string(0)?;
     let pattern = lua.string(1)?;
     let template = lua.argument(2).to_text();
-    let by = template.as_deref().map_or(lua.argument(2), Value::String);
-    let most = lua.integer_or(3, text.len() as i64 + 1)?;
-    if !matches!(by, Value::String(_) | Value::Function(_) | Value::Table(_)) {
+    let replacement = template.as_deref().map_or(lua.argument(2), Value::String);
+    let max_count = lua.integer_or(3, text.len() as i64 + 1)?;
+    if !matches!(
+        replacement,
+        Value::String(_) | Value::Function(_) | Value::Table(_)
+    ) {
         return Err(error::argument(lua, 3, "string/function/table expected"));
     }
-    let (pattern, anchor) = anchored(&pattern);
-    let most = if anchor { most.min(1) } else { most };
+
+    let (pattern, anchor) = strip_anchor(&pattern);
+    let max_count = if anchor { max_count.min(1) } else { max_count };
     let mut matcher = Matcher::new(lua, &text, pattern);
     let mut copied = 0;
     let mut from = 0;
     let mut count = 0;
+
     lua.push_written(|out| {
-        while count < most
+        while count < max_count
             && let Some((start, end)) = matcher.search(from, anchor)?
         {
             count += 1;
             out.extend_from_slice(&text[copied..start]);
-            replace(lua, &matcher, (start, end), by, out)?;
-            may_hold(out.len())?;
-            (copied, from) = (end, end.max(start + 1));
+            replace(lua, &matcher, (start, end), replacement, out)?;
+            check_string_len(out.len())?;
+            copied = end;
+            from = end.max(start + 1);
         }
         out.extend_from_slice(&text[copied..]);
         Ok(())
@@ -166,10 +177,10 @@ fn replace(
     lua: &Lua,
     matcher: &Matcher<'_>,
     whole: (usize, usize),
-    by: Value<'_>,
+    replacement: Value<'_>,
     out: &mut Vec<u8>,
 ) -> Result<()> {
-    match by {
+    match replacement {
         Value::Function(f) => {
             f.push()?;
             lua.call(matcher.push_captures(Some(whole))?)?;
@@ -179,7 +190,7 @@ fn replace(
             table.get_with_metatable()?;
         }
         template => {
-            return fill(
+            return expand_template(
                 lua,
                 matcher,
                 template.as_bytes().unwrap_or_default(),
@@ -188,6 +199,7 @@ fn replace(
             );
         }
     }
+
     lua.pop(|value| {
         let unchanged = Value::String(matcher.slice(whole));
         append(lua, if value.is_true() { value } else { unchanged }, out)
@@ -195,7 +207,7 @@ fn replace(
 }
 
 /// Appends a template of `gsub`, with `%0` to `%9` replaced.
-fn fill(
+fn expand_template(
     lua: &Lua,
     matcher: &Matcher<'_>,
     template: &[u8],
@@ -209,7 +221,7 @@ fn fill(
             out.push(byte);
             continue;
         }
-        // At the end of the template C finds its closing zero byte.
+        // A trailing `%` yields a NUL, because Lua reads the C string's terminator.
         match bytes.next().copied().unwrap_or(0) {
             b'0' => append(lua, Value::String(matcher.slice(whole)), out)?,
             digit @ b'1'..=b'9' => {
@@ -226,7 +238,7 @@ fn append(lua: &Lua, value: Value<'_>, out: &mut Vec<u8>) -> Result<()> {
         let text = format!("invalid replacement value (a {})", value.type_name());
         return Err(error::text(lua, text));
     };
-    may_hold(out.len() + text.len())?;
+    check_string_len(out.len() + text.len())?;
     out.extend_from_slice(&text);
     spend(lua, text.len())
 }

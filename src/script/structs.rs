@@ -1,15 +1,17 @@
-//! The library `struct`: packing numbers and strings into bytes by a format, as Roberto Ierusalimschy's 0.2 does.
+//! The `struct` library, which packs numbers and strings into bytes according to a format. It is
+//! compatible with version 0.2 of Roberto Ierusalimschy's library.
 
 use crate::error::{self, Result};
-use crate::interrupt::{may_hold, spend};
+use crate::interrupt::{check_string_len, spend};
 use crate::lua::{Lua, Native, Value};
 
-pub const FUNCTIONS: &[(&str, Native)] = &[("pack", pack), ("unpack", unpack), ("size", size)];
+pub(crate) const FUNCTIONS: &[(&str, Native)] =
+    &[("pack", pack), ("unpack", unpack), ("size", size)];
 
-/// The largest integer of `i` and `I`, bytes.
+/// The largest size of the formats `i` and `I`, in bytes.
 const INT_SIZE_MAX: usize = 32;
 
-/// A format that is being read.
+/// A parser for a format string.
 struct Format<'a> {
     lua: &'a Lua,
     text: &'a [u8],
@@ -36,13 +38,13 @@ impl<'a> Format<'a> {
         }
     }
 
-    fn number(&mut self, otherwise: usize) -> Result<usize> {
+    fn number(&mut self, default: usize) -> Result<usize> {
         let digits = self.text[self.at..]
             .iter()
             .take_while(|b| b.is_ascii_digit())
             .count();
         if digits == 0 {
-            return Ok(otherwise);
+            return Ok(default);
         }
         let text = std::str::from_utf8(&self.text[self.at..self.at + digits]).unwrap_or("");
         self.at += digits;
@@ -52,7 +54,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// The next item for data that are at `offset`; `None` at the end.
+    /// Parses the next item, and computes its padding at data offset `offset`.
     fn next(&mut self, offset: usize) -> Result<Option<Item>> {
         while let Some(&kind) = self.text.get(self.at) {
             self.at += 1;
@@ -91,10 +93,11 @@ impl<'a> Format<'a> {
                     continue;
                 }
                 _ => {
-                    let why = format!("invalid format option '{}'", char::from(kind));
-                    return Err(error::argument(self.lua, 1, &why));
+                    let reason = format!("invalid format option '{}'", char::from(kind));
+                    return Err(error::argument(self.lua, 1, &reason));
                 }
             };
+
             let align = if matches!(kind, b'c' | b's' | b'x') {
                 1
             } else {
@@ -105,6 +108,7 @@ impl<'a> Format<'a> {
             } else {
                 0
             };
+
             return Ok(Some(Item {
                 kind,
                 size,
@@ -114,9 +118,9 @@ impl<'a> Format<'a> {
         Ok(None)
     }
 
-    fn put(&self, out: &mut Vec<u8>, value: i64, size: usize) {
+    fn write_integer(&self, out: &mut Vec<u8>, value: i64, size: usize) {
         let little = value.to_le_bytes();
-        // Beyond eight bytes Redis has zeros, for negative numbers too.
+        // Redis pads beyond eight bytes with zeros, even for negative numbers.
         let byte = |i: usize| little.get(i).copied().unwrap_or(0);
         if self.little {
             out.extend((0..size).map(byte))
@@ -145,27 +149,30 @@ fn pack(lua: &Lua) -> Result<()> {
     let mut format = Format::new(lua, &text);
     let mut out = Vec::new();
     let mut arg = 1;
+
     while let Some(item) = format.next(out.len())? {
         out.resize(out.len() + item.padding, 0);
         if item.kind == b'x' {
             out.push(0);
             continue;
         }
+
         // Redis reports a missing argument as nil.
         if arg >= lua.count() {
             let is_text = matches!(item.kind, b'c' | b's');
-            let wanted = if is_text { "string" } else { "number" };
-            let why = format!("{wanted} expected, got nil");
-            return Err(error::argument(lua, arg + 1, &why));
+            let expected = if is_text { "string" } else { "number" };
+            let reason = format!("{expected} expected, got nil");
+            return Err(error::argument(lua, arg + 1, &reason));
         }
+
         match item.kind {
             b'f' => {
                 let bytes = (lua.number(arg)? as f32).to_be_bytes();
-                out.extend(ordered(bytes, format.little));
+                out.extend(apply_byte_order(bytes, format.little));
             }
             b'd' => {
                 let bytes = lua.number(arg)?.to_be_bytes();
-                out.extend(ordered(bytes, format.little));
+                out.extend(apply_byte_order(bytes, format.little));
             }
             b'c' | b's' => {
                 let bytes = lua.string(arg)?;
@@ -177,7 +184,7 @@ fn pack(lua: &Lua) -> Result<()> {
                 if bytes.len() < size {
                     return Err(error::argument(lua, arg + 2, "string too short"));
                 }
-                may_hold(out.len() + size)?;
+                check_string_len(out.len() + size)?;
                 spend(lua, size)?;
                 out.extend_from_slice(&bytes[..size]);
                 if item.kind == b's' {
@@ -187,7 +194,7 @@ fn pack(lua: &Lua) -> Result<()> {
             _ => {
                 let n = lua.number(arg)?;
                 let value = if n < 0.0 { n as i64 } else { n as u64 as i64 };
-                format.put(&mut out, value, item.size);
+                format.write_integer(&mut out, value, item.size);
             }
         }
         arg += 1;
@@ -195,7 +202,7 @@ fn pack(lua: &Lua) -> Result<()> {
     lua.push_string(&out)
 }
 
-fn ordered<const N: usize>(mut bytes: [u8; N], little: bool) -> [u8; N] {
+fn apply_byte_order<const N: usize>(mut bytes: [u8; N], little: bool) -> [u8; N] {
     if little {
         bytes.reverse();
     }
@@ -205,25 +212,27 @@ fn ordered<const N: usize>(mut bytes: [u8; N], little: bool) -> [u8; N] {
 fn unpack(lua: &Lua) -> Result<()> {
     let text = lua.string(0)?;
     let data = lua.string(1)?;
-    // One below zero is beyond all data.
+    // A negative offset wraps to a position beyond the end of the data.
     let start = lua.integer_or(2, 1)? as usize;
     let Some(mut at) = start.checked_sub(1) else {
-        let why = "offset must be 1 or greater";
-        return Err(error::argument(lua, 3, why));
+        let reason = "offset must be 1 or greater";
+        return Err(error::argument(lua, 3, reason));
     };
+
     let mut format = Format::new(lua, &text);
-    let short = || error::argument(lua, 2, "data string too short");
+    let too_short = || error::argument(lua, 2, "data string too short");
     while let Some(item) = format.next(at)? {
-        at = at.checked_add(item.padding).ok_or_else(short)?;
+        at = at.checked_add(item.padding).ok_or_else(too_short)?;
         let mut size = item.size;
-        let room = data
+        let remaining = data
             .len()
             .checked_sub(at)
-            .filter(|&room| size <= room)
-            .ok_or_else(short)?;
+            .filter(|&remaining| size <= remaining)
+            .ok_or_else(too_short)?;
         if lua.reserve(2).is_err() {
             return Err(error::text(lua, "stack overflow (too many results)"));
         }
+
         match item.kind {
             b'x' => {}
             b'c' => {
@@ -236,8 +245,8 @@ fn unpack(lua: &Lua) -> Result<()> {
                         Value::Number(n) => Ok(n),
                         _ => Err(no_size()),
                     })?;
-                    if !(length >= 0.0 && length <= room as f64) {
-                        return Err(short());
+                    if !(length >= 0.0 && length <= remaining as f64) {
+                        return Err(too_short());
                     }
                     size = length as usize;
                 }
@@ -255,12 +264,12 @@ fn unpack(lua: &Lua) -> Result<()> {
             b'f' => {
                 let mut four = [0; 4];
                 four.copy_from_slice(&data[at..at + 4]);
-                lua.push_number(f32::from_be_bytes(ordered(four, format.little)).into())?;
+                lua.push_number(f32::from_be_bytes(apply_byte_order(four, format.little)).into())?;
             }
             b'd' => {
                 let mut eight = [0; 8];
                 eight.copy_from_slice(&data[at..at + 8]);
-                lua.push_number(f64::from_be_bytes(ordered(eight, format.little)))?;
+                lua.push_number(f64::from_be_bytes(apply_byte_order(eight, format.little)))?;
             }
             kind => lua.push_number(format.get(&data[at..at + size], kind.is_ascii_lowercase()))?,
         }
@@ -275,12 +284,12 @@ fn size(lua: &Lua) -> Result<()> {
     let mut total = 0usize;
     while let Some(item) = format.next(total)? {
         if item.kind == b's' || item.kind == b'c' && item.size == 0 {
-            let why = if item.kind == b's' {
+            let reason = if item.kind == b's' {
                 "option 's' has no fixed size"
             } else {
                 "option 'c0' has no fixed size"
             };
-            return Err(error::argument(lua, 1, why));
+            return Err(error::argument(lua, 1, reason));
         }
         total = total.saturating_add(item.padding + item.size);
     }

@@ -6,15 +6,15 @@
 use std::cmp::Ordering;
 
 use crate::error::{self, Result};
-use crate::interrupt::{FORCE_CHECK, may_hold, spend};
+use crate::interrupt::{FORCE_CHECK, check_string_len, spend};
 use crate::lua::{Lua, Native, Table, Value};
 
-/// Bytes of strings that `sort_plain` copies, at most.
+/// The maximum total size of the strings that `sort_plain` copies.
 const SORTED_BYTES_MAX: usize = 1024 * 1024;
 /// Items that are sorted between two checks of the deadline, in the first pass.
-const SORTED_AT_ONCE: usize = 16 * 1024;
+const INITIAL_RUN_LEN: usize = 16 * 1024;
 
-pub const FUNCTIONS: &[(&str, Native)] = &[
+pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
     ("concat", concat),
     ("insert", insert),
     ("remove", remove),
@@ -27,7 +27,7 @@ pub const FUNCTIONS: &[(&str, Native)] = &[
     }),
 ];
 
-/// The first argument and its length, unless it is read-only.
+/// Returns the first argument, a table, and its length. Fails if the table is read-only.
 fn writable(lua: &Lua) -> Result<(Table<'_>, i64)> {
     let table = lua.table(0)?;
     let length = table.len() as i64;
@@ -55,6 +55,7 @@ fn insert(lua: &Lua) -> Result<()> {
         3 => lua.number(1)? as i64,
         _ => return Err(error::text(lua, "wrong number of arguments to 'insert'")),
     };
+
     for i in (at..length + 1).rev() {
         copy(lua, table, i, i + 1)?;
     }
@@ -76,7 +77,7 @@ fn remove(lua: &Lua) -> Result<()> {
     table.set_index(length)
 }
 
-/// In C, the number of results overflows for bounds near -2^31 and 2^31.
+/// Replaces Lua's `unpack`, whose result count overflows for bounds near -2^31 and 2^31.
 fn unpack(lua: &Lua) -> Result<()> {
     let table = lua.table(0)?;
     let bound = |at, default: usize| match lua.argument(at) {
@@ -88,6 +89,7 @@ fn unpack(lua: &Lua) -> Result<()> {
     if first > last {
         return Ok(());
     }
+
     let count = last - first + 1.0;
     if count.is_nan() || lua.reserve(count as usize).is_err() {
         return Err(error::text(lua, "too many results to unpack"));
@@ -103,6 +105,7 @@ fn concat(lua: &Lua) -> Result<()> {
     };
     let first = lua.integer_or(2, 1)?;
     let last = lua.integer_or(3, table.len() as i64)?;
+
     lua.push_written(|out| {
         (first..=last).try_for_each(|i| {
             table.index(i, |item| {
@@ -112,7 +115,7 @@ fn concat(lua: &Lua) -> Result<()> {
                     return Err(error::text(lua, text));
                 };
                 let separator = if i < last { &separator[..] } else { &[] };
-                may_hold(out.len() + text.len() + separator.len())?;
+                check_string_len(out.len() + text.len() + separator.len())?;
                 out.extend_from_slice(&text);
                 out.extend_from_slice(separator);
                 spend(lua, 1 + text.len() + separator.len())
@@ -128,6 +131,7 @@ fn sort_plain(lua: &Lua) -> Result<bool> {
     let mut numbers = Vec::new();
     let mut strings = Vec::new();
     let mut bytes = 0;
+
     for i in 1..=table.len() {
         spend(lua, 1)?;
         table.index(i as i64, |item| {
@@ -145,12 +149,14 @@ fn sort_plain(lua: &Lua) -> Result<bool> {
             return Ok(false);
         }
     }
+
     sort_into(lua, table, numbers, f64::total_cmp, |n| lua.push_number(*n))?;
     sort_into(lua, table, strings, Ord::cmp, |text| lua.push_string(text))?;
     Ok(true)
 }
 
-/// Sorts short pieces, then pieces of two sorted runs each, so that no single step takes long.
+/// Sorts `items` and stores them in `table`. Runs double in length with each pass, so that the
+/// deadline can be checked between them.
 fn sort_into<T>(
     lua: &Lua,
     table: Table<'_>,
@@ -158,17 +164,18 @@ fn sort_into<T>(
     order: impl Fn(&T, &T) -> Ordering,
     push: impl Fn(&T) -> Result<()>,
 ) -> Result<()> {
-    let mut piece = SORTED_AT_ONCE;
+    let mut run_len = INITIAL_RUN_LEN;
     loop {
-        for run in items.chunks_mut(piece) {
+        for run in items.chunks_mut(run_len) {
             run.sort_by(&order);
             spend(lua, run.len())?;
         }
-        if piece >= items.len() {
+        if run_len >= items.len() {
             break;
         }
-        piece *= 2;
+        run_len *= 2;
     }
+
     (1..).zip(&items).try_for_each(|(i, item)| {
         spend(lua, 1)?;
         push(item)?;

@@ -12,7 +12,7 @@ use pontoon_resp::{Proto, ReplyBuffer};
 use super::{Ended, Host, Registered, Run, Vm};
 use crate::limits::SCRIPT_MEMORY_KEPT;
 
-/// Answers every command with its own arguments; `fail` with an error.
+/// A host that echoes each command's arguments, except for `fail`, `null` and `double`.
 struct Echo;
 
 impl Host for Echo {
@@ -35,10 +35,10 @@ impl Host for Echo {
     }
 }
 
-/// How long a script may run that has no end.
-const SHORT: Duration = Duration::from_millis(200);
+/// The time limit for scripts that are expected to time out.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What has an end reaches it, however busy the machine is.
+/// Runs a script with a time limit that is ample even on a busy machine.
 fn eval(vm: &Vm, code: &str) -> String {
     eval_within(vm, code, Duration::from_secs(20))
 }
@@ -48,6 +48,7 @@ fn eval_within(vm: &Vm, code: &str, limit: Duration) -> String {
         Ok(script) => script,
         Err(e) => return e,
     };
+
     let mut out = ReplyBuffer::new(Proto::Resp2);
     let until = Instant::now() + limit;
     let run = Run {
@@ -57,6 +58,7 @@ fn eval_within(vm: &Vm, code: &str, limit: Duration) -> String {
         function: false,
         until,
     };
+
     match vm.run(&script, &run, &mut Echo, &mut out) {
         Ended::Replied { .. } => String::from_utf8_lossy(out.as_slice()).replace("\r\n", "|"),
         Ended::Failed { text, .. } => String::from_utf8_lossy(&text).into_owned(),
@@ -105,7 +107,7 @@ fn values_become_replies() {
 }
 
 #[test]
-fn errors_say_where() {
+fn errors_include_their_location() {
     check(&[
         (
             "return redis.call('fail')",
@@ -154,11 +156,13 @@ fn the_sandbox_is_closed() {
         )
     };
     let vm = Vm::new(Arc::default()).unwrap();
+
     for name in [
         "print", "loadfile", "dofile", "io", "debug", "require", "package", "newproxy", "module",
     ] {
         assert_eq!(eval(&vm, &format!("return {name}")), missing(name));
     }
+
     for code in [
         "x = 1",
         "redis = 1",
@@ -189,6 +193,7 @@ fn the_sandbox_is_closed() {
             "{code}: {reply}"
         );
     }
+
     for code in [
         "setfenv(pcall, {})",
         "setfenv(setfenv, {})",
@@ -201,6 +206,7 @@ fn the_sandbox_is_closed() {
             "{code}: {reply}"
         );
     }
+
     assert_eq!(
         eval(&vm, "setfenv(1, {a = 7}); return a"),
         eval(&vm, "return 7")
@@ -216,7 +222,8 @@ fn the_sandbox_is_closed() {
         eval(&vm, "return #getmetatable('').__index.rep('x', 3)"),
         ":3|"
     );
-    // The first piece tells; a reader that goes on for ever is not asked again.
+
+    // Bytecode is rejected at its first piece, so the endless reader is not called again.
     let endless = "return load(function() return '\\27LuaQ' end) == nil";
     assert_eq!(eval(&vm, endless), eval(&vm, "return true"));
     assert_eq!(
@@ -265,7 +272,7 @@ fn libraries() {
 }
 
 #[test]
-fn what_one_native_call_may_do_is_bounded() {
+fn native_calls_are_bounded() {
     let vm = Vm::new(Arc::default()).unwrap();
     for (code, reply) in [
         (
@@ -295,14 +302,15 @@ fn what_one_native_call_may_do_is_bounded() {
             "not enough memory",
         ),
     ] {
-        let begin = Instant::now();
-        let got = eval_within(&vm, &format!("return {code}"), SHORT);
-        // On a slow machine the script may have to end before what it does is too much.
+        let started = Instant::now();
+        let got = eval_within(&vm, &format!("return {code}"), SHORT_TIMEOUT);
+        // On a slow machine, the script may time out before it reaches the memory limit.
         let late = reply == "not enough memory" && got == "out of time";
         assert!(got.contains(reply) || late, "{code}: {got}");
-        assert!(begin.elapsed() < Duration::from_secs(1), "{code}");
+        assert!(started.elapsed() < Duration::from_secs(1), "{code}");
     }
-    // Where they go on for longer than the script may, they end with it.
+
+    // Slow native calls are interrupted at the script's deadline.
     let shared = "local t = {1} for i = 1, 60 do t = {t, t} end return ";
     for code in [
         "return #struct.pack(string.rep('x', 5e7))",
@@ -320,15 +328,16 @@ fn what_one_native_call_may_do_is_bounded() {
         &format!("{shared}cjson.encode(t)"),
         "local t = {1} for i = 1, 15 do t = {t,t,t,t,t,t,t,t} end return #cmsgpack.pack(t)",
     ] {
-        let begin = Instant::now();
-        let got = eval_within(&vm, code, SHORT);
+        let started = Instant::now();
+        let got = eval_within(&vm, code, SHORT_TIMEOUT);
         assert!(
             got == "out of time" || got.contains("not enough memory"),
             "{code}: {got}"
         );
-        let took = begin.elapsed();
-        assert!(took < Duration::from_secs(3), "{code}: {took:?}");
+        let elapsed = started.elapsed();
+        assert!(elapsed < Duration::from_secs(3), "{code}: {elapsed:?}");
     }
+
     for (code, error) in [
         (
             "string.find(string.rep('a', 1e6), string.rep('a?', 1e6))",
@@ -355,6 +364,7 @@ fn what_one_native_call_may_do_is_bounded() {
         let got = eval(&vm, &format!("return {code}"));
         assert!(got.contains(error), "{code}: {got}");
     }
+
     check(&[
         ("return {unpack({1,2,3}, 2)}", "*2|:2|:3|"),
         ("return {unpack({1,2,3}, '2', 2)}", "*1|:2|"),
@@ -376,6 +386,7 @@ fn scripts_and_functions_run_beside_thousands_of_others() {
     let many =
         "local a = {} for i = 1, 7000 do a[i] = 'v' .. i end return #redis.call('x', unpack(a))";
     assert_eq!(eval(&vm, many), ":7001|");
+
     let code = "for i = 1, 3000 do redis.register_function('f' .. i, function() return i end) end";
     let load = || vm.load_library(code.as_bytes(), Duration::from_secs(10));
     let libraries: Vec<_> = (0..3).map(|_| load().unwrap()).collect();
@@ -383,7 +394,7 @@ fn scripts_and_functions_run_beside_thousands_of_others() {
     drop(scripts);
 }
 
-/// Each was compared with Redis 7.2.6.
+/// The expected results were checked against Redis 7.2.6.
 #[test]
 fn strings_and_tables_are_as_in_lua() {
     check(&[
@@ -470,7 +481,7 @@ fn strings_and_tables_are_as_in_lua() {
             "local t = {1} table.insert(t, -1, 5) return {t[-1], tostring(t[0]), t[1], t[2]}",
             "*2|:5|$3|nil|",
         ),
-        // More than Lua's stack holds.
+        // The table has more items than Lua's stack holds.
         (
             "local t = {} for i = 1, 1e4 do t[i] = tostring(1e4 - i) end table.sort(t) return {#t, t[1], t[2], t[1e4]}",
             "*4|:10000|$1|0|$1|1|$4|9999|",
@@ -481,7 +492,8 @@ fn strings_and_tables_are_as_in_lua() {
             "*2|$-1|$37|attempt to compare string with number|",
         ),
     ]);
-    let place = " script: sha, on @user_script:1.";
+
+    let location = " script: sha, on @user_script:1.";
     for (code, error) in [
         ("string.find('a', '[a')", "malformed pattern (missing ']')"),
         ("string.find('a', '%')", "malformed pattern (ends with '%')"),
@@ -525,13 +537,13 @@ fn strings_and_tables_are_as_in_lua() {
     ] {
         check(&[(
             &format!("return {code}"),
-            &format!("ERR user_script:1: {error}{place}"),
+            &format!("ERR user_script:1: {error}{location}"),
         )]);
     }
 }
 
 #[test]
-fn a_script_is_ended_whatever_it_catches() {
+fn a_script_cannot_catch_its_interruption() {
     let kill = Arc::new(AtomicBool::new(false));
     let vm = Vm::new(kill.clone()).unwrap();
     for code in [
@@ -540,9 +552,14 @@ fn a_script_is_ended_whatever_it_catches() {
         "local f = coroutine.wrap(function() while true do end end) while true do pcall(f) end",
         "while true do xpcall(function() while true do end end, function() while true do end end) end",
     ] {
-        assert_eq!(eval_within(&vm, code, SHORT), "out of time", "{code}");
+        assert_eq!(
+            eval_within(&vm, code, SHORT_TIMEOUT),
+            "out of time",
+            "{code}"
+        );
     }
-    assert_eq!(eval(&vm, "return 1"), ":1|", "and the machine goes on");
+    assert_eq!(eval(&vm, "return 1"), ":1|", "the VM is still usable");
+
     kill.store(true, Relaxed);
     let killed = eval(
         &vm,
@@ -554,7 +571,8 @@ fn a_script_is_ended_whatever_it_catches() {
         ),
         "{killed}"
     );
-    // Whoever kills does not mean the library that is loaded next.
+
+    // An earlier kill must not abort the next FUNCTION LOAD.
     let code = b"for i = 1, 10000 do end redis.register_function('f', function() end)";
     assert!(vm.load_library(code, LIBRARY_LOAD_MAX).is_ok());
     assert_eq!(eval(&vm, "return 1"), ":1|");
@@ -590,6 +608,7 @@ fn libraries_register_functions() {
     );
     assert!(functions[1].marks.no_writes());
     assert_eq!(functions[1].description.as_deref(), Some(&b"d"[..]));
+
     for (code, error) in [
         (
             "redis.call('x')",
@@ -623,7 +642,8 @@ fn libraries_register_functions() {
             "{code}: {got}"
         );
     }
-    // What a library kept of its loading is of no use to its functions.
+
+    // A function cannot misuse a reference to the load-time `redis` table.
     let code = "local lib = redis
         lib.register_function('f1', function() lib.math = math end)
         lib.register_function('f2', function() lib.register_function('f3', function() end) end)
@@ -637,9 +657,9 @@ fn libraries_register_functions() {
     );
 }
 
-/// What libraries hold is not looked through for garbage after every run.
+/// A large live heap must not trigger a full collection after every run.
 #[test]
-fn garbage_waits_beside_much_that_is_in_use() {
+fn a_large_live_heap_delays_collection() {
     let vm = Vm::new(Arc::default()).unwrap();
     let code = "local t = {} for i = 1, 6e5 do t[i] = {} end
         redis.register_function('f', function() for i = 1, 1e4 do t[1] = {} end return #t end)";
@@ -652,9 +672,9 @@ fn garbage_waits_beside_much_that_is_in_use() {
     assert!(vm.memory() > in_use + 100_000);
 }
 
-/// Of ten thousand runs there is no more than garbage that is yet to be collected.
+/// After 10,000 runs, the VM holds only a small amount of uncollected garbage.
 #[test]
-fn a_run_leaves_nothing_behind() {
+fn runs_do_not_leak_memory() {
     let vm = Vm::new(Arc::default()).unwrap();
     let code = "redis.register_function('f', function(keys) return redis.call('x', keys[1]) end)";
     let functions = vm.load_library(code.as_bytes(), LIBRARY_LOAD_MAX).unwrap();
@@ -665,10 +685,10 @@ fn a_run_leaves_nothing_behind() {
     assert!(left < 1 << 20, "{left} bytes");
 }
 
-/// Each follows from what Redis 7.2.6 has in C.
+/// The expected errors follow the C sources of Redis 7.2.6.
 #[test]
-fn libraries_refuse_what_they_are_given_as_in_c() {
-    let place = " script: sha, on @user_script:1.";
+fn libraries_reject_arguments_as_in_redis() {
+    let location = " script: sha, on @user_script:1.";
     for (code, error) in [
         (
             "('x'):rep({})",
@@ -725,9 +745,10 @@ fn libraries_refuse_what_they_are_given_as_in_c() {
     ] {
         check(&[(
             &format!("return {code}"),
-            &format!("ERR user_script:1: {error}{place}"),
+            &format!("ERR user_script:1: {error}{location}"),
         )]);
     }
+
     check(&[
         (
             "local ok, e = pcall(string.rep) return e",
@@ -742,7 +763,7 @@ fn libraries_refuse_what_they_are_given_as_in_c() {
             "*2|$4|null|$6|[null]|",
         ),
         ("return {cjson.encode_keep_buffer('off')}", "*1|$-1|"),
-        // Beyond what LuaBitOp is made for.
+        // The argument is outside the range that LuaBitOp supports.
         ("return bit.tobit(2^53 + 2)", ":1|"),
         (
             "return {struct.size('!32bi32'), struct.size('c2147483647c1')}",
@@ -755,7 +776,8 @@ fn libraries_refuse_what_they_are_given_as_in_c() {
     ]);
 }
 
-/// Keys with equal hashes are traversed in an order that does not depend on their text.
+/// Detects hash collisions by their effect: colliding keys are traversed in an order that does not
+/// depend on their text.
 #[test]
 fn every_byte_of_a_string_is_hashed() {
     let code = "

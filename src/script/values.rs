@@ -24,7 +24,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    pub fn is_true(self) -> bool {
+    pub(crate) fn is_true(self) -> bool {
         !matches!(self, Value::Nil | Value::Boolean(false))
     }
 
@@ -45,7 +45,7 @@ impl<'a> Value<'a> {
 
     /// A string, or a number converted to one.
     #[inline]
-    pub fn to_text(self) -> Option<Cow<'a, [u8]>> {
+    pub(crate) fn to_text(self) -> Option<Cow<'a, [u8]>> {
         match self {
             Value::String(text) => Some(Cow::Borrowed(text)),
             Value::Number(n) => {
@@ -72,7 +72,7 @@ pub fn integer(n: f64) -> Option<i64> {
 }
 
 /// Appends a number as C's `%.{precision}g` writes it. The precision is 1 to 14.
-pub fn write_number(n: f64, precision: usize, out: &mut Vec<u8>) {
+pub(crate) fn write_number(n: f64, precision: usize, out: &mut Vec<u8>) {
     if n.is_sign_negative() {
         out.push(b'-');
     }
@@ -80,12 +80,14 @@ pub fn write_number(n: f64, precision: usize, out: &mut Vec<u8>) {
     if let Some(whole) = integer(n).filter(|whole| *whole < 10_i64.pow(precision as u32)) {
         return out.extend_from_slice(itoa::Buffer::new().format(whole).as_bytes());
     }
+
     let scientific = format!("{:.*e}", precision - 1, n);
     let Some((mantissa, exponent)) = scientific.split_once('e') else {
         return out.extend_from_slice(if n.is_nan() { b"nan" } else { b"inf" });
     };
     let exponent: i32 = exponent.parse().unwrap_or(0);
     let is_fixed = (-4..precision as i32).contains(&exponent);
+
     let digits = mantissa.bytes().filter(u8::is_ascii_digit);
     let zeros = if is_fixed { (-exponent).max(0) } else { 0 };
     let point = out.len() + 1 + if is_fixed { exponent.max(0) } else { 0 } as usize;
@@ -94,6 +96,7 @@ pub fn write_number(n: f64, precision: usize, out: &mut Vec<u8>) {
     if out.len() > point {
         out.insert(point, b'.');
     }
+
     if !is_fixed {
         out.extend_from_slice(format!("e{exponent:+03}").as_bytes());
     }
@@ -108,7 +111,7 @@ impl Lua {
 
     /// An argument that is a number or a numeric string.
     #[inline]
-    pub fn try_number(&self, at: usize) -> Result<Option<f64>> {
+    pub(crate) fn try_number(&self, at: usize) -> Result<Option<f64>> {
         match self.argument(at) {
             Value::Number(n) => Ok(Some(n)),
             Value::String(text) => self.parse_number(text),
@@ -124,7 +127,7 @@ impl Lua {
 
     /// A number without its fraction, or `default` for nil.
     #[inline]
-    pub fn integer_or(&self, at: usize, default: i64) -> Result<i64> {
+    pub(crate) fn integer_or(&self, at: usize, default: i64) -> Result<i64> {
         match self.argument(at) {
             Value::Nil => Ok(default),
             _ => Ok(self.number(at)? as i64),
@@ -151,7 +154,10 @@ impl Lua {
 
     /// Pushes the string that `write` produces.
     #[inline]
-    pub fn push_written(&self, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+    pub(crate) fn push_written(
+        &self,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<()>,
+    ) -> Result<()> {
         self.context().with_buffer(|out| {
             write(out)?;
             self.push_string(out)
@@ -173,7 +179,11 @@ impl Lua {
     }
 
     /// Adds functions to the table on top of the stack.
-    pub fn set_natives(&self, natives: &[(&str, Native)], upvalue: Option<Table>) -> Result<()> {
+    pub(crate) fn set_natives(
+        &self,
+        natives: &[(&str, Native)],
+        upvalue: Option<Table>,
+    ) -> Result<()> {
         natives.iter().try_for_each(|(name, f)| {
             self.set_field(name, || {
                 upvalue.map_or_else(|| self.push_nil(), Table::push)?;
@@ -183,20 +193,20 @@ impl Lua {
     }
 
     /// Adds strings to the table on top of the stack.
-    pub fn set_strings(&self, strings: &[(&str, &str)]) -> Result<()> {
+    pub(crate) fn set_strings(&self, strings: &[(&str, &str)]) -> Result<()> {
         let mut strings = strings.iter();
         strings
             .try_for_each(|(name, text)| self.set_field(name, || self.push_string(text.as_bytes())))
     }
 
     /// Pushes a table of functions.
-    pub fn push_library(&self, natives: &[(&str, Native)]) -> Result<()> {
+    pub(crate) fn push_library(&self, natives: &[(&str, Native)]) -> Result<()> {
         self.push_table(0, natives.len())?;
         self.set_natives(natives, None)
     }
 
     /// Lends a new table to `f`, and keeps what `f` pushes.
-    pub fn with_new_table(&self, f: impl FnOnce(Table<'_>) -> Result<()>) -> Result<()> {
+    pub(crate) fn with_new_table(&self, f: impl FnOnce(Table<'_>) -> Result<()>) -> Result<()> {
         self.push_table(0, 0)?;
         self.replace(|value| match value {
             Value::Table(table) => f(table),

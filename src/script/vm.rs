@@ -21,7 +21,7 @@ use crate::{
 /// The chunk names of scripts and of libraries, which error messages show.
 const SCRIPT_CHUNK: &CStr = c"@user_script";
 const LIBRARY_CHUNK: &CStr = c"@user_function";
-const LATE: &str = "the script ran too long and was stopped";
+const TIMEOUT_ERROR: &str = "the script ran too long and was stopped";
 
 /// A compiled script, or a function of a library.
 #[derive(Clone)]
@@ -44,12 +44,12 @@ impl Script {
         })))
     }
 
-    /// Records that a run was slow, as a hint for where to start the next one.
+    /// Records that a run was slow, as a hint for scheduling the next one.
     pub fn note_slow(&self) {
         self.0.was_slow.store(true, Relaxed);
     }
 
-    /// Returns and clears that hint.
+    /// Returns and clears the hint set by [`Script::note_slow`].
     pub fn take_slow(&self) -> bool {
         self.0.was_slow.swap(false, Relaxed)
     }
@@ -57,38 +57,38 @@ impl Script {
 
 /// One run of a script.
 pub struct Run<'a> {
-    /// What an error names: the SHA-1 of a script, the name of a function.
+    /// The script's SHA-1 or the function's name, for error messages.
     pub name: &'a str,
     pub keys: &'a [&'a [u8]],
     pub args: &'a [&'a [u8]],
     /// A function gets its keys and arguments as parameters, a script as globals.
     pub function: bool,
-    /// It is ended then, if it still runs.
+    /// The deadline at which the script is interrupted.
     pub until: Instant,
 }
 
 /// How a script ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// Its reply was written; where that is an error, `counted` says that it was counted where it arose.
+    /// The reply was written. `counted` marks an error that is already in the error statistics.
     Replied { counted: bool },
-    /// With this error reply.
+    /// The script raised an error. `text` is the error reply, which the caller must write.
     Failed { text: Vec<u8>, counted: bool },
-    /// It was ended at the time that its run gave.
+    /// The script was interrupted at [`Run::until`].
     OutOfTime,
 }
 
-/// A virtual machine.
+/// A sandboxed Lua virtual machine.
 pub struct Vm {
     state: Mutex<State>,
     sandbox: Sandbox,
     /// Bytes in use after the last operation.
     used: AtomicUsize,
-    /// Bytes that the last full collection left: compiled scripts, and what libraries hold.
+    /// Bytes in use after the last full collection: compiled scripts and the data of libraries.
     live: AtomicUsize,
 }
 
-/// What `sandbox.lua` returns.
+/// The values that `sandbox.lua` returns.
 struct Sandbox {
     /// The writable table behind the globals of scripts.
     globals: Reference,
@@ -101,13 +101,14 @@ impl Sandbox {
     fn build(lua: &Lua) -> Result<Sandbox> {
         lua.push_chunk(include_bytes!("sandbox.lua"), c"@sandbox")?;
         lua.with_new_table(|real| {
-            lua.push_library(&[("where", error::push_place)])?;
+            lua.push_library(&[("where", error::push_location)])?;
             lua.set_natives(api::RANDOM, None)?;
             lua.set_natives(strings::FUNCTIONS, None)?;
             lua.set_natives(tables::FUNCTIONS, Some(real))?;
             lua.set_field("real", || real.push())?;
             lua.set_field("code_max", || lua.push_number(SCRIPT_CODE_MAX as f64))
         })?;
+
         lua.push_record("bit", || lua.push_library(bits::FUNCTIONS))?;
         lua.set_field("cjson", || json::push_library(lua))?;
         lua.set_field("cmsgpack", || msgpack::push_library(lua))?;
@@ -115,6 +116,7 @@ impl Sandbox {
         lua.set_field("struct", || lua.push_library(structs::FUNCTIONS))?;
         api::push_library(lua)?;
         api::push_loading_library(lua)?;
+
         lua.call(4)?;
         lua.pop(|parts| {
             let Value::Table(parts) = parts else {
@@ -148,7 +150,7 @@ impl Vm {
     }
 
     /// Runs `f` under the memory limit, and collects the garbage afterwards if there is much.
-    fn limited<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+    fn with_memory_limit<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         let state = &mut *self.state.lock();
         let limit = memory::limit(state.used_memory());
         state.set_memory_limit(limit);
@@ -158,7 +160,7 @@ impl Vm {
         self.used.store(used, Relaxed);
         if memory::needs_collection(self.live.load(Relaxed), used, limit) {
             self.collect(state);
-            memory::collected(used.saturating_sub(state.used_memory()), limit);
+            memory::release_freed(used.saturating_sub(state.used_memory()), limit);
         }
         result
     }
@@ -183,17 +185,17 @@ impl Vm {
     /// Compiles a script.
     ///
     /// # Errors
-    /// Lua's message.
+    /// Returns Lua's error message.
     pub fn compile(&self, code: &[u8]) -> Result<Script, String> {
-        self.limited(|state| compile(state, code, SCRIPT_CHUNK))
+        self.with_memory_limit(|state| compile(state, code, SCRIPT_CHUNK))
     }
 
-    /// Compiles a library and runs its code, which registers its functions, for `time` at most.
+    /// Compiles a library and runs it, for at most `time`, to register its functions.
     ///
     /// # Errors
-    /// Lua's message, or that of `redis.register_function`.
+    /// Returns the error message of Lua or of `redis.register_function`.
     pub fn load_library(&self, code: &[u8], time: Duration) -> Result<Vec<Registered>, String> {
-        self.limited(|state| {
+        self.with_memory_limit(|state| {
             let main = compile(state, code, LIBRARY_CHUNK)
                 .map_err(|e| format!("Error compiling function: {e}"))?;
             self.register(state, &main, Instant::now() + time)
@@ -209,8 +211,9 @@ impl Vm {
     ) -> Result<Vec<Registered>, String> {
         let context = state.context();
         context.loading.replace(Some(Vec::new()));
-        context.watch.clear_kill();
-        context.watch.start(until, "FUNCTION LOAD timeout");
+        context.watchdog.clear_kill();
+        context.watchdog.start(until, "FUNCTION LOAD timeout");
+
         let loaded = enter(state, None, |lua| {
             lua.push_reference(&self.sandbox.start_loading)?;
             lua.push_reference(&main.0.function)?;
@@ -218,6 +221,7 @@ impl Vm {
             if lua.call(0).is_ok() {
                 return Ok(());
             }
+
             let err = lua.pop(|thrown| match thrown {
                 Value::Table(table) => Ok(table.text("err")?.unwrap_or_default()),
                 other => Ok([b"ERR ", other.as_bytes().unwrap_or_default()].concat()),
@@ -227,9 +231,10 @@ impl Vm {
                 counted: false,
             }))
         });
+
         let registered = state.context().loading.take();
         // Other libraries need their globals back even if this one ran out of time or memory.
-        state.context().watch.finish();
+        state.context().watchdog.finish();
         state.set_memory_limit(usize::MAX);
         enter(state, None, |lua| {
             lua.push_reference(&self.sandbox.finish_loading)?;
@@ -238,7 +243,7 @@ impl Vm {
         loaded.map(|()| registered.unwrap_or_default())
     }
 
-    /// Runs a script and writes its reply. What it did through `host` is not undone if it fails.
+    /// Runs a script and writes its reply. Commands that it ran are not undone if it fails.
     pub fn run(
         &self,
         script: &Script,
@@ -246,26 +251,28 @@ impl Vm {
         host: &mut dyn Host,
         out: &mut ReplyBuffer,
     ) -> Ended {
-        let from = out.len();
-        let (result, stopped) = self.limited(|state| {
+        let reply_start = out.len();
+        let (result, stopped) = self.with_memory_limit(|state| {
             state.context().resp3.set(false);
-            state.context().watch.start(run.until, LATE);
+            state.context().watchdog.start(run.until, TIMEOUT_ERROR);
             let result = enter(state, Some(host), |lua| self.call(lua, script, run, out));
-            (result, state.context().watch.finish())
+            (result, state.context().watchdog.finish())
         });
+
         let failed = |text: String| Ended::Failed {
             text: text.replace(['\r', '\n'], " ").into(),
             counted: false,
         };
         let ended = match (result, stopped) {
-            (_, Some(LATE)) => Ended::OutOfTime,
+            (_, Some(TIMEOUT_ERROR)) => Ended::OutOfTime,
             (Ok(ended), _) => ended,
-            // It was killed while its reply was written, so there is no line to name.
-            (Err(_), Some(why)) => failed(format!("ERR {why}")),
+            // The script was killed while its reply was being written, so there is no line number.
+            (Err(_), Some(reason)) => failed(format!("ERR {reason}")),
             (Err(e), None) => failed(format!("ERR Error running script {}, {e}", run.name)),
         };
+
         if !matches!(ended, Ended::Replied { .. }) {
-            out.truncate(from);
+            out.truncate(reply_start);
         }
         ended
     }
@@ -282,6 +289,7 @@ impl Vm {
             lua.set_field("KEYS", || push_list(lua, run.keys))?;
             lua.set_field("ARGV", || push_list(lua, run.args))?;
         }
+
         lua.push_reference(&self.sandbox.error_handler)?;
         lua.push_reference(&script.0.function)?;
         if run.function {
@@ -292,10 +300,11 @@ impl Vm {
         if lua.call_with_handler(parameters).is_err() {
             return lua.pop(|thrown| failure(thrown, run.name));
         }
+
         lua.pop(|value| {
-            let from = out.len();
+            let reply_start = out.len();
             convert::write_reply(lua, value, out, 0)?;
-            let counted = out.as_slice().get(from) == Some(&b'-') && is_counted(value)?;
+            let counted = out.as_slice().get(reply_start) == Some(&b'-') && is_counted(value)?;
             Ok(Ended::Replied { counted })
         })
     }
@@ -357,6 +366,7 @@ fn failure(thrown: Value<'_>, name: &str) -> Result<Ended> {
     let Value::Table(table) = thrown else {
         return Err(Box::new(Raised::OnStack));
     };
+
     let mut text = table
         .text("err")?
         .unwrap_or_else(|| "ERR unknown error".into());
@@ -373,7 +383,7 @@ fn failure(thrown: Value<'_>, name: &str) -> Result<Ended> {
 /// The SHA-1 of a text in lower-case hexadecimal.
 pub fn sha1_hex(text: &[u8]) -> String {
     let mut digits = [0; 40];
-    // Every EVAL waits for it: `encode` adds digit by digit to a String.
+    // This is on every EVAL's path, and `hex::encode` is slower because it appends each digit.
     let _ = hex::encode_to_slice(Sha1::digest(text), &mut digits);
     String::from_utf8_lossy(&digits).into_owned()
 }

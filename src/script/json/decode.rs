@@ -10,51 +10,57 @@ use crate::lua::Lua;
 pub fn decode(lua: &Lua) -> Result<()> {
     let bytes = lua.string(0)?;
     if let [0, _, ..] | [_, 0, ..] = *bytes {
-        let why = "JSON parser does not support UTF-16 or UTF-32";
-        return Err(error::text(lua, why));
+        let reason = "JSON parser does not support UTF-16 or UTF-32";
+        return Err(error::text(lua, reason));
     }
+
     // As in C, a zero byte ends the text.
     let text = std::ffi::CStr::from_bytes_until_nul(&bytes);
     let bytes = text.map_or(&*bytes, |text| text.to_bytes());
-    let mut reader = Reader {
+    let mut parser = Parser {
         lua,
         bytes,
         at: 0,
         depth: 0,
         depth_max: DECODE_DEPTH.get(lua)?.min(DEPTH_MAX),
-        reads_invalid: DECODE_INVALID.get(lua)? == 1,
+        accepts_invalid_numbers: DECODE_INVALID.get(lua)? == 1,
     };
-    reader.value()?;
-    reader.space();
-    if reader.at < bytes.len() {
-        return Err(reader.unexpected("the end"));
+
+    parser.value()?;
+    parser.skip_whitespace();
+    if parser.at < bytes.len() {
+        return Err(parser.unexpected("the end"));
     }
     Ok(())
 }
 
-/// How long the number is that a text begins with, as C's strtod reads it; 0: there is none.
+/// The length of the number at the start of `text`, by the rules of `strtod`; 0 if there is none.
 fn number_len(text: &[u8]) -> usize {
     let count = |at: usize, is: fn(&u8) -> bool| text.iter().skip(at).take_while(|b| is(b)).count();
     let sign = |at: usize| usize::from(matches!(text.get(at), Some(b'+' | b'-')));
     let begin = sign(0);
+
     for word in ["infinity", "inf", "nan"] {
-        let there = text.get(begin..begin + word.len());
-        if there.is_some_and(|t| t.eq_ignore_ascii_case(word.as_bytes())) {
+        let candidate = text.get(begin..begin + word.len());
+        if candidate.is_some_and(|t| t.eq_ignore_ascii_case(word.as_bytes())) {
             return begin + word.len();
         }
     }
     if matches!(text[begin..], [b'0', b'x' | b'X', digit, ..] if digit.is_ascii_hexdigit()) {
         return begin + 2 + count(begin + 2, u8::is_ascii_hexdigit);
     }
+
     let mut digits = count(begin, u8::is_ascii_digit);
     let mut end = begin + digits;
     if text.get(end) == Some(&b'.') {
-        let behind = count(end + 1, u8::is_ascii_digit);
-        (digits, end) = (digits + behind, end + 1 + behind);
+        let fraction_digits = count(end + 1, u8::is_ascii_digit);
+        digits += fraction_digits;
+        end += 1 + fraction_digits;
     }
     if digits == 0 {
         return 0;
     }
+
     if matches!(text.get(end), Some(b'e' | b'E')) {
         let from = end + 1 + sign(end + 1);
         let exponent = count(from, u8::is_ascii_digit);
@@ -65,24 +71,24 @@ fn number_len(text: &[u8]) -> usize {
     end
 }
 
-struct Reader<'a> {
+struct Parser<'a> {
     lua: &'a Lua,
     bytes: &'a [u8],
     at: usize,
     depth: i64,
     depth_max: i64,
     /// Whether NaN, infinities and hexadecimal numbers are accepted.
-    reads_invalid: bool,
+    accepts_invalid_numbers: bool,
 }
 
-impl<'a> Reader<'a> {
-    fn space(&mut self) {
+impl<'a> Parser<'a> {
+    fn skip_whitespace(&mut self) {
         while matches!(self.bytes.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
     }
 
-    /// The error of a token that is not what should be here.
+    /// The error for an unexpected token at the current position.
     fn unexpected(&mut self, expected: &str) -> Error {
         let bytes = self.bytes;
         let at = self.at;
@@ -94,7 +100,7 @@ impl<'a> Reader<'a> {
             Some(b'[') => "T_ARR_BEGIN",
             Some(b']') => "T_ARR_END",
             Some(b'"') => {
-                // One with a fault of its own is refused for that.
+                // A malformed string reports its own error instead.
                 if let Err(e) = self.string(expected) {
                     return e;
                 }
@@ -111,10 +117,10 @@ impl<'a> Reader<'a> {
             },
             Some(_) => "invalid token",
         };
-        self.wrong(expected, found)
+        self.syntax_error(expected, found)
     }
 
-    fn wrong(&self, expected: &str, found: &str) -> Error {
+    fn syntax_error(&self, expected: &str, found: &str) -> Error {
         let at = self.at + 1;
         error::text(
             self.lua,
@@ -131,11 +137,11 @@ impl<'a> Reader<'a> {
             return Err(error::text(self.lua, text));
         }
         self.at += 1;
-        self.space();
+        self.skip_whitespace();
         Ok(())
     }
 
-    fn word(&mut self, word: &str) -> bool {
+    fn take_keyword(&mut self, word: &str) -> bool {
         let found = self.bytes[self.at..].starts_with(word.as_bytes());
         if found {
             self.at += word.len();
@@ -145,7 +151,7 @@ impl<'a> Reader<'a> {
 
     fn value(&mut self) -> Result<()> {
         spend(self.lua, 1)?;
-        self.space();
+        self.skip_whitespace();
         match self.bytes.get(self.at) {
             Some(b'{') => self.object(),
             Some(b'[') => self.array(),
@@ -153,21 +159,21 @@ impl<'a> Reader<'a> {
                 let text = self.string("value")?;
                 self.lua.push_string(&text)
             }
-            Some(b't') if self.word("true") => self.lua.push_boolean(true),
-            Some(b'f') if self.word("false") => self.lua.push_boolean(false),
-            Some(b'n') if self.word("null") => self.lua.push_null(),
+            Some(b't') if self.take_keyword("true") => self.lua.push_boolean(true),
+            Some(b'f') if self.take_keyword("false") => self.lua.push_boolean(false),
+            Some(b'n') if self.take_keyword("null") => self.lua.push_null(),
             Some(b'-' | b'+' | b'0'..=b'9' | b'i' | b'I' | b'n' | b'N') => match self.number() {
                 Ok((n, length)) => {
                     self.at += length;
                     self.lua.push_number(n)
                 }
-                Err(found) => Err(self.wrong("value", found)),
+                Err(found) => Err(self.syntax_error("value", found)),
             },
             _ => Err(self.unexpected("value")),
         }
     }
 
-    /// The number that is here and its length, or what is here instead.
+    /// Peeks at a number and returns its value and length, or the token's description for an error.
     fn number(&self) -> Result<(f64, usize), &'static str> {
         let rest = &self.bytes[self.at..];
         let length = number_len(rest);
@@ -186,6 +192,7 @@ impl<'a> Reader<'a> {
             }),
             None => text.parse::<f64>().ok(),
         };
+
         let invalid = text.starts_with('+')
             || digits.starts_with(['i', 'I', 'n', 'N'])
             || digits.len() > 1
@@ -194,9 +201,9 @@ impl<'a> Reader<'a> {
                 && !digits.starts_with("0e")
                 && !digits.starts_with("0E");
         match (parsed, rest.first()) {
-            (Some(n), _) if !invalid || self.reads_invalid => Ok((n, length)),
+            (Some(n), _) if !invalid || self.accepts_invalid_numbers => Ok((n, length)),
             (_, Some(b'-' | b'0'..=b'9')) => Err("invalid number"),
-            (_, Some(b'+')) if self.reads_invalid => Err("invalid number"),
+            (_, Some(b'+')) if self.accepts_invalid_numbers => Err("invalid number"),
             _ => Err("invalid token"),
         }
     }
@@ -204,13 +211,14 @@ impl<'a> Reader<'a> {
     fn array(&mut self) -> Result<()> {
         self.enter()?;
         self.lua.push_table(0, 0)?;
+
         let mut length = 0;
         if self.bytes.get(self.at) != Some(&b']') {
             loop {
                 self.value()?;
                 length += 1;
                 self.lua.set_index(length)?;
-                self.space();
+                self.skip_whitespace();
                 match self.bytes.get(self.at) {
                     Some(b',') => self.at += 1,
                     Some(b']') => break,
@@ -218,6 +226,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
+
         self.at += 1;
         self.depth -= 1;
         Ok(())
@@ -226,22 +235,24 @@ impl<'a> Reader<'a> {
     fn object(&mut self) -> Result<()> {
         self.enter()?;
         self.lua.push_table(0, 0)?;
+
         if self.bytes.get(self.at) != Some(&b'}') {
             loop {
-                self.space();
+                self.skip_whitespace();
                 if self.bytes.get(self.at) != Some(&b'"') {
                     return Err(self.unexpected("object key string"));
                 }
                 let key = self.string("object key string")?;
-                self.space();
+                self.skip_whitespace();
                 if self.bytes.get(self.at) != Some(&b':') {
                     return Err(self.unexpected("colon"));
                 }
                 self.at += 1;
+
                 self.lua.push_string(&key)?;
                 self.value()?;
                 self.lua.set()?;
-                self.space();
+                self.skip_whitespace();
                 match self.bytes.get(self.at) {
                     Some(b',') => self.at += 1,
                     Some(b'}') => break,
@@ -249,6 +260,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
+
         self.at += 1;
         self.depth -= 1;
         Ok(())
@@ -262,7 +274,7 @@ impl<'a> Reader<'a> {
             .flatten()
     }
 
-    /// A string, where `expected` should be.
+    /// Parses a string. `expected` describes it in error messages.
     fn string(&mut self, expected: &str) -> Result<Cow<'a, [u8]>> {
         self.at += 1;
         let rest = &self.bytes[self.at..];
@@ -272,10 +284,11 @@ impl<'a> Reader<'a> {
             spend(self.lua, length)?;
             return Ok(Cow::Borrowed(&rest[..length]));
         }
+
         let mut text = Vec::new();
         loop {
             let Some(&byte) = self.bytes.get(self.at) else {
-                return Err(self.wrong(expected, "unexpected end of string"));
+                return Err(self.syntax_error(expected, "unexpected end of string"));
             };
             self.at += 1;
             match byte {
@@ -286,7 +299,7 @@ impl<'a> Reader<'a> {
                 b'\\' => {
                     if let Err(found) = self.escape(&mut text) {
                         self.at -= 1;
-                        return Err(self.wrong(expected, found));
+                        return Err(self.syntax_error(expected, found));
                     }
                 }
                 _ => text.push(byte),
@@ -294,7 +307,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What stands behind a backslash, or what is wrong with it.
+    /// Decodes the escape sequence after a backslash into `text`.
     fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), &'static str> {
         let byte = self.bytes.get(self.at).copied().unwrap_or(0);
         let plain = match byte {
@@ -315,6 +328,7 @@ impl<'a> Reader<'a> {
                     }
                     (code, _) => (code, 5),
                 };
+
                 let code = code.and_then(char::from_u32);
                 let code = code.ok_or("invalid unicode escape code")?;
                 text.extend_from_slice(code.encode_utf8(&mut [0; 4]).as_bytes());
@@ -323,6 +337,7 @@ impl<'a> Reader<'a> {
             }
             _ => return Err("invalid escape code"),
         };
+
         text.push(plain);
         self.at += 1;
         Ok(())

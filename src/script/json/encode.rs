@@ -4,7 +4,7 @@ use super::{
     DEPTH_MAX, ENCODE_DEPTH, ENCODE_INVALID, PRECISION, SPARSE_CONVERT, SPARSE_RATIO, SPARSE_SAFE,
 };
 use crate::error::{self, Error, Result};
-use crate::interrupt::{may_hold, spend};
+use crate::interrupt::{check_string_len, spend};
 use crate::lua::{Lua, Table, Value};
 use crate::values::write_number;
 
@@ -29,7 +29,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn value(&mut self, value: Value<'_>, depth: i64) -> Result<()> {
-        may_hold(self.out.len())?;
+        check_string_len(self.out.len())?;
         spend(self.lua, 1)?;
         match value {
             Value::Nil | Value::Null => self.out.extend_from_slice(b"null"),
@@ -38,13 +38,13 @@ impl Writer<'_> {
             Value::Number(n) => self.number(n)?,
             Value::String(text) => self.string(text)?,
             Value::Table(table) => self.table(table, depth + 1)?,
-            other => return Err(self.cannot(other.type_name(), "type not supported")),
+            other => return Err(self.serialization_error(other.type_name(), "type not supported")),
         }
         Ok(())
     }
 
-    fn cannot(&self, what: &str, why: &str) -> Error {
-        error::text(self.lua, format!("Cannot serialise {what}: {why}"))
+    fn serialization_error(&self, type_name: &str, reason: &str) -> Error {
+        error::text(self.lua, format!("Cannot serialise {type_name}: {reason}"))
     }
 
     fn number(&mut self, n: f64) -> Result<()> {
@@ -53,7 +53,7 @@ impl Writer<'_> {
             return Ok(());
         }
         let text = match ENCODE_INVALID.get(self.lua)? {
-            0 => return Err(self.cannot("number", "must not be NaN or Inf")),
+            0 => return Err(self.serialization_error("number", "must not be NaN or Inf")),
             1 if n.is_nan() => "nan",
             1 if n > 0.0 => "inf",
             1 => "-inf",
@@ -66,9 +66,10 @@ impl Writer<'_> {
     fn string(&mut self, mut text: &[u8]) -> Result<()> {
         spend(self.lua, text.len())?;
         self.out.push(b'"');
+
         let is_escaped = |byte: &u8| matches!(byte, 0..32 | b'"' | b'\\' | b'/' | 127);
         while let Some(at) = text.iter().position(is_escaped) {
-            may_hold(self.out.len())?;
+            check_string_len(self.out.len())?;
             self.out.extend_from_slice(&text[..at]);
             self.out.push(b'\\');
             match text[at] {
@@ -86,6 +87,7 @@ impl Writer<'_> {
             }
             text = &text[at + 1..];
         }
+
         self.out.extend_from_slice(text);
         self.out.push(b'"');
         Ok(())
@@ -99,12 +101,14 @@ impl Writer<'_> {
         let is_array = table.all(|key, _| {
             spend(lua, 1)?;
             let index = key.as_integer().unwrap_or(0);
-            (max, items) = (index.max(max), items + 1);
+            max = index.max(max);
+            items += 1;
             Ok(index >= 1)
         })?;
         if !is_array {
             return Ok(0);
         }
+
         let ratio = if max > items {
             SPARSE_RATIO.get(lua)?
         } else {
@@ -112,7 +116,7 @@ impl Writer<'_> {
         };
         if ratio > 0 && max > items.saturating_mul(ratio) && max > SPARSE_SAFE.get(lua)? {
             return match SPARSE_CONVERT.get(lua)? {
-                0 => Err(self.cannot("table", "excessively sparse array")),
+                0 => Err(self.serialization_error("table", "excessively sparse array")),
                 _ => Ok(0),
             };
         }
@@ -124,6 +128,7 @@ impl Writer<'_> {
             let text = format!("Cannot serialise, excessive nesting ({depth})");
             return Err(error::text(self.lua, text));
         }
+
         let length = self.array_len(table)?;
         if length > 0 {
             for i in 1..=length {
@@ -133,6 +138,7 @@ impl Writer<'_> {
             self.out.push(b']');
             return Ok(());
         }
+
         self.out.push(b'{');
         let mut first = true;
         table.all(|key, value| {
@@ -147,8 +153,8 @@ impl Writer<'_> {
                     self.out.push(b'"');
                 }
                 other => {
-                    let why = "table key must be a number or string";
-                    return Err(self.cannot(other.type_name(), why));
+                    let reason = "table key must be a number or string";
+                    return Err(self.serialization_error(other.type_name(), reason));
                 }
             }
             self.out.push(b':');

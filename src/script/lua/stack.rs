@@ -18,10 +18,10 @@ use crate::Host;
 use crate::context::Context;
 use crate::error::{self, Raised, Result};
 
-/// The factor by which one operation can grow Lua's memory, at most. The worst case is a table that
+/// The largest factor by which one operation can grow Lua's memory. The worst case is a table that
 /// moves its 16-byte array slots into twice as many 40-byte hash nodes.
 const GROWTH_MAX: usize = 8;
-/// Bytes that a new table takes for each slot, at most.
+/// An upper bound of the bytes that a new table takes per slot.
 const TABLE_SLOT_BYTES: usize = 80;
 
 /// The arguments of a call, and the values pushed since.
@@ -74,7 +74,7 @@ impl Lua {
     #[inline]
     pub(super) unsafe fn new(state: *mut lua_State, is_native: bool) -> Lua {
         let mut shared = ptr::null_mut();
-        // SAFETY: both only read the state.
+        // SAFETY: both calls only read the state.
         let top = unsafe {
             ffi::lua_getallocf(state, &raw mut shared);
             ffi::lua_gettop(state)
@@ -103,7 +103,7 @@ impl Lua {
     }
 
     /// Calls `f` with the host, if a script is running.
-    pub fn with_host<T>(&self, f: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
+    pub(crate) fn with_host<T>(&self, f: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
         let mut host = self.shared().host.take()?;
         // SAFETY: `State::enter` still borrows the host, and this is the only copy of the pointer.
         let result = f(unsafe { host.as_mut() });
@@ -130,8 +130,8 @@ impl Lua {
     /// The table that the running function was created with.
     ///
     /// # Panics
-    /// If it has none.
-    pub fn upvalue(&self) -> Table<'_> {
+    /// Panics if the function has no such table.
+    pub(crate) fn upvalue(&self) -> Table<'_> {
         assert!(self.is_native);
         match self.read(ffi::lua_upvalueindex(2)) {
             Value::Table(table) => table,
@@ -179,12 +179,12 @@ impl Lua {
     #[inline]
     fn truncate(&self, top: c_int) {
         assert!((self.floor.get()..=self.top.get()).contains(&top));
-        // SAFETY: this only pops, and no borrowed slot.
+        // SAFETY: this only shrinks the stack, and keeps every borrowed slot.
         unsafe { ffi::lua_settop(self.state, top) };
         self.top.set(top);
     }
 
-    /// Pops all that can be popped.
+    /// Pops every value that is not borrowed.
     pub fn clear(&self) {
         self.truncate(self.floor.get());
     }
@@ -274,7 +274,7 @@ impl Lua {
         self.push_registered(self.shared().operation.get())?;
         self.sink(count);
         let operation = (&raw const operation).cast_mut().cast();
-        // SAFETY: it allocates nothing, and the pointer is used before this function returns.
+        // SAFETY: the push allocates nothing, and the pointer is used before this function returns.
         self.push_with(|state| unsafe { ffi::lua_pushlightuserdata(state, operation) })?;
         self.pcall(count + 1, 0)
     }
@@ -299,28 +299,28 @@ impl Lua {
     }
 
     /// Like [`Lua::call`], with the value below the function as the error handler.
-    pub fn call_with_handler(&self, count: usize) -> Result<()> {
+    pub(crate) fn call_with_handler(&self, count: usize) -> Result<()> {
         assert!(!self.is_traversing.get());
         self.pcall(count, self.slot(count + 2))
     }
 
     #[inline]
-    pub fn push_nil(&self) -> Result<()> {
+    pub(crate) fn push_nil(&self) -> Result<()> {
         // SAFETY: here and in the next five functions, the push allocates nothing.
         self.push_with(|state| unsafe { ffi::lua_pushnil(state) })
     }
 
-    pub fn push_null(&self) -> Result<()> {
+    pub(crate) fn push_null(&self) -> Result<()> {
         self.push_with(|state| unsafe { ffi::lua_pushlightuserdata(state, ptr::null_mut()) })
     }
 
     #[inline]
-    pub fn push_boolean(&self, value: bool) -> Result<()> {
+    pub(crate) fn push_boolean(&self, value: bool) -> Result<()> {
         self.push_with(|state| unsafe { ffi::lua_pushboolean(state, value.into()) })
     }
 
     #[inline]
-    pub fn push_number(&self, value: f64) -> Result<()> {
+    pub(crate) fn push_number(&self, value: f64) -> Result<()> {
         self.push_with(|state| unsafe { ffi::lua_pushnumber(state, value) })
     }
 
@@ -333,12 +333,12 @@ impl Lua {
         self.push_with(|state| unsafe { ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, index) })
     }
 
-    pub fn push_argument(&self, at: usize) -> Result<()> {
+    pub(crate) fn push_argument(&self, at: usize) -> Result<()> {
         assert!(at < self.count());
         self.push_slot(at as c_int + 1)
     }
 
-    pub fn push_reference(&self, reference: &Reference) -> Result<()> {
+    pub(crate) fn push_reference(&self, reference: &Reference) -> Result<()> {
         if !Arc::ptr_eq(&reference.dropped, &self.shared().dropped) {
             return Err(error::text(self, "the script belongs to another VM"));
         }
@@ -346,7 +346,7 @@ impl Lua {
     }
 
     #[inline]
-    pub fn push_string(&self, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn push_string(&self, bytes: &[u8]) -> Result<()> {
         // C requires a valid pointer even for no bytes.
         let start = bytes
             .first()
@@ -359,17 +359,17 @@ impl Lua {
 
     /// Pushes an empty table with room for `items` at indexes and `fields` under other keys.
     #[inline]
-    pub fn push_table(&self, items: usize, fields: usize) -> Result<()> {
+    pub(crate) fn push_table(&self, items: usize, fields: usize) -> Result<()> {
         // Sizes are only hints, and Lua would throw on a huge one.
         let [items, fields] = [items, fields].map(|count| count.min(1 << 24));
-        // SAFETY: it can fail only for lack of memory.
+        // SAFETY: `lua_createtable` can fail only for lack of memory.
         self.push_new((items + fields) * TABLE_SLOT_BYTES, |state| unsafe {
             ffi::lua_createtable(state, items as c_int, fields as c_int);
         })
     }
 
     /// Replaces the top value with a function that has it as its [`Lua::upvalue`].
-    pub fn push_native(&self, f: Native) -> Result<()> {
+    pub(crate) fn push_native(&self, f: Native) -> Result<()> {
         // SAFETY: the operation's stack holds one value, and has room for a second.
         self.protect(1, &|state| unsafe {
             ffi::lua_pushlightuserdata(state, f as *mut c_void);
@@ -380,7 +380,7 @@ impl Lua {
 
     /// Compiles source code and pushes it as a function. Lua does not verify bytecode, so that is
     /// refused.
-    pub fn push_chunk(&self, code: &[u8], name: &CStr) -> Result<()> {
+    pub(crate) fn push_chunk(&self, code: &[u8], name: &CStr) -> Result<()> {
         if code.first() == ffi::LUA_SIGNATURE.first() {
             return Err(error::text(self, "attempt to load a binary chunk"));
         }
@@ -394,7 +394,7 @@ impl Lua {
 
     /// Discards the call's values and pushes an error. It must be the last use of this stack.
     pub(super) fn replace_with_memory_error(&self) {
-        // SAFETY: nothing is borrowed any more, and Lua always has this string.
+        // SAFETY: no slot is borrowed any more, and Lua keeps this string interned.
         unsafe {
             ffi::lua_settop(self.state, self.arguments);
             ffi::lua_pushliteral(self.state, c"not enough memory");
@@ -402,21 +402,22 @@ impl Lua {
     }
 
     /// Pops a value into the registry.
-    pub fn pop_reference(&self) -> Result<Reference> {
+    pub(crate) fn pop_reference(&self) -> Result<Reference> {
         let slot = self.slot(1);
         self.reserve(1)?;
-        // SAFETY: it pops one value and briefly uses another slot. The registry is never traversed.
+        // SAFETY: `luaL_ref` pops one value and briefly uses another slot. The registry is never
+        // traversed.
         let index = unsafe { ffi::luaL_ref(self.state, ffi::LUA_REGISTRYINDEX) };
         self.top.set(slot - 1);
         let dropped = self.shared().dropped.clone();
         Ok(Reference { index, dropped })
     }
 
-    /// The number that Lua reads in a string.
+    /// Converts a string to a number by Lua's rules.
     pub fn parse_number(&self, text: &[u8]) -> Result<Option<f64>> {
         self.push_string(text)?;
         let state = self.state;
-        // SAFETY: both only read the top value.
+        // SAFETY: both calls only read the top value.
         self.pop(|_| unsafe {
             Ok((ffi::lua_isnumber(state, -1) != 0).then(|| ffi::lua_tonumber(state, -1)))
         })
@@ -432,7 +433,7 @@ impl Lua {
 
     /// Pops a value, and stores it at `index` of the table below it.
     #[inline]
-    pub fn set_index(&self, index: usize) -> Result<()> {
+    pub(crate) fn set_index(&self, index: usize) -> Result<()> {
         self.table_at(2).set_index(index as i64)
     }
 
@@ -452,6 +453,7 @@ impl Lua {
                 return None;
             }
             ffi::lua_getinfo(self.state, c"Snl".as_ptr(), &raw mut info);
+
             let text = |text: *const c_char| {
                 (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned())
             };
@@ -466,7 +468,7 @@ impl Lua {
     }
 }
 
-/// All of these ignore metatables, except `get_with_metatable`.
+/// These methods ignore metatables, except `get_with_metatable`.
 impl Table<'_> {
     pub fn push(self) -> Result<()> {
         self.0.push_slot(self.1)
@@ -486,7 +488,7 @@ impl Table<'_> {
         unsafe { ffi::lua_rawget_(self.0.state, self.1) };
     }
 
-    pub fn get_with_metatable(self) -> Result<()> {
+    pub(crate) fn get_with_metatable(self) -> Result<()> {
         assert!(!self.0.is_traversing.get());
         self.push()?;
         self.0.sink(1);
@@ -496,7 +498,7 @@ impl Table<'_> {
 
     /// Pushes the value at `index`.
     #[inline]
-    pub fn push_index(self, index: i64) -> Result<()> {
+    pub(crate) fn push_index(self, index: i64) -> Result<()> {
         let Table(lua, slot) = self;
         match c_int::try_from(index) {
             // SAFETY: the slot holds a table.
@@ -523,7 +525,7 @@ impl Table<'_> {
 
     /// Pops a value and stores it at `index`.
     #[inline]
-    pub fn set_index(self, index: i64) -> Result<()> {
+    pub(crate) fn set_index(self, index: i64) -> Result<()> {
         let Table(lua, slot) = self;
         match c_int::try_from(index) {
             Ok(index @ 0..) if !lua.is_near_limit(0) => {
@@ -551,6 +553,7 @@ impl Table<'_> {
             Value::Number(n) => !n.is_nan(),
             _ => true,
         };
+
         if is_valid && !lua.is_near_limit(0) {
             // SAFETY: the slot holds a table, and the key is valid.
             unsafe { ffi::lua_rawset(lua.state, slot) };
@@ -565,7 +568,8 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Lends each key and value to `f` while it returns true. Returns whether it saw them all.
+    /// Lends each key and value to `f` until it returns false. Returns whether the traversal
+    /// finished.
     ///
     /// # Panics
     /// If `f` calls a function or changes a table.
@@ -575,18 +579,20 @@ impl Table<'_> {
         lua.reserve(2)?;
         lua.push_nil()?;
         let key = lua.top.get();
+
         // SAFETY: the top value is nil or the previous key, which the table still has by rule 3.
         while unsafe { ffi::lua_next(lua.state, slot) } != 0 {
             lua.top.set(key + 1);
             let was_traversing = lua.is_traversing.replace(true);
-            let goes_on = lua.lend(|| f(lua.read(key), lua.read(key + 1)));
+            let should_continue = lua.lend(|| f(lua.read(key), lua.read(key + 1)));
             lua.is_traversing.set(was_traversing);
-            if !goes_on? {
+            if !should_continue? {
                 lua.truncate(key - 1);
                 return Ok(false);
             }
             lua.truncate(key);
         }
+
         lua.top.set(key - 1);
         Ok(true)
     }
@@ -597,9 +603,9 @@ impl Function<'_> {
         self.0.push_slot(self.1)
     }
 
-    /// Whether it is written in C or Rust.
-    pub fn is_native(self) -> bool {
-        // SAFETY: it only reads the slot.
+    /// Whether the function is written in C or Rust.
+    pub(crate) fn is_native(self) -> bool {
+        // SAFETY: the call only reads the slot.
         unsafe { ffi::lua_iscfunction(self.0.state, self.1) != 0 }
     }
 }

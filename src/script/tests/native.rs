@@ -110,11 +110,13 @@ fn running_out_of_memory_anywhere_skips_no_rust_frame() {
         UNFINISHED.set(UNFINISHED.get() - 1);
         filled
     };
+
     let natives = [strings::FUNCTIONS, &[("fill", fill)]].concat();
     let code = "local native, json, msgpack = ...
         local text = json.encode(msgpack.unpack(msgpack.pack(native.fill())))
         json.decode((native.gsub(text, 'k+', native.upper)))
         for word in native.gmatch(text, '%d+') do end";
+
     let mut allowance = 0;
     loop {
         let mut state = State::new(Context::new(Arc::default()));
@@ -145,7 +147,8 @@ fn the_stacks_of_coroutines_count_toward_the_memory_limit() {
     assert!(state.used_memory() < LIMIT + 256 * 1024);
 }
 
-/// Shows the outcome of `f` and the table `t` afterwards. Error texts name different functions.
+/// Lua helpers that format a call's results and the table `t`. Error texts are omitted, because
+/// they name different functions in the two implementations.
 const SHOW: &str = "local t = {3, 1, 'b', 2.5}
     local function show(ok, ...)
         local text = tostring(ok)
@@ -180,7 +183,8 @@ proptest! {
 
     #[test]
     fn replaced_functions_agree_with_unmodified_lua(calls in prop::collection::vec(calls(), 50)) {
-        let (vm, stock) = (Vm::new(Arc::default()).unwrap(), mlua::Lua::new());
+        let vm = Vm::new(Arc::default()).unwrap();
+        let stock = mlua::Lua::new();
         for call in calls {
             let code = format!("{SHOW} return show(pcall({call}))");
             let wanted: String = stock.load(&code).eval().unwrap();
