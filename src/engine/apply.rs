@@ -15,20 +15,21 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Undos, evict};
 
-use super::state::{EngineState, Role};
+use super::state::{EngineState, InFlight, Role};
 
-/// Mutations whose keys are looked for together: a standby spends most of its time waiting for their memory.
-const AT_ONCE: usize = GROUP_LEN;
+/// The number of mutations whose keys are prefetched together. Cache misses dominate the time that
+/// a standby spends applying mutations.
+const PREFETCH_LEN: usize = GROUP_LEN;
 
-/// What a key or element that is taken away counts for in [`EngineState::is_much`], bytes.
-const GONE_BYTES: u64 = 256;
+/// The cost that [`EngineState::is_much`] assumes for removing one key or element, in bytes.
+const REMOVAL_COST_BYTES: u64 = 256;
 
-/// What an applied entry leaves for the store.
+/// The result of applying an entry, which the caller passes on to the store.
 #[derive(Default)]
 pub struct Applied {
     /// Rows to write.
     pub rows: WriteBatch,
-    /// False inside a batch of several parts: no position may be recorded here.
+    /// False until the last part of a batch. The store must not record a log position before then.
     pub complete: bool,
     /// Digest of the committed data after the entry.
     pub digest: u128,
@@ -36,7 +37,7 @@ pub struct Applied {
     pub garbage: Garbage,
 }
 
-/// The node must stop: what is committed cannot be applied here.
+/// A committed entry cannot be applied, so the node must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error(transparent)]
@@ -59,7 +60,7 @@ pub enum ApplyError {
 }
 
 impl EngineState {
-    /// Applies a committed entry of ours at a log position.
+    /// Applies the committed entry at `index`.
     pub fn apply(&mut self, index: u64, term: u64, payload: &Bytes) -> Result<Applied, ApplyError> {
         self.applied = (index, term);
         let applied = match decode(payload)? {
@@ -68,45 +69,49 @@ impl EngineState {
                 time_ms,
                 seed,
             } => {
-                self.open(epoch, time_ms, seed);
-                self.nothing()
+                self.apply_open(epoch, time_ms, seed);
+                self.unchanged()
             }
             Entry::Batch(header, mutations) => self.apply_batch(&header, payload, mutations)?,
             Entry::Shift { by_ms, slice, of } => self.apply_shift(by_ms, slice, of)?,
         };
+
         let boot_us = self.time.boottime_us();
-        self.course.lock().saw(self.sequence.time_ms, boot_us);
+        self.clock_anchor.lock().saw(self.sequence.time_ms, boot_us);
         self.remember_digest();
         Ok(applied)
     }
 
-    /// An entry of Raft's own (blank or membership) was committed at a log position.
+    /// Advances the applied position past a Raft-internal entry (blank or membership).
     pub fn apply_other(&mut self, index: u64, term: u64) -> Applied {
         self.applied = (index, term);
         self.remember_digest();
-        self.nothing()
+        self.unchanged()
     }
 
-    /// Keys expire later, after a restore. What a leader has executed cannot follow it.
+    /// Postpones expiry times after a restore. A leader first ends its epoch, because its
+    /// uncommitted batches were computed from the old times.
     fn apply_shift(&mut self, by_ms: u64, slice: u64, of: u64) -> Result<Applied, ApplyError> {
         if self.leading_role() {
             self.end_epoch();
         }
         self.parts.clear();
-        let mut fx = Effects::default();
-        self.ks.shift_expiry(by_ms, (slice, of), &mut fx)?;
-        self.settle_tracking(true);
+
+        let mut effects = Effects::default();
+        self.ks.shift_expiry(by_ms, (slice, of), &mut effects)?;
+        self.flush_invalidations(true);
         self.committed_digest = self.ks.digest();
+
         Ok(Applied {
-            rows: fx.rows,
+            rows: effects.rows,
             complete: true,
             digest: self.committed_digest,
-            garbage: fx.garbage,
+            garbage: effects.garbage,
         })
     }
 
-    /// An entry that changed nothing.
-    fn nothing(&self) -> Applied {
+    /// The result for an entry that changed no data.
+    fn unchanged(&self) -> Applied {
         Applied {
             complete: self.parts.is_empty(),
             digest: self.committed_digest,
@@ -114,24 +119,28 @@ impl EngineState {
         }
     }
 
-    fn open(&mut self, epoch: u64, time_ms: u64, seed: [u64; 2]) {
+    fn apply_open(&mut self, epoch: u64, time_ms: u64, seed: [u64; 2]) {
         if self.runs_early() && self.role == (Role::Leading { epoch }) {
             self.sequence.open(epoch, time_ms);
             return;
         }
-        let mine = self.role == Role::Opening { epoch };
-        // A node that is opening has executed nothing: what it applies before its own entry ends nothing.
-        if !mine && self.leading_role() {
+
+        let is_own = self.role == Role::Opening { epoch };
+        // A node in `Role::Opening` has executed nothing, so it keeps its role while it applies the
+        // entries that precede its own.
+        if !is_own && self.leading_role() {
             self.end_epoch();
         }
+
         self.parts.clear();
         if self.sequence.epoch == 0 && self.ks.is_empty() {
             self.ks
                 .set_seed(pontoon_keyspace::types::Seed::new(seed[0], seed[1]));
         }
+
         let last_commit_ms = self.sequence.time_ms;
         self.sequence.open(epoch, time_ms);
-        if mine {
+        if is_own {
             self.start_leading(epoch);
             self.detect_async_loss(last_commit_ms);
         }
@@ -143,221 +152,258 @@ impl EngineState {
         payload: &Bytes,
         mutations: &[u8],
     ) -> Result<Applied, ApplyError> {
-        let gap = pontoon_common::fault_injection::is("apply-over-gap")
+        let ignore_gap = pontoon_common::fault_injection::is("apply-over-gap")
             && header.sequence > self.sequence.number;
-        let twice = pontoon_common::fault_injection::is("apply-twice");
-        if !self.sequence.accepts(header) && !gap {
-            // Skipped by all nodes alike.
-            return Ok(self.nothing());
+        if !self.sequence.accepts(header) && !ignore_gap {
+            // The decision depends only on the log, so every node skips this entry.
+            return Ok(self.unchanged());
         }
+
+        let epoch = header.epoch;
+        let leads_epoch = self.role == Role::Leading { epoch };
         if header.part != self.parts.len() as u64 {
-            // A part was refused while another was accepted: the batch is skipped as a whole, by all
-            // alike, and what its leader executed after it cannot follow either.
+            // An earlier part is missing from the log, so every node skips the whole batch. Its
+            // leader ends the epoch, because later batches depend on this one.
             self.parts.clear();
-            if self.role
-                == (Role::Leading {
-                    epoch: header.epoch,
-                })
-            {
+            if leads_epoch {
                 self.end_epoch();
             }
-            return Ok(self.nothing());
+            return Ok(self.unchanged());
         }
-        let mine = self.role
-            == Role::Leading {
-                epoch: header.epoch,
-            }
-            && self
-                .in_flight
-                .front()
-                .is_some_and(|b| b.batch == header.sequence);
+
+        let oldest_in_flight = self.in_flight.front().map(|in_flight| in_flight.batch);
+        let is_own = leads_epoch && oldest_in_flight == Some(header.sequence);
         if header.more {
-            // Kept at the leader too: should it lose its role between two parts, it applies them like everyone.
+            // The leader keeps the parts too. If it loses its role before the last one, it applies
+            // them as a standby does.
             self.parts.push(payload.clone());
             return Ok(Applied::default());
         }
+
         let early = self.runs_early();
         self.sequence.advance(header);
-        if mine && let Some(batch) = self.in_flight.pop_front() {
-            self.parts.clear();
-            self.committed_digest = header.digest;
-            self.committed_gen = self
-                .in_flight
-                .front()
-                .map_or(self.turn_next_gen(), |b| b.next_gen_before);
-            self.record_async_lag(&batch);
-            self.commit(header.sequence, batch.size.changes, batch.at_us);
-            if let Some(sink) = self.sink.as_ref().filter(|_| !batch.events.is_empty()) {
-                sink(batch.events);
-            }
-            self.wait_for_lease(batch.later);
-            // Before-images of large values are freed elsewhere, too.
-            let mut garbage = Garbage::default();
-            let objects = batch.effects.undo.as_ref().map_or(0, Undos::objects);
-            garbage.push(Box::new(batch.effects.undo), objects);
-            return Ok(Applied {
-                rows: batch.effects.rows,
-                complete: true,
-                digest: header.digest,
-                garbage,
-            });
+        if is_own && let Some(batch) = self.in_flight.pop_front() {
+            return Ok(self.commit_own_batch(header, batch));
         }
+
         if self.leading_role() && !early {
             self.end_epoch();
         }
-        let mut fx = Effects {
+        self.replay_batch(header, payload, mutations)
+    }
+
+    /// Commits a batch that this leader has already executed, and releases its replies and events.
+    fn commit_own_batch(&mut self, header: &Header, batch: InFlight) -> Applied {
+        self.parts.clear();
+        self.committed_digest = header.digest;
+        self.committed_gen = self
+            .in_flight
+            .front()
+            .map_or(self.pending_next_gen(), |b| b.next_gen_before);
+
+        self.record_async_lag(&batch);
+        self.commit(header.sequence, batch.size.changes, batch.proposed_us);
+        if let Some(sink) = self.sink.as_ref().filter(|_| !batch.events.is_empty()) {
+            sink(batch.events);
+        }
+        self.queue_ready_events(batch.later_events);
+
+        // Undo records can hold large values, so they are freed off the apply path.
+        let mut garbage = Garbage::default();
+        let objects = batch.effects.undo.as_ref().map_or(0, Undos::objects);
+        garbage.push(Box::new(batch.effects.undo), objects);
+        Applied {
+            rows: batch.effects.rows,
+            complete: true,
+            digest: header.digest,
+            garbage,
+        }
+    }
+
+    /// Applies the buffered parts of a batch and then its last part, and verifies the digest.
+    fn replay_batch(
+        &mut self,
+        header: &Header,
+        payload: &Bytes,
+        mutations: &[u8],
+    ) -> Result<Applied, ApplyError> {
+        let mut effects = Effects {
             // Rows are usually a little larger than their mutations.
             rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),
             access: evict::fresh(header.time_ms, &self.settings.eviction),
             ..Effects::default()
         };
-        // A mutation that is larger than a part is put together again.
-        let mut begun = Vec::new();
+
+        // Reassemble each mutation that was split across parts.
+        let mut reassembled = Vec::new();
         let mut parts = std::mem::take(&mut self.parts).into_iter();
         while let Some(part) = parts.next() {
             let Entry::Batch(Header { cut, .. }, mutations) = decode(&part)? else {
                 continue;
             };
-            if cut && begun.is_empty() {
-                // Room for all that may follow: a buffer that doubles is copied each time.
+
+            if cut && reassembled.is_empty() {
+                // Reserve space for all remaining parts, because growing the buffer would copy it.
                 let rest: usize = parts.as_slice().iter().map(Bytes::len).sum();
-                begun.reserve_exact(part.len() + rest + payload.len());
+                reassembled.reserve_exact(part.len() + rest + payload.len());
             }
-            if cut || !begun.is_empty() {
-                begun.extend_from_slice(mutations);
-                // The allocator would keep the parts that were copied, beside their copy.
+            if cut || !reassembled.is_empty() {
+                reassembled.extend_from_slice(mutations);
+                // Otherwise the allocator would retain the memory of the parts already copied.
                 memory::relieve();
             }
-            match (cut, begun.is_empty()) {
+
+            match (cut, reassembled.is_empty()) {
                 (true, _) => {}
-                (false, true) => self.apply_mutations(mutations, &mut fx)?,
-                (false, false) => self.apply_mutations(&std::mem::take(&mut begun), &mut fx)?,
+                (false, true) => self.apply_mutations(mutations, &mut effects)?,
+                (false, false) => {
+                    self.apply_mutations(&std::mem::take(&mut reassembled), &mut effects)?
+                }
             }
         }
-        let mutations = if begun.is_empty() {
+
+        let mutations = if reassembled.is_empty() {
             mutations
         } else {
-            begun.extend_from_slice(mutations);
-            &begun[..]
+            reassembled.extend_from_slice(mutations);
+            &reassembled[..]
         };
-        self.apply_mutations(mutations, &mut fx)?;
-        if twice {
-            let _ = self.apply_mutations(mutations, &mut fx);
+        self.apply_mutations(mutations, &mut effects)?;
+        if pontoon_common::fault_injection::is("apply-twice") {
+            let _ = self.apply_mutations(mutations, &mut effects);
         }
-        let here = self.ks.digest();
-        if here != header.digest && pontoon_common::fault_injection::any() {
+
+        let digest = self.ks.digest();
+        if digest != header.digest && pontoon_common::fault_injection::any() {
             self.differed += 1;
-        } else if here != header.digest {
+        } else if digest != header.digest {
             return Err(ApplyError::Digest {
                 epoch: header.epoch,
                 batch: header.sequence,
-                here,
+                here: digest,
                 leader: header.digest,
             });
         }
-        self.settle_tracking(true);
-        self.committed_digest = here;
+
+        self.flush_invalidations(true);
+        self.committed_digest = digest;
         self.committed_gen = self.ks.next_gen();
         Ok(Applied {
-            rows: fx.rows,
+            rows: effects.rows,
             complete: true,
-            digest: here,
-            garbage: fx.garbage,
+            digest,
+            garbage: effects.garbage,
         })
     }
 
-    /// Whether parts of a batch were applied whose last is still to come, and brings what they change.
+    /// Whether a multi-part batch has started and its last part has not arrived. The batch takes
+    /// effect only with that part.
     pub fn within_batch(&self) -> bool {
         !self.parts.is_empty()
     }
 
-    /// Whether a small entry is much work: it begins or ends an epoch, or goes through more than `bytes` of data, as a copy does, or a
-    /// string written far behind its end.
+    /// Whether an entry is expensive to apply regardless of its size. It is if it starts or ends an
+    /// epoch, or touches more than `bytes` of data, as COPY or a SETRANGE at a large offset can.
     pub fn is_much(&self, bytes: u64, payload: &[u8]) -> bool {
         let Ok(Entry::Batch(header, mutations)) = decode(payload) else {
             return true;
         };
         if let Role::Leading { epoch } = self.role {
-            // Its own is done. Another leader's has what was executed here taken back.
+            // This leader's own batches are already executed. Any other forces a rollback.
             return epoch != header.epoch;
         }
-        let of = |db: u32, key: &[u8]| self.ks.key(db, key).map_or(0, |key| key.bytes());
-        let work = |m: Mutation<'_>| match m {
+
+        let key_bytes = |db: u32, key: &[u8]| self.ks.key(db, key).map_or(0, |key| key.bytes());
+        let cost = |mutation: Mutation<'_>| match mutation {
             Mutation::Copy { db, key, .. }
             | Mutation::ListInsert { db, key, .. }
             | Mutation::ListRemove { db, key, .. }
             | Mutation::StreamGroupDel { db, key, .. }
-            | Mutation::StreamConsumerDel { db, key, .. } => of(db, key),
+            | Mutation::StreamConsumerDel { db, key, .. } => key_bytes(db, key),
             Mutation::StrRange {
                 db, key, offset, ..
-            } => offset.saturating_sub(of(db, key)),
-            Mutation::Del { .. } => GONE_BYTES,
+            } => offset.saturating_sub(key_bytes(db, key)),
+            Mutation::Del { .. } => REMOVAL_COST_BYTES,
             Mutation::ListPop { count, .. } | Mutation::StreamTrim { count, .. } => {
-                count.saturating_mul(GONE_BYTES)
+                count.saturating_mul(REMOVAL_COST_BYTES)
             }
             Mutation::FlushDb { db } => self.ks.db_size(db).bytes,
             _ => 0,
         };
-        let all = Reader::new(mutations).flatten().map(work);
-        all.fold(0, u64::saturating_add) > bytes
+
+        let costs = Reader::new(mutations).flatten().map(cost);
+        costs.fold(0, u64::saturating_add) > bytes
     }
 
-    /// Whether it leads and its epoch's open entry was applied.
+    /// Whether this node is the leader and has applied the entry that opens its epoch.
     pub fn serves(&self) -> bool {
         self.leading_role() && !self.runs_early()
     }
 
-    /// A planted bug: this engine executes, and its epoch's open entry was not applied yet.
+    /// Injected bug: whether the engine executes commands before its epoch's first entry is
+    /// applied.
     fn runs_early(&self) -> bool {
         pontoon_common::fault_injection::is("early-execution")
             && matches!(self.role, Role::Leading { epoch } if epoch != self.sequence.epoch)
     }
 
-    fn apply_mutations(&mut self, mutations: &[u8], fx: &mut Effects) -> Result<(), ApplyError> {
+    fn apply_mutations(
+        &mut self,
+        mutations: &[u8],
+        effects: &mut Effects,
+    ) -> Result<(), ApplyError> {
         let mut reader = Reader::new(mutations);
         let mut hints = Hints::default();
-        let mut next = SmallVec::<[Mutation<'_>; AT_ONCE]>::new();
-        let notes_use = self.settings.eviction.policy.goes_by_use();
-        let mut last: Option<(u32, &[u8])> = None;
+        let mut group = SmallVec::<[Mutation<'_>; PREFETCH_LEN]>::new();
+        let tracks_access = self.settings.eviction.policy.goes_by_use();
+        let mut previous_key: Option<(u32, &[u8])> = None;
+
         loop {
-            next.clear();
-            for m in reader.by_ref().take(AT_ONCE) {
-                next.push(m?);
+            group.clear();
+            for mutation in reader.by_ref().take(PREFETCH_LEN) {
+                group.push(mutation?);
             }
-            let Some(first) = next.first() else {
+            let Some(first) = group.first() else {
                 return Ok(());
             };
 
             let first_db = first.key().map_or(0, |(db, _)| db);
-            let keys = next.iter().filter_map(|m| key_in(first_db, m));
+            let keys = group
+                .iter()
+                .filter_map(|mutation| key_in(first_db, mutation));
             hints.prefetch(&self.ks, first_db, keys);
 
-            for m in &next {
-                if let Some(key) = key_in(first_db, m) {
+            for mutation in &group {
+                if let Some(key) = key_in(first_db, mutation) {
                     hints.use_next(&mut self.ks, key);
                 }
-                // Steps that follow on each other are one command's, as a rule: one use of the key.
-                if notes_use
-                    && !matches!(m, Mutation::Del { .. })
-                    && let Some((db, key)) = m.key().filter(|key| last != Some(*key))
+                // Consecutive mutations of a key usually come from one command, so they count as
+                // one access.
+                if tracks_access
+                    && !matches!(mutation, Mutation::Del { .. })
+                    && let Some((db, key)) = mutation.key().filter(|key| previous_key != Some(*key))
                 {
-                    self.note_use(db, key);
-                    last = Some((db, key));
+                    self.record_access(db, key);
+                    previous_key = Some((db, key));
                 }
-                self.apply_mutation(m, fx)?;
+                self.apply_mutation(mutation, effects)?;
             }
         }
     }
 
     /// Counts a write as an access, because hints may be lost and an older primary sends none.
-    fn note_use(&mut self, db: u32, key: &[u8]) {
+    fn record_access(&mut self, db: u32, key: &[u8]) {
         let now_ms = self.sequence.time_ms;
         let eviction = &self.settings.eviction;
         evict::record_replicated_use(&mut self.ks, (db, key), now_ms, eviction, &mut self.rng);
     }
 
-    fn apply_mutation(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), ApplyError> {
-        match *m {
+    fn apply_mutation(
+        &mut self,
+        mutation: &Mutation<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), ApplyError> {
+        match *mutation {
             Mutation::FlushDb { .. } | Mutation::SwapDb { .. } => self.tracking.touch_all(),
             Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
                 self.tracking.touch(to, 0, 0);
@@ -367,11 +413,12 @@ impl EngineState {
             }
             _ => {}
         }
-        if let Some((_, key)) = m.key() {
+        if let Some((_, key)) = mutation.key() {
             self.tracking.touch(key, 0, 0);
         }
-        let applied = self.ks.apply(m, fx);
-        // A node that stops at a mutation which does not fit hides what the planted bug does to the data.
+
+        let applied = self.ks.apply(mutation, effects);
+        // Stopping at a failed mutation would hide an injected bug's effect on the data.
         if !pontoon_common::fault_injection::any() {
             applied?;
         }
@@ -381,6 +428,6 @@ impl EngineState {
 
 /// The key that a mutation changes, if it is in database `db`.
 fn key_in<'a>(db: u32, mutation: &Mutation<'a>) -> Option<&'a [u8]> {
-    let (its_db, key) = mutation.key()?;
-    (its_db == db).then_some(key)
+    let (key_db, key) = mutation.key()?;
+    (key_db == db).then_some(key)
 }

@@ -24,13 +24,14 @@ use crate::command::{self, CommandError};
 const SMALL_REPLY_LEN: usize = 4096;
 
 impl EngineState {
-    /// Runs the commands of those who wait for keys that have changed. Called after every command, or after the
-    /// whole transaction or script, with whose mutations theirs then go into one batch.
+    /// Reruns the commands of clients that are blocked on keys that have changed. Called after each
+    /// command, transaction or script, so that the resulting mutations join the same batch.
     pub fn serve_blocked(&mut self) {
         while let Some((db, key, clients)) = self.blocking.next_ready() {
-            // Each is tried once for this change: who has to wait again goes to the end of the line.
+            // Each client is tried once per change. One that blocks again moves to the back of the
+            // queue.
             for client in clients {
-                if !self.wants(client, db, &key) {
+                if !self.should_wake(client, db, &key) {
                     continue;
                 }
                 if let Some(waiter) = self.blocking.remove(client) {
@@ -52,13 +53,14 @@ impl EngineState {
         }
     }
 
-    fn wants(&self, client: u64, db: u32, key: &[u8]) -> bool {
+    fn should_wake(&self, client: u64, db: u32, key: &[u8]) -> bool {
         let now = self.now_ms();
         let present = |e: &&Entry| !e.expired(now) || self.ks.imports(now);
         let entry = self.ks.entry(db, key).filter(present);
-        self.blocking.get(client).is_some_and(|w| {
-            let comes = w.block.on_gone || entry.is_some_and(|e| w.block.kind.is(&e.value));
-            comes && !w.gone.load(Ordering::Acquire)
+        self.blocking.get(client).is_some_and(|waiter| {
+            let is_ready =
+                waiter.block.on_gone || entry.is_some_and(|e| waiter.block.kind.is(&e.value));
+            is_ready && !waiter.gone.load(Ordering::Acquire)
         })
     }
 
@@ -66,10 +68,12 @@ impl EngineState {
         let Some(handler) = command::handler(waiter.command) else {
             return;
         };
+
         let started = Instant::now();
         let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|a| &a[..]).collect();
         let mut out = ReplyBuffer::new(waiter.proto).budgeted();
-        // Its user's rules are those of now, not those of when it began to wait.
+
+        // Check the user's current permissions, which may have changed during the wait.
         self.refresh_users();
         let spec = waiter.command.spec();
         let allowed = match self.users.get(&waiter.user) {
@@ -81,12 +85,13 @@ impl EngineState {
             .get(&waiter.user)
             .filter(|u| !u.unrestricted())
             .cloned();
-        let rules = self.gate.system();
-        let begun = self.mark();
-        let mark = self.begin_record();
-        let (mut result, wait, block) = self.within_budget(|core| {
+        let acl_batch = self.gate.system();
+
+        let savepoint = self.mark();
+        let record_start = self.begin_record();
+        let (mut result, wait, block) = self.within_budget(|state| {
             let _exempt = budget::exempt(spec);
-            let mut ctx = core.ctx(waiter.db);
+            let mut ctx = state.ctx(waiter.db);
             ctx.client = waiter.client;
             ctx.no_touch = waiter.no_touch;
             ctx.user = user;
@@ -97,13 +102,13 @@ impl EngineState {
                     denied.message(&waiter.user, spec)
                 ))),
             };
-            (result, ctx.wait.max(rules), ctx.block.take())
+            (result, ctx.wait.max(acl_batch), ctx.block.take())
         });
 
         // One write can answer thousands of readers, each with a copy, before any reply is sent.
         pressure::note_growth(out.len());
         let is_large_copy = out.len() > SMALL_REPLY_LEN && waiter.block.kind == Kind::Stream;
-        let refusal = if self.bytes_since(&begun) > BATCH_LEN_MAX {
+        let refusal = if self.bytes_since(&savepoint) > BATCH_LEN_MAX {
             Some(CommandError::TOO_MUCH)
         } else if result == Err(CommandError::NO_MEMORY) {
             Some(CommandError::NO_MEMORY)
@@ -112,24 +117,26 @@ impl EngineState {
         } else {
             CommandError::of_overflow(&mut out)
         };
-        if let Some(fail) = refusal {
-            self.rollback(begun);
+        if let Some(error) = refusal {
+            self.rollback(savepoint);
             out = ReplyBuffer::new(waiter.proto);
-            result = Err(fail);
+            result = Err(error);
         }
-        if let Some(mark) = &mark {
-            self.record_done(mark, spec, &args, waiter.db, out.as_slice());
+
+        if let Some(record_start) = &record_start {
+            self.record_done(record_start, spec, &args, waiter.db, out.as_slice());
             self.end_unit(true);
         }
         self.tracking
             .read(waiter.client, waiter.caching, spec, &args);
         self.tracking.bound(&mut self.rng);
         drop(args);
-        let took = started.elapsed();
+
+        let elapsed = started.elapsed();
         match (result, block) {
-            (Err(fail), _) => {
+            (Err(error), _) => {
                 out.clear();
-                out.error(fail.as_str());
+                out.error(error.as_str());
             }
             (Ok(()), Some(block)) => {
                 self.blocking.add(Waiter { block, ..waiter });
@@ -137,25 +144,26 @@ impl EngineState {
             }
             (Ok(()), None) => {}
         }
+
         waiter.parcel.deliver(BlockedReply {
             reply: out.take(),
             era: self.era(),
             wait,
             ran: Some(Ran {
                 args: waiter.args,
-                took,
+                took: elapsed,
                 denied: allowed.err(),
             }),
             unserved: None,
         });
     }
 
-    /// Ends a client's wait with this reply; says whether it waited.
+    /// Unblocks a client with the given reply. Returns whether the client was blocked.
     pub fn unblock(&mut self, client: u64, reply: impl FnOnce(&mut ReplyBuffer)) -> bool {
         self.unblock_after(client, 0, reply)
     }
 
-    /// The same, with a reply that waits for a batch.
+    /// Like [`Self::unblock`], but the reply is held until batch `wait` commits.
     pub fn unblock_after(
         &mut self,
         client: u64,
@@ -165,6 +173,7 @@ impl EngineState {
         let Some(waiter) = self.blocking.remove(client) else {
             return false;
         };
+
         let mut out = ReplyBuffer::new(waiter.proto);
         reply(&mut out);
         waiter.parcel.deliver(BlockedReply {
@@ -181,29 +190,30 @@ impl EngineState {
         true
     }
 
-    /// The data are another Redis's from now on: nobody who waits here was served.
+    /// Unblocks every client with an UNBLOCKED error, because the service now replicates from an
+    /// external Redis server.
     pub fn unblock_all(&mut self) {
         self.release_all(|_| false);
     }
 
-    /// This node leads no more; batches up to this one are committed. Nobody who waits here was served: who waits for a key
-    /// waits on at the next leader, unless what it waits for follows from what was taken back.
-    pub(super) fn let_wait_on(&mut self, committed: u64) {
+    /// Releases all blocked clients when an era ends. A client may block again on the next leader,
+    /// unless its request depended on a batch after `committed`, which was rolled back.
+    pub(super) fn release_blocked_for_retry(&mut self, committed: u64) {
         self.release_all(|waiter| waiter.wait <= committed);
     }
 
-    fn release_all(&mut self, waits_on: impl Fn(&Waiter) -> bool) {
+    fn release_all(&mut self, can_retry: impl Fn(&Waiter) -> bool) {
         for waiter in self.blocking.drain() {
             let mut out = ReplyBuffer::new(waiter.proto);
             out.error(CommandError::UNBLOCKED.as_str());
-            let parcel = waiter.parcel.clone();
-            let waits_on = waits_on(&waiter);
-            parcel.deliver(BlockedReply {
+            let reply_slot = waiter.parcel.clone();
+            let can_retry = can_retry(&waiter);
+            reply_slot.deliver(BlockedReply {
                 reply: out.take(),
                 era: 0,
                 wait: 0,
                 ran: None,
-                unserved: waiter.unserved().filter(|_| waits_on),
+                unserved: waiter.unserved().filter(|_| can_retry),
             });
         }
     }

@@ -10,6 +10,7 @@
 
 pub mod acl;
 pub mod args;
+pub mod batch;
 pub mod bitmap;
 pub mod blocking;
 pub mod ctx;
@@ -30,8 +31,7 @@ pub mod stream;
 pub mod string;
 pub mod table;
 pub mod uncommitted;
-// Always compiled, because the server's tests use it too and a feature would build this crate twice.
-pub mod batch;
+// Always compiled: the server's tests use it too, and a feature would build this crate twice.
 #[doc(hidden)]
 pub mod testing;
 pub mod tracking;
@@ -54,11 +54,11 @@ use pontoon_resp::ReplyBuffer;
 /// A command's arguments; the first is its name.
 pub type Args<'a> = &'a [&'a [u8]];
 
-/// Runs a command: writes its reply to `out`, or fails with an error reply (what it wrote to `out`
-/// before failing is taken back by the caller; mutations are not, so check before you apply).
+/// Runs a command and writes its reply, or returns an error. After an error the caller discards the
+/// partial reply but keeps the mutations, so a handler must validate before it applies any.
 pub type Handler = fn(&mut Ctx<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
 
-/// The handlers of the data families by their dense command number; `None` for commands that live elsewhere.
+/// The handlers indexed by command ID; `None` for commands that the `server` crate implements.
 static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
     table::handlers(&[
         string::COMMANDS,
@@ -74,7 +74,7 @@ static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
     ])
 });
 
-/// The handler of a command of the data families.
+/// Returns the handler of a data command.
 pub fn handler(id: table::CommandId) -> Option<Handler> {
     HANDLERS[id as usize]
 }

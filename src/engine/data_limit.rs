@@ -34,7 +34,8 @@ impl EngineState {
             return u64::try_from(scaled).unwrap_or(u64::MAX);
         }
 
-        // The data may keep the size at which this primary found it, until it fits by the new count.
+        // Allow the data to keep the size that it had when this node became primary, until it fits
+        // in maxmemory under the new accounting.
         let newly_counted = used.saturating_sub(used_by_old_count);
         if maxmemory == 0 || used <= maxmemory {
             self.upgrade_allowance = 0;

@@ -49,7 +49,7 @@ pub fn total_ms() -> u64 {
 }
 
 fn watch(engine: &Weak<Engine>) -> tikv_jemalloc_ctl::Result<()> {
-    // The thread's cache would hand out each block that was just vacated.
+    // The thread cache would reuse each block that was just freed, which defeats the pass.
     b"thread.tcache.enabled\0"[..].name().write(false)?;
 
     // Unused space that a pass could not reclaim must not start the next one.

@@ -29,7 +29,7 @@ use crate::{Engine, EngineState, Outcome};
 
 /// The default of `async-lag-ms`.
 const DEFAULT_LAG_LIMIT_MS: u64 = 100;
-/// How long a batch that nobody waits for may grow, in microseconds.
+/// How long a batch may be deferred if no client waits for its commit, in microseconds.
 const DEFERRAL_MAX_US: u64 = 10_000;
 
 /// When a connection gets its replies.
@@ -67,7 +67,7 @@ pub(crate) struct AsyncWrites {
     statistics: Statistics,
 }
 
-/// The part of the state that each era starts without.
+/// State that is reset at the start of each era.
 #[derive(Default)]
 struct EraState {
     /// The batch that wrote the marker row, while the row exists.
@@ -94,21 +94,21 @@ impl Default for AsyncWrites {
 }
 
 impl AsyncWrites {
-    pub fn end_era(&mut self) {
+    pub(crate) fn end_era(&mut self) {
         self.era = EraState::default();
     }
 
     /// Whether an early reply depends on this batch.
-    pub fn has_acknowledged(&self, batch: u64) -> bool {
+    pub(crate) fn has_acknowledged(&self, batch: u64) -> bool {
         self.era.acknowledged >= batch
     }
 
-    pub fn may_defer(&self, pending_batch: u64) -> bool {
+    pub(crate) fn may_defer(&self, pending_batch: u64) -> bool {
         self.era.started_us.is_some() && self.has_acknowledged(pending_batch) && !self.era.is_due
     }
 
     /// How much longer the pending batch may grow. Most of the lag limit is left for its commit.
-    pub fn deferral_left(&self, now_us: u64) -> Duration {
+    pub(crate) fn deferral_left(&self, now_us: u64) -> Duration {
         let deferral_us = DEFERRAL_MAX_US.min(self.lag_limit_ms * 1000 / 4);
         let due_us = self.era.started_us.unwrap_or(now_us) + deferral_us;
         Duration::from_micros(due_us.saturating_sub(now_us))
@@ -124,14 +124,14 @@ impl AsyncWrites {
 impl EngineState {
     /// Starts the pending batch's clock once it has a write.
     pub(crate) fn note_first_write(&mut self) {
-        if self.async_writes.era.started_us.is_none() && !self.turn.is_empty() {
+        if self.async_writes.era.started_us.is_none() && !self.pending.is_empty() {
             self.async_writes.era.started_us = Some(self.boottime_us());
         }
     }
 
     /// Stops deferring the pending batch. An empty one may still be deferred once it has writes.
     pub(crate) fn end_deferral(&mut self) {
-        self.async_writes.era.is_due = !self.turn.is_empty();
+        self.async_writes.era.is_due = !self.pending.is_empty();
     }
 
     /// The age of the oldest uncommitted batch, in microseconds.
@@ -145,7 +145,7 @@ impl EngineState {
 
     fn uncommitted_bytes(&self) -> usize {
         let in_flight: usize = self.in_flight.iter().map(|batch| batch.size.bytes).sum();
-        in_flight + self.turn.bytes()
+        in_flight + self.pending.bytes()
     }
 
     fn is_within_async_limits(&self) -> bool {
@@ -171,34 +171,35 @@ impl EngineState {
     }
 }
 
-/// The service's setting.
-pub fn mode(core: &EngineState) -> Durability {
-    core.async_writes.mode
+/// The service's default durability mode.
+pub fn mode(state: &EngineState) -> Durability {
+    state.async_writes.mode
 }
 
-pub fn set_mode(core: &mut EngineState, mode: Durability) {
-    core.async_writes.mode = mode;
+pub fn set_mode(state: &mut EngineState, mode: Durability) {
+    state.async_writes.mode = mode;
 }
 
-pub fn set_lag_limit_ms(core: &mut EngineState, limit_ms: u64) {
-    core.async_writes.lag_limit_ms = limit_ms;
+pub fn set_lag_limit_ms(state: &mut EngineState, limit_ms: u64) {
+    state.async_writes.lag_limit_ms = limit_ms;
 }
 
 /// Whether every member of the cluster supports asynchronous writes.
-pub fn is_supported(core: &EngineState) -> bool {
-    core.ks.system.vocabulary() >= version::ASYNC_WRITES
+pub fn is_supported(state: &EngineState) -> bool {
+    state.ks.system.vocabulary() >= version::ASYNC_WRITES
 }
 
 /// Whether the data has the marker row, so that the primary may hold acknowledged writes that are
 /// not committed.
-pub fn is_window_open(core: &EngineState) -> bool {
-    core.ks.system.get(Table::Source, ASYNC_MARKER).is_some()
+pub fn is_window_open(state: &EngineState) -> bool {
+    state.ks.system.get(Table::Source, ASYNC_MARKER).is_some()
 }
 
 /// Writes the marker row, unless it exists or this node may not reply early. Returns the batch that
 /// writes it. Must be called between requests, where no rollback can remove the row.
-pub fn open_window(engine: &Engine, core: &mut EngineState) -> Option<u64> {
-    if core.async_writes.era.marker.is_some() || !is_supported(core) || !is_steady(engine, core) {
+pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
+    if state.async_writes.era.marker.is_some() || !is_supported(state) || !is_steady(engine, state)
+    {
         return None;
     }
 
@@ -207,31 +208,31 @@ pub fn open_window(engine: &Engine, core: &mut EngineState) -> Option<u64> {
         name: ASYNC_MARKER,
         value: b"1",
     };
-    core.ctx(0).apply(put).ok()?;
-    core.async_writes.era.marker = Some(core.batch());
-    Some(core.batch())
+    state.ctx(0).apply(put).ok()?;
+    state.async_writes.era.marker = Some(state.batch());
+    Some(state.batch())
 }
 
 /// Deletes the marker row, if this node is the primary and has it. Once the returned batch is
 /// committed, so is every acknowledged write.
-pub fn close_window(core: &mut EngineState) -> Option<u64> {
-    if !core.leading_role() || !is_window_open(core) {
+pub fn close_window(state: &mut EngineState) -> Option<u64> {
+    if !state.leading_role() || !is_window_open(state) {
         return None;
     }
 
-    core.async_writes.era.marker = None;
+    state.async_writes.era.marker = None;
     let delete = Mutation::SystemDel {
         table: Table::Source as u8,
         name: ASYNC_MARKER,
     };
     // Only a full batch refuses this. The row then stays, which reports a loss that did not occur.
-    let _ = core.ctx(0).apply(delete);
-    Some(core.want_mark())
+    let _ = state.ctx(0).apply(delete);
+    Some(state.want_mark())
 }
 
 /// The last batch of this era with an early reply.
-pub fn last_acknowledged(core: &EngineState) -> Option<u64> {
-    Some(core.async_writes.era.acknowledged).filter(|batch| *batch > 0)
+pub fn last_acknowledged(state: &EngineState) -> Option<u64> {
+    Some(state.async_writes.era.acknowledged).filter(|batch| *batch > 0)
 }
 
 /// Makes every later reply of this node wait for its commit, because the node is shutting down.
@@ -240,8 +241,8 @@ pub fn stop_early_replies(engine: &Engine) {
 }
 
 /// Whether this node is the primary, and is neither switching over nor shutting down.
-fn is_steady(engine: &Engine, core: &EngineState) -> bool {
-    core.leading_role()
+fn is_steady(engine: &Engine, state: &EngineState) -> bool {
+    state.leading_role()
         && !engine.pause.active()
         && !engine.stopping.load(Ordering::SeqCst)
         && engine.lease_valid()
@@ -249,60 +250,60 @@ fn is_steady(engine: &Engine, core: &EngineState) -> bool {
 
 /// Decides whether `replies` of an asynchronous connection, which depend on batches up to `batch`,
 /// may leave now. If so, the caller must close the connection should that batch be undone.
-pub fn acknowledge(engine: &Engine, core: &mut EngineState, batch: u64, replies: u64) -> bool {
-    core.note_first_write();
-    let marker = core.async_writes.era.marker;
-    let is_allowed = marker.is_some_and(|marker| marker <= core.committed)
-        && core.gate.system() == 0
-        && (core.is_within_async_limits() || fault_injection::is("async-unbounded"))
-        && is_steady(engine, core);
+pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies: u64) -> bool {
+    state.note_first_write();
+    let marker = state.async_writes.era.marker;
+    let is_allowed = marker.is_some_and(|marker| marker <= state.committed)
+        && state.gate.system() == 0
+        && (state.is_within_async_limits() || fault_injection::is("async-unbounded"))
+        && is_steady(engine, state);
     if !is_allowed {
-        core.async_writes.statistics.waits += replies;
+        state.async_writes.statistics.waits += replies;
         return false;
     }
 
-    core.async_writes.statistics.replies += replies;
-    if !core.async_writes.has_acknowledged(batch) {
-        core.async_writes.era.acknowledged = batch;
+    state.async_writes.statistics.replies += replies;
+    if !state.async_writes.has_acknowledged(batch) {
+        state.async_writes.era.acknowledged = batch;
         // The proposer must start its timer for a deferred batch.
-        core.tell_of_wait = true;
+        state.needs_hold_timer = true;
     }
     if fault_injection::is("async-leak") {
-        core.gate.commit(batch);
+        state.gate.commit(batch);
     }
     true
 }
 
 /// Makes the running request, and the transaction or script around it, wait for its commit on an
 /// asynchronous connection too.
-pub fn require_commit(core: &mut EngineState) {
-    core.async_writes.era.is_barrier = true;
-    core.end_deferral();
+pub fn require_commit(state: &mut EngineState) {
+    state.async_writes.era.is_barrier = true;
+    state.end_deferral();
 }
 
 /// Whether [`require_commit`] was called since the last call.
 #[inline]
-pub fn take_barrier(core: &mut EngineState) -> bool {
-    std::mem::take(&mut core.async_writes.era.is_barrier)
+pub fn take_barrier(state: &mut EngineState) -> bool {
+    std::mem::take(&mut state.async_writes.era.is_barrier)
 }
 
 /// Takes the invalidations since `start` that are for asynchronous clients. If they waited for the
 /// commit, a client could find the old value in its cache after its own write was acknowledged.
 pub fn take_invalidations(
-    core: &mut EngineState,
+    state: &mut EngineState,
     start: &Savepoint,
     is_async: impl Fn(&EngineState, u64) -> bool,
 ) -> Vec<Invalidation> {
     let mut taken = Vec::new();
-    if core.tracking.clients() == 0 || core.turn.is_empty() {
+    if state.tracking.clients() == 0 || state.pending.is_empty() {
         return taken;
     }
 
-    core.settle_tracking(true);
-    let first = start.events.min(core.turn.events.len());
-    for mut event in core.turn.events.split_off(first) {
+    state.flush_invalidations(true);
+    let first = start.events.min(state.pending.events.len());
+    for mut event in state.pending.events.split_off(first) {
         if let Event::Invalidate(Invalidation { keys, to }) = &mut event {
-            let early: Vec<_> = to.extract_if(.., |(id, _)| is_async(core, *id)).collect();
+            let early: Vec<_> = to.extract_if(.., |(id, _)| is_async(state, *id)).collect();
             if !early.is_empty() {
                 taken.push(Invalidation {
                     keys: keys.clone(),
@@ -313,7 +314,7 @@ pub fn take_invalidations(
                 continue;
             }
         }
-        core.turn.events.push(event);
+        state.pending.events.push(event);
     }
     taken
 }
@@ -321,16 +322,16 @@ pub fn take_invalidations(
 /// Waits until a batch is committed or its era ends. Returns whether it was committed.
 pub async fn committed(engine: &Engine, era: u64, batch: u64) -> bool {
     poll_fn(|cx| {
-        let Some(mut core) = engine.try_lock() else {
+        let Some(mut state) = engine.try_lock() else {
             if !engine.long.holds(cx.waker()) {
                 cx.waker().wake_by_ref();
             }
             return Poll::Pending;
         };
 
-        match core.outcome(era, batch) {
+        match state.outcome(era, batch) {
             Outcome::Pending => {
-                core.wait(batch, cx.waker());
+                state.wait(batch, cx.waker());
                 Poll::Pending
             }
             outcome => Poll::Ready(outcome == Outcome::Committed),

@@ -26,23 +26,25 @@ pub fn maintain(state: &mut EngineState) {
 }
 
 impl EngineState {
-    /// Evicts until the data fits maxmemory or the policy has nothing left. Says whether it fits. Where the service follows
-    /// another Redis, that one evicts.
+    /// Evicts keys until the data fits in maxmemory or the policy finds no victim. Returns whether
+    /// a write may proceed. During REPLICAOF, eviction is left to the source.
     pub fn make_room(&mut self) -> bool {
         let max = self.data_limit();
         if self.memory() <= max || !self.may_evict() {
             return true;
         }
-        let begun_us = self.boottime_us();
+
+        let started_us = self.boottime_us();
         // With a fixed number of keys per command, large writes would outrun small evictions.
-        let at_least_to = match self.evicted_to {
+        let catch_up_target = match self.evicted_to {
             0 => u64::MAX,
             last => last.max(self.memory().saturating_sub(CATCH_UP_MAX)),
         };
-        let fits = self.evict_down_to(max, at_least_to);
+        let fits = self.evict_down_to(max, catch_up_target);
+
         let unfinished = fits && self.memory() > max;
         self.evicted_to = if unfinished { self.memory() } else { 0 };
-        self.note_cycle("eviction-cycle", begun_us);
+        self.report_latency("eviction-cycle", started_us);
         fits
     }
 
@@ -51,11 +53,13 @@ impl EngineState {
         if self.evicted_to == 0 || self.is_turn_full() {
             return false;
         }
+
         self.tick();
         if self.memory() <= self.data_limit() || !self.may_evict() {
             self.evicted_to = 0;
             return false;
         }
+
         self.make_room();
         self.serve_blocked();
         self.evicted_to > 0
@@ -74,6 +78,7 @@ impl EngineState {
         if self.is_turn_full() {
             return true;
         }
+
         self.evict_down_to(target, u64::MAX);
         self.serve_blocked();
         self.memory() < before
@@ -84,8 +89,9 @@ impl EngineState {
         self.settings.maxmemory != 0 && !paused && !self.settings.follows
     }
 
-    /// Stops early after `EVICT_PER_COMMAND_MAX` keys, once the data takes at most `at_least_to`.
-    fn evict_down_to(&mut self, max: u64, at_least_to: u64) -> bool {
+    /// Stops early after `EVICT_PER_COMMAND_MAX` keys, once the data takes at most
+    /// `catch_up_target`.
+    fn evict_down_to(&mut self, max: u64, catch_up_target: u64) -> bool {
         let mut evicted = 0;
         while self.memory() > max {
             let now_ms = self.now_ms();
@@ -93,6 +99,7 @@ impl EngineState {
             let Some((db, key)) = self.ks.victim(eviction, now_ms, &mut self.rng) else {
                 return false;
             };
+
             let mut ctx = self.ctx(db);
             if ctx.apply(Mutation::Del { db, key: &key }).is_err() {
                 return false;
@@ -103,19 +110,21 @@ impl EngineState {
                 ctx.record.deleted(db, &key, unlink, false);
             }
             self.end_unit(false);
+
             self.stats.evicted += 1;
             evicted += 1;
-            if evicted >= EVICT_PER_COMMAND_MAX && self.memory() <= at_least_to {
-                // The next command goes on; this one is let through, as the excess is shrinking.
+            if evicted >= EVICT_PER_COMMAND_MAX && self.memory() <= catch_up_target {
+                // Let this command proceed, since the excess is shrinking. The next one continues
+                // the eviction.
                 return true;
             }
         }
         true
     }
 
-    /// Tells the latency monitor of work that held up clients for as long as it watches for.
-    pub(super) fn note_cycle(&self, event: &'static str, begun_us: u64) {
-        let ms = self.boottime_us().saturating_sub(begun_us) / 1000;
+    /// Reports `event` to the latency monitor if its duration reached the threshold.
+    pub(super) fn report_latency(&self, event: &'static str, started_us: u64) {
+        let ms = self.boottime_us().saturating_sub(started_us) / 1000;
         let threshold = self.settings.latency_monitor_ms;
         if threshold > 0
             && ms >= threshold
@@ -136,25 +145,27 @@ impl EngineState {
         (!suspended).then_some(now)
     }
 
-    /// Deletes keys whose time has come, a bounded number. Says whether more may be due.
+    /// Deletes a bounded number of expired keys. Returns whether more may be due.
     pub fn expire_due(&mut self) -> bool {
         let now = self.expiry_time();
         maintain(self);
         let Some(now) = now else {
             return false;
         };
-        // Millions may expire at once. As clients do, they wait until the log has taken what there is.
+        // Millions of keys may expire at once, so expiry obeys the same backpressure as clients.
         if self.is_turn_full() {
             return false;
         }
-        let begun_us = self.boottime_us();
+
+        let started_us = self.boottime_us();
         let due = self.ks.due(now, EXPIRE_PER_TICK_MAX);
         for (db, key) in &due {
             self.ctx(*db).expire_now(*db, key);
             self.end_unit(false);
         }
+
         self.serve_blocked();
-        self.note_cycle("expire-cycle", begun_us);
+        self.report_latency("expire-cycle", started_us);
         due.len() >= EXPIRE_PER_TICK_MAX
     }
 }

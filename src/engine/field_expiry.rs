@@ -16,47 +16,51 @@ use crate::command::ctx::{Stats, as_hash};
 use crate::limits::{EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_SLICES_PER_BATCH_MAX};
 
 impl Engine {
-    /// Deletes expired fields until none is left, expiry is suspended, or `has_space` says that the
-    /// log is full.
+    /// Deletes expired fields until none is left, expiry is suspended, or `has_space` reports that
+    /// the log is full.
     pub async fn expire_fields(&self, has_space: impl Fn() -> bool) {
         const SLICE: u64 = EXPIRE_FIELDS_PER_SLICE_MAX as u64;
-        // Client changes that expiry has not matched yet, and the count after the last slice.
+        // `credit` counts client changes that expiry has not matched with deletions yet. `executed`
+        // is the mutation count after the previous slice.
         let mut credit = 0;
         let mut executed = u64::MAX;
         while self.leading() && has_space() {
             let (era, batch) = {
-                let mut core = self.locked().await;
+                let mut state = self.locked().await;
                 if self.pause.active() || self.settling.active() {
                     return;
                 }
-                credit += core.executed().saturating_sub(executed);
+
+                credit += state.executed().saturating_sub(executed);
                 credit = credit.min(SLICE * EXPIRE_SLICES_PER_BATCH_MAX as u64);
-                if core.expire_due_fields() < EXPIRE_FIELDS_PER_SLICE_MAX {
+                if state.expire_due_fields() < EXPIRE_FIELDS_PER_SLICE_MAX {
                     return;
                 }
-                executed = core.executed();
-                (core.era(), core.batch())
+                executed = state.executed();
+                (state.era(), state.batch())
             };
+
             if credit >= SLICE && !self.crowded.active() {
                 credit -= SLICE;
                 tokio::task::yield_now().await;
             } else {
-                self.resolved(era, batch).await;
+                self.wait_for_outcome(era, batch).await;
             }
         }
     }
 
     /// Returns when a batch has committed or its era has ended.
-    async fn resolved(&self, era: u64, batch: u64) {
+    async fn wait_for_outcome(&self, era: u64, batch: u64) {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         {
-            let mut core = self.locked().await;
-            if core.outcome(era, batch) != Outcome::Pending {
+            let mut state = self.locked().await;
+            if state.outcome(era, batch) != Outcome::Pending {
                 return;
             }
-            core.wait(batch, &waker);
+            state.wait(batch, &waker);
         }
-        // The lock's guard publishes both before it wakes anybody.
+
+        // `Guard` publishes the era and the committed batch before it wakes any task.
         let is_pending = || self.era() == era && self.committed.load(Ordering::Acquire) < batch;
         poll_fn(|_| {
             if is_pending() {
@@ -80,7 +84,8 @@ impl EngineState {
         if due.is_empty() {
             return 0;
         }
-        let begun_us = self.boottime_us();
+
+        let started_us = self.boottime_us();
         let mut deleted = 0;
         for (db, key) in &due {
             let left = EXPIRE_FIELDS_PER_SLICE_MAX - deleted;
@@ -90,8 +95,9 @@ impl EngineState {
                 break;
             }
         }
+
         self.serve_blocked();
-        self.note_cycle("expire-cycle", begun_us);
+        self.report_latency("expire-cycle", started_us);
         deleted
     }
 
@@ -121,6 +127,7 @@ impl EngineState {
         if self.ks.has_expired(db, key, now) {
             return !self.watches.counts_expired(db, key, dirty);
         }
+
         let hash = self.ks.entry(db, key).and_then(|e| as_hash(&e.value));
         hash.is_some_and(|hash| {
             hash.earliest().is_some_and(|at| self.ks.is_past(at, now))

@@ -11,72 +11,75 @@
 
 use std::time::Duration;
 
-/// The longest that a turn waits for more, while others are not known to come.
+/// The longest time for which a pending batch is held back for more writes.
 const HOLD_MAX: Duration = Duration::from_millis(3);
-/// The longest that one waits for few, and what is added for each change that it wants: what a request and its answer cost
-/// the processors, the client's part included.
-const HOLD_FEW: Duration = Duration::from_millis(1);
-const HOLD_EACH: Duration = Duration::from_micros(75);
-/// Commits after which no turn waits, when one did in vain: at first, and at most.
-const AFTER_MISS: u32 = 16;
-const AFTER_MISSES: u32 = 4096;
-/// A wait that lasted so many times as long as the batch before it was in vain. More than one: what it saves is not its own time but
-/// every node's work for an entry.
-const WORTH: u64 = 4;
+/// The shortest time limit of a hold.
+const HOLD_MIN: Duration = Duration::from_millis(1);
+/// The time allowed per expected change: about the CPU time of one request and its reply, including
+/// the client's share.
+const HOLD_PER_CHANGE: Duration = Duration::from_micros(75);
+/// The minimum and maximum number of commits for which holds are suspended after a failed hold.
+const BACKOFF_MIN: u32 = 16;
+const BACKOFF_MAX: u32 = 4096;
+/// A hold has failed if it lasts longer than this multiple of the previous commit's latency. The
+/// factor exceeds 1 because a hold saves every node the work of one entry.
+const BREAK_EVEN_FACTOR: u64 = 4;
 /// An empty batch waits too if the commit replied to this many clients. Otherwise the first of them
 /// to return would get an entry of its own, and the rest would wait for that commit.
 const RETURNING_CLIENTS_MIN: usize = 8;
-/// That applies after a batch of up to this many changes; 0 disables it. With more, it is better to
-/// overlap their execution with a commit.
+/// An empty batch waits only after a commit of at most this many changes. With more, it is better
+/// to overlap their execution with a commit.
 const RETURNING_CHANGES_MAX: u64 = 128;
-/// With that many clients, misses suspend waiting for at most this many commits.
+/// While returning clients are expected, failed holds suspend waiting for at most this many
+/// commits.
 const RETURNING_SKIP_MAX: u32 = 256;
 
-/// What a turn waits for.
+/// The current hold on the pending batch, and the backoff after failed holds.
 #[derive(Debug, Default)]
-pub struct GroupCommit {
-    /// Entries go to other nodes.
-    on: bool,
+pub(crate) struct GroupCommit {
+    /// Set when the log is replicated to other nodes.
+    enabled: bool,
     hold: Option<Hold>,
-    /// Commits that are let pass before the next wait, and how many that were after the last miss.
+    /// The number of commits to skip before the next hold.
     skip: u32,
-    penalty: u32,
+    /// The last initial value of `skip`. It doubles after a failed hold and halves after a
+    /// successful one.
+    backoff: u32,
 }
 
 #[derive(Debug)]
 struct Hold {
-    /// Changes.
+    /// The number of changes at which the hold ends.
     wanted: u64,
-    /// When it began, and how long it may have lasted to have been worth it, microseconds.
-    since_us: u64,
-    worth_us: u64,
+    started_us: u64,
+    /// The longest duration for which the hold counts as a success.
+    break_even_us: u64,
 }
 
 impl GroupCommit {
-    /// Whether turns may wait at all: where entries go to other nodes.
-    pub fn allow(&mut self, on: bool) {
-        self.on = on;
+    pub(crate) fn set_enabled(&mut self, enabled: bool) {
+        self.enabled = enabled;
     }
 
-    /// A new era: nothing is waited for.
-    pub fn end(&mut self) {
+    /// Cancels the current hold at the end of an era.
+    pub(crate) fn cancel_hold(&mut self) {
         self.hold = None;
     }
 
-    /// Records that `batch` changes, for which `clients` waited, committed after `took_us`. Returns
-    /// whether the pending batch, which has `turn` changes, waits for more.
-    pub fn committed(
+    /// Records that `batch` changes, for which `clients` waited, committed after `latency_us`.
+    /// Returns whether the pending batch, which has `pending` changes, waits for more.
+    pub(crate) fn record_commit(
         &mut self,
         now_us: u64,
-        took_us: u64,
+        latency_us: u64,
         batch: u64,
         clients: usize,
-        turn: u64,
+        pending: u64,
     ) -> bool {
         self.hold = None;
         let expects_clients =
             clients >= RETURNING_CLIENTS_MIN && (1..=RETURNING_CHANGES_MAX).contains(&batch);
-        if !self.on || turn == 0 && !expects_clients {
+        if !self.enabled || pending == 0 && !expects_clients {
             return false;
         }
 
@@ -87,41 +90,43 @@ impl GroupCommit {
             self.skip -= 1;
             return false;
         }
-        // Not all of them: some clients write less often than others.
-        let wanted = (batch + turn) * 7 / 8;
-        if wanted <= turn {
+
+        // Expect slightly fewer changes, because some clients write less often than others.
+        let wanted = (batch + pending) * 7 / 8;
+        if wanted <= pending {
             return false;
         }
+
         self.hold = Some(Hold {
             wanted,
-            since_us: now_us,
-            worth_us: took_us * WORTH,
+            started_us: now_us,
+            break_even_us: latency_us * BREAK_EVEN_FACTOR,
         });
         true
     }
 
-    /// How long a turn with so many changes may still wait; none: it may go.
-    pub fn wait(&self, turn: u64) -> Option<Duration> {
-        let hold = self.hold.as_ref().filter(|hold| turn < hold.wanted)?;
+    /// The time limit for holding a batch of `pending` changes, or `None` if it may be proposed.
+    pub(crate) fn hold_time(&self, pending: u64) -> Option<Duration> {
+        let hold = self.hold.as_ref().filter(|hold| pending < hold.wanted)?;
         let wanted = hold.wanted.min(1000) as u32;
-        Some((HOLD_EACH * wanted).clamp(HOLD_FEW, HOLD_MAX))
+        Some((HOLD_PER_CHANGE * wanted).clamp(HOLD_MIN, HOLD_MAX))
     }
 
-    /// Whether a turn with so many changes may go.
-    pub fn is_over(&self, turn: u64) -> bool {
-        self.wait(turn).is_none()
+    /// Whether a batch of `pending` changes may be proposed.
+    pub(crate) fn may_propose(&self, pending: u64) -> bool {
+        self.hold_time(pending).is_none()
     }
 
-    /// The turn went, or is let go with what it has.
-    pub fn taken(&mut self, now_us: u64, turn: u64) {
+    /// Ends the hold, because the batch was proposed or timed out, and updates the backoff.
+    pub(crate) fn finish_hold(&mut self, now_us: u64, pending: u64) {
         let Some(hold) = self.hold.take() else {
             return;
         };
-        if turn >= hold.wanted && now_us.saturating_sub(hold.since_us) <= hold.worth_us {
-            self.penalty /= 2;
+        if pending >= hold.wanted && now_us.saturating_sub(hold.started_us) <= hold.break_even_us {
+            self.backoff /= 2;
         } else {
-            self.penalty = (self.penalty * 2).clamp(AFTER_MISS, AFTER_MISSES);
-            self.skip = self.penalty;
+            self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+            self.skip = self.backoff;
         }
     }
 }
@@ -131,69 +136,82 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_halves_go_together() {
-        let mut gather = GroupCommit {
-            on: true,
+    fn alternating_groups_merge_into_one_batch() {
+        let mut group_commit = GroupCommit {
+            enabled: true,
             ..GroupCommit::default()
         };
-        assert!(gather.committed(1000, 500, 25, 25, 25));
-        assert!(!gather.is_over(42));
-        assert!(gather.is_over(43));
-        assert_eq!(gather.wait(42), Some(HOLD_MAX));
-        gather.taken(1400, 43);
-        assert!(gather.is_over(1), "the wait is over");
-        assert!(gather.committed(2000, 500, 50, 50, 1));
-        gather.taken(2100, 50);
-        assert!(gather.committed(3000, 500, 4, 4, 4));
-        assert_eq!(gather.wait(4), Some(HOLD_FEW), "few come soon");
+        assert!(group_commit.record_commit(1000, 500, 25, 25, 25));
+        assert!(!group_commit.may_propose(42));
+        assert!(group_commit.may_propose(43));
+        assert_eq!(group_commit.hold_time(42), Some(HOLD_MAX));
+
+        group_commit.finish_hold(1400, 43);
+        assert!(group_commit.may_propose(1), "the wait is over");
+        assert!(group_commit.record_commit(2000, 500, 50, 50, 1));
+        group_commit.finish_hold(2100, 50);
+
+        assert!(group_commit.record_commit(3000, 500, 4, 4, 4));
+        assert_eq!(
+            group_commit.hold_time(4),
+            Some(HOLD_MIN),
+            "a small batch has a short limit"
+        );
     }
 
     #[test]
     fn an_empty_batch_waits_only_for_many_clients() {
-        let mut gather = GroupCommit::default();
-        gather.allow(true);
-        assert!(!gather.committed(0, 500, 48, 1, 0), "one pipeline");
-        assert!(!gather.committed(0, 500, 800, 50, 0), "many pipelines");
+        let mut group_commit = GroupCommit::default();
+        group_commit.set_enabled(true);
+        assert!(
+            !group_commit.record_commit(0, 500, 48, 1, 0),
+            "one pipeline"
+        );
+        assert!(
+            !group_commit.record_commit(0, 500, 800, 50, 0),
+            "many pipelines"
+        );
 
-        assert!(gather.committed(0, 500, 48, 48, 0));
-        assert!(!gather.is_over(1));
-        assert!(gather.is_over(42));
+        assert!(group_commit.record_commit(0, 500, 48, 48, 0));
+        assert!(!group_commit.may_propose(1));
+        assert!(group_commit.may_propose(42));
 
-        gather.skip = AFTER_MISSES;
-        let skipped = (0..).position(|_| gather.committed(0, 500, 48, 48, 0));
+        group_commit.skip = BACKOFF_MAX;
+        let skipped = (0..).position(|_| group_commit.record_commit(0, 500, 48, 48, 0));
         assert_eq!(skipped, Some(RETURNING_SKIP_MAX as usize));
     }
 
     #[test]
-    fn who_is_alone_never_waits() {
-        let mut gather = GroupCommit {
-            on: true,
+    fn a_single_client_or_node_never_waits() {
+        let mut group_commit = GroupCommit {
+            enabled: true,
             ..GroupCommit::default()
         };
-        assert!(!gather.committed(0, 500, 1, 1, 0));
+        assert!(!group_commit.record_commit(0, 500, 1, 1, 0));
         assert!(
-            !GroupCommit::default().committed(0, 500, 25, 25, 25),
+            !GroupCommit::default().record_commit(0, 500, 25, 25, 25),
             "one node"
         );
         assert!(
-            !gather.committed(0, 500, 1, 1, 1),
-            "one more than it has is not waited for"
+            !group_commit.record_commit(0, 500, 1, 1, 1),
+            "a single missing change is not worth a wait"
         );
-        assert!(gather.is_over(1));
+        assert!(group_commit.may_propose(1));
     }
 
     #[test]
-    fn waits_in_vain_become_rare() {
-        let mut gather = GroupCommit {
-            on: true,
+    fn failed_holds_back_off() {
+        let mut group_commit = GroupCommit {
+            enabled: true,
             ..GroupCommit::default()
         };
+
         let mut waits = 0;
         for commit in 0..20_000u64 {
-            if gather.committed(commit * 10_000, 500, 10, 2, 10) {
+            if group_commit.record_commit(commit * 10_000, 500, 10, 2, 10) {
                 waits += 1;
-                // Enough came, and too late.
-                gather.taken(commit * 10_000 + 2001, 20);
+                // Enough changes arrive, but too late.
+                group_commit.finish_hold(commit * 10_000 + 2001, 20);
             }
         }
         assert!((9..=14).contains(&waits), "{waits} waits");

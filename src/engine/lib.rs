@@ -19,6 +19,7 @@ pub mod blocked;
 pub mod budget;
 pub mod clock;
 pub mod command;
+mod compat;
 mod data_limit;
 pub mod defrag;
 pub mod durability;
@@ -55,60 +56,63 @@ use crate::command::acl::Users;
 use crate::command::batch::Event;
 use crate::limits::SETTLE_MAX;
 
-/// How often who waits for the lock looks whether a script has begun to take long.
+/// How often a thread that waits for the lock checks whether a slow script has taken it.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How long who can do without the engine waits for it.
-const SOON: Duration = Duration::from_millis(100);
+/// How long [`Engine::locked_soon`] waits for the lock.
+const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Receives what is to be told to subscribers, in order, once committed.
+/// Receives committed events, in order, for delivery to subscribers.
 pub type EventSink = Box<dyn Fn(Vec<Event>) + Send + Sync>;
 
-/// Is told of users: as they were, and as they are now.
+/// Called with the old and the new users after a change.
 pub type UsersSink = Box<dyn Fn(&Users, &Users) + Send + Sync>;
 
-/// Is told of work of the engine's own, by the name of its latency event, and how long it took, milliseconds.
+/// Called with the name and duration (milliseconds) of a slow eviction or expiry cycle.
 pub type LatencySink = Box<dyn Fn(&'static str, u64) + Send + Sync>;
 
-/// Says whether this leader's lease holds now.
+/// Returns whether the leader's lease is currently valid.
 type LeaseCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// Takes the service's settings as the core has them.
+/// Called to load the replicated settings after they have changed.
 pub type SettingsSink = Box<dyn FnMut(&mut EngineState) + Send + Sync>;
 
 /// The engine of one node, shared by its sessions, its proposer and its state machine.
 pub struct Engine {
-    core: Mutex<EngineState>,
-    /// Rung when there is something to propose or room to propose it.
+    state: Mutex<EngineState>,
+    /// Notified when a batch is ready to propose, or is being held back and needs a timer.
     pub propose: Notify,
-    /// Whether there still was, or a turn waited for more, when the lock was let go last.
+    /// Whether a batch was ready or being held back when the lock was last released.
     proposable: AtomicBool,
-    /// Holds up sessions while the data or the leader is exchanged.
+    /// Pauses sessions during a switchover or while the data is replaced.
     pub pause: Pause,
-    /// Holds up sessions while what they did commits, before a script has the engine for long.
+    /// Pauses sessions before a slow script starts, so that their earlier writes can commit.
     pub settling: Pause,
-    /// Holds up requests, and no replies, while more is executed than the log has taken: whoever writes faster than the
-    /// disk, or does not ask for replies, would fill the memory.
+    /// Backpressure: pauses requests, but not replies, while the pending batch is full. Otherwise a
+    /// client that writes faster than the disk could exhaust memory.
     pub crowded: Pause,
-    /// A script has the engine for long: who needs the lock goes on with something else ([`Engine::try_lock`]).
+    /// Active while a slow script holds the lock, so that other threads do not block on it (see
+    /// [`Engine::try_lock`]).
     pub long: Pause,
-    /// Raised to end the script that runs.
+    /// Set to abort the running script.
     pub kill: Arc<AtomicBool>,
-    /// Service time as leaders at work wrote it. Apart from the core: who asks for the time does not wait for a command.
+    /// This node's observations of cluster time. They have their own lock, so that reading the time
+    /// does not wait for a command.
     pub course: Arc<Mutex<ClockAnchor>>,
-    /// The era whose long scripts are to end: the last one in which this node led, once it is known to be over.
+    /// The last era in which this node lost leadership. Slow scripts of that era must abort.
     ended_era: AtomicU64,
-    /// Counts roles and epochs: a reply waits within one era.
+    /// Increases when an epoch starts or ends, or the data is replaced. Batch numbers are valid
+    /// within one era.
     era: AtomicU64,
     committed: AtomicU64,
     leading: AtomicBool,
     /// The node is shutting down, so every reply waits for its commit.
     stopping: AtomicBool,
-    /// There is no data, or none to be trusted: who needs it waits for the end.
+    /// Active while the node has no valid data.
     loading: Pause,
-    /// Told of each change of `leading`.
-    leads: watch::Sender<bool>,
-    /// Set once: each read asks, and what may be replaced costs it more.
+    /// Broadcasts each change of `leading`.
+    leading_sender: watch::Sender<bool>,
+    /// A `OnceLock`, because every read checks the lease and a replaceable value would be slower.
     lease: OnceLock<LeaseCheck>,
 }
 
@@ -120,12 +124,13 @@ impl Wake for Unpark {
     }
 }
 
-/// Has the calling thread, which parks itself, go on: for threads that wait for what tasks wait for.
+/// Returns a waker that unparks the calling thread, so that it can wait for the same events as a
+/// task.
 pub fn unparks() -> Waker {
     Waker::from(Arc::new(Unpark(std::thread::current())))
 }
 
-/// What became of a batch that a reply waits for.
+/// The commit status of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Pending,
@@ -140,18 +145,19 @@ impl Engine {
         Engine::with_clock(ks, settings, Clock::system())
     }
 
-    /// The same, by another machine's clocks.
+    /// Like [`Engine::new`], with the given clock instead of the system's.
     pub fn with_clock(
         ks: Keyspace,
         settings: crate::command::Settings,
-        time: Clock,
+        clock: Clock,
     ) -> Arc<Engine> {
-        let core = EngineState::new(ks, settings, time);
+        let state = EngineState::new(ks, settings, clock);
         let loading = Pause::default();
         loading.begin();
+
         Arc::new(Engine {
-            course: core.course.clone(),
-            core: Mutex::new(core),
+            course: state.clock_anchor.clone(),
+            state: Mutex::new(state),
             propose: Notify::new(),
             proposable: AtomicBool::new(false),
             pause: Pause::default(),
@@ -165,106 +171,113 @@ impl Engine {
             leading: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             loading,
-            leads: watch::Sender::new(false),
+            leading_sender: watch::Sender::new(false),
             lease: OnceLock::new(),
         })
     }
 
-    /// Sets how the lease is checked, once. Until then no lease holds.
+    /// Installs the lease check. Must be called at most once; until then the lease is invalid.
     pub fn set_lease(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
         let set = self.lease.set(Box::new(check));
-        debug_assert!(set.is_ok(), "it is checked in another way already");
+        debug_assert!(set.is_ok(), "the lease check is already installed");
     }
 
-    /// Whether replies from committed data alone may leave at once.
+    /// Whether the lease is valid, so that replies that depend only on committed data can be sent
+    /// at once.
     pub fn lease_valid(&self) -> bool {
-        self.lease.get().is_some_and(|holds| holds())
+        self.lease.get().is_some_and(|is_valid| is_valid())
     }
 
-    /// The engine, for as long as the guard lives.
+    /// Locks the engine, blocking the thread if necessary.
     pub fn lock(&self) -> Guard<'_> {
-        Guard::new(self, self.core.lock())
+        Guard::new(self, self.state.lock())
     }
 
-    /// The engine; `None` while a script has it for long. For threads that have others to serve: a script that begins
-    /// to take long while they wait does not hold them.
+    /// Locks the engine, or returns `None` if a slow script holds the lock or takes it during the
+    /// wait. For threads that have other connections to serve.
     pub fn try_lock(&self) -> Option<Guard<'_>> {
         while !self.long.active() {
-            if let Some(core) = self.core.try_lock_for(LOCK_POLL_INTERVAL) {
-                return Some(Guard::new(self, core));
+            if let Some(state) = self.state.try_lock_for(LOCK_POLL_INTERVAL) {
+                return Some(Guard::new(self, state));
             }
         }
         None
     }
 
-    /// The engine, once no one has it for long: for tasks, which must not hold up their thread. Raft's own run on it, and
-    /// its heartbeats go on while a command looks at a million keys.
+    /// Locks the engine, blocking the thread only briefly. Raft's tasks may share the thread, and
+    /// its heartbeats must continue during a slow command.
     pub async fn locked(&self) -> Guard<'_> {
         loop {
             if self.long.active() {
                 self.long.over().await;
-            } else if let Some(core) = self.core.try_lock_for(LOCK_POLL_INTERVAL) {
-                return Guard::new(self, core);
+            } else if let Some(state) = self.state.try_lock_for(LOCK_POLL_INTERVAL) {
+                return Guard::new(self, state);
             } else {
-                // A lock that is let go tells no task of it.
+                // Releasing the mutex does not wake tasks, so poll.
                 tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
         }
     }
 
-    /// The engine; `None` where somebody has it for longer than a moment. For tasks that can do without.
+    /// Like [`Engine::locked`], but returns `None` after a short timeout.
     pub async fn locked_soon(&self) -> Option<Guard<'_>> {
-        tokio::time::timeout(SOON, self.locked()).await.ok()
+        tokio::time::timeout(SHORT_LOCK_TIMEOUT, self.locked())
+            .await
+            .ok()
     }
 
-    /// Ends the epoch, if there is one. What is taken back may be much: the tasks of this thread, which answer other nodes, go on
-    /// meanwhile.
+    /// Ends the current epoch, if any. The rollback can be slow, so the thread's other tasks, which
+    /// respond to other nodes, keep running meanwhile.
     pub async fn end_epoch(&self) {
-        let mut core = self.locked().await;
-        background::in_place(|| core.end_epoch());
+        let mut state = self.locked().await;
+        background::in_place(|| state.end_epoch());
     }
 
-    /// The same of one era's epoch: while this waits for the lock, that one may end and another be opened.
+    /// Like [`Engine::end_epoch`], but only if `era` is still current once the lock is acquired.
     pub async fn end_epoch_of(&self, era: u64) {
-        let mut core = self.locked().await;
-        if core.era() == era {
-            background::in_place(|| core.end_epoch());
+        let mut state = self.locked().await;
+        if state.era() == era {
+            background::in_place(|| state.end_epoch());
         }
     }
 
-    /// Whether sessions are held up; then the task is woken when they may go on.
+    /// Whether sessions are paused. If so, `waker` is woken when the pause ends.
     pub fn holds_up(&self, waker: &Waker) -> bool {
         self.pause.holds(waker) || self.settling.holds(waker)
     }
 
-    /// Holds up the calling thread until all that was executed is committed, or for a bounded time. Sessions must be held up.
+    /// Blocks until all executed commands have committed, for at most `SETTLE_MAX`. Sessions must
+    /// be paused.
     pub fn settle(&self) {
         let waker = unparks();
         let deadline = Instant::now() + SETTLE_MAX;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
-            let mut core = self.lock();
-            let Some(last) = core.unsettled() else {
+            let mut state = self.lock();
+            let Some(last) = state.unsettled() else {
                 return;
             };
-            core.wait(last, &waker);
-            drop(core);
+            state.wait(last, &waker);
+            drop(state);
             std::thread::park_timeout(left);
         }
     }
 
-    /// Ends a script that has the engine for long, or is about to: this node leads no more, and what it does is taken back.
+    /// Aborts a slow script that is running or about to start, because this node has lost
+    /// leadership and the script's writes will be rolled back.
     pub fn end_script(&self) {
         let era = self.era();
         if self.leading() {
             self.ended_era.store(era, Ordering::SeqCst);
         }
-        // Looked at after that is written: one that begins now looks at it after it has begun.
+        // `ended_era` is stored first, so a script that starts after this check sees it in
+        // `begin_script`.
         if self.long.active() {
             self.kill.store(true, Ordering::SeqCst);
         }
     }
 
-    /// A script begins, and nobody has killed it yet. One that is to have the engine for long may have been ended already.
+    /// Clears the kill flag for a new script. If the script is slow (`long`) and leadership is
+    /// already lost, sets the flag instead.
     pub fn begin_script(&self, long: bool) {
         self.kill.store(false, Ordering::SeqCst);
         if long && self.scripts_ended() {
@@ -272,7 +285,8 @@ impl Engine {
         }
     }
 
-    /// Whether this era's scripts are to end, with nothing left of them.
+    /// Whether [`Engine::end_script`] was called in this era, so that scripts must abort and roll
+    /// back.
     pub fn scripts_ended(&self) -> bool {
         self.ended_era.load(Ordering::SeqCst) == self.era()
     }
@@ -287,59 +301,61 @@ impl Engine {
         self.leading.load(Ordering::Acquire)
     }
 
-    /// Whether its data is not there yet.
+    /// Whether the node's data is still loading.
     pub fn loading(&self) -> bool {
         self.loading.active()
     }
 
-    /// Resolves once its data is there.
+    /// Waits until the node's data is loaded.
     pub async fn loaded(&self) {
         self.loading.over().await;
     }
 
-    /// Whether the proposer has anything to do. Without the lock: it is rung for each request that comes before it has taken
-    /// the turn, and Raft, on the same thread, would wait for a command each time.
+    /// Whether the proposer has work. This avoids the lock, because the proposer is notified for
+    /// every request and would otherwise block Raft's thread each time.
     pub fn proposable(&self) -> bool {
         self.proposable.load(Ordering::Acquire)
     }
 
-    /// Follows whether this node executes commands as leader.
+    /// Subscribes to changes of [`Engine::leading`].
     pub fn follow_role(&self) -> watch::Receiver<bool> {
-        self.leads.subscribe()
+        self.leading_sender.subscribe()
     }
 
-    /// What became of a batch of an era, without the lock for the common cases.
+    /// Returns the commit status of a batch. Takes the lock only for a past era.
     pub fn outcome(&self, era: u64, batch: u64) -> Outcome {
         if batch == 0
             || self.era.load(Ordering::Acquire) == era
                 && batch <= self.committed.load(Ordering::Acquire)
         {
-            // The era may have changed between the two loads, to one whose batches are fewer or more: look again.
+            // Check the era again, because `committed` may already belong to the next one.
             if batch == 0 || self.era.load(Ordering::Acquire) == era {
                 return Outcome::Committed;
             }
         }
+
         if self.era.load(Ordering::Acquire) == era {
             return Outcome::Pending;
         }
-        // Who asks while a script has the engine is woken when it ends, and asks again.
+
+        // If a slow script holds the lock, the caller is woken when it ends and retries.
         self.try_lock()
-            .map_or(Outcome::Pending, |core| core.outcome(era, batch))
+            .map_or(Outcome::Pending, |state| state.outcome(era, batch))
     }
 }
 
-/// The engine's lock; publishes what changed under it when it is let go.
+/// Holds the engine's lock. Dropping it publishes state changes and wakes waiting tasks.
 pub struct Guard<'a> {
     engine: &'a Engine,
-    /// There until the guard is dropped.
-    core: Option<MutexGuard<'a, EngineState>>,
+    /// `None` only during `drop`.
+    state: Option<MutexGuard<'a, EngineState>>,
 }
 
 impl<'a> Guard<'a> {
-    fn new(engine: &'a Engine, core: MutexGuard<'a, EngineState>) -> Self {
+    fn new(engine: &'a Engine, state: MutexGuard<'a, EngineState>) -> Self {
         Guard {
             engine,
-            core: Some(core),
+            state: Some(state),
         }
     }
 }
@@ -348,8 +364,8 @@ impl std::ops::Deref for Guard<'_> {
     type Target = EngineState;
 
     fn deref(&self) -> &EngineState {
-        match &self.core {
-            Some(core) => core,
+        match &self.state {
+            Some(state) => state,
             None => unreachable!("only drop takes it"),
         }
     }
@@ -357,64 +373,70 @@ impl std::ops::Deref for Guard<'_> {
 
 impl std::ops::DerefMut for Guard<'_> {
     fn deref_mut(&mut self) -> &mut EngineState {
-        match &mut self.core {
-            Some(core) => core,
+        match &mut self.state {
+            Some(state) => state,
             None => unreachable!("only drop takes it"),
         }
     }
 }
 
-/// Has a flag say what is so, under the lock. It is written only where it changes: other threads look at it for each request, and a
-/// write takes it out of their processors' caches.
-fn publish(flag: &AtomicBool, is: bool) {
-    if flag.load(Ordering::Relaxed) != is {
-        flag.store(is, Ordering::Release);
+/// Sets a flag, under the engine's lock. Other threads read it for each request, so a redundant
+/// store would needlessly invalidate their cache lines.
+fn store_if_changed(flag: &AtomicBool, value: bool) {
+    if flag.load(Ordering::Relaxed) != value {
+        flag.store(value, Ordering::Release);
     }
 }
 
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
-        let Some(mut guard) = self.core.take() else {
+        let Some(mut guard) = self.state.take() else {
             return;
         };
-        let core = &mut *guard;
-        core.ks.drop_unpacked();
-        core.tell_of_users();
-        core.take_settings();
-        core.note_first_write();
-        core.release_ready(|| self.engine.lease_valid());
-        // Committed first where the era stays, era first where it changes: `outcome` never sees a batch of the
-        // new era as committed by the old one's count.
-        if self.engine.era.load(Ordering::Relaxed) != core.era {
+
+        let state = &mut *guard;
+        state.ks.drop_unpacked();
+        state.report_user_changes();
+        state.take_settings();
+        state.note_first_write();
+        state.release_ready(|| self.engine.lease_valid());
+
+        // Reset `committed` before publishing a new era, so that `outcome` never compares a new
+        // era's batch with the old era's count.
+        if self.engine.era.load(Ordering::Relaxed) != state.era {
             self.engine.committed.store(0, Ordering::Release);
-            self.engine.era.store(core.era, Ordering::Release);
+            self.engine.era.store(state.era, Ordering::Release);
         }
-        if self.engine.committed.load(Ordering::Relaxed) != core.committed {
+        if self.engine.committed.load(Ordering::Relaxed) != state.committed {
             self.engine
                 .committed
-                .store(core.committed, Ordering::Release);
+                .store(state.committed, Ordering::Release);
         }
-        if core.role == Role::Loading {
+
+        if state.role == Role::Loading {
             self.engine.loading.begin();
         } else if self.engine.loading.active() {
             self.engine.loading.end();
         }
-        let leads = matches!(core.role, Role::Leading { .. });
-        if self.engine.leading.load(Ordering::Relaxed) != leads {
-            self.engine.leading.store(leads, Ordering::Release);
-            self.engine.leads.send_replace(leads);
+        let is_leading = matches!(state.role, Role::Leading { .. });
+        if self.engine.leading.load(Ordering::Relaxed) != is_leading {
+            self.engine.leading.store(is_leading, Ordering::Release);
+            self.engine.leading_sender.send_replace(is_leading);
         }
-        let propose = core.take_tell_of_wait() || core.wants_proposal();
-        let proposable = propose || core.is_gathering();
-        publish(&self.engine.proposable, proposable);
-        let wake = std::mem::take(&mut core.wake);
-        if core.is_turn_full() {
+
+        let propose = state.take_needs_hold_timer() || state.wants_proposal();
+        let proposable = propose || state.is_held_back();
+        store_if_changed(&self.engine.proposable, proposable);
+        let wake = std::mem::take(&mut state.wake);
+
+        if state.is_turn_full() {
             self.engine.crowded.begin();
         } else if self.engine.crowded.active() {
-            // Under the lock: after it another may have begun it anew.
+            // This must happen under the lock, or it could end a pause that another thread began.
             self.engine.crowded.end();
         }
-        // Who is woken wants the lock: to wake under it makes both wait.
+
+        // Unlock first, because the woken tasks need the lock.
         drop(guard);
         if propose {
             self.engine.propose.notify_one();

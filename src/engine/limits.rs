@@ -5,8 +5,8 @@ pub(crate) use pontoon_common::limits::*;
 /// Bytes of store rows and undo records in one batch; a small command can produce many. Beyond: the
 /// command is rolled back and refused.
 pub const EFFECTS_LEN_MAX: usize = 2 * 1024 * 1024 * 1024;
-/// Batches that are proposed but not yet committed. Beyond: the pending batch grows. Only slow links
-/// use more than one (`pipeline.rs`).
+/// Batches that are proposed but not yet committed. Beyond: the pending batch grows. Only slow
+/// links use more than one (`pipeline.rs`).
 pub const IN_FLIGHT_ENTRIES_MAX: usize = 32;
 /// Bytes of the batches in flight, if there are several. Beyond: the pending batch waits.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -30,7 +30,7 @@ pub const EXPIRE_FIELDS_PER_LOOKUP_MAX: usize = 16;
 /// Reply bytes of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER with a negative count, which may ask for
 /// more than there is. Beyond: "ERR value is out of range".
 pub const RANDOM_REPLY_LEN_MAX: usize = REPLY_LEN_MAX / 2;
-/// The rules of one user as they are stored, bytes. Beyond: ACL SETUSER is refused.
+/// Bytes of one user's stored rules. Beyond: ACL SETUSER is refused.
 pub const USER_RULES_LEN_MAX: usize = 1024 * 1024;
 /// Keys that one command removes from an oversized tracking table. Beyond: the next command
 /// continues.
@@ -42,5 +42,5 @@ pub const SETTLE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 /// Bytes of uncommitted batches, with their rows and undo steps. Beyond: asynchronous connections
 /// wait for the commit.
 pub const ASYNC_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of a batch that nobody waits for. Beyond: it is proposed.
-pub const DEFERRED_BYTES_MAX: usize = 512 * 1024;
+/// Bytes of a batch that is deferred because no client waits for it. Beyond: it is proposed.
+pub(crate) const DEFERRED_BYTES_MAX: usize = 512 * 1024;

@@ -9,7 +9,7 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-/// Whether sessions are held up now, and which wait.
+/// A pause flag and the tasks that wait for it to clear.
 #[derive(Default)]
 pub struct Pause {
     active: AtomicBool,
@@ -17,13 +17,13 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// Holds sessions up until [`Pause::end`]. Begun under the engine's lock, nothing executes after it. False where
-    /// they are held up already.
+    /// Pauses sessions until [`Pause::end`]. If called under the engine's lock, no further command
+    /// executes. Returns false if the pause was already active.
     pub fn begin(&self) -> bool {
         !self.active.swap(true, Ordering::AcqRel)
     }
 
-    /// Lets them go on.
+    /// Ends the pause and wakes the waiting tasks.
     pub fn end(&self) {
         let waiting = {
             let mut waiting = self.waiting.lock();
@@ -33,16 +33,16 @@ impl Pause {
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether sessions are held up.
     pub fn active(&self) -> bool {
         self.active.load(Ordering::Acquire)
     }
 
-    /// Whether sessions are held up; then the task is woken at the end.
+    /// Whether the pause is active. If so, `waker` is woken when it ends.
     pub fn holds(&self, waker: &Waker) -> bool {
         if !self.active() {
             return false;
         }
+
         let mut waiting = self.waiting.lock();
         if !self.active() {
             return false;
@@ -53,7 +53,7 @@ impl Pause {
         true
     }
 
-    /// Resolves once sessions are not held up.
+    /// Waits until the pause has ended.
     pub async fn over(&self) {
         poll_fn(|cx| {
             if self.holds(cx.waker()) {

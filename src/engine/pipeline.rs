@@ -1,8 +1,8 @@
 //! Decides whether a batch may be proposed while earlier ones are still uncommitted.
 //!
-//! Between close nodes, one batch in flight is best: a second would halve the batches and double the
-//! syncs. On a slow link it would make a write wait for two round trips, so the depth follows the
-//! link's round-trip time. A further batch must hold its share of the changes in flight. That
+//! Between close nodes, one batch in flight is best: a second would halve the batches and double
+//! the syncs. On a slow link it would make a write wait for two round trips, so the depth follows
+//! the link's round-trip time. A further batch must hold its share of the changes in flight. That
 //! spreads batches over the round trip without a timer, and lets them grow with the load.
 //!
 //! Invariant: overlapping batches stay within `IN_FLIGHT_ENTRIES_MAX` and `IN_FLIGHT_BYTES_MAX`.
@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use crate::limits::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
 
-/// Each such part of the round trip allows one further batch. It is about what an entry costs a
-/// group in CPU and sync time.
+/// The approximate CPU and sync time of one entry. Each multiple of it in the round-trip time
+/// allows one more batch in flight.
 const ENTRY_TIME: Duration = Duration::from_millis(1);
 
 /// The size of one batch.
 #[derive(Debug, Clone, Copy)]
-pub struct BatchSize {
+pub(crate) struct BatchSize {
     pub changes: u64,
     pub bytes: usize,
 }
 
 #[derive(Debug, Default)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     /// How many batches of equal size may follow the first.
     extra: u64,
 }
@@ -49,10 +49,11 @@ impl Pipeline {
         if batches == 0 || !self.overlaps() {
             return batches == 0;
         }
+
         let (changes, bytes) = in_flight.fold((0, next.bytes), |(changes, bytes), batch| {
             (changes + batch.changes.max(1), bytes + batch.bytes)
         });
-        // The added change lets sparse writes leave one by one.
+        // Adding 1 lets infrequent writes be proposed one at a time.
         (next.changes + 1) * self.extra >= changes
             && batches < IN_FLIGHT_ENTRIES_MAX
             && bytes <= IN_FLIGHT_BYTES_MAX

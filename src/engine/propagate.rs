@@ -10,17 +10,17 @@ use crate::command::propagate::Done;
 use crate::command::table::Spec;
 
 impl EngineState {
-    /// A command begins; `None`: nobody reads the stream.
+    /// Starts recording a command. Returns `None` if this node produces no replication stream.
     pub fn begin_record(&mut self) -> Option<Savepoint> {
         if !self.record.on || !self.leading_role() {
             return None;
         }
-        self.turn.mutations.restart();
+        self.pending.mutations.restart();
         self.record.begin();
         Some(self.mark())
     }
 
-    /// A command ended: what it changed since its beginning is recorded.
+    /// Records a finished command and the mutations that it made since `mark`.
     pub fn record_done(
         &mut self,
         mark: &Savepoint,
@@ -29,13 +29,14 @@ impl EngineState {
         db: u32,
         reply: &[u8],
     ) {
-        let bytes = self.turn.mutations.bytes();
+        let bytes = self.pending.mutations.bytes();
         let changes = bytes.get(mark.mutations..).unwrap_or_default();
         let first = args.get(1).and_then(|key| self.ks.entry(db, key));
         let stream_len = match first.map(|entry| &entry.value) {
             Some(Value::Stream(stream)) => stream.data.len(),
             _ => 0,
         };
+
         let done = Done {
             spec,
             args,
@@ -50,10 +51,11 @@ impl EngineState {
         self.record.add(&done);
     }
 
-    /// What was executed since the last unit is one; `together`: nobody may see a part of it.
-    pub fn end_unit(&mut self, together: bool) {
-        if let Some(unit) = self.record.end(together) {
-            self.turn.events.push(Event::Propagate(unit));
+    /// Queues the commands recorded since the last call as one unit. If `atomic` is set, replicas
+    /// must apply them atomically.
+    pub fn end_unit(&mut self, atomic: bool) {
+        if let Some(unit) = self.record.end(atomic) {
+            self.pending.events.push(Event::Propagate(unit));
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The state under the engine lock: the data, the pending batch, the batches in flight, and the
 //! role.
 
+mod epoch;
+mod events;
 mod proposal;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +19,6 @@ use pontoon_common::clock::Clock;
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
-use pontoon_keyspace::mutation::entry::encode_open;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence, evict};
 
@@ -31,43 +32,44 @@ use crate::command::batch::{Event, Savepoint};
 use crate::command::ctx::{Stats, Watches};
 use crate::command::propagate::Record;
 use crate::command::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys};
-use crate::limits::{DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED};
+use crate::limits::{DIGESTS_REMEMBERED, EFFECTS_LEN_MAX};
 
-/// How many of those who came last for a batch are looked at for the same task.
+/// How many of a batch's most recent wakers are checked for a duplicate.
 const WAKERS_COMPARED: usize = 8;
 
 /// Memory that a request's changes may take without asking the budget: enough for a 1 MiB value.
 const UNCHECKED_BYTES: usize = 4 * memory::STEP;
 
-/// What this node does with commands.
+/// Determines whether this node executes commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// No data yet, or none to be trusted: LOADING.
+    /// Has no valid data, and replies with LOADING.
     Loading,
     /// Follows the log.
     Standby,
     /// Has proposed the open entry of an epoch and executes nothing until it is applied.
     Opening { epoch: u64 },
-    /// Executes.
+    /// Executes commands as the primary.
     Leading { epoch: u64 },
 }
 
-/// Batches that were proposed and are not committed.
+/// A batch that is proposed but not yet committed.
 pub(super) struct InFlight {
     pub batch: u64,
     pub effects: Effects,
     pub events: Vec<Event>,
-    /// Events of commands that changed nothing and came after it was proposed. Its commit does not prove that this node led then.
-    pub later: Vec<Event>,
+    /// Events from commands that ran after the proposal and changed no data. This batch's commit
+    /// does not prove that the node was still the leader when they ran.
+    pub later_events: Vec<Event>,
     pub next_gen_before: u64,
     pub size: BatchSize,
-    /// When it was proposed, by the boot clock, microseconds.
-    pub at_us: u64,
-    /// When its first write was executed, by the same clock.
+    /// The time of the proposal, in microseconds of the boot clock.
+    pub proposed_us: u64,
+    /// The time of the first write, in microseconds of the boot clock.
     pub started_us: u64,
 }
 
-/// What the proposer hands to Raft: the payloads of one batch, in order.
+/// One batch, encoded as consecutive log entries for Raft.
 pub struct Proposal {
     pub era: u64,
     pub batch: u64,
@@ -81,82 +83,89 @@ pub struct EngineState {
     pub watches: Watches,
     pub tracking: Tracking,
     pub blocking: Blocking,
-    /// What the replication stream is told.
+    /// Commands recorded for the replication stream to Redis replicas.
     pub record: Record,
     pub settings: Settings,
-    /// Users and what they may do; see [`EngineState::refresh_users`].
+    /// Users and their permissions; see [`EngineState::refresh_users`].
     pub users: Users,
     pub stats: Stats,
     pub rng: SmallRng,
     pub role: Role,
-    /// Position in the stream of batches, as applied.
+    /// The epoch, number and time of the last applied batch.
     pub sequence: Sequence,
     /// Log index and term last applied.
     pub applied: (u64, u64),
     pub(super) era: u64,
+    /// The number of the last committed batch in this era.
     pub(super) committed: u64,
+    /// Tasks to wake once the lock is released.
     pub(super) wake: Vec<Waker>,
-    pub(super) turn: PendingBatch,
+    pub(super) pending: PendingBatch,
     pub(super) in_flight: VecDeque<InFlight>,
+    /// The parts of an incomplete batch that have committed so far.
     pub(super) parts: Vec<Bytes>,
     pub(super) sink: Option<EventSink>,
-    /// The users as the front end knows them, and how it learns of a change.
-    users_told: Users,
+    /// The users as last reported to `on_users`.
+    reported_users: Users,
     on_users: Option<UsersSink>,
-    /// How long batches took from proposal to commit, microseconds.
+    /// Latencies from proposal to commit, in microseconds.
     pub(super) commits: Histogram<u64>,
-    /// The version of the service's settings that the front end was told of.
-    settings_told: u64,
+    /// The version of the settings table that was last reported to `on_settings`.
+    reported_settings_version: u64,
     on_settings: Option<SettingsSink>,
     pub(super) on_latency: Option<LatencySink>,
-    /// It has no table of users of its own: they were given.
-    stands_in: bool,
-    ready: Vec<Event>,
+    /// Set by [`EngineState::without_data`]. Users and settings are not read from the keyspace.
+    is_placeholder: bool,
+    /// Events that can be delivered as soon as leadership is confirmed.
+    ready_events: Vec<Event>,
     /// Bytes of messages that were published since the last commit.
     published: usize,
     pub(super) committed_digest: u128,
-    /// The digests after the last entries, by their index.
+    /// The log index and resulting digest of recent entries.
     digests: VecDeque<(u64, u128)>,
     pub(super) committed_gen: u64,
     waiters: BTreeMap<u64, Vec<Waker>>,
-    ended: VecDeque<(u64, u64)>,
+    /// Recent eras, each with the number of its last committed batch.
+    past_eras: VecDeque<(u64, u64)>,
     /// The machine's clocks.
     pub(super) time: Clock,
     clock: ServiceClock,
     /// See [`super::Engine::course`].
-    pub(super) course: Arc<Mutex<ClockAnchor>>,
+    pub(super) clock_anchor: Arc<Mutex<ClockAnchor>>,
     now_ms: u64,
-    turn_next_gen: u64,
-    opened: u64,
-    /// The CLIENT PAUSE of the last epoch here: its term, until when, and whether of all commands.
-    paused: (u64, u64, bool),
-    /// A reply waits for a batch though nothing is to be written: propose an empty one.
-    mark_wanted: bool,
-    gather: GroupCommit,
+    pending_next_gen: u64,
+    epochs_opened: u64,
+    /// The CLIENT PAUSE of the previous epoch: its term, its deadline, and whether its mode is ALL.
+    saved_pause: (u64, u64, bool),
+    /// The pending batch must be proposed even if it is empty, because a reply waits for it.
+    force_proposal: bool,
+    group_commit: GroupCommit,
     pipeline: Pipeline,
     pub(super) async_writes: AsyncWrites,
-    /// Bytes of mutations that go into one entry, at most.
+    /// The maximum bytes of mutations in one log entry.
     piece_len: usize,
-    /// The turn waits for more changes, and the proposer was not told yet.
-    pub(super) tell_of_wait: bool,
+    /// The pending batch is being held back, and the proposer must be woken to start its timer.
+    pub(super) needs_hold_timer: bool,
     /// Large values that were removed, and are freed by another thread.
     pub freed: Arc<Freed>,
-    /// Keys that had expired already when this node began to lead.
+    /// The number of keys that had already expired when this node became the leader.
     pub expired_before: u64,
-    /// Batches that were executed here, did not commit in their epoch, and were taken back.
+    /// The number of proposed batches that were rolled back because their epoch ended.
     pub undone: u64,
-    /// Batches after which this node held something else than their leader: with a planted bug it goes on.
+    /// The number of digest mismatches. A node continues after one only if a bug is injected.
     pub differed: u64,
-    /// Mutations executed here before this turn, and as many when SAVE was last called.
+    /// The number of mutations executed before the pending batch.
     changes: u64,
+    /// The number of mutations executed before the last SAVE or BGSAVE.
     saved: u64,
     /// A command of the running transaction or script was refused for lack of memory.
     pub out_of_memory: bool,
     /// The size of the data when eviction last stopped above maxmemory; 0 if it finished.
     pub(super) evicted_to: u64,
-    /// The most bytes that data may exceed maxmemory by; see `data_limit`. Each era starts unlimited.
+    /// The most bytes that data may exceed maxmemory by; see `data_limit`. Each era starts
+    /// unlimited.
     pub(super) upgrade_allowance: u64,
-    /// A planted bug: pieces of transactions, each a batch of its own.
+    /// Injected bug: fragments of transactions, each proposed as a separate batch.
     #[cfg(feature = "planted-bugs")]
     torn: VecDeque<Proposal>,
 }
@@ -172,13 +181,13 @@ impl EngineState {
             record: Record::default(),
             settings,
             users: Users::default(),
-            users_told: Users::default(),
+            reported_users: Users::default(),
             on_users: None,
-            commits: Histogram::new_with_bounds(1, 60_000_000, 2).expect("sound bounds"),
-            settings_told: 0,
+            commits: Histogram::new_with_bounds(1, 60_000_000, 2).expect("valid bounds"),
+            reported_settings_version: 0,
             on_settings: None,
             on_latency: None,
-            stands_in: false,
+            is_placeholder: false,
             stats: Stats::default(),
             rng: SmallRng::from_os_rng(),
             role: Role::Loading,
@@ -187,30 +196,30 @@ impl EngineState {
             era: 0,
             committed: 0,
             wake: Vec::new(),
-            turn: PendingBatch::new(0),
+            pending: PendingBatch::new(0),
             in_flight: VecDeque::new(),
             parts: Vec::new(),
             sink: None,
-            ready: Vec::new(),
+            ready_events: Vec::new(),
             published: 0,
             committed_digest: 0,
             digests: VecDeque::new(),
             committed_gen: 1,
             waiters: BTreeMap::new(),
-            ended: VecDeque::new(),
+            past_eras: VecDeque::new(),
             time,
             clock: ServiceClock::default(),
-            course: Arc::default(),
+            clock_anchor: Arc::default(),
             now_ms: 0,
-            turn_next_gen: 0,
-            opened: 0,
-            paused: (0, 0, false),
-            mark_wanted: false,
-            gather: GroupCommit::default(),
+            pending_next_gen: 0,
+            epochs_opened: 0,
+            saved_pause: (0, 0, false),
+            force_proposal: false,
+            group_commit: GroupCommit::default(),
             pipeline: Pipeline::default(),
             async_writes: AsyncWrites::default(),
             piece_len: PIECE_LEN_MAX,
-            tell_of_wait: false,
+            needs_hold_timer: false,
             freed: Arc::default(),
             expired_before: 0,
             undone: 0,
@@ -225,13 +234,14 @@ impl EngineState {
         }
     }
 
-    /// A core that leads and has no data: for commands about connections, while a script has the engine's own.
+    /// An empty state in the leader role. It runs connection commands while a script holds the
+    /// engine's lock.
     pub fn without_data(users: Users) -> EngineState {
         let ks = Keyspace::new(1, pontoon_keyspace::types::Seed::default());
         EngineState {
             role: Role::Leading { epoch: 0 },
             users,
-            stands_in: true,
+            is_placeholder: true,
             ..EngineState::new(ks, Settings::default(), Clock::system())
         }
     }
@@ -241,41 +251,46 @@ impl EngineState {
         MEMORY_BASE + self.ks.bytes() + evict::ghost_bytes(&self.ks)
     }
 
-    /// Mutations executed here since the last SAVE or BGSAVE, which note this.
+    /// The number of mutations executed on this node since the last SAVE or BGSAVE.
     pub fn unsaved(&self) -> u64 {
         self.executed().saturating_sub(self.saved)
     }
 
     /// Mutations executed on this node.
     pub(super) fn executed(&self) -> u64 {
-        self.changes + self.turn.count
+        self.changes + self.pending.count
     }
 
-    /// Notes a SAVE or BGSAVE.
+    /// Records a SAVE or BGSAVE.
     pub fn saved(&mut self) {
         self.saved = self.executed();
     }
 
-    /// Replaces the data, as loaded from the store at a position. The node follows from there.
+    /// Installs data loaded from the store. The node continues as a standby from position
+    /// `applied`.
     pub fn reset(&mut self, mut ks: Keyspace, sequence: Sequence, applied: (u64, u64)) {
         self.end_epoch();
         evict::inherit(&mut ks, &self.ks);
         self.ks = ks;
         self.committed_digest = self.ks.digest();
         self.committed_gen = self.ks.next_gen();
+
         self.sequence = sequence;
         self.applied = applied;
         self.digests.clear();
         self.remember_digest();
         self.parts.clear();
+
         self.role = Role::Standby;
         self.next_era();
     }
 
-    /// The data is about to be replaced: nothing is served. Answers the old data, which takes seconds to free where there is much.
+    /// Stops serving until [`Self::reset`]. Returns the old data, which can take seconds to free
+    /// and should be dropped outside the lock.
     pub fn begin_loading(&mut self) -> Keyspace {
         self.end_epoch();
         self.role = Role::Loading;
+
         let databases = self.ks.configured();
         let seed = self.ks.seed;
         let limits = self.ks.limits;
@@ -286,17 +301,18 @@ impl EngineState {
         old
     }
 
-    /// The generation counter as of what is committed.
+    /// The generation counter of the committed state.
     pub fn committed_next_gen(&self) -> u64 {
         self.committed_gen
     }
 
-    /// Digest and position of what is committed: the same at all nodes that applied the same entries.
+    /// The applied index and the digest of the committed data, which is equal on all nodes at that
+    /// index.
     pub fn committed_digest(&self) -> (u64, u128) {
         (self.applied.0, self.committed_digest)
     }
 
-    /// The digest of what was committed by an index; none where that is not applied, or too long ago.
+    /// The digest after the entry at `index`, or `None` if that entry is unapplied or too old.
     pub fn digest_at(&self, index: u64) -> Option<u128> {
         let at = self
             .digests
@@ -313,49 +329,49 @@ impl EngineState {
             .push_back((self.applied.0, self.committed_digest));
     }
 
-    /// The generation counter where the turn that is forming began.
-    pub(super) fn turn_next_gen(&self) -> u64 {
-        self.turn_next_gen
+    /// The generation counter at the start of the pending batch.
+    pub(super) fn pending_next_gen(&self) -> u64 {
+        self.pending_next_gen
     }
 
-    /// Where events go when they are committed.
+    /// Sets the callback that receives committed events.
     pub fn set_sink(&mut self, sink: EventSink) {
         self.sink = Some(sink);
     }
 
-    /// Sets the password of the user `default` as this node's configuration has it.
+    /// Sets the password of the `default` user from this node's configuration.
     pub fn set_operator(&mut self, password: &[u8]) {
         self.users = Users::new(Operator::new(password));
-        self.users_told = self.users.clone();
+        self.reported_users = self.users.clone();
     }
 
-    /// Who is told when users have changed, at any node, before the lock is let go.
+    /// Sets the callback for changes to users. It runs in any role, before the lock is released.
     pub fn set_users_sink(&mut self, sink: UsersSink) {
         self.on_users = Some(sink);
     }
 
-    /// Derives the users anew where their table has changed. While the data loads they stay as they were.
+    /// Reloads the users if their table has changed. The old users remain while data is loading.
     #[inline]
     pub fn refresh_users(&mut self) {
         if self.ks.system.version(Table::Users) != self.users.version()
             && self.role != Role::Loading
-            && !self.stands_in
+            && !self.is_placeholder
         {
             self.users.read(&self.ks.system);
         }
     }
 
-    /// How long batches took from proposal to commit, microseconds.
+    /// Latencies from proposal to commit, in microseconds.
     pub fn commits(&self) -> &Histogram<u64> {
         &self.commits
     }
 
-    /// Who is told whenever the service's settings have changed, whatever changed them.
+    /// Sets the callback for changes to the replicated settings.
     pub fn set_settings_sink(&mut self, sink: SettingsSink) {
         self.on_settings = Some(sink);
     }
 
-    /// Who is told of the engine's own work that took long.
+    /// Sets the callback for slow eviction and expiry cycles.
     pub fn set_latency_sink(&mut self, sink: LatencySink) {
         self.on_latency = Some(sink);
     }
@@ -364,14 +380,19 @@ impl EngineState {
         self.time.boottime_us()
     }
 
-    /// Has the front end take settings that have changed. While the data loads they stay as they were.
+    /// Calls the settings sink if the settings table has changed. The old settings remain while
+    /// data is loading.
     #[inline]
     pub fn take_settings(&mut self) {
         let version = self.ks.system.version(Table::Settings);
-        if version == self.settings_told || self.role == Role::Loading || self.stands_in {
+        if version == self.reported_settings_version
+            || self.role == Role::Loading
+            || self.is_placeholder
+        {
             return;
         }
-        self.settings_told = version;
+
+        self.reported_settings_version = version;
         if let Some(mut sink) = self.on_settings.take() {
             sink(self);
             self.on_settings = Some(sink);
@@ -379,12 +400,12 @@ impl EngineState {
         memory::follow_maxmemory(self.settings.maxmemory);
     }
 
-    /// Tells the front end of users that have changed.
+    /// Calls the users sink if the users have changed.
     #[inline]
-    pub(super) fn tell_of_users(&mut self) {
+    pub(super) fn report_user_changes(&mut self) {
         self.refresh_users();
-        if self.users.version() != self.users_told.version() {
-            let before = std::mem::replace(&mut self.users_told, self.users.clone());
+        if self.users.version() != self.reported_users.version() {
+            let before = std::mem::replace(&mut self.reported_users, self.users.clone());
             if let Some(sink) = &self.on_users {
                 sink(&before, &self.users);
             }
@@ -409,12 +430,13 @@ impl EngineState {
         self.now_ms
     }
 
-    /// Service time as last read.
+    /// The cluster time at the last [`Self::tick`].
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Milliseconds by which the data here lags behind this machine's wall clock, for people: another machine's may differ.
+    /// The age of the last applied entry by the local wall clock. It includes clock skew, so it is
+    /// only for display.
     pub fn staleness_ms(&self) -> u64 {
         self.time.wall_ms().saturating_sub(self.sequence.time_ms)
     }
@@ -423,30 +445,30 @@ impl EngineState {
         self.era
     }
 
-    /// Batches in flight.
+    /// The number of batches that are proposed but not committed.
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
     /// The last batch that is executed and not committed, if there is one.
     pub fn unsettled(&self) -> Option<u64> {
-        if self.turn.is_empty() && !self.mark_wanted {
+        if self.pending.is_empty() && !self.force_proposal {
             self.in_flight.back().map(|b| b.batch)
         } else {
-            Some(self.turn.batch)
+            Some(self.pending.batch)
         }
     }
 
-    /// The number of the batch that the turn becomes.
+    /// The number of the pending batch.
     pub fn batch(&self) -> u64 {
-        self.turn.batch
+        self.pending.batch
     }
 
-    /// The world of a command in a database.
+    /// Creates the execution context for a command in database `db`.
     pub fn ctx(&mut self, db: u32) -> Ctx<'_> {
         Ctx {
             ks: &mut self.ks,
-            turn: &mut self.turn,
+            turn: &mut self.pending,
             gate: &mut self.gate,
             watches: &mut self.watches,
             tracking: &mut self.tracking,
@@ -470,164 +492,83 @@ impl EngineState {
         }
     }
 
-    /// Where the turn stands, to go back to with [`EngineState::rollback`].
+    /// Returns a savepoint in the pending batch, for [`EngineState::rollback`].
     pub fn mark(&self) -> Savepoint {
-        self.turn.mark(self.ks.next_gen(), self.record.len())
+        self.pending.mark(self.ks.next_gen(), self.record.len())
     }
 
     /// Runs one request. Once its changes exceed `UNCHECKED_BYTES` they must fit in the memory
     /// budget; where they do not, the caller rolls the request back.
     #[inline]
     pub fn within_budget<T>(&mut self, request: impl FnOnce(&mut EngineState) -> T) -> T {
-        self.turn.mutations.check_at = Some(self.turn.bytes() + UNCHECKED_BYTES);
+        self.pending.mutations.check_at = Some(self.pending.bytes() + UNCHECKED_BYTES);
         let result = request(self);
-        self.turn.mutations.check_at = None;
+        self.pending.mutations.check_at = None;
         result
     }
 
     /// Whether a mutation was refused for needing a newer cluster version since the last call. The
     /// caller then rolls back the earlier changes of the same command.
     pub fn take_version_refused(&mut self) -> bool {
-        std::mem::take(&mut self.turn.mutations.version_refused)
+        std::mem::take(&mut self.pending.mutations.version_refused)
     }
 
-    /// Takes back what was executed since a mark: a command or transaction that turned out to be too large.
-    pub fn rollback(&mut self, mark: Savepoint) {
-        if let Some(undo) = &mut self.turn.effects.undo {
-            self.ks.undo_down_to(undo, mark.undo);
+    /// Undoes everything executed since `savepoint`, such as a transaction that turned out to be
+    /// too large.
+    pub fn rollback(&mut self, savepoint: Savepoint) {
+        if let Some(undo) = &mut self.pending.effects.undo {
+            self.ks.undo_down_to(undo, savepoint.undo);
         }
-        self.ks.set_next_gen(mark.next_gen);
-        self.turn.effects.rows.truncate(mark.rows);
-        self.turn.mutations.truncate(mark.mutations);
-        self.turn.events.truncate(mark.events);
-        self.record.truncate(mark.said);
-        self.turn.count = mark.count;
-        // The gate has keys and tables as changed in this batch: who looks at them waits for it, though it may be empty now.
-        self.mark_wanted |= self.leading_role();
-        // Who was to be told of what is taken back is not known any more.
+        self.ks.set_next_gen(savepoint.next_gen);
+
+        self.pending.effects.rows.truncate(savepoint.rows);
+        self.pending.mutations.truncate(savepoint.mutations);
+        self.pending.events.truncate(savepoint.events);
+        self.record.truncate(savepoint.said);
+        self.pending.count = savepoint.count;
+
+        // `gate` still lists the keys as changed by this batch. Their readers will wait for it, so
+        // it must be proposed even if it is now empty.
+        self.force_proposal |= self.leading_role();
+        // The discarded events may have included invalidations, so invalidate all client caches.
         self.tracking.touch_all();
     }
 
-    /// Whether something is to be told to clients since a mark.
-    pub fn events_since(&self, mark: &Savepoint) -> bool {
-        self.turn.events.len() > mark.events || !self.tracking.is_quiet()
+    /// Whether events were queued since `savepoint`, or invalidations are pending.
+    pub fn events_since(&self, savepoint: &Savepoint) -> bool {
+        self.pending.events.len() > savepoint.events || !self.tracking.is_quiet()
     }
 
-    /// Bytes of mutations since a mark; beyond all bounds where what they do was refused for its weight.
-    pub fn bytes_since(&self, mark: &Savepoint) -> usize {
-        if self.turn.effects.weight() > EFFECTS_LEN_MAX {
+    /// Bytes of mutations since `savepoint`, or `usize::MAX` if the batch's effects exceed their
+    /// limit.
+    pub fn bytes_since(&self, savepoint: &Savepoint) -> usize {
+        if self.pending.effects.weight() > EFFECTS_LEN_MAX {
             return usize::MAX;
         }
-        self.turn.mutations.len().saturating_sub(mark.mutations)
+        self.pending
+            .mutations
+            .len()
+            .saturating_sub(savepoint.mutations)
     }
 
-    /// An event for subscribers, released when everything executed so far is committed.
-    pub fn publish(&mut self, event: Event) {
-        if let Event::Publish {
-            channel, payload, ..
-        } = &event
-        {
-            self.published += size_of::<Event>() + channel.len() + payload.len();
-        }
-        self.turn.events.push(event);
-    }
-
-    /// Events of a turn that changes nothing need no entry of their own: they go out at the commit of the last batch in
-    /// flight, or, with none, at once (under the lease, see `Guard`). Returns the batch that a reply about them waits for.
-    pub fn settle_events(&mut self) -> u64 {
-        self.settle_tracking(self.turn.mutations.is_empty());
-        if self.turn.events.is_empty() {
-            return 0;
-        }
-        if !self.turn.mutations.is_empty() {
-            return self.turn.batch;
-        }
-        let events = std::mem::take(&mut self.turn.events);
-        match self.in_flight.back_mut() {
-            Some(last) => {
-                last.later.extend(events);
-                last.batch
-            }
-            None => {
-                self.ready.extend(events);
-                0
-            }
-        }
-    }
-
-    /// What caches must forget goes with the turn's events; where this node does not lead, what is applied is committed,
-    /// and they are told at once. `all`: broadcasts too.
-    pub(super) fn settle_tracking(&mut self, all: bool) {
-        if self.tracking.is_quiet() {
-            return;
-        }
-        let leads = matches!(self.role, Role::Leading { .. });
-        let events: Vec<Event> = self
-            .tracking
-            .drain(all || !leads)
-            .into_iter()
-            .map(Event::Invalidate)
-            .collect();
-        if leads {
-            self.turn.events.extend(events);
-        } else if let Some(sink) = &self.sink {
-            sink(events);
-        }
-    }
-
-    /// What clients have cached is not watched over any more: they are told to forget all of it.
-    fn abandon_caches(&mut self) {
-        self.tracking.touch_all();
-        let events = self.tracking.drain(true);
-        if let Some(sink) = &self.sink {
-            let events = events.into_iter().map(Event::Invalidate);
-            sink(events.chain([Event::StreamEnds]).collect());
-        }
-        self.record.clear();
-    }
-
-    /// What was executed before these events is committed: they are told once the lease holds.
-    pub(super) fn wait_for_lease(&mut self, events: Vec<Event>) {
-        self.ready.extend(events);
-    }
-
-    /// Tells subscribers what is ready, or, without a lease, lets a commit prove it first.
-    pub(super) fn release_ready(&mut self, lease: impl Fn() -> bool) {
-        if self.ready.is_empty() {
-            return;
-        }
-        let events = std::mem::take(&mut self.ready);
-        if lease() {
-            self.published = 0;
-            if let Some(sink) = &self.sink {
-                sink(events);
-            }
-        } else if let Some(next) = self.in_flight.front_mut() {
-            // It was proposed after these events, and its own must not overtake them.
-            next.events.splice(0..0, events);
-        } else {
-            self.turn.events.splice(0..0, events);
-            self.mark_wanted = true;
-        }
-    }
-
-    /// A reply must be proven by a commit though its command wrote nothing (no lease): returns the batch to wait for.
+    /// Forces a proposal of the pending batch, even if it is empty, and returns its number. Without
+    /// a lease, a read waits for that commit to confirm leadership.
     pub fn want_mark(&mut self) -> u64 {
-        self.mark_wanted = true;
-        self.turn.batch
+        self.force_proposal = true;
+        self.pending.batch
     }
 
     /// Wakes a task when a batch of the current era is committed or the era ends.
     pub fn wait(&mut self, batch: u64, waker: &Waker) {
         let wakers = self.waiters.entry(batch).or_default();
-        // Of a thousand clients each would be compared with all others. To be woken twice does no harm.
+        // Checking every waker would be quadratic, and a duplicate wakeup is harmless.
         let mut last = wakers.iter().rev().take(WAKERS_COMPARED);
         if !last.any(|w| w.will_wake(waker)) {
             wakers.push(waker.clone());
         }
     }
 
-    /// What became of a batch of an era.
+    /// Returns the commit status of a batch.
     pub fn outcome(&self, era: u64, batch: u64) -> Outcome {
         if era == self.era {
             return if batch <= self.committed {
@@ -636,116 +577,30 @@ impl EngineState {
                 Outcome::Pending
             };
         }
-        match self.ended.iter().find(|(e, _)| *e == era) {
+        match self.past_eras.iter().find(|(e, _)| *e == era) {
             Some((_, last)) if batch <= *last => Outcome::Committed,
             _ => Outcome::Unknown,
         }
     }
 
-    /// The payload that opens an epoch, for a node that Raft made leader of a term. Ends the epoch before.
-    pub fn open_epoch(&mut self, term: u64) -> Bytes {
-        self.end_epoch();
-        let (paused_in, until, all) = self.paused;
-        if paused_in == term && until > self.settings.paused_until {
-            (self.settings.paused_until, self.settings.pause_all) = (until, all);
-        }
-        self.opened += 1;
-        // Unique: a term has one leader, and it counts its attempts.
-        let epoch = (term << 16) | (self.opened & 0xffff);
-        self.role = Role::Opening { epoch };
-        let wall_us = self.time.wall_us();
-        let boot_us = self.time.boottime_us();
-        let last_ms = self.sequence.time_ms;
-        let time_ms = self.course.lock().resume_ms(last_ms, wall_us, boot_us);
-        self.clock = ServiceClock::start(time_ms, boot_us);
-        if pontoon_common::fault_injection::is("early-execution") {
-            self.start_leading(epoch);
-        }
-        let seed: [u64; 2] = rand::random();
-        encode_open(epoch, time_ms, seed).into()
-    }
-
-    /// The epoch is over, for whatever reason: shuts the gate, takes back what is not committed, wakes who waits.
-    pub fn end_epoch(&mut self) {
-        let (Role::Leading { epoch } | Role::Opening { epoch }) = self.role else {
-            return;
-        };
-        let skip_undo = pontoon_common::fault_injection::is("skip-undo");
-        if matches!(self.role, Role::Leading { .. }) && !skip_undo {
-            if let Some(undo) = self.turn.effects.undo.take() {
-                self.ks.undo(undo);
-            }
-            while let Some(mut batch) = self.in_flight.pop_back() {
-                self.undone += 1;
-                if let Some(undo) = batch.effects.undo.take() {
-                    self.ks.undo(undo);
-                }
-                self.turn_next_gen = batch.next_gen_before;
-            }
-            self.ks.set_next_gen(self.turn_next_gen);
-        }
-        self.in_flight.clear();
-        // CLIENT PAUSE is about this primary: it goes on if that opens another epoch in its term.
-        let until = std::mem::take(&mut self.settings.paused_until);
-        let all = std::mem::take(&mut self.settings.pause_all);
-        self.paused = (epoch >> 16, until, all);
-        self.role = Role::Standby;
-        self.next_era();
-    }
-
-    /// A new era: replies of the old one are resolved by what it had committed.
-    pub(super) fn next_era(&mut self) {
-        self.ended.push_back((self.era, self.committed));
-        if self.ended.len() > ERAS_REMEMBERED {
-            self.ended.pop_front();
-        }
-        self.era += 1;
-        let committed = std::mem::take(&mut self.committed);
-        self.gate.clear();
-        self.turn = PendingBatch::new(1);
-        self.turn_next_gen = self.ks.next_gen();
-        self.mark_wanted = false;
-        self.gather.end();
-        self.async_writes.end_era();
-        self.ready.clear();
-        self.published = 0;
-        self.evicted_to = 0;
-        self.upgrade_allowance = u64::MAX;
-        self.abandon_caches();
-        self.let_wait_on(committed);
-        for (_, wakers) in std::mem::take(&mut self.waiters) {
-            self.wake.extend(wakers);
-        }
-    }
-
-    /// The epoch's own open entry was applied: execution begins.
-    pub(super) fn start_leading(&mut self, epoch: u64) {
-        self.role = Role::Leading { epoch };
-        self.next_era();
-        // On from where it was when the epoch was to open, unless what was committed since then is later.
-        let wall_us = self.time.wall_us();
-        let boot_us = self.time.boottime_us();
-        let time_ms = self.clock.now_ms(wall_us, boot_us);
-        let time_ms = time_ms.max(self.sequence.time_ms);
-        self.clock = ServiceClock::start(time_ms, boot_us);
-        *self.course.lock() = ClockAnchor::told(time_ms, boot_us);
-        self.now_ms = self.sequence.time_ms;
-        let now_ms = self.tick();
-        self.expired_before = self.ks.expired(now_ms);
-    }
-
-    /// A batch of this era is committed: its gate opens.
-    pub(super) fn commit(&mut self, batch: u64, count: u64, at_us: u64) {
+    /// Marks a batch as committed, and wakes the tasks that wait for it.
+    pub(super) fn commit(&mut self, batch: u64, count: u64, proposed_us: u64) {
         let now_us = self.time.boottime_us();
-        let took_us = now_us.saturating_sub(at_us);
-        self.commits.saturating_record(took_us.max(1));
+        let latency_us = now_us.saturating_sub(proposed_us);
+        self.commits.saturating_record(latency_us.max(1));
+
         let clients = self.waiters.get(&batch).map_or(0, Vec::len);
-        // Asynchronous clients do not wait for a commit, so none returns after it.
-        self.tell_of_wait |= !self.pipeline.overlaps()
+        // Group commit does not help asynchronous clients, which do not wait for commits.
+        self.needs_hold_timer |= !self.pipeline.overlaps()
             && !self.async_writes.has_acknowledged(batch)
-            && self
-                .gather
-                .committed(now_us, took_us, count, clients, self.turn.count);
+            && self.group_commit.record_commit(
+                now_us,
+                latency_us,
+                count,
+                clients,
+                self.pending.count,
+            );
+
         self.committed = batch;
         self.published = 0;
         self.gate.commit(batch);
@@ -753,9 +608,7 @@ impl EngineState {
             self.wake.extend(entry.remove());
         }
     }
-}
 
-impl EngineState {
     /// Whether this node executes commands.
     pub fn leading_role(&self) -> bool {
         matches!(self.role, Role::Leading { .. })

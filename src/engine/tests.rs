@@ -30,7 +30,7 @@ fn apply(engine: &Engine, index: u64, payload: &Bytes) -> Applied {
     engine.lock().apply(index, 1, payload).expect("applies")
 }
 
-/// An engine that leads, its open entry at index 1.
+/// Returns a leading engine and the entry that opened its epoch, applied at index 1.
 fn leader(term: u64) -> (Arc<Engine>, Bytes) {
     let engine = engine();
     let open = engine.lock().open_epoch(term);
@@ -44,21 +44,22 @@ fn leader(term: u64) -> (Arc<Engine>, Bytes) {
 }
 
 fn set(engine: &Engine, key: &[u8], value: &[u8]) -> u64 {
-    let mut core = engine.lock();
-    let mut ctx = core.ctx(0);
+    let mut state = engine.lock();
+    let mut ctx = state.ctx(0);
     ctx.apply(Mutation::StrSet {
         db: 0,
         key,
         value,
         expire_at: 0,
     })
-    .expect("leads");
+    .expect("the engine leads");
     ctx.wait
 }
 
 fn get(engine: &Engine, key: &[u8]) -> Option<Vec<u8>> {
-    let core = engine.lock();
-    core.ks
+    let state = engine.lock();
+    state
+        .ks
         .entry(0, key)?
         .value
         .as_str()
@@ -75,27 +76,31 @@ fn a_reply_waits_for_its_batch() {
     let batch = set(&engine, b"k", b"v");
     let era = engine.era();
     assert_eq!(engine.outcome(era, batch), Outcome::Pending);
+
     let proposal = propose(&engine);
     assert_eq!(
         engine.outcome(era, batch),
         Outcome::Pending,
         "proposed is not committed"
     );
+
     apply(&engine, 2, &proposal.payloads[0]);
     assert_eq!(engine.outcome(era, batch), Outcome::Committed);
 }
 
 #[test]
-fn what_did_not_commit_is_taken_back() {
+fn uncommitted_batches_are_rolled_back() {
     let (engine, _) = leader(1);
     set(&engine, b"k", b"old");
     let first = propose(&engine);
     apply(&engine, 2, &first.payloads[0]);
     let digest = engine.lock().ks.digest();
+
     let era = engine.era();
     let lost = set(&engine, b"k", b"new");
     let _ = propose(&engine);
     set(&engine, b"other", b"x");
+
     engine.lock().end_epoch();
     assert_eq!(get(&engine, b"k").as_deref(), Some(&b"old"[..]));
     assert_eq!(get(&engine, b"other"), None);
@@ -103,12 +108,12 @@ fn what_did_not_commit_is_taken_back() {
     assert_eq!(
         engine.outcome(era, lost),
         Outcome::Unknown,
-        "never said to have failed"
+        "the batch may still commit"
     );
     assert_eq!(
         engine.outcome(era, 1),
         Outcome::Committed,
-        "what had committed stays so"
+        "an earlier commit is remembered"
     );
 }
 
@@ -116,9 +121,10 @@ fn what_did_not_commit_is_taken_back() {
 fn a_pause_of_clients_ends_with_the_term() {
     let (engine, _) = leader(1);
     let paused = || {
-        let core = engine.lock();
-        (core.settings.paused_until, core.settings.pause_all)
+        let state = engine.lock();
+        (state.settings.paused_until, state.settings.pause_all)
     };
+
     engine.lock().settings.paused_until = 7;
     engine.lock().end_epoch();
     assert_eq!(paused(), (0, false));
@@ -130,7 +136,7 @@ fn a_pause_of_clients_ends_with_the_term() {
 }
 
 #[test]
-fn what_commits_later_stays() {
+fn a_rolled_back_batch_is_reapplied_if_it_commits() {
     let (engine, _) = leader(1);
     set(&engine, b"k", b"v");
     let proposal = propose(&engine);
@@ -141,11 +147,11 @@ fn what_commits_later_stays() {
 }
 
 #[test]
-fn an_older_epoch_s_entries_do_not_end_an_opening() {
+fn entries_of_an_older_epoch_do_not_cancel_an_opening() {
     let (old, open) = leader(1);
     set(&old, b"k", b"v");
     let batch = propose(&old);
-    // A node that restarts is elected and proposes its epoch before it has replayed what was there.
+    // A restarted node is elected and proposes its epoch before it has replayed its log.
     let engine = engine();
     let own = engine.lock().open_epoch(2);
     apply(&engine, 1, &open);
@@ -156,7 +162,7 @@ fn an_older_epoch_s_entries_do_not_end_an_opening() {
 }
 
 #[test]
-fn what_commits_while_an_epoch_opens_does_not_make_its_leader_believe_its_wall_clock() {
+fn commits_during_an_opening_do_not_reset_time_to_the_wall_clock() {
     let at = |boot_ms, wall_ms| {
         let keyspace = || Keyspace::new(1, Seed::new(1, 2));
         let time = Clock::new(Manual::new(boot_ms, wall_ms));
@@ -165,19 +171,25 @@ fn what_commits_while_an_epoch_opens_does_not_make_its_leader_believe_its_wall_c
         engine
     };
     let before = at(1_000, 1_000_000).lock().open_epoch(1);
-    // An hour ahead; the others' clocks, by which it goes, are somewhat behind what was written.
+
+    // This node's wall clock is an hour ahead. The time that it got from its peers is slightly
+    // behind the log's.
     let engine = at(50_000, 4_600_000);
     *engine.course.lock() = ClockAnchor::told(980_000, 50_000_000);
     let own = engine.lock().open_epoch(2);
     apply(&engine, 1, &before);
     apply(&engine, 2, &own);
+
     assert!(engine.leading());
     assert_eq!(engine.lock().tick(), 1_000_000);
-    assert!(engine.course.lock().known(50_000_000), "who leads knows");
+    assert!(
+        engine.course.lock().known(50_000_000),
+        "a leader knows the cluster time"
+    );
 }
 
 #[test]
-fn another_s_open_entry_ends_the_epoch() {
+fn an_open_entry_from_another_leader_ends_the_epoch() {
     let (engine, _) = leader(1);
     set(&engine, b"k", b"v");
     let late = propose(&engine);
@@ -202,6 +214,7 @@ fn a_batch_that_lost_a_part_is_skipped_as_a_whole() {
     }
     let proposal = propose(&engine);
     assert_eq!(proposal.payloads.len(), 3);
+
     let follower = self::engine();
     apply(&follower, 1, &open);
     for (i, part) in proposal.payloads.iter().enumerate().skip(1) {
@@ -209,11 +222,12 @@ fn a_batch_that_lost_a_part_is_skipped_as_a_whole() {
             apply(node, 2 + i as u64, part);
         }
     }
-    assert!(!engine.leading(), "its leader may not go on either");
+    assert!(!engine.leading(), "the leader must end its epoch");
     for node in [&engine, &follower] {
         assert_eq!(node.lock().ks.len(), 0);
     }
-    // The same batch with all its parts takes effect, at the last of them.
+
+    // With all parts present, the batch takes effect at the last one.
     for (i, part) in proposal.payloads.iter().enumerate() {
         let last = i + 1 == proposal.payloads.len();
         assert_eq!(apply(&follower, 10 + i as u64, part).complete, last);
@@ -226,9 +240,10 @@ fn a_value_larger_than_an_entry_goes_through_the_log_in_parts() {
     let (engine, open) = leader(1);
     let follower = self::engine();
     apply(&follower, 1, &open);
+
     let mut index = 2;
-    for (room, parts) in [(PIECE_LEN_MAX, 5), (1 << 20, 42)] {
-        engine.lock().set_piece_len(room);
+    for (piece_len, parts) in [(PIECE_LEN_MAX, 5), (1 << 20, 42)] {
+        engine.lock().set_piece_len(piece_len);
         let large: Vec<u8> = (0..20u32 << 20).map(|i| (i % 251) as u8).collect();
         for (key, value) in [(&b"before"[..], &b"1"[..]), (b"a", &large), (b"b", &large)] {
             set(&engine, key, value);
@@ -236,14 +251,16 @@ fn a_value_larger_than_an_entry_goes_through_the_log_in_parts() {
         set(&engine, b"b", b"small again");
         let proposal = propose(&engine);
         assert!(proposal.payloads.len() >= parts);
+
         for part in &proposal.payloads {
-            assert!(part.len() <= room + 1024, "{} bytes", part.len());
+            assert!(part.len() <= piece_len + 1024, "{} bytes", part.len());
             apply(&engine, index, part);
             apply(&follower, index, part);
             index += 1;
         }
         assert_eq!(get(&follower, b"a").as_deref(), Some(&large[..]));
         assert_eq!(get(&follower, b"b").as_deref(), Some(&b"small again"[..]));
+
         set(&engine, b"a", b"");
         let proposal = propose(&engine);
         apply(&engine, index, &proposal.payloads[0]);
@@ -258,24 +275,30 @@ fn a_follower_with_other_data_stops() {
     let (engine, open) = leader(1);
     let follower = self::engine();
     apply(&follower, 1, &open);
-    let mut fx = Default::default();
+
+    let mut effects = Default::default();
     let stray = Mutation::StrSet {
         db: 0,
         key: b"stray",
         value: b"x",
         expire_at: 0,
     };
-    follower.lock().ks.apply(&stray, &mut fx).expect("fits");
+    follower
+        .lock()
+        .ks
+        .apply(&stray, &mut effects)
+        .expect("fits");
+
     set(&engine, b"k", b"v");
     let batch = propose(&engine);
     let stopped = follower.lock().apply(2, 1, &batch.payloads[0]);
     assert!(matches!(stopped, Err(ApplyError::Digest { .. })));
 }
 
-/// The clock of a machine on which five milliseconds go by between two looks at it.
-struct Slow(AtomicU64);
+/// A clock that advances by five milliseconds each time the boot time is read.
+struct SteppingClock(AtomicU64);
 
-impl Source for Slow {
+impl Source for SteppingClock {
     fn boottime_us(&self) -> u64 {
         self.0.fetch_add(5000, Ordering::SeqCst)
     }
@@ -286,34 +309,37 @@ impl Source for Slow {
 }
 
 #[test]
-fn work_that_holds_up_clients_is_told_to_the_latency_monitor() {
+fn slow_cycles_are_reported_to_the_latency_monitor() {
     let keyspace = || Keyspace::new(1, Seed::new(1, 2));
-    let time = Clock::new(Arc::new(Slow(AtomicU64::new(1 << 50))));
+    let time = Clock::new(Arc::new(SteppingClock(AtomicU64::new(1 << 50))));
     let engine = Engine::with_clock(keyspace(), Settings::default(), time);
     engine.lock().reset(keyspace(), Default::default(), (0, 0));
     let open = engine.lock().open_epoch(1);
     apply(&engine, 1, &open);
+
     let seen: Arc<Mutex<Vec<&str>>> = Arc::default();
-    let told = seen.clone();
-    let mut core = engine.lock();
-    core.set_latency_sink(Box::new(move |event, ms| {
+    let recorded = seen.clone();
+    let mut state = engine.lock();
+    state.set_latency_sink(Box::new(move |event, ms| {
         assert!(ms >= 5, "{ms}");
-        told.lock().push(event);
+        recorded.lock().push(event);
     }));
-    core.expire_due();
-    assert!(seen.lock().is_empty(), "it does not watch");
-    core.settings.latency_monitor_ms = 5;
-    core.expire_due();
-    core.settings.latency_monitor_ms = 1_000_000;
-    core.expire_due();
-    core.settings.latency_monitor_ms = 5;
-    core.settings.maxmemory = 1;
-    core.make_room();
+
+    state.expire_due();
+    assert!(seen.lock().is_empty(), "the monitor is off");
+
+    state.settings.latency_monitor_ms = 5;
+    state.expire_due();
+    state.settings.latency_monitor_ms = 1_000_000;
+    state.expire_due();
+    state.settings.latency_monitor_ms = 5;
+    state.settings.maxmemory = 1;
+    state.make_room();
     assert_eq!(*seen.lock(), ["expire-cycle", "eviction-cycle"]);
 }
 
 #[test]
-fn the_batch_of_what_was_taken_back_comes_though_it_is_empty() {
+fn a_batch_emptied_by_rollback_is_still_proposed() {
     let (engine, _) = leader(1);
     let mark = engine.lock().mark();
     let batch = set(&engine, b"k", b"v");
@@ -328,33 +354,38 @@ fn the_batch_of_what_was_taken_back_comes_though_it_is_empty() {
     assert_eq!(engine.lock().unsettled(), None);
 }
 
-/// Writes which version of the mutations is in force.
-fn enforce(engine: &Engine, entry: &[u8]) {
+/// Writes the cluster version to the system table.
+fn set_cluster_version(engine: &Engine, entry: &[u8]) {
     let table = Table::Vocabulary as u8;
     let name = version::NAME;
     let value = entry;
     let put = Mutation::SystemPut { table, name, value };
-    engine.lock().ctx(0).apply(put).expect("leads");
+    engine.lock().ctx(0).apply(put).expect("the engine leads");
 }
 
 #[test]
-fn a_small_entry_that_is_much_work_is_known() {
+fn small_but_expensive_entries_are_detected() {
     let (engine, open) = leader(1);
     let follower = self::engine();
     assert!(follower.lock().is_much(1000, &open));
     apply(&follower, 1, &open);
+
     let mut index = 1;
     let mut is_much = |m: Mutation<'_>| {
-        engine.lock().ctx(0).apply(m).expect("it leads");
+        engine.lock().ctx(0).apply(m).expect("the engine leads");
         let proposal = propose(&engine);
         let payload = &proposal.payloads[0];
         let is_much = follower.lock().is_much(1000, payload);
-        assert!(!engine.lock().is_much(0, payload), "it is done there");
+        assert!(
+            !engine.lock().is_much(0, payload),
+            "the leader has already executed it"
+        );
         index += 1;
         apply(&engine, index, payload);
         apply(&follower, index, payload);
         is_much
     };
+
     let db = 0;
     let key = &b"k"[..];
     let range = |offset| Mutation::StrRange {
@@ -364,6 +395,7 @@ fn a_small_entry_that_is_much_work_is_known() {
         bytes: b"v",
     };
     assert!(!is_much(range(500)));
+
     let copy = |to| Mutation::Copy {
         db,
         key,
@@ -373,6 +405,7 @@ fn a_small_entry_that_is_much_work_is_known() {
     assert!(!is_much(copy(b"small")));
     assert!(is_much(range(9000)));
     assert!(is_much(copy(b"large")));
+
     let key = &b"list"[..];
     for _ in 0..10 {
         assert!(!is_much(Mutation::ListPush {
@@ -392,6 +425,7 @@ fn a_small_entry_that_is_much_work_is_known() {
         };
         assert_eq!(is_much(pop), much);
     }
+
     assert!(is_much(Mutation::FlushDb { db }));
     let (other, _) = leader(2);
     set(&other, b"k", b"v");
@@ -400,13 +434,14 @@ fn a_small_entry_that_is_much_work_is_known() {
 }
 
 #[test]
-fn a_mutation_newer_than_the_version_in_force_is_refused_before_it_is_proposed() {
+fn a_mutation_newer_than_the_cluster_version_is_refused() {
     let (engine, _) = leader(1);
-    // Of the version before the first a string is news.
-    enforce(&engine, b"0 0.0.1");
-    let mut core = engine.lock();
-    core.settings.known = vec![(1, 1), (2, 0), (3, 1)];
-    let mark = core.mark();
+    // Even `StrSet` is too new for cluster version 0.
+    set_cluster_version(&engine, b"0 0.0.1");
+    let mut state = engine.lock();
+    state.settings.known = vec![(1, 1), (2, 0), (3, 1)];
+
+    let mark = state.mark();
     let key = &b"k"[..];
     let value = &b"v"[..];
     let set = Mutation::StrSet {
@@ -415,14 +450,20 @@ fn a_mutation_newer_than_the_version_in_force_is_refused_before_it_is_proposed()
         value,
         expire_at: 0,
     };
-    let refused = core.ctx(0).apply(set).expect_err("it is not in force");
+
+    let refused = state.ctx(0).apply(set).expect_err("the version is too old");
     assert!(refused.is_vocabulary());
-    assert!(core.take_version_refused() && !core.take_version_refused());
+    assert!(state.take_version_refused() && !state.take_version_refused());
     assert!(refused.as_str().contains("upgrade node 2,"), "{refused:?}");
-    assert!(core.ks.is_empty() && core.bytes_since(&mark) == 0);
-    drop(core);
-    enforce(&engine, b"1 0.1.0");
-    engine.lock().ctx(0).apply(set).expect("it is in force");
+    assert!(state.ks.is_empty() && state.bytes_since(&mark) == 0);
+    drop(state);
+
+    set_cluster_version(&engine, b"1 0.1.0");
+    engine
+        .lock()
+        .ctx(0)
+        .apply(set)
+        .expect("the version is supported");
 }
 
 #[test]
@@ -430,13 +471,13 @@ fn a_node_stops_at_a_version_that_it_does_not_know() {
     let (engine, open) = leader(1);
     let follower = self::engine();
     apply(&follower, 1, &open);
-    enforce(&engine, b"9 2.0.0");
+    set_cluster_version(&engine, b"9 2.0.0");
     let batch = propose(&engine);
     let stopped = follower.lock().apply(2, 1, &batch.payloads[0]);
     assert!(matches!(stopped, Err(ApplyError::Vocabulary(_))));
 }
 
-/// It may lead next, and then evicts by what it knows.
+/// A standby needs access times to choose eviction victims after it is promoted.
 #[test]
 fn a_standby_notes_when_keys_were_written() {
     let keyspace = || Keyspace::new(1, Seed::new(1, 2));
@@ -446,9 +487,11 @@ fn a_standby_notes_when_keys_were_written() {
     engine.lock().reset(keyspace(), Default::default(), (0, 0));
     let open = engine.lock().open_epoch(1);
     apply(&engine, 1, &open);
+
     let standby = self::engine();
     standby.lock().settings.eviction.policy = Policy::AllKeysLru;
     apply(&standby, 1, &open);
+
     for (index, key, value) in [(2, b"a", b"1"), (3, b"b", b"1"), (4, b"a", b"2")] {
         time.advance(60_000);
         set(&engine, key, value);
@@ -456,20 +499,21 @@ fn a_standby_notes_when_keys_were_written() {
         apply(&engine, index, &batch.payloads[0]);
         apply(&standby, index, &batch.payloads[0]);
     }
-    let mut core = standby.lock();
+
+    let mut state = standby.lock();
     let EngineState {
         ks,
         settings,
         sequence,
         rng,
         ..
-    } = &mut *core;
+    } = &mut *state;
     let victim = ks.victim(&settings.eviction, sequence.time_ms, rng);
     assert_eq!(victim, Some((0, b"b".to_vec())));
 }
 
 #[test]
-fn keys_expire_no_quicker_than_the_log_takes_it() {
+fn expiry_waits_while_the_pending_batch_is_full() {
     let (engine, _) = leader(1);
     let set = Mutation::StrSet {
         db: 0,
@@ -477,14 +521,16 @@ fn keys_expire_no_quicker_than_the_log_takes_it() {
         value: b"v",
         expire_at: 1,
     };
-    engine.lock().ctx(0).apply(set).expect("leads");
+    engine.lock().ctx(0).apply(set).expect("the engine leads");
     engine.lock().publish(Event::Publish {
         channel: Bytes::new(),
         payload: vec![0; TURN_LEN_MAX].into(),
         sharded: false,
     });
+
     engine.lock().expire_due();
     assert!(get(&engine, b"k").is_some());
+
     let proposal = propose(&engine);
     apply(&engine, 2, &proposal.payloads[0]);
     engine.lock().expire_due();
@@ -492,7 +538,7 @@ fn keys_expire_no_quicker_than_the_log_takes_it() {
 }
 
 #[test]
-fn who_loads_frees_the_old_data_where_it_holds_up_nobody() {
+fn begin_loading_returns_the_old_data() {
     let (engine, _) = leader(1);
     set(&engine, b"lost", b"v");
     let proposal = propose(&engine);
@@ -501,9 +547,9 @@ fn who_loads_frees_the_old_data_where_it_holds_up_nobody() {
     assert_eq!((old.len(), engine.lock().ks.len()), (1, 0));
 }
 
-/// As a read at a standby that gets a snapshot.
+/// A read waits like this while a standby installs a snapshot.
 #[tokio::test]
-async fn who_needs_the_data_is_woken_once_it_is_there() {
+async fn readers_are_woken_when_loading_ends() {
     let engine = engine();
     drop(engine.lock().begin_loading());
     let reader = engine.clone();
@@ -513,11 +559,11 @@ async fn who_needs_the_data_is_woken_once_it_is_there() {
     let ks = Keyspace::new(2, Seed::new(1, 2));
     engine.lock().reset(ks, Default::default(), (0, 0));
     let woken = tokio::time::timeout(Duration::from_secs(10), reads).await;
-    woken.expect("it is woken").expect("it ends");
+    woken.expect("it is woken").expect("the task finishes");
 }
 
 #[tokio::test]
-async fn who_ends_an_epoch_late_does_not_end_the_next() {
+async fn ending_a_past_epoch_does_not_end_the_current_one() {
     let (engine, _) = leader(1);
     let era = engine.era();
     engine.end_epoch().await;
@@ -530,20 +576,20 @@ async fn who_ends_an_epoch_late_does_not_end_the_next() {
     assert!(!engine.leading());
 }
 
-/// Raft's are among them.
+/// Raft's tasks share the runtime, and must not stall.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn other_tasks_run_while_an_epoch_is_taken_back() {
+async fn other_tasks_run_during_a_rollback() {
     let (engine, _) = leader(1);
     let (ran, other) = std::sync::mpsc::channel();
     let other = Mutex::new(other);
-    // It is told of the end while that is under way.
+    // The sink runs inside `end_epoch`, and blocks it until the other task has run.
     engine.lock().set_sink(Box::new(move |_| {
         let ran = other.lock().recv_timeout(Duration::from_secs(10));
         ran.expect("another task runs meanwhile");
     }));
     let ending = tokio::spawn(async move { engine.end_epoch().await });
     tokio::spawn(async move { ran.send(()) });
-    ending.await.expect("it ends");
+    ending.await.expect("the task finishes");
 }
 
 /// A leader whose followers are so far away that its batches overlap.
@@ -561,11 +607,13 @@ fn overlapping_batches_commit_in_order_and_the_rest_is_undone() {
         propose(&engine)
     });
     let outcomes = || proposals.each_ref().map(|p| engine.outcome(p.era, p.batch));
+
     let digest = apply(&engine, 2, &proposals[0].payloads[0]).digest;
     assert_eq!(
         outcomes(),
         [Outcome::Committed, Outcome::Pending, Outcome::Pending]
     );
+
     engine.lock().end_epoch();
     assert_eq!(
         outcomes(),
@@ -586,21 +634,24 @@ fn messages_keep_their_order_across_overlapping_batches_without_a_lease() {
             }
         }
     }));
+
     let publish = |text: &'static str| {
-        let mut core = engine.lock();
-        core.publish(Event::Publish {
+        let mut state = engine.lock();
+        state.publish(Event::Publish {
             channel: "news".into(),
             payload: text.into(),
             sharded: false,
         });
-        core.settle_events();
+        state.settle_events();
     };
+
     set(&engine, b"k", b"1");
     let first = propose(&engine);
     publish("between the batches");
     set(&engine, b"k", b"2");
     publish("in the second");
     let second = propose(&engine);
+
     apply(&engine, 2, &first.payloads[0]);
     assert_eq!(delivered.try_iter().count(), 0);
     apply(&engine, 3, &second.payloads[0]);

@@ -18,6 +18,7 @@ pub use selector::Selector;
 pub use user::{Operator, User, durability_of};
 pub use users::Users;
 
+use super::args::is;
 use super::{CommandError, quoted};
 
 /// Why a rule was refused.
@@ -34,7 +35,7 @@ pub enum RuleError {
 }
 
 impl RuleError {
-    /// In Redis's words.
+    /// The error message, worded as in Redis.
     pub fn text(self) -> &'static str {
         match self {
             Self::UnknownCommand => "Unknown command or category name in ACL",
@@ -57,20 +58,16 @@ impl RuleError {
     }
 }
 
-/// Whether a name or a pattern has what none may have: spaces, or a NUL.
+/// Whether `text` contains whitespace or NUL, which user names and patterns must not.
 pub fn has_spaces(text: &[u8]) -> bool {
     text.iter()
         .any(|&b| b == 0 || b == 0x0b || b.is_ascii_whitespace())
 }
 
-fn is(op: &[u8], word: &str) -> bool {
-    op.eq_ignore_ascii_case(word.as_bytes())
-}
-
-/// The rules of a user, a selector that is spread over several arguments made one.
+/// Returns one element per rule, joining each parenthesized selector that spans several arguments.
 ///
 /// # Errors
-/// A parenthesis that is not closed.
+/// Fails if a parenthesis is not closed.
 pub fn merged(ops: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut merged: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<&[u8]> = None;
@@ -94,6 +91,7 @@ pub fn merged(ops: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
             }
         }
     }
+
     match open {
         Some(op) => Err(CommandError::text(format!(
             "ERR Unmatched parenthesis in acl selector starting at '{}'.",

@@ -1,22 +1,22 @@
-//! Reading arguments: one cursor, so that a command's options read like their documentation.
+//! Parsing of command arguments: a cursor for options, and conversions with Redis's errors.
 
 use pontoon_resp::number;
 
 use super::{Args, CommandError};
 
-/// Walks over a command's arguments from the one after its name.
+/// Reads a command's arguments in order.
 pub struct Cursor<'a> {
     args: Args<'a>,
     at: usize,
 }
 
 impl<'a> Cursor<'a> {
-    /// At the first argument after the name.
+    /// Starts at the first argument after the command name.
     pub fn new(args: Args<'a>) -> Self {
         Cursor { args, at: 1 }
     }
 
-    /// At the argument of that index (0 is the name).
+    /// Starts at index `at`, where 0 is the command name.
     pub fn from(args: Args<'a>, at: usize) -> Self {
         Cursor { args, at }
     }
@@ -25,7 +25,7 @@ impl<'a> Cursor<'a> {
         self.at >= self.args.len()
     }
 
-    /// Arguments left.
+    /// The number of remaining arguments.
     pub fn left(&self) -> usize {
         self.args.len().saturating_sub(self.at)
     }
@@ -35,7 +35,7 @@ impl<'a> Cursor<'a> {
         self.at
     }
 
-    /// The arguments left.
+    /// The remaining arguments.
     pub fn rest(&self) -> Args<'a> {
         &self.args[self.at.min(self.args.len())..]
     }
@@ -45,7 +45,7 @@ impl<'a> Cursor<'a> {
         self.args.get(self.at).copied()
     }
 
-    /// The next argument; a syntax error where there is none.
+    /// Consumes the next argument, or fails with a syntax error if there is none.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<&'a [u8], CommandError> {
         let arg = self.peek().ok_or(CommandError::SYNTAX)?;
@@ -53,13 +53,11 @@ impl<'a> Cursor<'a> {
         Ok(arg)
     }
 
-    /// Takes the next argument if it is this keyword, in any case.
+    /// Consumes the next argument if it equals `word`, ignoring case.
     pub fn keyword(&mut self, word: &str) -> bool {
-        let is = self
-            .peek()
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-        self.at += usize::from(is);
-        is
+        let matches = self.peek().is_some_and(|arg| is(arg, word));
+        self.at += usize::from(matches);
+        matches
     }
 
     /// The next argument as an integer.
@@ -72,7 +70,7 @@ impl<'a> Cursor<'a> {
         float(self.next()?)
     }
 
-    /// Nothing may be left.
+    /// Fails with a syntax error if any argument remains.
     pub fn end(&self) -> Result<(), CommandError> {
         if self.is_empty() {
             Ok(())
@@ -82,12 +80,12 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// An argument as an integer, as Redis reads one.
+/// Parses an integer by Redis's rules.
 pub fn int(arg: &[u8]) -> Result<i64, CommandError> {
     number::parse_i64(arg).ok_or(CommandError::NOT_INTEGER)
 }
 
-/// An argument as an integer within bounds; beyond them the error names both.
+/// Parses an integer in `min..=max`. The range error names both bounds.
 pub fn int_between(arg: &[u8], min: i64, max: i64) -> Result<i64, CommandError> {
     let value = int(arg)?;
     if (min..=max).contains(&value) {
@@ -98,7 +96,7 @@ pub fn int_between(arg: &[u8], min: i64, max: i64) -> Result<i64, CommandError> 
     )))
 }
 
-/// An argument as an integer of at least `min`; the one error for whatever else it is.
+/// Parses an integer of at least `min`. Any other input fails with `otherwise`.
 pub fn int_from(arg: &[u8], min: i64, otherwise: CommandError) -> Result<i64, CommandError> {
     match number::parse_i64(arg) {
         Some(value) if value >= min => Ok(value),
@@ -106,7 +104,7 @@ pub fn int_from(arg: &[u8], min: i64, otherwise: CommandError) -> Result<i64, Co
     }
 }
 
-/// An argument as the number of a database, of which there are `databases`.
+/// Parses a database index below `databases`.
 pub fn database(arg: &[u8], databases: u32) -> Result<u32, CommandError> {
     let number = int_between(arg, i64::from(i32::MIN), i64::from(i32::MAX))?;
     u32::try_from(number)
@@ -115,12 +113,12 @@ pub fn database(arg: &[u8], databases: u32) -> Result<u32, CommandError> {
         .ok_or(CommandError::DB_INDEX)
 }
 
-/// An argument as a float, as Redis reads one; NaN is refused.
+/// Parses a float by Redis's rules, which reject NaN.
 pub fn float(arg: &[u8]) -> Result<f64, CommandError> {
     number::parse_f64(arg).ok_or(CommandError::NOT_FLOAT)
 }
 
-/// Whether an argument is this keyword, in any case.
+/// Whether `arg` equals `word`, ignoring case.
 pub fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }

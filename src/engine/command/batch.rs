@@ -10,10 +10,10 @@ use pontoon_keyspace::{Effects, Undos};
 use super::propagate::Unit;
 use super::tracking::Invalidation;
 
-/// The largest batch whose size the next one is allocated with, in bytes.
+/// A batch's buffers are preallocated only if the previous batch had at most this many bytes.
 const PRESIZED_MAX: usize = 1024 * 1024;
 
-/// Something to tell clients once everything executed before it is committed.
+/// A message for clients, delivered once everything executed before it has committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A keyspace notification: class (one bit of `settings::notify`), event, database, key.
@@ -29,11 +29,11 @@ pub enum Event {
         payload: Bytes,
         sharded: bool,
     },
-    /// Caches of clients must forget something.
+    /// An invalidation for client-side caches.
     Invalidate(Invalidation),
-    /// What readers of the replication stream are to run.
+    /// Commands for the replication stream.
     Propagate(Unit),
-    /// The replication stream breaks off: this node leads no more.
+    /// The replication stream ends, because the era has ended.
     StreamEnds,
 }
 
@@ -43,27 +43,27 @@ pub struct PendingBatch {
     pub mutations: Writer,
     pub effects: Effects,
     pub events: Vec<Event>,
-    /// Number of the batch that this turn becomes.
+    /// The batch's sequence number within its epoch.
     pub batch: u64,
-    /// How many mutations it has.
+    /// The number of changes, normally one per mutation.
     pub count: u64,
 }
 
-/// A place in a turn to go back to.
+/// A position in the pending batch to which it can be rolled back.
 #[derive(Debug, Clone, Copy)]
 pub struct Savepoint {
     pub mutations: usize,
     pub rows: usize,
     pub undo: usize,
     pub events: usize,
-    /// Commands recorded for the replication stream.
+    /// The number of commands recorded for the replication stream.
     pub said: usize,
     pub count: u64,
     pub next_gen: u64,
 }
 
 impl PendingBatch {
-    /// An empty turn for a batch number, undoable.
+    /// Creates an empty batch that records undo steps.
     pub fn new(batch: u64) -> Self {
         PendingBatch {
             effects: Effects::undoable(),
@@ -89,7 +89,7 @@ impl PendingBatch {
         next
     }
 
-    /// Nothing was executed that needs the log.
+    /// Whether the batch has no mutations.
     pub fn is_empty(&self) -> bool {
         self.mutations.is_empty()
     }
@@ -100,14 +100,14 @@ impl PendingBatch {
         self.mutations.len() + self.effects.weight()
     }
 
-    /// Where the turn stands now.
-    pub fn mark(&self, next_gen: u64, said: usize) -> Savepoint {
+    /// Returns a savepoint at the current end of the batch.
+    pub fn mark(&self, next_gen: u64, recorded: usize) -> Savepoint {
         Savepoint {
             mutations: self.mutations.len(),
             rows: self.effects.rows.len(),
             undo: self.effects.undo.as_ref().map_or(0, Undos::len),
             events: self.events.len(),
-            said,
+            said: recorded,
             count: self.count,
             next_gen,
         }

@@ -1,6 +1,7 @@
-//! The bitmap commands: strings seen as bits, the first being the highest of the first byte.
+//! The bitmap commands, which treat a string as bits. Bit 0 is the most significant bit of the
+//! first byte.
 //!
-//! Always: setting a bit or a field is a mutation of the bytes that hold it, whatever the bitmap's size.
+//! Invariant: setting a bit or field logs only the bytes that contain it, not the whole bitmap.
 
 mod bit;
 mod combine;
@@ -9,7 +10,7 @@ mod field;
 
 use super::Handler;
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("bitcount", count::bitcount),
     ("bitfield", field::bitfield),

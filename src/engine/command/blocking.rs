@@ -48,25 +48,25 @@ impl Kind {
     }
 }
 
-/// What a command that found nothing waits for.
+/// The keys and timeout on which a command blocks.
 #[derive(Debug, Clone)]
 pub struct Block {
     pub keys: Vec<Box<[u8]>>,
     pub kind: Kind,
-    /// From now, milliseconds; 0: for ever.
+    /// The timeout in milliseconds; 0 waits indefinitely.
     pub timeout_ms: u64,
-    /// Which of the arguments says so.
+    /// The index of the timeout argument.
     pub timeout_at: usize,
-    /// Also to be run anew when a key is gone or of another type (XREADGROUP).
+    /// Also rerun the command if a key is deleted or changes type (XREADGROUP).
     pub on_gone: bool,
-    /// The reply where nothing may be waited for (in a transaction or a script) is a null array, not a null.
+    /// Reply with a null array, rather than a null, where blocking is not allowed.
     pub null_array: bool,
-    /// The arguments to be run with then, where they are not those given (XREAD's `$`).
+    /// The arguments for the rerun, if they differ from the original ones (XREAD's resolved `$`).
     pub args: Option<Vec<Bytes>>,
 }
 
 impl Block {
-    /// The reply where nothing may be waited for.
+    /// Writes the reply for a context that cannot block: a transaction or a script.
     pub fn write_empty(&self, out: &mut ReplyBuffer) {
         if self.null_array {
             out.null_array();
@@ -83,36 +83,36 @@ pub struct BlockedReply {
     /// The era and the batch that the reply waits for.
     pub era: u64,
     pub wait: u64,
-    /// The command; none where the wait ended with the lead, or with the data.
+    /// `None` if the wait ended because the node lost leadership or its data was replaced.
     pub ran: Option<Ran>,
-    /// The request, where it can wait on at the next leader instead of having this reply.
+    /// Set if the session can block again on the next leader instead of sending `reply`.
     pub unserved: Option<UnservedRequest>,
 }
 
-/// A command that waited, and was run or told that its time is over: for the slow log and the counters.
+/// A blocked command that was served or timed out, for the slow log and command statistics.
 #[derive(Debug)]
 pub struct Ran {
     pub args: Vec<Bytes>,
     pub took: Duration,
-    /// Its user's rules did not allow it any more: it was refused instead.
+    /// Set if the user lost the required permission during the wait.
     pub denied: Option<Denied>,
 }
 
-/// A request that waited and that nobody served: nothing that it asked for is in any batch.
+/// A blocked request that was never served. It has had no effect, so it is safe to retry.
 #[derive(Debug)]
 pub struct UnservedRequest {
     args: Vec<Bytes>,
     timeout_at: usize,
-    /// Its timeout is in milliseconds, not in seconds.
+    /// The timeout argument is in milliseconds rather than seconds.
     in_ms: bool,
 }
 
 impl UnservedRequest {
-    /// The request as a client would make it that waits for what is left of its time; `None`: for ever.
+    /// Encodes the request with its remaining timeout, which is `None` for an indefinite wait.
     pub fn request(&self, left: Option<Duration>) -> Vec<u8> {
         let mut args = self.args.clone();
         if let Some(left) = left {
-            // Nothing would mean for ever.
+            // A timeout of 0 would wait indefinitely.
             let ms = left.as_millis().max(1);
             args[self.timeout_at] = if self.in_ms {
                 ms.to_string().into()
@@ -120,38 +120,39 @@ impl UnservedRequest {
                 format!("{}.{:03}", ms / 1000, ms % 1000).into()
             };
         }
+
         let mut request = Vec::new();
         put_request(&mut request, &args);
         request
     }
 }
 
-/// Where a waiting session finds its reply.
+/// Passes a reply to a blocked session.
 #[derive(Debug, Default)]
 pub struct ReplySlot(Mutex<(Option<BlockedReply>, Option<Waker>)>);
 
 impl ReplySlot {
-    /// Puts the reply there and wakes the session.
-    pub fn deliver(&self, delivery: BlockedReply) {
+    /// Stores the reply and wakes the session.
+    pub fn deliver(&self, reply: BlockedReply) {
         let mut slot = self.0.lock();
-        slot.0 = Some(delivery);
+        slot.0 = Some(reply);
         if let Some(waker) = slot.1.take() {
             waker.wake();
         }
     }
 
-    /// Takes the reply; otherwise the session is woken when there is one.
+    /// Takes the reply, or registers `waker` if it has not arrived.
     pub fn take(&self, waker: &Waker) -> Option<BlockedReply> {
         let mut slot = self.0.lock();
-        let delivery = slot.0.take();
-        if delivery.is_none() {
+        let reply = slot.0.take();
+        if reply.is_none() {
             slot.1 = Some(waker.clone());
         }
-        delivery
+        reply
     }
 }
 
-/// A session that stands in line.
+/// A blocked client and its request.
 pub struct Waiter {
     /// The client's id.
     pub client: u64,
@@ -160,20 +161,22 @@ pub struct Waiter {
     pub db: u32,
     pub proto: Proto,
     pub no_touch: bool,
-    /// CLIENT CACHING was given for it.
+    /// The command was preceded by CLIENT CACHING.
     pub caching: bool,
-    /// The name of its user, whose rules are looked at again when it is served.
+    /// The user's name, so that permissions can be checked again before the rerun.
     pub user: Bytes,
     pub block: Block,
-    /// The batch that arguments of it, other than those given, come from; 0: none does.
+    /// The batch on which the rewritten arguments (`Block::args`) depend; 0 if none.
     pub wait: u64,
-    /// The client was disconnected: nothing is taken for it any more, whether its task has noticed or not.
+    /// Set when the client is disconnected, so that no element is popped for it before its task
+    /// exits.
     pub gone: Arc<AtomicBool>,
     pub parcel: Arc<ReplySlot>,
 }
 
 impl Waiter {
-    /// The request, where it waits for a key. Who waits for standbys waits for those of this leader.
+    /// The request to retry on the next leader. `None` for WAIT, which has no keys and refers to
+    /// this leader's standbys.
     pub fn unserved(self) -> Option<UnservedRequest> {
         (!self.block.keys.is_empty()).then(|| UnservedRequest {
             args: self.args,
@@ -182,15 +185,17 @@ impl Waiter {
         })
     }
 
-    /// What the waiter could claim, for each of its keys; empty unless it is an XREADGROUP CLAIM.
+    /// The waiter's claim on each of its keys; empty unless the command is XREADGROUP CLAIM.
     fn claims(&self) -> Vec<Claim> {
         if self.command != CommandId::Xreadgroup {
             return Vec::new();
         }
+
         let args: Vec<&[u8]> = self.args.iter().map(|arg| &arg[..]).collect();
-        let Some((group, min_idle)) = stream::claim_of(&args) else {
+        let Some((group, min_idle)) = stream::parse_claim(&args) else {
             return Vec::new();
         };
+
         let claims = self.block.keys.iter().map(|key| Claim {
             db: self.db,
             key: key.clone(),
@@ -210,24 +215,27 @@ struct Claim {
     min_idle: u64,
 }
 
-type Line = BTreeMap<u64, u64>;
+/// Client IDs by arrival number.
+type Queue = BTreeMap<u64, u64>;
 
-/// Everybody who waits.
+/// All blocked clients.
 #[derive(Default)]
 pub struct Blocking {
+    /// The arrival number and request of each client.
     waiters: HashMap<u64, (u64, Waiter)>,
-    /// Per key, place in line -> client.
-    lines: HashMap<(u32, Box<[u8]>), Line>,
-    /// Keys that changed and that somebody waits for, each once: those of `marked`.
+    /// The queue for each database and key.
+    queues: HashMap<(u32, Box<[u8]>), Queue>,
+    /// Changed keys that have waiters, in order. `ready_set` holds the same keys, to prevent
+    /// duplicates.
     ready: VecDeque<(u32, Box<[u8]>)>,
-    marked: HashSet<(u32, Box<[u8]>)>,
+    ready_set: HashSet<(u32, Box<[u8]>)>,
     /// The number of waiters for each claim. The consumers of a group usually share one.
     claims: BTreeMap<Claim, usize>,
-    places: u64,
+    arrivals: u64,
 }
 
 impl Blocking {
-    /// Clients that wait.
+    /// The number of blocked clients.
     pub fn len(&self) -> usize {
         self.waiters.len()
     }
@@ -236,57 +244,61 @@ impl Blocking {
         self.waiters.is_empty()
     }
 
-    /// Clients that do not wait for ever.
+    /// The number of blocked clients that have a timeout.
     pub fn timed(&self) -> usize {
-        let timed = |(_, w): &&(u64, Waiter)| w.block.timeout_ms > 0;
+        let timed = |(_, waiter): &&(u64, Waiter)| waiter.block.timeout_ms > 0;
         self.waiters.values().filter(timed).count()
     }
 
-    /// Keys that somebody waits for.
+    /// The number of keys on which clients are blocked.
     pub fn keys(&self) -> usize {
-        self.lines.len()
+        self.queues.len()
     }
 
-    /// Keys that somebody waits for who is also to learn that they are gone.
+    /// The number of keys whose deletion would unblock a client.
     pub fn keys_on_gone(&self) -> usize {
-        let on_gone = |line: &&Line| {
-            line.values()
-                .any(|c| self.waiters.get(c).is_some_and(|(_, w)| w.block.on_gone))
+        let on_gone = |queue: &&Queue| {
+            queue.values().any(|c| {
+                self.waiters
+                    .get(c)
+                    .is_some_and(|(_, waiter)| waiter.block.on_gone)
+            })
         };
-        self.lines.values().filter(on_gone).count()
+        self.queues.values().filter(on_gone).count()
     }
 
     pub fn contains(&self, client: u64) -> bool {
         self.waiters.contains_key(&client)
     }
 
-    /// Lets a session stand at the end of each line.
+    /// Appends a waiter to the queue of each of its keys.
     pub fn add(&mut self, waiter: Waiter) {
-        self.places += 1;
+        self.arrivals += 1;
         for key in &waiter.block.keys {
-            self.lines
+            self.queues
                 .entry((waiter.db, key.clone()))
                 .or_default()
-                .insert(self.places, waiter.client);
+                .insert(self.arrivals, waiter.client);
         }
         for claim in waiter.claims() {
             *self.claims.entry(claim).or_default() += 1;
         }
-        self.waiters.insert(waiter.client, (self.places, waiter));
+        self.waiters.insert(waiter.client, (self.arrivals, waiter));
     }
 
-    /// Takes a client out of line; `None` where it stands in none.
+    /// Removes a client from all queues. Returns `None` if it is not blocked.
     pub fn remove(&mut self, client: u64) -> Option<Waiter> {
-        let (place, waiter) = self.waiters.remove(&client)?;
+        let (arrival, waiter) = self.waiters.remove(&client)?;
         for key in &waiter.block.keys {
             let id = (waiter.db, key.clone());
-            if let Some(line) = self.lines.get_mut(&id) {
-                line.remove(&place);
-                if line.is_empty() {
-                    self.lines.remove(&id);
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.remove(&arrival);
+                if queue.is_empty() {
+                    self.queues.remove(&id);
                 }
             }
         }
+
         for claim in waiter.claims() {
             if let Some(count @ 2..) = self.claims.remove(&claim) {
                 self.claims.insert(claim, count - 1);
@@ -295,24 +307,24 @@ impl Blocking {
         Some(waiter)
     }
 
-    /// Takes everybody out of line, in the order in which they came.
+    /// Removes all waiters and returns them in arrival order.
     pub fn drain(&mut self) -> Vec<Waiter> {
-        self.lines.clear();
+        self.queues.clear();
         self.claims.clear();
         self.ready.clear();
-        self.marked.clear();
-        let mut all: Vec<_> = self.waiters.drain().map(|(_, w)| w).collect();
-        all.sort_by_key(|(place, _)| *place);
-        all.into_iter().map(|(_, w)| w).collect()
+        self.ready_set.clear();
+        let mut all: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
+        all.sort_by_key(|(arrival, _)| *arrival);
+        all.into_iter().map(|(_, waiter)| waiter).collect()
     }
 
-    /// A key changed.
+    /// Marks a changed key as ready, if it has waiters.
     pub fn touch(&mut self, db: u32, key: &[u8]) {
-        if self.lines.is_empty() {
+        if self.queues.is_empty() {
             return;
         }
         let id = (db, Box::from(key));
-        if self.lines.contains_key(&id) && self.marked.insert(id.clone()) {
+        if self.queues.contains_key(&id) && self.ready_set.insert(id.clone()) {
             self.ready.push_back(id);
         }
     }
@@ -334,13 +346,18 @@ impl Blocking {
         }
     }
 
-    /// A database changed as a whole.
+    /// Marks all of a database's keys that have waiters as ready, longest wait first.
     pub fn touch_db(&mut self, db: u32) {
         let mut touched: Vec<_> = self
-            .lines
+            .queues
             .iter()
             .filter(|((d, _), _)| *d == db)
-            .map(|(id, line)| (line.first_key_value().map(|(place, _)| *place), id.clone()))
+            .map(|(id, queue)| {
+                (
+                    queue.first_key_value().map(|(arrival, _)| *arrival),
+                    id.clone(),
+                )
+            })
             .collect();
         touched.sort_unstable();
         for (_, (db, key)) in touched {
@@ -348,50 +365,50 @@ impl Blocking {
         }
     }
 
-    /// The next key that changed, and who waits for it, first come first.
+    /// Takes the next ready key, and returns it with its clients in arrival order.
     pub fn next_ready(&mut self) -> Option<(u32, Box<[u8]>, Vec<u64>)> {
         let id = self.ready.pop_front()?;
-        self.marked.remove(&id);
+        self.ready_set.remove(&id);
         let clients = self
-            .lines
+            .queues
             .get(&id)
-            .map_or_else(Vec::new, |line| line.values().copied().collect());
+            .map_or_else(Vec::new, |queue| queue.values().copied().collect());
         Some((id.0, id.1, clients))
     }
 
-    /// A waiter by its client.
     pub fn get(&self, client: u64) -> Option<&Waiter> {
-        self.waiters.get(&client).map(|(_, w)| w)
+        self.waiters.get(&client).map(|(_, waiter)| waiter)
     }
 }
 
-/// The longest wait, milliseconds: with the time of day added, which is below 2^41 until 2039, it still fits i64.
+/// The longest timeout. Adding the Unix time in milliseconds, which is below 2^41 until 2039, does
+/// not overflow an `i64`.
 const TIMEOUT_MS_MAX: i64 = i64::MAX - (1 << 41);
 
-/// Reads a timeout in seconds, as BLPOP takes it; milliseconds, 0 for none. A part of a millisecond counts as a whole.
+/// Parses a timeout in seconds, as for BLPOP. Returns milliseconds, rounded up; 0 means no timeout.
 pub fn timeout_seconds(arg: &[u8]) -> Result<u64, CommandError> {
     let seconds = LongDouble::parse(arg).ok_or(CommandError::new(
         "ERR timeout is not a float or out of range",
     ))?;
-    timeout(seconds.thousandths())
+    check_timeout(seconds.thousandths())
 }
 
-/// Reads a timeout in milliseconds, as XREAD BLOCK takes it.
+/// Parses a timeout in milliseconds, as for XREAD BLOCK.
 pub fn timeout_ms(arg: &[u8]) -> Result<u64, CommandError> {
     let ms = number::parse_i64(arg).ok_or(CommandError::new(
         "ERR timeout is not an integer or out of range",
     ))?;
-    timeout(ms)
+    check_timeout(ms)
 }
 
-fn timeout(ms: i64) -> Result<u64, CommandError> {
+fn check_timeout(ms: i64) -> Result<u64, CommandError> {
     if ms > TIMEOUT_MS_MAX {
         return Err(CommandError::new("ERR timeout is out of range"));
     }
     u64::try_from(ms).map_err(|_| CommandError::new("ERR timeout is negative"))
 }
 
-/// The arguments of a request, owned.
+/// Copies a request's arguments.
 pub fn own(args: Args<'_>) -> Vec<Bytes> {
     args.iter().map(|a| Bytes::copy_from_slice(a)).collect()
 }
@@ -428,49 +445,57 @@ mod tests {
     }
 
     #[test]
-    fn first_come_first_served_and_out_of_every_line_at_once() {
-        let mut b = Blocking::default();
-        b.add(waiter(7, &["x", "y"]));
-        b.add(waiter(5, &["y", "y"]));
-        b.touch(0, b"y");
-        b.touch(0, b"y");
-        b.touch(1, b"x");
-        assert_eq!(b.next_ready(), Some((0, b"y"[..].into(), vec![7, 5])));
-        assert_eq!(b.next_ready(), None);
-        assert_eq!(b.remove(7).map(|w| w.client), Some(7));
-        assert_eq!((b.keys(), b.len()), (1, 1));
-        b.touch_db(0);
-        assert_eq!(b.next_ready(), Some((0, b"y"[..].into(), vec![5])));
-        assert!(b.remove(7).is_none());
-        assert_eq!(b.drain().len(), 1);
-        assert!(b.is_empty() && b.keys() == 0);
+    fn queues_are_fifo_and_removal_covers_all_keys() {
+        let mut blocking = Blocking::default();
+        blocking.add(waiter(7, &["x", "y"]));
+        blocking.add(waiter(5, &["y", "y"]));
+
+        blocking.touch(0, b"y");
+        blocking.touch(0, b"y");
+        blocking.touch(1, b"x");
+        assert_eq!(
+            blocking.next_ready(),
+            Some((0, b"y"[..].into(), vec![7, 5]))
+        );
+        assert_eq!(blocking.next_ready(), None);
+
+        assert_eq!(blocking.remove(7).map(|w| w.client), Some(7));
+        assert_eq!((blocking.keys(), blocking.len()), (1, 1));
+        blocking.touch_db(0);
+        assert_eq!(blocking.next_ready(), Some((0, b"y"[..].into(), vec![5])));
+
+        assert!(blocking.remove(7).is_none());
+        assert_eq!(blocking.drain().len(), 1);
+        assert!(blocking.is_empty() && blocking.keys() == 0);
     }
 
     #[test]
     fn a_stream_is_ready_while_a_waiter_can_claim_an_entry() {
-        let mut s = crate::command::testing::Shell::new();
-        s.run("xadd s 1 a b");
-        s.run("xgroup create s g 0");
-        s.run("xreadgroup group g c streams s >");
-        let mut b = Blocking::default();
+        let mut shell = crate::command::testing::Shell::new();
+        shell.run("xadd s 1 a b");
+        shell.run("xgroup create s g 0");
+        shell.run("xreadgroup group g c streams s >");
+
+        let mut blocking = Blocking::default();
         for client in [1, 2] {
             let line = "xreadgroup group g d block 0 claim 100 streams s >";
-            b.add(Waiter {
+            blocking.add(Waiter {
                 command: CommandId::Xreadgroup,
                 args: line.split(' ').map(Bytes::from).collect(),
                 ..waiter(client, &["s"])
             });
         }
-        let ready = |b: &mut Blocking, after| {
-            b.touch_claimable(&s.ks, s.now + after);
-            b.next_ready().map(|(_, _, clients)| clients)
+
+        let ready = |blocking: &mut Blocking, after| {
+            blocking.touch_claimable(&shell.ks, shell.now + after);
+            blocking.next_ready().map(|(_, _, clients)| clients)
         };
-        assert_eq!(ready(&mut b, 99), None);
-        assert_eq!(ready(&mut b, 100), Some(vec![1, 2]));
-        b.remove(1);
-        assert_eq!(ready(&mut b, 100), Some(vec![2]));
-        b.remove(2);
-        assert!(b.claims.is_empty());
+        assert_eq!(ready(&mut blocking, 99), None);
+        assert_eq!(ready(&mut blocking, 100), Some(vec![1, 2]));
+        blocking.remove(1);
+        assert_eq!(ready(&mut blocking, 100), Some(vec![2]));
+        blocking.remove(2);
+        assert!(blocking.claims.is_empty());
     }
 
     #[test]
@@ -479,19 +504,21 @@ mod tests {
         assert_eq!(text(timeout_seconds(b"0")), Ok(0));
         assert_eq!(text(timeout_seconds(b"0.0001")), Ok(1));
         assert_eq!(text(timeout_seconds(b"1.5")), Ok(1500));
+
         for (arg, error) in [
             ("x", "ERR timeout is not a float or out of range"),
             ("-1", "ERR timeout is negative"),
             ("-inf", "ERR timeout is negative"),
             ("1e100", "ERR timeout is out of range"),
-            // Beyond a double, and a number all the same.
+            // Too large for a double, but valid as a long double.
             ("1e400", "ERR timeout is out of range"),
         ] {
             assert_eq!(text(timeout_seconds(arg.as_bytes())), Err(error.into()));
         }
+
         assert_eq!(text(timeout_seconds(b"-0.0001")), Ok(0));
         assert_eq!(text(timeout_seconds(b"1e-400")), Ok(1));
-        // Some 290 million years: what a driver may take for ever to be.
+        // About 290 million years, which a client library may send to mean "forever".
         let long: u64 = 9_220_000_000_000_000_000;
         assert_eq!(text(timeout_seconds(b"9220000000000000")), Ok(long));
         assert_eq!(text(timeout_ms(long.to_string().as_bytes())), Ok(long));

@@ -26,26 +26,28 @@ use crate::limits::{EFFECTS_LEN_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX};
 
 pub use super::watch::{State, Watches};
 
-/// Counters of INFO that commands move.
+/// INFO counters that commands update.
 #[derive(Debug, Default, Clone)]
 pub struct Stats {
     pub hits: u64,
     pub misses: u64,
     pub expired: u64,
     pub evicted: u64,
-    /// Payloads of RESTORE that sanitize-dump-payload has checked.
+    /// The number of RESTORE payloads checked under sanitize-dump-payload.
     pub sanitized: u64,
 }
 
-/// The world of one command.
+/// The execution context of one data command.
 pub struct Ctx<'a> {
     pub ks: &'a mut Keyspace,
+    /// The batch that receives the command's mutations.
     pub turn: &'a mut PendingBatch,
+    /// The keys with uncommitted changes, which determine `wait`.
     pub gate: &'a mut UncommittedKeys,
     pub watches: &'a mut Watches,
     /// Keys that clients may have cached.
     pub tracking: &'a mut Tracking,
-    /// What the replication stream is told.
+    /// Commands recorded for the replication stream.
     pub record: &'a mut Record,
     /// Clients that wait for a key.
     pub blocking: &'a mut Blocking,
@@ -54,51 +56,51 @@ pub struct Ctx<'a> {
     pub rng: &'a mut SmallRng,
     /// The selected database.
     pub db: u32,
-    /// Service time, milliseconds since 1970: the only clock that a command may use.
+    /// Cluster time in Unix milliseconds. Commands must not read any other clock.
     pub now: u64,
-    /// At a standby nothing is changed: expired keys are merely not seen.
+    /// A standby changes no data, so it hides expired keys instead of deleting them.
     pub standby: bool,
-    /// Whose command this is; 0: nobody's.
+    /// The calling client's ID; 0 for internal work.
     pub client: u64,
-    /// CLIENT NO-TOUCH: accesses are not noted.
+    /// CLIENT NO-TOUCH: lookups do not update access statistics.
     pub no_touch: bool,
-    /// Whose command this is, where something is denied to that user; `None`: it may do everything.
+    /// The calling user, or `None` if that user is unrestricted.
     pub user: Option<Arc<User>>,
-    /// It comes from the Redis that the service follows: a key is there until that one has deleted it.
+    /// The command comes from the replication source, for which keys exist until it deletes them.
     pub source: bool,
-    /// A script calls the command: what it replies must not depend on how a set lies in memory.
+    /// The command is called by a script, so its reply must not depend on a set's internal order.
     pub script: bool,
     /// The current mutation deletes an expired key or field.
     pub expires: bool,
     /// The batch that the reply waits for; 0: none.
     pub wait: u64,
-    /// What the command, which then has written no reply, waits for.
+    /// Set by a command that blocks instead of replying.
     pub block: Option<Block>,
-    /// The key that this command deleted last, where anybody wants to know of new keys.
+    /// The last key that this command deleted. Tracked only if `new` notifications are enabled.
     pub deleted: Option<(u32, Box<[u8]>)>,
 }
 
-/// Who is told that a key changed.
-struct Told {
+/// The clients to notify of a change: `watchers` (WATCH and client tracking) and blocked `waiters`.
+struct Audience {
     watchers: bool,
     waiters: bool,
 }
 
-impl Told {
-    const ALL: Told = Told {
+impl Audience {
+    const ALL: Audience = Audience {
         watchers: true,
         waiters: true,
     };
-    const NOBODY: Told = Told {
+    const NONE: Audience = Audience {
         watchers: false,
         waiters: false,
     };
 
-    /// What groups of a stream know is no change of the key to those who watch it; and those who wait for
-    /// entries are told only of what may serve them: what they do when run anew changes their group.
-    fn of(m: &Mutation<'_>) -> Told {
+    /// Changes to consumer groups do not count for watchers. Waiters are woken only by changes that
+    /// could unblock them, because rerunning XREADGROUP itself changes the group.
+    fn of(mutation: &Mutation<'_>) -> Audience {
         use Mutation::*;
-        let (watchers, waiters) = match m {
+        let (watchers, waiters) = match mutation {
             StreamSet { .. }
             | StreamGroup { .. }
             | StreamConsumer { .. }
@@ -111,61 +113,69 @@ impl Told {
             }
             _ => (true, true),
         };
-        Told { watchers, waiters }
+        Audience { watchers, waiters }
     }
 }
 
 impl Ctx<'_> {
-    /// Applies a mutation: the only way to change data. Fails, with nothing changed, where the
-    /// mutation does not fit the data (a bug in the command).
-    pub fn apply(&mut self, m: Mutation<'_>) -> Result<(), CommandError> {
+    /// Applies a mutation, which is the only way to change data. A failed mutation changes nothing.
+    pub fn apply(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.standby {
             return Err(CommandError::READONLY);
         }
-        if m.since() > self.ks.system.vocabulary() {
+        if mutation.since() > self.ks.system.vocabulary() {
             self.turn.mutations.version_refused = true;
-            return Err(CommandError::vocabulary(m.since(), &self.settings.known));
+            return Err(CommandError::vocabulary(
+                mutation.since(),
+                &self.settings.known,
+            ));
         }
         if self.turn.effects.weight() > EFFECTS_LEN_MAX {
-            // What has been done so far is taken back where the command ends.
+            // The caller rolls back the command's earlier mutations.
             return Err(CommandError::TOO_MUCH);
         }
-        self.afford(&m)?;
+        self.check_budget(&mutation)?;
+
         self.turn.effects.access = evict::fresh(self.now, &self.settings.eviction);
         evict::set_time(self.ks, self.now);
-        self.before(&m);
-        let created = self.creates(&m);
+        self.touch_watched_databases(&mutation);
+        let created = self.created_key(&mutation);
+
         self.ks
-            .apply(&m, &mut self.turn.effects)
+            .apply(&mutation, &mut self.turn.effects)
             .map_err(|e| CommandError::text(format!("ERR internal error: {e}")))?;
-        self.turn.mutations.push(&m);
+        self.turn.mutations.push(&mutation);
         self.turn.count += 1;
         self.wait = self.turn.batch;
-        match m {
-            Mutation::FlushDb { db } => self.wrote_db(db),
+
+        match mutation {
+            Mutation::FlushDb { db } => self.record_db_write(db),
             Mutation::SwapDb { a, b } => {
-                self.wrote_db(a);
-                self.wrote_db(b);
+                self.record_db_write(a);
+                self.record_db_write(b);
             }
             Mutation::Rename { db, key, to_db, to } => {
-                self.wrote(db, key, Told::ALL);
-                self.wrote(to_db, to, Told::ALL);
+                self.record_write(db, key, Audience::ALL);
+                self.record_write(to_db, to, Audience::ALL);
             }
-            Mutation::Copy { to_db, to, .. } => self.wrote(to_db, to, Told::ALL),
-            // `expire_fields` tells only the watchers for whom this is a change.
-            Mutation::HashDel { db, key, .. } if self.expires => self.wrote(db, key, Told::NOBODY),
-            // No reply is formed from these: they change with each change of the source.
+            Mutation::Copy { to_db, to, .. } => self.record_write(to_db, to, Audience::ALL),
+            // `expire_fields` notifies only the watchers for which the field had not yet expired.
+            Mutation::HashDel { db, key, .. } if self.expires => {
+                self.record_write(db, key, Audience::NONE)
+            }
+            // These rows change with every replicated write, and no reply depends on them.
             Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
                 if table == Table::Source as u8 => {}
             Mutation::SystemPut { .. } | Mutation::SystemDel { .. } => {
                 self.gate.wrote_system(self.turn.batch);
             }
             _ => {
-                if let Some((db, key)) = m.key() {
-                    self.wrote(db, key, Told::of(&m));
+                if let Some((db, key)) = mutation.key() {
+                    self.record_write(db, key, Audience::of(&mutation));
                 }
             }
         }
+
         if let Some((db, key)) = created {
             self.notify_in(notify::NEW, "new", db, key);
         }
@@ -192,14 +202,14 @@ impl Ctx<'_> {
         self.record.replace_by(self.db, words);
     }
 
-    /// The last two mutations were one change: something was moved.
+    /// Counts the last two mutations as one change, because together they moved one element.
     pub fn moved(&mut self) {
         self.turn.count -= 1;
     }
 
-    /// What must be looked at before a mutation is applied: which watched keys a change of whole
-    /// databases reaches.
-    fn before(&mut self, m: &Mutation<'_>) {
+    /// Flags the watched keys that a flush or swap of databases will change. Must run before the
+    /// mutation is applied.
+    fn touch_watched_databases(&mut self, mutation: &Mutation<'_>) {
         let ks = &*self.ks;
         let now = self.now;
         let source = self.source;
@@ -208,7 +218,8 @@ impl Ctx<'_> {
             Some(entry) if entry.expired(now) && !source => State::Expired,
             Some(_) => State::Present,
         };
-        match *m {
+
+        match *mutation {
             _ if self.watches.is_empty() => {}
             Mutation::FlushDb { db } => {
                 self.watches
@@ -224,12 +235,16 @@ impl Ctx<'_> {
         }
     }
 
-    /// The key that a mutation makes where there was none, if anybody wants to know.
-    fn creates<'m>(&mut self, m: &Mutation<'m>) -> Option<(u32, &'m [u8])> {
+    /// The key that a mutation will create, if `new` notifications are enabled.
+    fn created_key<'mutation>(
+        &mut self,
+        mutation: &Mutation<'mutation>,
+    ) -> Option<(u32, &'mutation [u8])> {
         if self.settings.notify & notify::NEW == 0 {
             return None;
         }
-        let (db, key) = match *m {
+
+        let (db, key) = match *mutation {
             Mutation::Del { db, key } => {
                 self.deleted = Some((db, key.into()));
                 return None;
@@ -237,46 +252,48 @@ impl Ctx<'_> {
             Mutation::Rename { to_db, to, .. } | Mutation::Copy { to_db, to, .. } => {
                 return Some((to_db, to));
             }
-            _ => m.key()?,
+            _ => mutation.key()?,
         };
-        // A value that is replaced as a whole is deleted first: its key is not new.
+
+        // A command replaces a whole value by deleting it first, which does not make the key new.
         if matches!(&self.deleted, Some((d, k)) if *d == db && **k == *key) {
             return None;
         }
         self.ks.key(db, key).is_none().then_some((db, key))
     }
 
-    fn wrote(&mut self, db: u32, key: &[u8], told: Told) {
+    fn record_write(&mut self, db: u32, key: &[u8], audience: Audience) {
         self.gate
             .wrote(db, self.ks.hash_of(db, key), self.turn.batch);
-        if told.watchers {
-            self.tell_watchers(db, key);
+        if audience.watchers {
+            self.notify_watchers(db, key);
         }
-        if told.waiters {
+        if audience.waiters {
             self.blocking.touch(db, key);
         }
     }
 
-    fn wrote_db(&mut self, db: u32) {
+    fn record_db_write(&mut self, db: u32) {
         self.gate.wrote_db(db, self.turn.batch);
         self.tracking.touch_all();
         self.blocking.touch_db(db);
     }
 
-    /// A key counts as changed for those who watch it. [`Ctx::apply`] does this; a command calls it
-    /// where Redis counts a change though the data stay as they were.
+    /// Notifies a key's watchers without a mutation. Commands call this where Redis counts a write
+    /// even though the data is unchanged.
     pub fn touched(&mut self, db: u32, key: &[u8]) {
         self.record.touched();
-        self.tell_watchers(db, key);
+        self.notify_watchers(db, key);
     }
 
-    fn tell_watchers(&mut self, db: u32, key: &[u8]) {
+    fn notify_watchers(&mut self, db: u32, key: &[u8]) {
         let sender = if self.script || self.expires {
             0
         } else {
             self.client
         };
         self.tracking.touch(key, self.client, sender);
+
         if !self.watches.is_empty() {
             let after = match self.ks.key(db, key) {
                 Some(_) => State::Present,
@@ -286,19 +303,17 @@ impl Ctx<'_> {
         }
     }
 
-    /// The command found nothing and waits; it has written no reply and must return at once.
+    /// Blocks the client. The command must return immediately, without writing a reply.
     pub fn block(&mut self, block: Block) {
         self.block = Some(block);
     }
 
-    // ---- looking ---------------------------------------------------------------------------------
-
-    /// Whether a key that expires then is gone for this command; 0: it never expires.
+    /// Whether an expiry time has passed, as this command sees it. 0 means no expiry.
     pub fn is_past(&self, expire_at: u64) -> bool {
         self.ks.is_past(expire_at, self.now) && !self.source
     }
 
-    /// Whether a key is gone for this command: it has expired, or all its fields have.
+    /// Whether the key, or every one of its fields, has expired, as this command sees it.
     #[inline]
     pub fn is_gone(&self, entry: &Entry) -> bool {
         self.has_expired(KeyRef::Entry(entry))
@@ -309,8 +324,8 @@ impl Ctx<'_> {
         key.expired(self.now) && !self.source && !self.ks.imports(self.now)
     }
 
-    /// Prepares a look at a key: deletes it if it has expired, and makes the reply wait for what
-    /// changed it. After this, `ks.entry` of several keys may be held at once ([`Ctx::peek`]).
+    /// Deletes a key if it has expired, and makes the reply wait for uncommitted changes to it.
+    /// Several prepared keys can then be borrowed at once with [`Ctx::peek`].
     pub fn prepare(&mut self, db: u32, key: &[u8]) {
         let hash = self.ks.seed.hash(key);
         self.wait = self.wait.max(self.gate.key(db, hash));
@@ -327,10 +342,11 @@ impl Ctx<'_> {
     /// primary's clock starts from there, so what the reply treats as expired never returns.
     #[cold]
     fn delete_due(&mut self, db: u32, key: &[u8]) {
-        let held = self.now < self.settings.paused_until;
-        if self.standby || held || self.settings.follows {
+        let is_paused = self.now < self.settings.paused_until;
+        if self.standby || is_paused || self.settings.follows {
             return;
         }
+
         let stored = self.ks.key(db, key);
         if stored.is_some_and(|key| self.is_past(key.expire_at())) {
             self.expire_now(db, key);
@@ -339,13 +355,14 @@ impl Ctx<'_> {
         }
     }
 
-    /// Deletes a key because its time has come.
+    /// Deletes an expired key, with its statistics and notifications.
     pub fn expire_now(&mut self, db: u32, key: &[u8]) {
         self.expires = true;
-        let gone = self.apply(Mutation::Del { db, key }).is_ok();
+        let deleted = self.apply(Mutation::Del { db, key }).is_ok();
         self.expires = false;
-        if gone {
-            // What is written there next is a new key.
+
+        if deleted {
+            // A later write to this key must raise a `new` notification.
             self.deleted = None;
             self.stats.expired += 1;
             if self.record.on {
@@ -356,170 +373,163 @@ impl Ctx<'_> {
         }
     }
 
-    /// The entry of a prepared key, without noting an access; `None` where absent or expired.
+    /// Returns a prepared key without recording an access, or `None` if it is missing or expired.
     pub fn peek(&self, db: u32, key: &[u8]) -> Option<&Entry> {
         let entry = self.ks.entry(db, key);
         entry.filter(|e| !self.is_gone(e))
     }
 
-    /// Looks at a key for reading: counts a hit or a miss and notes the access.
+    /// Looks up a key for reading. Counts a hit or miss and records the access.
     pub fn lookup(&mut self, key: &[u8]) -> Option<&Entry> {
-        let place = self.look_and_count(key)?;
-        Some(self.ks.unpack(self.db, place))
+        let position = self.locate_for_read(key)?;
+        Some(self.ks.unpack(self.db, position))
     }
 
     #[inline]
-    fn look_and_count(&mut self, key: &[u8]) -> Option<Position> {
-        let place = self.look(key);
-        evict::record_read(self.ks, self.db, key, place.is_some(), self.now);
-        if place.is_some() {
+    fn locate_for_read(&mut self, key: &[u8]) -> Option<Position> {
+        let position = self.locate(key);
+        evict::record_read(self.ks, self.db, key, position.is_some(), self.now);
+        if position.is_some() {
             self.stats.hits += 1;
         } else {
             self.stats.misses += 1;
             self.notify(notify::KEY_MISS, "keymiss", key);
         }
-        place
+        position
     }
 
-    /// Looks at a key for writing: notes the access, counts neither hit nor miss.
+    /// Looks up a key for writing. Records the access, but counts no hit or miss.
     pub fn lookup_write(&mut self, key: &[u8]) -> Option<&Entry> {
-        let place = self.look(key)?;
-        Some(self.ks.unpack(self.db, place))
+        let position = self.locate(key)?;
+        Some(self.ks.unpack(self.db, position))
     }
 
-    /// Looks at a key for reading without noting an access (EXISTS, TYPE, TTL).
-    pub fn lookup_untouched(&mut self, key: &[u8]) -> Option<&Entry> {
-        let place = self.look_untouched(key)?;
-        Some(self.ks.unpack(self.db, place))
-    }
-
-    fn look_untouched(&mut self, key: &[u8]) -> Option<Position> {
+    /// Like `locate_for_read`, without recording an access (EXISTS, TYPE, TTL).
+    pub(crate) fn locate_untouched(&mut self, key: &[u8]) -> Option<Position> {
         let no_touch = std::mem::replace(&mut self.no_touch, true);
-        let place = self.look_and_count(key);
+        let position = self.locate_for_read(key);
         self.no_touch = no_touch;
-        place
+        position
     }
 
-    /// Like [`Ctx::lookup`], without unpacking a record. The next three follow the same pattern.
+    /// Like [`Ctx::lookup`], but does not unpack a compact record into an `Entry`.
     #[inline]
     pub(crate) fn find(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
-        let place = self.look_and_count(key)?;
-        Some(self.ks.key_at(self.db, place))
+        let position = self.locate_for_read(key)?;
+        Some(self.ks.key_at(self.db, position))
     }
 
     #[inline]
     pub(crate) fn find_write(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
-        let place = self.look(key)?;
-        Some(self.ks.key_at(self.db, place))
+        let position = self.locate(key)?;
+        Some(self.ks.key_at(self.db, position))
     }
 
     pub(crate) fn find_untouched(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
-        let place = self.look_untouched(key)?;
-        Some(self.ks.key_at(self.db, place))
+        let position = self.locate_untouched(key)?;
+        Some(self.ks.key_at(self.db, position))
     }
 
     pub(crate) fn peek_key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>> {
         self.ks.key(db, key).filter(|key| !self.has_expired(*key))
     }
 
-    /// Where the entry of a key is that is there for this command.
-    fn look(&mut self, key: &[u8]) -> Option<Position> {
+    /// Finds a live key. Also performs lazy expiry, records the access and updates `wait`.
+    fn locate(&mut self, key: &[u8]) -> Option<Position> {
         self.ks.drop_unpacked();
-        let (hash, place) = self.ks.seek(self.db, key);
+        let (hash, position) = self.ks.seek(self.db, key);
         self.wait = self.wait.max(self.gate.key(self.db, hash));
 
-        let mut place = place?;
-        let stored = self.ks.key_at(self.db, place);
+        let mut position = position?;
+        let stored = self.ks.key_at(self.db, position);
         let mut access = stored.access();
         if has_due(stored, self.now) {
             self.delete_due(self.db, key);
             self.peek_key(self.db, key)?;
-            place = self.ks.position(self.db, hash, key)?;
+            position = self.ks.position(self.db, hash, key)?;
         }
 
         if !self.no_touch && !self.standby {
             let id = (self.db, hash);
             let eviction = &self.settings.eviction;
             access = evict::record_use(self.ks, id, access, self.now, eviction, self.rng);
-            self.ks.set_access(self.db, place, access);
+            self.ks.set_access(self.db, position, access);
         }
-        Some(place)
+        Some(position)
     }
 
-    /// The reply depends on whole databases (SCAN, KEYS, DBSIZE, RANDOMKEY).
+    /// Makes the reply wait for all uncommitted changes (SCAN, KEYS, DBSIZE, RANDOMKEY).
     pub fn look_at_all(&mut self) {
         self.wait = self.wait.max(self.gate.all());
     }
 
-    /// The string of a key, for reading. Fails where the key has another type.
+    /// Looks up a string for reading. Fails if the key has another type.
     pub fn string(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
-        typed(self.lookup(key), Value::as_str)
+        check_type(self.lookup(key), Value::as_str)
     }
 
     /// The stored hash, which can include expired fields; [`Ctx::live_hash`] hides them.
     pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
-        typed(self.lookup(key), as_hash)
+        check_type(self.lookup(key), as_hash)
     }
 
     pub fn set(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        typed(self.lookup(key), as_set)
+        check_type(self.lookup(key), as_set)
     }
 
     pub fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
-        typed(self.lookup(key), as_zset)
+        check_type(self.lookup(key), as_zset)
     }
 
     pub fn list(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
-        typed(self.lookup(key), as_list)
+        check_type(self.lookup(key), as_list)
     }
 
     pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        typed(self.lookup(key), as_stream)
+        check_type(self.lookup(key), as_stream)
     }
 
-    /// The string of a key, for writing (no hit or miss is counted). Likewise the ones below.
+    /// Looks up a string for writing. The `_write` lookups count no hit or miss.
     pub fn string_write(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
-        typed(self.lookup_write(key), Value::as_str)
+        check_type(self.lookup_write(key), Value::as_str)
     }
 
     pub fn hash_write(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
-        typed(self.lookup_write(key), as_hash)
+        check_type(self.lookup_write(key), as_hash)
     }
 
     pub fn set_write(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        typed(self.lookup_write(key), as_set)
+        check_type(self.lookup_write(key), as_set)
     }
 
     pub fn zset_write(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
-        typed(self.lookup_write(key), as_zset)
+        check_type(self.lookup_write(key), as_zset)
     }
 
     pub fn list_write(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
-        typed(self.lookup_write(key), as_list)
+        check_type(self.lookup_write(key), as_list)
     }
 
     pub fn stream_write(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        typed(self.lookup_write(key), as_stream)
+        check_type(self.lookup_write(key), as_stream)
     }
 
-    /// The set of a key that was looked at already; for holding several at once.
+    /// Like [`Ctx::peek`], for a set in the selected database.
     pub fn peek_set(&self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        typed(self.peek(self.db, key), as_set)
+        check_type(self.peek(self.db, key), as_set)
     }
 
-    /// The sorted set of a key that was looked at already; for holding several at once.
+    /// Like [`Ctx::peek`], for a sorted set in the selected database.
     pub fn peek_zset(&self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
-        typed(self.peek(self.db, key), as_zset)
+        check_type(self.peek(self.db, key), as_zset)
     }
 
-    /// The stream of a key that was looked at already.
+    /// Like [`Ctx::peek`], for a stream in the selected database.
     pub fn peek_stream(&self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
-        typed(self.peek(self.db, key), as_stream)
+        check_type(self.peek(self.db, key), as_stream)
     }
 
-    // ---- common changes --------------------------------------------------------------------------
-
-    /// Sets a string; `expire_at` 0: it never expires.
+    /// Sets a string. An `expire_at` of 0 means no expiry.
     pub fn set_string(
         &mut self,
         key: &[u8],
@@ -534,8 +544,8 @@ impl Ctx<'_> {
         })
     }
 
-    /// Writes bytes into a string from `offset` on; it grows, zero-filled, where it is shorter or
-    /// absent. Its expiry stays. The caller has checked its type and length.
+    /// Overwrites a string from `offset`, creating it or padding it with zeros if needed. The
+    /// expiry is kept. The caller must check the key's type and the resulting length.
     pub fn set_range(
         &mut self,
         key: &[u8],
@@ -550,25 +560,25 @@ impl Ctx<'_> {
         })
     }
 
-    /// Deletes a key where it is present; says whether it was. Makes no notification.
+    /// Deletes a key and returns whether it existed. Raises no keyspace notification.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, CommandError> {
-        if self.look(key).is_none() {
+        if self.locate(key).is_none() {
             return Ok(false);
         }
         self.apply(Mutation::Del { db: self.db, key })?;
         Ok(true)
     }
 
-    /// A keyspace notification about a key of the selected database, released at commit.
+    /// Queues a keyspace notification for a key in the selected database.
     pub fn notify(&mut self, class: u32, event: &'static str, key: &[u8]) {
         self.notify_in(class, event, self.db, key);
     }
 
-    /// A keyspace notification about a key of some database.
+    /// Queues a keyspace notification for a key in database `db`.
     pub fn notify_in(&mut self, class: u32, event: &'static str, db: u32, key: &[u8]) {
-        let wanted = self.settings.notify;
-        if wanted & class != 0
-            && wanted & (notify::KEYSPACE | notify::KEYEVENT) != 0
+        let enabled = self.settings.notify;
+        if enabled & class != 0
+            && enabled & (notify::KEYSPACE | notify::KEYEVENT) != 0
             && !self.standby
         {
             self.turn.events.push(Event::Keyspace {
@@ -581,13 +591,13 @@ impl Ctx<'_> {
     }
 }
 
-/// Whether the time of a key, or of one of its fields, has come.
+/// Whether a key, or any of its hash fields, has reached its expiry time.
 #[inline]
 fn has_due(key: KeyRef<'_>, now: u64) -> bool {
     (1..=now).contains(&key.expire_at()) || key.earliest_field_expiry().is_some_and(|at| at <= now)
 }
 
-fn typed<'a, T>(
+fn check_type<'a, T>(
     entry: Option<&'a Entry>,
     get: impl Fn(&'a Value) -> Option<&'a T>,
 ) -> Result<Option<&'a T>, CommandError> {
@@ -596,7 +606,6 @@ fn typed<'a, T>(
         .transpose()
 }
 
-/// The hash in a value. Likewise the ones below.
 pub fn as_hash(value: &Value) -> Option<&Hash> {
     if let Value::Hash(c) = value {
         Some(&c.data)

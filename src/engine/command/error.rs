@@ -4,18 +4,19 @@ use std::borrow::Cow;
 
 use pontoon_resp::ReplyBuffer;
 
-/// Why a command failed, as its error reply.
+/// A command's error reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandError(pub Cow<'static, str>);
 
 /// The start of the error for a mutation that not every member supports yet.
-const VOCABULARY: &str = "ERR this command needs a newer cluster version";
+const NEEDS_NEWER_VERSION: &str = "ERR this command needs a newer cluster version";
 
-/// A reply beyond `REPLY_LEN_MAX`.
+/// The error for a reply longer than `REPLY_LEN_MAX`.
 pub const REPLY_TOO_LONG: &str =
     "ERR the reply exceeds the size limit; nothing was changed: request less data at a time";
 
-/// An argument as an error repeats it: up to a NUL, since Redis prints it as a string of C.
+/// Formats an argument for an error message. It ends at the first NUL, because Redis prints it as a
+/// C string.
 pub fn quoted(arg: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(arg.split(|&byte| byte == 0).next().unwrap_or_default())
 }
@@ -101,8 +102,8 @@ impl CommandError {
     pub const UNBLOCKED: CommandError = CommandError::new(
         "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
     );
-    /// A write whose outcome is not known: its leader lost its role while it was in flight. The prefix is
-    /// one that no driver retries by itself.
+    /// The primary lost its role while the write was in flight. No client library automatically
+    /// retries an error with this prefix.
     pub const UNKNOWN_OUTCOME: CommandError = CommandError::new(
         "UNKNOWNOUTCOME the primary changed while this command was in flight; it may or may not have taken effect",
     );
@@ -116,12 +117,12 @@ impl CommandError {
         }
     }
 
-    /// A fixed text.
+    /// Creates an error from a static message.
     pub const fn new(text: &'static str) -> CommandError {
         CommandError(Cow::Borrowed(text))
     }
 
-    /// A text made for the occasion.
+    /// Creates an error from a message built at run time.
     pub fn text(text: impl Into<String>) -> CommandError {
         CommandError(Cow::Owned(text.into()))
     }
@@ -134,8 +135,8 @@ impl CommandError {
         ))
     }
 
-    /// `ERR unknown subcommand or wrong number of arguments for 'sub'. Try NAME HELP.`: of a subcommand with arguments
-    /// that it does not take. Quoted up to a NUL and no more than 128 bytes, as in Redis.
+    /// The error for an unknown subcommand or invalid arguments to one. As in Redis, the quoted
+    /// name ends at a NUL or after 128 bytes.
     pub fn subcommand(args: &[&[u8]]) -> CommandError {
         CommandError::text(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
@@ -155,23 +156,25 @@ impl CommandError {
     /// The error for a mutation that needs cluster version `since`. `known` lists the newest
     /// version that each member supports.
     pub fn vocabulary(since: u32, known: &[(u64, u32)]) -> CommandError {
-        let old = known.iter().filter(|(_, knows)| *knows < since);
-        let old: Vec<_> = old.map(|(id, _)| format!("node {id}")).collect();
-        CommandError::text(if old.is_empty() {
-            format!("{VOCABULARY}; if all nodes were just upgraded, try again in a few seconds")
+        let outdated = known.iter().filter(|(_, version)| *version < since);
+        let outdated: Vec<_> = outdated.map(|(id, _)| format!("node {id}")).collect();
+        CommandError::text(if outdated.is_empty() {
+            format!(
+                "{NEEDS_NEWER_VERSION}; if all nodes were just upgraded, try again in a few seconds"
+            )
         } else {
             format!(
-                "{VOCABULARY}: upgrade {}, and start any node that is down",
-                old.join(", ")
+                "{NEEDS_NEWER_VERSION}: upgrade {}, and start any node that is down",
+                outdated.join(", ")
             )
         })
     }
 
-    /// Whether this reply has the text of [`CommandError::vocabulary`]. Kept for compatibility;
-    /// use `EngineState::take_version_refused`, which does not depend on the text.
+    /// Whether this error has the text of [`CommandError::vocabulary`]. Where possible, use
+    /// `EngineState::take_version_refused`, which does not depend on the text.
     #[doc(hidden)]
     pub fn is_vocabulary(&self) -> bool {
-        self.0.starts_with(VOCABULARY)
+        self.0.starts_with(NEEDS_NEWER_VERSION)
     }
 
     /// The reply's text.

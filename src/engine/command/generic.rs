@@ -2,8 +2,6 @@
 
 mod databases;
 mod dump;
-#[cfg(test)]
-mod dump_tests;
 pub(super) mod expire;
 mod keys;
 mod object;
@@ -16,13 +14,13 @@ mod tests;
 use super::Handler;
 pub use dump::{build, used, view};
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("del", keys::del),
     ("unlink", keys::del),
     ("exists", keys::exists),
     ("touch", keys::touch),
-    ("type", keys::kind),
+    ("type", keys::key_type),
     ("expire", expire::expire),
     ("pexpire", expire::pexpire),
     ("expireat", expire::expireat),

@@ -20,7 +20,7 @@ use super::{Args, CommandError, Ctx, Cursor, Handler};
 use cell::{LATITUDE, LONGITUDE, Position};
 use search::{Form, search};
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("geoadd", geoadd),
     ("geodist", geodist),
@@ -44,7 +44,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     }),
 ];
 
-const LOST_MEMBER: CommandError = CommandError::new("ERR could not decode requested zset member");
+const MISSING_MEMBER: CommandError =
+    CommandError::new("ERR could not decode requested zset member");
 
 /// GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]
 fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -55,9 +56,10 @@ fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     if rest.is_empty() || !rest.len().is_multiple_of(3) || (options.nx && options.xx) {
         return Err(CommandError::SYNTAX);
     }
+
     let pairs = rest
         .chunks_exact(3)
-        .map(|place| Ok((coordinates(place[0], place[1])?.score(), place[2])))
+        .map(|triple| Ok((parse_position(triple[0], triple[1])?.score(), triple[2])))
         .collect::<Result<Vec<_>, CommandError>>()?;
     add::add(ctx, args[1], options, &pairs, out)
 }
@@ -66,13 +68,13 @@ fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
 fn geodist(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let unit = match args {
         [_, _, _, _] => 1.0,
-        [_, _, _, _, of] => unit(of)?,
+        [_, _, _, _, unit_name] => unit(unit_name)?,
         _ => return Err(CommandError::SYNTAX),
     };
     let zset = ctx.zset(args[1])?;
     let ends = zset.and_then(|zset| Some((position(zset, args[2])?, position(zset, args[3])?)));
     match ends {
-        Some((a, b)) => bulk_distance(shape::distance(a, b) / unit, out),
+        Some((a, b)) => write_distance(shape::distance(a, b) / unit, out),
         None => out.null(),
     }
     Ok(())
@@ -97,15 +99,15 @@ fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     out.array(args.len() - 2);
     for member in &args[2..] {
         match zset.and_then(|zset| position(zset, member)) {
-            Some(position) => emit(position, out),
+            Some(position) => write_position(position, out),
             None => out.null_array(),
         }
     }
     Ok(())
 }
 
-/// Two arguments as a position that can be indexed.
-fn coordinates(longitude: &[u8], latitude: &[u8]) -> Result<Position, CommandError> {
+/// Parses a longitude and latitude, which must be within the indexable range.
+fn parse_position(longitude: &[u8], latitude: &[u8]) -> Result<Position, CommandError> {
     let longitude = float(longitude)?;
     let latitude = float(latitude)?;
     if LONGITUDE.contains(longitude) && LATITUDE.contains(latitude) {
@@ -119,7 +121,7 @@ fn coordinates(longitude: &[u8], latitude: &[u8]) -> Result<Position, CommandErr
     )))
 }
 
-/// Metres in a unit.
+/// Parses a unit name and returns its length in metres.
 fn unit(arg: &[u8]) -> Result<f64, CommandError> {
     const UNITS: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
     let known = UNITS.into_iter().find(|(name, _)| is(arg, name));
@@ -129,20 +131,20 @@ fn unit(arg: &[u8]) -> Result<f64, CommandError> {
     Ok(metres)
 }
 
-/// Where a member is.
+/// Decodes a member's position from its score.
 fn position(zset: &ZSet, member: &[u8]) -> Option<Position> {
-    zset.score(member).map(Position::of_score)
+    zset.score(member).map(Position::from_score)
 }
 
-/// A position as a pair.
-fn emit(position: Position, out: &mut ReplyBuffer) {
+/// Writes a position as an array of longitude and latitude.
+fn write_position(position: Position, out: &mut ReplyBuffer) {
     out.array(2);
     out.human_double(LongDouble::from(position.longitude));
     out.human_double(LongDouble::from(position.latitude));
 }
 
-/// A distance, with four digits after the point.
-fn bulk_distance(distance: f64, out: &mut ReplyBuffer) {
+/// Writes a distance with four decimal places.
+fn write_distance(distance: f64, out: &mut ReplyBuffer) {
     let text = number::format_fixed(distance, 4);
     out.bulk(text.as_deref().unwrap_or_default());
 }

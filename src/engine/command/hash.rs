@@ -6,8 +6,6 @@
 
 mod combined;
 mod expire;
-#[cfg(test)]
-mod expire_tests;
 mod fields;
 mod live;
 mod read;
@@ -23,7 +21,7 @@ use super::Handler;
 /// accept later ones.
 pub const REDIS_EXPIRE_AT_MAX: u64 = (1 << 46) - 1;
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("hdel", write::hdel),
     ("hexists", read::hexists),

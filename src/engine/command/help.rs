@@ -3,15 +3,15 @@
 
 use pontoon_resp::ReplyBuffer;
 
-/// Writes the help of a container: pairs of a form and what it does.
-pub fn reply(out: &mut ReplyBuffer, container: &str, forms: &[(&str, &str)]) {
-    out.array(forms.len() * 2 + 3);
+/// Writes a container command's help from pairs of syntax and description.
+pub fn reply(out: &mut ReplyBuffer, container: &str, subcommands: &[(&str, &str)]) {
+    out.array(subcommands.len() * 2 + 3);
     out.simple(&format!(
         "{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"
     ));
-    for (form, does) in forms {
-        out.simple(form);
-        out.simple(&format!("    {does}"));
+    for (syntax, description) in subcommands {
+        out.simple(syntax);
+        out.simple(&format!("    {description}"));
     }
     out.simple("HELP");
     out.simple("    Print this help.");

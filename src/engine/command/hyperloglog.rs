@@ -21,7 +21,7 @@ use super::{Args, CommandError, Ctx, Handler};
 use estimate::Histogram;
 use sketch::{Encoding, REGISTERS, Sketch};
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("pfadd", pfadd),
     ("pfcount", pfcount),
@@ -30,29 +30,29 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("pfselftest", debug::pfselftest),
 ];
 
-/// Changed bytes that lie no further apart are written as one range.
+/// Changed bytes at most this far apart are written as one range.
 const GAP_MAX: usize = 256;
-/// The bytes that are compared at once in the search for changes.
-const COMPARED_LEN: usize = 128;
+/// The size of the blocks that are compared to find changed bytes.
+const DIFF_BLOCK_LEN: usize = 128;
 
-/// PFADD key [element ...]: replies whether the estimate may have changed.
+/// PFADD key [element ...]. Replies with 1 if the estimate may have changed.
 fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
     let string = bytes_of(ctx.find_write(key))?;
 
     // Most elements raise no register, and then nothing needs to be copied.
-    let mut places = args[2..]
+    let mut updates = args[2..]
         .iter()
-        .map(|element| hash::place(element))
+        .map(|element| hash::register_and_run(element))
         .peekable();
     if let Some(bytes) = string
         && sketch::check(&bytes)? == Encoding::Dense
     {
-        let is_known =
+        let is_redundant =
             |&(register, run): &(usize, u8)| run <= dense::get(sketch::registers(&bytes), register);
-        while places.next_if(is_known).is_some() {}
-        if places.peek().is_none() {
+        while updates.next_if(is_redundant).is_some() {}
+        if updates.peek().is_none() {
             out.int(0);
             return Ok(());
         }
@@ -61,11 +61,12 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     let old = load(string)?;
     let mut sketch = old.clone().unwrap_or_else(Sketch::empty);
     let mut changed = old.is_none();
-    for (register, run) in places {
+    for (register, run) in updates {
         changed |= sketch.raise(register, run, bytes_max)?;
     }
+
     if changed {
-        sketch.forget_count();
+        sketch.invalidate_count();
         write(ctx, key, old.as_ref(), &sketch)?;
         ctx.notify(notify::STRING, "pfadd", key);
     }
@@ -73,8 +74,8 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// PFCOUNT key [key ...]: of one key, the count is kept in the value; of several, their union's is
-/// computed.
+/// PFCOUNT key [key ...]. A single key caches its count in its value. For several keys, the count
+/// of their union is computed each time.
 fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 2 {
         let mut union = Union::new();
@@ -84,18 +85,20 @@ fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         out.int(Histogram::of(&union.registers).estimate() as i64);
         return Ok(());
     }
+
     let Some(bytes) = bytes_of(ctx.find(args[1]))? else {
         out.int(0);
         return Ok(());
     };
     sketch::check(&bytes)?;
-    let count = match sketch::kept_count(&bytes) {
+
+    let count = match sketch::cached_count(&bytes) {
         Some(count) => count,
         None => {
             let count = sketch::count(&bytes)?;
-            // A standby may not keep it, and counts again the next time.
+            // A standby cannot write, so it does not cache the count.
             if !ctx.standby {
-                ctx.set_range(args[1], sketch::COUNT_AT, &count.to_le_bytes())?;
+                ctx.set_range(args[1], sketch::COUNT_OFFSET, &count.to_le_bytes())?;
             }
             count
         }
@@ -111,6 +114,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     for key in &args[1..] {
         union.add(bytes_of(ctx.find(key))?)?;
     }
+
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
     let old = load(bytes_of(ctx.find_write(key))?)?;
     let mut sketch = old.clone().unwrap_or_else(Sketch::empty);
@@ -118,14 +122,15 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         sketch.make_dense()?;
     }
     sketch.raise_to(&union.registers, bytes_max)?;
-    sketch.forget_count();
+    sketch.invalidate_count();
+
     write(ctx, key, old.as_ref(), &sketch)?;
     ctx.notify(notify::STRING, "pfadd", key);
     out.ok();
     Ok(())
 }
 
-/// The registers of several HyperLogLogs taken together.
+/// The register-wise maximum of several HyperLogLogs.
 struct Union {
     registers: Vec<u8>,
     any_dense: bool,
@@ -150,7 +155,7 @@ impl Union {
         }
 
         let mut at = 0;
-        sketch::runs(&bytes, |value, len| {
+        sketch::for_each_run(&bytes, |value, len| {
             for register in &mut self.registers[at..at + len] {
                 *register = value.max(*register);
             }
@@ -160,12 +165,13 @@ impl Union {
     }
 }
 
-/// A key's HyperLogLog, to be changed.
+/// Copies a key's HyperLogLog so that it can be modified.
 fn load(string: Option<View<'_>>) -> Result<Option<Sketch>, CommandError> {
     string.map(|string| Sketch::load(&string)).transpose()
 }
 
-/// Writes what changed of a HyperLogLog, at least a byte: who watches the key is told in any case.
+/// Writes the changed bytes of a HyperLogLog. At least one byte is written, so that the key's
+/// watchers are always notified.
 fn write(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -175,16 +181,17 @@ fn write(
     let old = old.map_or(&b""[..], Sketch::bytes);
     let new = new.bytes();
     if new.len() < old.len() {
-        // Two opcodes became one. A range cannot shorten a string.
+        // Opcodes were merged. A range write cannot shorten a string, so replace the whole value.
         let expire_at = ctx.peek(ctx.db, key).map_or(0, |entry| entry.expire_at);
         return ctx.set_string(key, new, expire_at);
     }
 
-    let blocks = (0..new.len()).step_by(COMPARED_LEN);
-    let blocks = blocks.map(|at| at..new.len().min(at + COMPARED_LEN));
+    let blocks = (0..new.len()).step_by(DIFF_BLOCK_LEN);
+    let blocks = blocks.map(|at| at..new.len().min(at + DIFF_BLOCK_LEN));
     let blocks = blocks.filter(|block| old.get(block.clone()) != new.get(block.clone()));
     let mut changed = blocks.flatten().filter(|&at| old.get(at) != Some(&new[at]));
-    let first = changed.next().unwrap_or(sketch::COUNT_AT);
+
+    let first = changed.next().unwrap_or(sketch::COUNT_OFFSET);
     let mut run = first..first + 1;
     for at in changed {
         if at - run.end > GAP_MAX {

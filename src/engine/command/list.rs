@@ -14,7 +14,7 @@ use pontoon_resp::ReplyBuffer;
 use super::settings::notify;
 use super::{Args, CommandError, Ctx, Handler, args};
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("blmove", waiting::blmove),
     ("blmpop", waiting::blmpop),
@@ -57,13 +57,13 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 /// An end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// Where element 0 is.
+    /// The head, at index 0.
     Left,
     Right,
 }
 
 impl End {
-    /// LEFT or RIGHT.
+    /// Parses LEFT or RIGHT.
     pub fn parse(arg: &[u8]) -> Result<End, CommandError> {
         if args::is(arg, "right") {
             Ok(End::Right)
@@ -78,14 +78,14 @@ impl End {
         self == End::Left
     }
 
-    fn pushed(self) -> &'static str {
+    fn push_event(self) -> &'static str {
         match self {
             End::Left => "lpush",
             End::Right => "rpush",
         }
     }
 
-    fn popped(self) -> &'static str {
+    fn pop_event(self) -> &'static str {
         match self {
             End::Left => "lpop",
             End::Right => "rpop",
@@ -108,16 +108,17 @@ fn push(
         }
         list => list.map_or(0, |list| list.len()),
     };
+
     for value in &args[2..] {
-        add(ctx, key, end, value)?;
+        push_element(ctx, key, end, value)?;
     }
     out.len_int(len + args.len() - 2);
-    ctx.notify(notify::LIST, end.pushed(), key);
+    ctx.notify(notify::LIST, end.push_event(), key);
     Ok(())
 }
 
-/// Puts an element at an end; says nothing to anyone.
-fn add(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), CommandError> {
+/// Pushes an element without raising a keyspace notification.
+fn push_element(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), CommandError> {
     ctx.apply(Mutation::ListPush {
         db: ctx.db,
         key,
@@ -126,8 +127,13 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), Comm
     })
 }
 
-/// Drops elements at an end; says nothing to anyone.
-fn cut(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), CommandError> {
+/// Removes `count` elements from one end without raising a keyspace notification.
+fn drop_elements(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    end: End,
+    count: usize,
+) -> Result<(), CommandError> {
     if count == 0 {
         return Ok(());
     }
@@ -139,17 +145,17 @@ fn cut(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), Comm
     })
 }
 
-/// Elements went: the command's event, and that of the key if it went with the last one.
-fn notify_gone(ctx: &mut Ctx<'_>, event: &'static str, key: &[u8]) {
+/// Raises `event` for removed elements, and `del` if the list is now empty.
+fn notify_removed(ctx: &mut Ctx<'_>, event: &'static str, key: &[u8]) {
     ctx.notify(notify::LIST, event, key);
     if ctx.ks.entry(ctx.db, key).is_none() {
         ctx.notify(notify::GENERIC, "del", key);
     }
 }
 
-/// The range that LRANGE and LTRIM mean by two indexes, negative ones counting from the end, as
-/// first element and count.
-fn range(start: i64, stop: i64, len: usize) -> (usize, usize) {
+/// Resolves the indexes of LRANGE and LTRIM to a first index and a count. Negative indexes count
+/// from the end.
+fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { len + index } else { index };
     let start = from_end(start).max(0);
@@ -160,7 +166,7 @@ fn range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     (start as usize, (stop - start + 1) as usize)
 }
 
-/// The element that an index means, negative ones counting from the end.
+/// Resolves an index, which counts from the end if negative. Returns `None` if it is out of range.
 fn index(index: i64, len: usize) -> Option<usize> {
     let index = if index < 0 { len as i64 + index } else { index };
     usize::try_from(index).ok().filter(|&i| i < len)

@@ -9,22 +9,18 @@
 //! acknowledged.
 
 mod changes;
+mod rewrite;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::{Value, parse_value};
 
 use super::Args;
-use super::args::is;
-use super::table::{Flags, Spec};
+use super::table::Spec;
 
-/// Members of one SREM, as in Redis.
-const SREM_MEMBERS: usize = 1024;
-
-/// A command of the stream, to be run in a database.
+/// One command in the replication stream, and its database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Op {
     pub db: u32,
@@ -34,10 +30,10 @@ pub struct Op {
 /// Commands that take effect together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unit {
-    /// Counts the units of an engine: who began to read at one is not told of those before.
+    /// A sequence number, by which a replica skips the units that precede its snapshot.
     pub number: u64,
     pub ops: Vec<Op>,
-    /// They stand between MULTI and EXEC.
+    /// The commands are wrapped in MULTI and EXEC.
     pub together: bool,
 }
 
@@ -61,10 +57,10 @@ fn request_len(words: &[Bytes]) -> u64 {
     header(words.len()) + words.iter().map(word).sum::<u64>()
 }
 
-/// The record of the unit that is being executed.
+/// Collects the commands of the current unit, and tracks the stream's position.
 #[derive(Debug, Default)]
 pub struct Record {
-    /// Somebody reads the stream.
+    /// Whether recording is enabled, because a replica is connected.
     pub on: bool,
     ops: Vec<Op>,
     /// The keys and hash fields that expired during the command, in order. Their deletion is
@@ -72,11 +68,11 @@ pub struct Record {
     expired: VecDeque<(u32, Bytes, Option<Bytes>)>,
     /// The command is replaced by its mutations.
     by_changes: bool,
-    /// The command is replaced by these.
-    replacement: Said,
+    /// Commands to send instead of the current one.
+    replacement: Commands,
     /// Hash fields that have expired, for INFO. `Stats` is public and cannot gain a field.
     pub(crate) expired_fields: u64,
-    /// The command counts as one that changed something, though the data stayed as they were.
+    /// The command counts as a write although it made no mutation.
     touched: bool,
     number: u64,
     /// The stream's offset after the last unit, in bytes.
@@ -86,7 +82,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Where the record stands, for [`Record::truncate`].
+    /// The number of recorded commands, for [`Record::truncate`].
     pub fn len(&self) -> usize {
         self.ops.len()
     }
@@ -96,7 +92,7 @@ impl Record {
         self.ops.is_empty()
     }
 
-    /// Takes back what was recorded since then.
+    /// Discards all but the first `len` recorded commands.
     pub fn truncate(&mut self, len: usize) {
         self.ops.truncate(len);
     }
@@ -106,17 +102,18 @@ impl Record {
         self.number
     }
 
-    /// A key was deleted by the engine itself. `expired`: within a command, which found it so.
+    /// Records an eviction or expiry. If `expired` is set, the deletion is left out of the current
+    /// command's own changes.
     pub fn deleted(&mut self, db: u32, key: &[u8], unlink: bool, expired: bool) {
         let key = Bytes::copy_from_slice(key);
-        let args = vec![Bytes::from_static(removal(unlink)), key.clone()];
+        let args = vec![Bytes::from_static(delete_command(unlink)), key.clone()];
         self.ops.push(Op { db, args });
         if expired {
             self.expired.push_back((db, key, None));
         }
     }
 
-    /// Fields of a hash were deleted because they had expired.
+    /// Records the deletion of expired hash fields.
     pub(crate) fn fields_deleted(&mut self, db: u32, key: &[u8], fields: &[Box<[u8]>]) {
         let mut args = command(&[b"HDEL", key]);
         for field in fields {
@@ -140,7 +137,7 @@ impl Record {
         }
     }
 
-    /// A command begins: what it finds expired is noted from here on.
+    /// Resets the per-command state.
     pub fn begin(&mut self) {
         self.expired.clear();
         self.touched = false;
@@ -148,12 +145,12 @@ impl Record {
         self.replacement.clear();
     }
 
-    /// The command counts as one that changed something.
+    /// Marks the current command as a write, even if it makes no mutation.
     pub fn touched(&mut self) {
         self.touched = true;
     }
 
-    /// A command ended: records what it changed.
+    /// Records a finished command, in a form that a replica can run deterministically.
     pub fn add(&mut self, done: &Done<'_>) {
         let mut expired = std::mem::take(&mut self.expired);
         let changes: Vec<Mutation<'_>> = done
@@ -174,29 +171,32 @@ impl Record {
             })
             .copied()
             .collect();
+
         let touched = std::mem::take(&mut self.touched);
         let by_changes = std::mem::take(&mut self.by_changes);
         let replacement = std::mem::take(&mut self.replacement);
-        let said = if done.reply.first() == Some(&b'-') && changes.is_empty() {
-            Said::new()
+        let commands = if done.reply.first() == Some(&b'-') && changes.is_empty() {
+            Commands::new()
         } else if by_changes {
-            let mut said = done.commands_for(&changes);
-            said.extend(replacement);
-            said
+            let mut commands = done.commands_for(&changes);
+            commands.extend(replacement);
+            commands
         } else if replacement.is_empty() {
-            done.said(&changes, touched)
+            done.to_commands(&changes, touched)
         } else {
             replacement
         };
+
         self.ops
-            .extend(said.into_iter().map(|(db, args)| Op { db, args }));
+            .extend(commands.into_iter().map(|(db, args)| Op { db, args }));
     }
 
-    /// The unit is over; `None`: it changed nothing.
+    /// Finishes the current unit. Returns `None` if nothing was recorded.
     pub fn end(&mut self, together: bool) -> Option<Unit> {
         if self.ops.is_empty() {
             return None;
         }
+
         // Background expiry runs outside any command, so `begin` does not clear its entries.
         self.expired.clear();
         self.number += 1;
@@ -212,18 +212,19 @@ impl Record {
             }
             unit.ops.push(op);
         }
+
         unit.requests(|words| self.offset += request_len(words));
         Some(unit)
     }
 
-    /// What was recorded will not be committed.
+    /// Discards the recorded commands, because they will not commit.
     pub fn clear(&mut self) {
         self.ops.clear();
         self.expired.clear();
     }
 }
 
-fn removal(unlink: bool) -> &'static [u8] {
+fn delete_command(unlink: bool) -> &'static [u8] {
     if unlink { b"UNLINK" } else { b"DEL" }
 }
 
@@ -233,18 +234,20 @@ pub struct Done<'a> {
     pub args: Args<'a>,
     pub db: u32,
     pub changes: Vec<Mutation<'a>>,
-    /// Its reply, as it was encoded.
+    /// The command's reply, encoded in RESP.
     pub reply: &'a [u8],
-    /// lazyfree-lazy-expire and lazyfree-lazy-server-del: whether UNLINK is said for what they are about.
+    /// lazyfree-lazy-expire: send UNLINK instead of DEL for an expired key.
     pub unlink_expired: bool,
+    /// lazyfree-lazy-server-del: send UNLINK instead of DEL for an implicitly deleted key.
     pub unlink_replaced: bool,
-    /// How many entries the stream has that is the command's first key.
+    /// The length of the command's first key, if that is a stream.
     pub stream_len: usize,
-    /// When that key expires.
+    /// The expiry time of the command's first key.
     pub expire_at: u64,
 }
 
-type Said = Vec<(u32, Vec<Bytes>)>;
+/// Commands with the database of each.
+type Commands = Vec<(u32, Vec<Bytes>)>;
 
 fn command(parts: &[&[u8]]) -> Vec<Bytes> {
     parts.iter().map(|p| Bytes::copy_from_slice(p)).collect()
@@ -256,213 +259,4 @@ fn number(n: impl std::fmt::Display) -> Vec<u8> {
 
 fn id_text(id: u128) -> Vec<u8> {
     format!("{}-{}", (id >> 64) as u64, id as u64).into_bytes()
-}
-
-impl Done<'_> {
-    fn one(&self, parts: &[&[u8]]) -> Said {
-        vec![(self.db, command(parts))]
-    }
-
-    fn verbatim(&self) -> Said {
-        self.one(self.args)
-    }
-
-    fn value(&self) -> Option<Value> {
-        parse_value(self.reply)
-            .ok()
-            .flatten()
-            .map(|(value, _)| value)
-    }
-
-    fn option(&self, from: usize, names: &[&str]) -> bool {
-        let words = self.args.iter().skip(from);
-        words.into_iter().any(|a| names.iter().any(|n| is(a, n)))
-    }
-
-    fn said(&self, changes: &[Mutation<'_>], touched: bool) -> Said {
-        let name = self.spec.full_name;
-        match name {
-            // What they run speaks for itself.
-            "exec" | "eval" | "evalsha" | "fcall" | "eval_ro" | "evalsha_ro" | "fcall_ro" => {
-                return Vec::new();
-            }
-            "publish" | "spublish" | "flushall" | "flushdb" => return self.verbatim(),
-            _ => {}
-        }
-        if changes.is_empty() && !touched {
-            return Vec::new();
-        }
-        if !self.spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
-            return self.commands_for(changes);
-        }
-        self.rewritten(name, changes)
-            .unwrap_or_else(|| self.verbatim())
-    }
-
-    /// What is said in place of the command; `None`: it is said as it was asked.
-    fn rewritten(&self, name: &str, changes: &[Mutation<'_>]) -> Option<Said> {
-        let args = self.args;
-        let key = *args.get(1)?;
-        let expire_at = changes.iter().find_map(|m| match *m {
-            Mutation::StrSet { expire_at: at, .. } | Mutation::Expire { at, .. } => Some(at),
-            _ => None,
-        });
-        let deleted = changes.iter().any(|m| matches!(m, Mutation::Del { .. }));
-        Some(match name {
-            "set" if self.option(3, &["ex", "px", "exat"]) => {
-                self.one(&[b"SET", key, args[2], b"PXAT", &number(expire_at?)])
-            }
-            "set" if self.option(3, &["get"]) => {
-                let without = args.iter().enumerate();
-                let kept: Vec<&[u8]> = without
-                    .filter(|(at, a)| *at < 3 || !is(a, "get"))
-                    .map(|(_, a)| *a)
-                    .collect();
-                self.one(&kept)
-            }
-            "setex" | "psetex" => self.one(&[b"SET", key, args[3], b"PXAT", &number(expire_at?)]),
-            "getset" => self.one(&[b"SET", key, args[2]]),
-            "getdel" => self.one(&[b"DEL", key]),
-            "getex" if deleted => self.one(&[removal(self.unlink_expired), key]),
-            "getex" if expire_at? == 0 => self.one(&[b"PERSIST", key]),
-            "getex" => self.one(&[b"PEXPIREAT", key, &number(expire_at?)]),
-            "expire" | "pexpire" | "expireat" | "pexpireat" => {
-                if deleted {
-                    self.one(&[removal(self.unlink_expired), key])
-                } else {
-                    self.one(&[b"PEXPIREAT", key, &number(self.expire_at)])
-                }
-            }
-            "incrbyfloat" => self.one(&[b"SET", key, self.value()?.as_bytes()?, b"KEEPTTL"]),
-            "hincrbyfloat" => self.one(&[b"HSET", key, args[2], self.value()?.as_bytes()?]),
-            "restore" | "restore-asking" => match expire_at {
-                _ if args[2] == b"0" || self.option(4, &["absttl"]) && self.stays(changes) => {
-                    return None;
-                }
-                Some(at) if self.stays(changes) => {
-                    let at = number(at);
-                    let mut parts = args.to_vec();
-                    parts[2] = &at;
-                    parts.push(b"ABSTTL");
-                    self.one(&parts)
-                }
-                _ => self.one(&[removal(self.unlink_replaced), key]),
-            },
-            "spop" => return self.popped_members(key, changes),
-            "lmpop" | "blmpop" | "zmpop" | "bzmpop" => return self.popped_several(name),
-            "blpop" => self.one(&[b"LPOP", self.value()?.as_slice()?.first()?.as_bytes()?]),
-            "brpop" => self.one(&[b"RPOP", self.value()?.as_slice()?.first()?.as_bytes()?]),
-            "bzpopmin" => self.one(&[b"ZPOPMIN", self.value()?.as_slice()?.first()?.as_bytes()?]),
-            "bzpopmax" => self.one(&[b"ZPOPMAX", self.value()?.as_slice()?.first()?.as_bytes()?]),
-            "blmove" => self.one(&[b"LMOVE", key, args[2], args[3], args[4]]),
-            "brpoplpush" => self.one(&[b"RPOPLPUSH", key, args[2]]),
-            "xadd" => return self.added(changes),
-            "xtrim" => self.trimmed(2),
-            "geoadd" | "xreadgroup" | "xclaim" | "xautoclaim" | "migrate" => {
-                self.commands_for(changes)
-            }
-            // Which of equal ones they store depends on how each server sorts.
-            "geosearchstore" | "georadius" | "georadiusbymember" | "sort" => {
-                self.commands_for(changes)
-            }
-            _ => return None,
-        })
-    }
-
-    /// RESTORE made a key, and did not merely delete the one that it was to replace.
-    fn stays(&self, changes: &[Mutation<'_>]) -> bool {
-        changes.iter().any(|m| !matches!(m, Mutation::Del { .. }))
-    }
-
-    /// SPOP: the members that were chosen, or all of them.
-    fn popped_members(&self, key: &[u8], changes: &[Mutation<'_>]) -> Option<Said> {
-        let value = self.value()?;
-        if self.args.len() == 2 {
-            return Some(self.one(&[b"SREM", key, value.as_bytes()?]));
-        }
-        if matches!(changes, [Mutation::Del { .. }]) {
-            return Some(self.one(&[removal(self.unlink_replaced), key]));
-        }
-        let members: Vec<&[u8]> = value
-            .as_slice()?
-            .iter()
-            .filter_map(Value::as_bytes)
-            .collect();
-        let said = members.chunks(SREM_MEMBERS).map(|some| {
-            let mut parts: Vec<&[u8]> = vec![b"SREM", key];
-            parts.extend_from_slice(some);
-            (self.db, command(&parts))
-        });
-        Some(said.collect())
-    }
-
-    /// LMPOP, ZMPOP and their waiting kin: from which key, and how many.
-    fn popped_several(&self, name: &str) -> Option<Said> {
-        let value = self.value()?;
-        let [key, popped] = value.as_slice()? else {
-            return None;
-        };
-        let count = number(popped.as_slice()?.len());
-        // The number of keys stands behind the timeout, if there is one.
-        let at = 1 + usize::from(name.starts_with('b'));
-        let keys: usize = std::str::from_utf8(self.args.get(at)?).ok()?.parse().ok()?;
-        let end = self.args.get(at.checked_add(keys)?.checked_add(1)?)?;
-        let pop: &[u8] = match end {
-            e if is(e, "left") => b"LPOP",
-            e if is(e, "right") => b"RPOP",
-            e if is(e, "min") => b"ZPOPMIN",
-            _ => b"ZPOPMAX",
-        };
-        Some(self.one(&[pop, key.as_bytes()?, &count]))
-    }
-
-    /// XADD with the id that was made.
-    fn added(&self, changes: &[Mutation<'_>]) -> Option<Said> {
-        let id = changes.iter().find_map(|m| match *m {
-            Mutation::StreamAdd { id, .. } => Some(id_text(id)),
-            _ => None,
-        })?;
-        let mut at = 2;
-        while let Some(word) = self.args.get(at) {
-            at += match word {
-                w if is(w, "nomkstream") => 1,
-                w if is(w, "limit") => 2,
-                w if is(w, "maxlen") || is(w, "minid") => {
-                    let mark = self.args.get(at + 1)?;
-                    2 + usize::from(*mark == b"~" || *mark == b"=")
-                }
-                _ => break,
-            };
-        }
-        let (head, tail) = self.args.split_at_checked(at)?;
-        let mut said = self.exactly(head, 2);
-        said.push(Bytes::from(id));
-        said.extend(command(tail.get(1..)?));
-        Some(vec![(self.db, said)])
-    }
-
-    fn trimmed(&self, options: usize) -> Said {
-        vec![(self.db, self.exactly(self.args, options))]
-    }
-
-    /// A trim that was approximate by the length that it left.
-    fn exactly(&self, parts: &[&[u8]], options: usize) -> Vec<Bytes> {
-        let Some(mark) = parts.iter().skip(options).position(|p| *p == b"~") else {
-            return command(parts);
-        };
-        let mark = mark + options;
-        let mut said = command(&parts[..mark - 1]);
-        said.push(Bytes::from_static(b"MAXLEN"));
-        said.push(Bytes::from_static(b"="));
-        said.push(Bytes::from(number(self.stream_len)));
-        let mut rest = parts.iter().skip(mark + 2);
-        while let Some(part) = rest.next() {
-            if is(part, "limit") {
-                rest.next();
-            } else {
-                said.push(Bytes::copy_from_slice(part));
-            }
-        }
-        said
-    }
 }

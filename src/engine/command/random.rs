@@ -12,15 +12,15 @@ use pontoon_resp::ReplyBuffer;
 use super::{Args, CommandError, args};
 use crate::limits::RANDOM_REPLY_LEN_MAX;
 
-/// Up to this many elements a collection is walked through rather than drawn from.
+/// A collection of up to this size is sampled in one pass rather than by random draws.
 const WALK_MAX: usize = 512;
 
-/// How many elements are asked for.
+/// The count argument of a sampling command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Count {
-    /// So many different ones, or all there are.
+    /// Up to this many distinct elements.
     Distinct(usize),
-    /// So many, the same again and again perhaps.
+    /// Exactly this many elements, which may repeat.
     Repeated(usize),
 }
 
@@ -34,6 +34,7 @@ impl Count {
                 max = i64::MAX
             )));
         }
+
         let magnitude =
             usize::try_from(count.unsigned_abs()).map_err(|_| CommandError::OUT_OF_RANGE)?;
         Ok(if count < 0 {
@@ -43,8 +44,8 @@ impl Count {
         })
     }
 
-    /// Reads `count [option]` from the argument at index 2 on; with the option, which doubles the reply,
-    /// half as many may be asked for. Says whether the option was given.
+    /// Parses `count [option]`, starting at index 2, and also returns whether the option was given.
+    /// The option doubles the reply's length, so it halves the maximum count.
     pub fn with_option(line: Args<'_>, option: &str) -> Result<(Count, bool), CommandError> {
         let count = Count::parse(line[2])?;
         match line[3..] {
@@ -61,44 +62,45 @@ impl Count {
     }
 }
 
-/// Chooses `count` distinct elements of the `size` that `all` gives, or all of them. An element is a name
-/// with something that belongs to it; `any` draws one.
+/// Passes up to `count` distinct random elements to `visit`. `all` iterates over the collection's
+/// `size` elements, and `draw` draws one at random.
 pub fn distinct<K: Hash + Eq + Copy, V>(
     rng: &mut SmallRng,
     size: usize,
     count: usize,
     all: impl Iterator<Item = (K, V)>,
-    mut any: impl FnMut(&mut SmallRng) -> Option<(K, V)>,
-    mut take: impl FnMut(K, V),
+    mut draw: impl FnMut(&mut SmallRng) -> Option<(K, V)>,
+    mut visit: impl FnMut(K, V),
 ) {
-    // Drawing until there are enough different ones is quick only where few of many are wanted.
-    // Walking also needs no memory.
-    let few = size > WALK_MAX && count.saturating_mul(3) <= size;
-    if !few || super::scratch::check_table::<K>(count).is_err() {
+    // Rejection sampling is fast only for a small fraction of a large collection, and it needs
+    // memory. Otherwise use selection sampling.
+    let is_small_sample = size > WALK_MAX && count.saturating_mul(3) <= size;
+    if !is_small_sample || super::scratch::check_table::<K>(count).is_err() {
         let mut wanted = count.min(size);
         for (passed, (name, value)) in all.enumerate() {
             if wanted == 0 {
                 break;
             }
             if below(rng, size - passed) < wanted {
-                take(name, value);
+                visit(name, value);
                 wanted -= 1;
             }
         }
         return;
     }
+
     let mut seen = hashbrown::HashSet::with_capacity(count);
     while seen.len() < count {
-        let Some((name, value)) = any(rng) else {
+        let Some((name, value)) = draw(rng) else {
             return;
         };
         if seen.insert(name) {
-            take(name, value);
+            visit(name, value);
         }
     }
 }
 
-/// Writes `count` replies by `write`. Fails where the replies would exceed [`RANDOM_REPLY_LEN_MAX`].
+/// Calls `write` `count` times. Fails if the reply would exceed [`RANDOM_REPLY_LEN_MAX`].
 pub fn repeated(
     out: &mut ReplyBuffer,
     count: usize,
@@ -109,6 +111,7 @@ pub fn repeated(
     if count > RANDOM_REPLY_LEN_MAX / REPLY_LEN_MIN {
         return Err(CommandError::OUT_OF_RANGE);
     }
+
     for _ in 0..count {
         write(out);
         if out.len() - start > RANDOM_REPLY_LEN_MAX {
@@ -134,9 +137,9 @@ mod tests {
         );
     }
 
-    /// Every element is chosen equally often, by walking and by drawing.
+    /// Both sampling methods choose every element about equally often.
     #[test]
-    fn distinct_is_even_and_distinct() {
+    fn distinct_samples_are_uniform() {
         let mut rng = SmallRng::seed_from_u64(1);
         for (size, count) in [(10, 3), (2000, 20), (2000, 1000), (5, 9), (7, 0)] {
             let mut times = vec![0u32; size];
@@ -154,26 +157,31 @@ mod tests {
                 assert_eq!(chosen.len(), count.min(size));
                 chosen.iter().for_each(|&i| times[i] += 1);
             }
+
             let expected = f64::from(rounds) * count.min(size) as f64 / size as f64;
-            let spread = 6.0 * expected.sqrt().max(1.0);
+            let tolerance = 6.0 * expected.sqrt().max(1.0);
             for (i, &n) in times.iter().enumerate() {
-                let off = (f64::from(n) - expected).abs();
-                assert!(off <= spread, "{i} of {size}: {n}, expected {expected}");
+                let deviation = (f64::from(n) - expected).abs();
+                assert!(
+                    deviation <= tolerance,
+                    "{i} of {size}: {n}, expected {expected}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_reply_has_a_bound() {
+    fn the_reply_size_is_limited() {
         let mut out = ReplyBuffer::new(pontoon_resp::Proto::Resp2);
-        let fail = repeated(&mut out, usize::MAX, |_| unreachable!("refused at once"));
-        assert_eq!(fail, Err(CommandError::OUT_OF_RANGE));
+        let result = repeated(&mut out, usize::MAX, |_| unreachable!("refused at once"));
+        assert_eq!(result, Err(CommandError::OUT_OF_RANGE));
+
         let long = vec![0; RANDOM_REPLY_LEN_MAX / 2 + 1];
         let mut written = 0;
-        let fail = repeated(&mut out, 1000, |out| {
+        let result = repeated(&mut out, 1000, |out| {
             written += 1;
             out.bulk(&long);
         });
-        assert_eq!((fail, written), (Err(CommandError::OUT_OF_RANGE), 2));
+        assert_eq!((result, written), (Err(CommandError::OUT_OF_RANGE), 2));
     }
 }

@@ -28,28 +28,28 @@ pub const NOSCORES: NamesOnly = NamesOnly {
     command: "ZSCAN",
 };
 
-/// What follows the cursor.
+/// The options that follow the cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ScanArgs<'a> {
     /// MATCH; `None` where everything matches.
     pub pattern: Option<&'a [u8]>,
     /// COUNT: about how many elements to visit, at least 1.
     pub count: usize,
-    /// TYPE, as given; SCAN alone takes it.
+    /// TYPE, which only SCAN accepts.
     pub kind: Option<&'a [u8]>,
 }
 
 impl<'a> ScanArgs<'a> {
-    /// Reads the options up to the last argument; `with_type` for SCAN.
+    /// Parses the remaining arguments. TYPE is accepted only if `with_type` is set.
     pub fn parse(args: Cursor<'a>, with_type: bool) -> Result<Self, CommandError> {
         Ok(Self::parse_with(args, with_type, None)?.0)
     }
 
-    /// Also accepts the option `own`, and returns whether it was given.
+    /// Also accepts the option `allowed`, and returns whether it was given.
     fn parse_with(
         mut args: Cursor<'a>,
         with_type: bool,
-        own: Option<NamesOnly>,
+        allowed: Option<NamesOnly>,
     ) -> Result<(Self, bool), CommandError> {
         let mut names_only = false;
         let mut options = ScanArgs {
@@ -57,6 +57,7 @@ impl<'a> ScanArgs<'a> {
             count: 10,
             kind: None,
         };
+
         while !args.is_empty() {
             if args.keyword("count") {
                 let count = args.int()?;
@@ -72,7 +73,7 @@ impl<'a> ScanArgs<'a> {
                 let mut known = [NOVALUES, NOSCORES].into_iter();
                 let given = known.find(|known| args.keyword(known.option));
                 let given = given.ok_or(CommandError::SYNTAX)?;
-                if Some(given) != own {
+                if Some(given) != allowed {
                     return Err(CommandError::text(format!(
                         "ERR {} option can only be used in {}",
                         given.option, given.command
@@ -84,19 +85,20 @@ impl<'a> ScanArgs<'a> {
         Ok((options, names_only))
     }
 
-    /// Whether a name is asked for.
+    /// Whether a name passes the MATCH filter.
     pub fn matches(&self, name: &[u8]) -> bool {
         self.pattern
             .is_none_or(|pattern| glob::matches(pattern, name))
     }
 }
 
-/// A cursor argument, read as C's strtoul reads it: a sign may precede the digits, nothing at all is 0.
+/// Parses a cursor as `strtoul` does: a sign is allowed, and an empty string is 0.
 pub fn cursor(arg: &[u8]) -> Result<u64, CommandError> {
     let text = arg.split(|&b| b == 0).next().unwrap_or(b"");
     if text.is_empty() {
         return Ok(0);
     }
+
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
@@ -105,6 +107,7 @@ pub fn cursor(arg: &[u8]) -> Result<u64, CommandError> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return Err(CommandError::INVALID_CURSOR);
     }
+
     let value = digits
         .iter()
         .try_fold(0u64, |value, digit| {
@@ -118,28 +121,31 @@ pub fn cursor(arg: &[u8]) -> Result<u64, CommandError> {
     })
 }
 
-/// The reply of a walk that found nothing: cursor 0 and no elements.
+/// Writes the reply for a missing key: cursor 0 and no elements.
 pub fn nothing(out: &mut ReplyBuffer) {
     reply(out, 0, |_| 0);
 }
 
-/// The reply of one step: the cursor to go on with, then the replies that `write` writes and counts.
+/// Writes the next cursor, followed by the elements from `write`, which returns their number.
 pub fn reply(out: &mut ReplyBuffer, next: u64, write: impl FnOnce(&mut ReplyBuffer) -> usize) {
     out.array(2);
     out.bulk_uint(next);
-    let begun = out.deferred();
+    let header = out.deferred();
     let written = write(out);
-    out.end_array(begun, written);
+    out.end_array(header, written);
 }
 
-/// The options of HSCAN, SSCAN and ZSCAN; to be read once the key was found.
-pub fn options(line: Args<'_>) -> Result<ScanArgs<'_>, CommandError> {
-    ScanArgs::parse(Cursor::from(line, 3), false)
+/// Parses the options of HSCAN, SSCAN and ZSCAN. Call it only after the key was found.
+pub fn options(args: Args<'_>) -> Result<ScanArgs<'_>, CommandError> {
+    ScanArgs::parse(Cursor::from(args, 3), false)
 }
 
-/// The same for a command that accepts the option `own`; also returns whether it was given.
-pub fn options_with(line: Args<'_>, own: NamesOnly) -> Result<(ScanArgs<'_>, bool), CommandError> {
-    ScanArgs::parse_with(Cursor::from(line, 3), false, Some(own))
+/// Like [`options`], but also accepts the option `allowed`, and returns whether it was given.
+pub fn options_with(
+    args: Args<'_>,
+    allowed: NamesOnly,
+) -> Result<(ScanArgs<'_>, bool), CommandError> {
+    ScanArgs::parse_with(Cursor::from(args, 3), false, Some(allowed))
 }
 
 #[cfg(test)]
@@ -159,6 +165,7 @@ mod tests {
         ] {
             assert_eq!(cursor(text), Ok(value), "{text:?}");
         }
+
         for text in [
             &b" 1"[..],
             b"1 ",
@@ -178,15 +185,18 @@ mod tests {
             let line: Vec<&[u8]> = line.to_vec();
             ScanArgs::parse(Cursor::from(line.leak(), 0), with_type)
         };
+
         let all = parse(&[b"Match", b"a*", b"COUNT", b"3", b"type", b"hash"], true).unwrap();
         assert_eq!(
             (all.pattern, all.count, all.kind),
             (Some(&b"a*"[..]), 3, Some(&b"hash"[..]))
         );
         assert!(all.matches(b"ab") && !all.matches(b"b"));
+
         let last = parse(&[b"match", b"a", b"match", b"*"], false).unwrap();
         assert_eq!((last.pattern, last.count), (None, 10));
-        for (line, fail) in [
+
+        for (line, error) in [
             (&[&b"count"[..], b"0"][..], CommandError::SYNTAX),
             (&[b"count", b"-1"], CommandError::SYNTAX),
             (&[b"count", b"x"], CommandError::NOT_INTEGER),
@@ -195,7 +205,7 @@ mod tests {
             (&[b"type", b"hash"], CommandError::SYNTAX),
             (&[b"other", b"1"], CommandError::SYNTAX),
         ] {
-            assert_eq!(parse(line, false), Err(fail), "{line:?}");
+            assert_eq!(parse(line, false), Err(error), "{line:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Intermediate results of a command, which ask the memory budget before they grow.
+//! Buffers for a command's intermediate results, which check the memory budget as they grow.
 //!
-//! Invariant: a result grows by less than `memory::STEP` bytes without asking.
+//! Invariant: a result grows by less than `memory::STEP` bytes between two checks.
 
 use pontoon_common::memory;
 use pontoon_keyspace::types::alloc_size;
@@ -28,7 +28,7 @@ pub(crate) fn check_sources(count: usize) -> Result<(), CommandError> {
     check::<[u8; UNPACKED_BYTES]>(count)
 }
 
-/// Counts many allocations, and asks the budget once per step.
+/// Sums small allocations, and checks the budget once per `memory::STEP` bytes.
 #[derive(Default)]
 pub(crate) struct Meter(usize);
 
@@ -73,7 +73,7 @@ impl<T> ScratchVec<T> {
     }
 
     /// Adds an item that is made from a copy of `bytes`. Returns false if it was refused.
-    pub fn push_copy(&mut self, bytes: &[u8], make: impl FnOnce(Box<[u8]>) -> T) -> bool {
+    pub(crate) fn push_copy(&mut self, bytes: &[u8], make: impl FnOnce(Box<[u8]>) -> T) -> bool {
         if self.state.is_ok() {
             self.state = self.copied.add(bytes.len());
         }

@@ -8,7 +8,7 @@ mod tests;
 
 use super::Handler;
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("sadd", members::sadd),
     ("scard", members::scard),

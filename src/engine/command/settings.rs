@@ -18,7 +18,7 @@ pub mod notify {
     pub const KEY_MISS: u32 = 1 << 11; // m
     pub const MODULE: u32 = 1 << 13; // d
     pub const NEW: u32 = 1 << 14; // n
-    /// What `A` stands for: all but `m` and `n`.
+    /// The class `A`: all event types except `m` and `n`.
     pub const ALL: u32 =
         GENERIC | STRING | LIST | SET | HASH | ZSET | EXPIRED | EVICTED | STREAM | MODULE;
 }
@@ -29,11 +29,11 @@ pub struct Settings {
     /// Bytes of data at which eviction begins; 0: no limit.
     pub maxmemory: u64,
     pub eviction: evict::Settings,
-    /// Which notifications are made; see [`notify`].
+    /// The enabled classes of keyspace notifications; see [`notify`].
     pub notify: u32,
     /// proto-max-bulk-len, bytes: also the longest string a command may build.
     pub bulk_len_max: u64,
-    /// hll-sparse-max-bytes: a sparse HyperLogLog that would grow beyond becomes dense.
+    /// hll-sparse-max-bytes: the size above which a sparse HyperLogLog becomes dense.
     pub hll_sparse_bytes_max: usize,
     /// DEBUG SET-ACTIVE-EXPIRE 0 turns the background deletion of expired keys off.
     pub active_expire: bool,
@@ -43,22 +43,24 @@ pub struct Settings {
     pub slowlog_len_max: usize,
     /// latency-monitor-threshold, milliseconds; 0: off.
     pub latency_monitor_ms: u64,
-    /// Until then, service time in milliseconds, CLIENT PAUSE holds writes back and nothing is expired or evicted.
+    /// The end of CLIENT PAUSE, in cluster time. Until then writes, expiry and eviction are
+    /// suspended.
     pub paused_until: u64,
-    /// min-replicas-to-write: writes are refused while fewer standbys answer.
+    /// min-replicas-to-write: writes are refused while fewer standbys are healthy.
     pub replicas_to_write: usize,
-    /// REPLICAOF: the data are those of another Redis. What expires is deleted when that one says so, and nothing is evicted.
+    /// REPLICAOF is active, so expiry and eviction are left to the source.
     pub follows: bool,
-    /// The pause holds all commands back, not only those that write.
+    /// CLIENT PAUSE applies to all commands, not only to writes.
     pub pause_all: bool,
-    /// Which version of the mutations each member knows, as its leader last heard; 0: it was silent.
+    /// Each member's ID and the newest cluster version that it supports; 0 if it did not respond.
     pub known: Vec<(u64, u32)>,
-    /// lazyfree and the like have no meaning here; values a client sets are kept and shown.
+    /// Settings without a field of their own, as text. Most are only stored for CONFIG GET.
     pub shown: std::collections::BTreeMap<String, String>,
 }
 
 impl Settings {
-    /// How many standbys must answer before something is written. As in Redis, min-replicas-max-lag 0 asks for none.
+    /// The number of healthy standbys that a write requires. As in Redis, a min-replicas-max-lag of
+    /// 0 disables the check.
     pub fn replicas_wanted(&self) -> usize {
         let lag = || self.shown.get("min-replicas-max-lag");
         if self.replicas_to_write > 0 && lag().is_some_and(|lag| lag == "0") {
@@ -67,7 +69,7 @@ impl Settings {
         self.replicas_to_write
     }
 
-    /// Whether a setting that is merely shown was set to `yes`.
+    /// Whether a setting in `shown` is `yes`.
     pub fn is_on(&self, name: &str) -> bool {
         self.shown.get(name).is_some_and(|value| value == "yes")
     }

@@ -1,8 +1,8 @@
 //! The stream commands.
 //!
-//! Reading order: `id` (parsing and formatting IDs), `add` (adding and trimming), `delete`, `range`,
-//! `read` (XREAD and XREADGROUP), `group`, `pending` (delivered but unacknowledged entries),
-//! `release` (XNACK), `position` (how many entries a group has read), `info`.
+//! Reading order: `id` (parsing and formatting IDs), `add` (adding and trimming), `delete`,
+//! `range`, `read` (XREAD and XREADGROUP), `group`, `pending` (delivered but unacknowledged
+//! entries), `release` (XNACK), `position` (how many entries a group has read), `info`.
 //!
 //! Invariants: an entry's fields are alternating length-prefixed names and values, as in the
 //! mutation. All group state changes through mutations, including times. Redis does not replicate
@@ -20,8 +20,6 @@ mod read;
 mod release;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod tests_additions;
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::get_bytes;
@@ -31,9 +29,9 @@ use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
 use super::{CommandError, Ctx, Handler, quoted};
-pub(super) use read::claim_of;
+pub(super) use read::parse_claim;
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("xack", pending::xack),
     ("xackdel", delete::xackdel),
@@ -63,7 +61,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("xtrim", add::xtrim),
 ];
 
-/// The names and values of an entry, in turn.
+/// Decodes an entry into alternating field names and values.
 fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     std::iter::from_fn(move || get_bytes(&mut fields).ok())
 }
@@ -82,27 +80,27 @@ fn write_fields(out: &mut ReplyBuffer, fields: &[u8]) {
     }
 }
 
-/// Writes entries as one array; how many there were.
+/// Writes entries as one array, and returns their number.
 fn write_entries<'a>(
     out: &mut ReplyBuffer,
     entries: impl Iterator<Item = (Id, &'a [u8])>,
 ) -> usize {
     let array = out.deferred();
-    let mut n = 0;
+    let mut count = 0;
     for (id, fields) in entries {
         write_entry(out, id, fields);
-        n += 1;
+        count += 1;
     }
-    out.end_array(array, n);
-    n
+    out.end_array(array, count);
+    count
 }
 
-/// `NOGROUP No such key 'key' or consumer group 'group'`, and what comes behind.
-fn no_key_or_group(key: &[u8], group: &[u8], behind: &str) -> CommandError {
+/// The NOGROUP error for a missing key or group, followed by `suffix`.
+fn no_key_or_group(key: &[u8], group: &[u8], suffix: &str) -> CommandError {
     let key = quoted(key);
     let group = quoted(group);
     CommandError::text(format!(
-        "NOGROUP No such key '{key}' or consumer group '{group}'{behind}"
+        "NOGROUP No such key '{key}' or consumer group '{group}'{suffix}"
     ))
 }
 
@@ -115,7 +113,7 @@ fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     ))
 }
 
-/// The group of a stream that was looked at and has it.
+/// Borrows a stream that was already looked up, and one of its groups.
 fn peek_group<'a>(
     ctx: &'a Ctx<'_>,
     key: &[u8],
@@ -126,26 +124,27 @@ fn peek_group<'a>(
     Ok((stream, group))
 }
 
-/// A consumer of a group that exists was seen now; active too, where it was given something. It is made
-/// where there is none of that name.
-fn see_consumer(
+/// Updates a consumer's seen time and, if `active`, its active time. Creates the consumer if it is
+/// missing. The group must exist.
+fn touch_consumer(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     group: &[u8],
     consumer: &[u8],
     active: bool,
 ) -> Result<(), CommandError> {
-    let known = peek_group(ctx, key, group)?.1.consumers.get(consumer);
-    let was = known.map(|c| (c.seen, c.active));
+    let existing = peek_group(ctx, key, group)?.1.consumers.get(consumer);
+    let previous = existing.map(|c| (c.seen, c.active));
     let now = ctx.now;
-    let active = match was {
+    let active = match previous {
         _ if active => Some(now),
         Some((_, active)) => active,
         None => None,
     };
-    if was == Some((now, active)) {
+    if previous == Some((now, active)) {
         return Ok(());
     }
+
     ctx.apply(Mutation::StreamConsumer {
         db: ctx.db,
         key,
@@ -154,7 +153,7 @@ fn see_consumer(
         seen: now,
         active,
     })?;
-    if was.is_none() {
+    if previous.is_none() {
         ctx.notify(notify::STREAM, "xgroup-createconsumer", key);
     }
     Ok(())

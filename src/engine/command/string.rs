@@ -19,7 +19,7 @@ use super::Handler;
 pub use range::byte_range;
 pub(crate) use range::bytes_of;
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("append", range::append),
     ("decr", incr::decr),

@@ -14,38 +14,38 @@ mod lookup;
 
 pub use arguments::Argument;
 pub use data::CommandId;
-pub use extensions::{CLIENT_DURABILITY, runs_as};
+pub(crate) use extensions::CLIENT_DURABILITY;
+pub use extensions::runs_as;
 pub use keys::{Channels, Key, Keys, channels, keys, routed_keys};
 pub use lookup::{Unknown, by_full_name, by_name, handlers, resolve, wrong_arity};
 
-/// Commands and subcommands.
+/// The number of commands and subcommands.
 pub const COUNT: usize = data::TABLE.len();
 
-/// Every command and subcommand; `SPECS[id as usize]` is that of `id`.
+/// Every command and subcommand, indexed by [`CommandId`].
 pub static SPECS: [Spec; COUNT] = data::TABLE;
 
-/// What is known of one command or subcommand.
+/// The metadata of one command or subcommand.
 #[derive(Debug, PartialEq)]
 pub struct Spec {
-    /// Its place in the table, dense from 0.
+    /// The command's index in the table.
     pub id: CommandId,
-    /// In lower case; of a subcommand with its container: `config|get`.
+    /// The lowercase name. A subcommand's includes its container, as in `config|get`.
     pub full_name: &'static str,
     /// The command that this is a subcommand of.
     pub container: Option<CommandId>,
-    /// How many arguments it takes, name and subcommand included; -n means n or more.
+    /// The number of arguments, including the name and subcommand; -n means at least n.
     pub arity: i16,
-    /// Where its documentation stands.
+    /// The group in COMMAND DOCS.
     pub group: Group,
     /// The version of Redis that introduced it, or of Valkey if Redis lacks it.
     pub since: &'static str,
-    /// What it does and where it may run.
     pub flags: Flags,
-    /// ACL categories, those that flags imply included.
+    /// ACL categories, including those that the flags imply.
     pub categories: Categories,
-    /// Hints for cluster proxies and clients, as COMMAND INFO replies them.
+    /// Hints for cluster proxies and clients, returned by COMMAND INFO.
     pub tips: &'static [&'static str],
-    /// Where its keys are and what it does with them.
+    /// The positions of the command's keys, and how it accesses them.
     pub key_specs: &'static [KeySpec],
     /// The legacy key range: position of the first key, 0 where there is none.
     pub first_key: i16,
@@ -63,7 +63,7 @@ impl Spec {
             .map_or(self.full_name, |(_, name)| name)
     }
 
-    /// Whether a request of `count` arguments, the name included, has as many as this takes.
+    /// Whether `count` arguments, including the name, satisfy the arity.
     pub fn accepts(&self, count: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         if self.arity < 0 {
@@ -73,12 +73,12 @@ impl Spec {
         }
     }
 
-    /// Whether it has any of these flags.
+    /// Whether the command has any of these flags.
     pub fn has(&self, flags: Flags) -> bool {
         self.flags.intersects(flags)
     }
 
-    /// Its subcommands, in the order of their names; empty where it is no container.
+    /// The subcommands in name order; empty unless the command is a container.
     pub fn subcommands(&self) -> &'static [Spec] {
         if self.is_extension() {
             return &[];
@@ -87,7 +87,7 @@ impl Spec {
         &SPECS[start..start + usize::from(SUBCOMMAND_COUNTS[self.id as usize])]
     }
 
-    /// Its name, summary and syntax.
+    /// The command's name, summary and syntax.
     fn docs(&self) -> (&'static str, &'static str, &'static str) {
         if self.is_extension() {
             extensions::DOCS
@@ -96,14 +96,14 @@ impl Spec {
         }
     }
 
-    /// What it is for.
+    /// The one-line description for COMMAND DOCS.
     pub fn summary(&self) -> &'static str {
         self.docs().1
     }
 
-    /// The arguments behind its name.
+    /// The argument syntax for COMMAND DOCS.
     pub fn arguments(&self) -> Vec<Argument> {
-        arguments::parse(self.docs().2).expect("a syntax that a test has read")
+        arguments::parse(self.docs().2).expect("a test validates every syntax string")
     }
 
     /// The first cluster version whose nodes all know this command's name.
@@ -123,7 +123,6 @@ impl Spec {
 }
 
 impl CommandId {
-    /// What is known of it.
     pub fn spec(self) -> &'static Spec {
         &SPECS[self as usize]
     }
@@ -142,7 +141,7 @@ static SUBCOMMAND_COUNTS: [u8; COUNT] = {
     counts
 };
 
-/// Where a command's documentation stands.
+/// A command's group in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Group {
@@ -165,13 +164,13 @@ pub enum Group {
 }
 
 impl Group {
-    /// As COMMAND DOCS names it.
+    /// The group's name in COMMAND DOCS.
     pub fn name(self) -> &'static str {
         self.into()
     }
 }
 
-/// Defines a set of named bits and their names in the order in which Redis replies them.
+/// Defines a bit set with named bits. They must be listed in the order of Redis's replies.
 macro_rules! bits {
     ($(#[$doc:meta])* $set:ident($int:ty) { $($(#[$bit_doc:meta])* $bit:ident $name:literal,)* }) => {
         $(#[$doc])*
@@ -182,22 +181,22 @@ macro_rules! bits {
             bits!(@each $int, 0; $($(#[$bit_doc])* $bit,)*);
             const NAMED: &[(Self, &'static str)] = &[$((Self::$bit, $name),)*];
 
-            /// Whether all bits of `other` are among these.
+            /// Whether all bits of `other` are set.
             pub const fn contains(self, other: Self) -> bool {
                 self.0 & other.0 == other.0
             }
 
-            /// Whether any bit of `other` is among these.
+            /// Whether any bit of `other` is set.
             pub const fn intersects(self, other: Self) -> bool {
                 self.0 & other.0 != 0
             }
 
-            /// The bits of both.
+            /// The bits that are set in either operand.
             pub const fn union(self, other: Self) -> Self {
                 Self(self.0 | other.0)
             }
 
-            /// The bits that are not among these.
+            /// The complement of this set.
             pub const fn missing(self) -> Self {
                 Self(!self.0)
             }
@@ -210,7 +209,7 @@ macro_rules! bits {
                     .map(|(_, name)| *name)
             }
 
-            /// The bit of that name, in any case.
+            /// Finds a bit by name, ignoring case.
             pub fn by_name(name: &[u8]) -> Option<Self> {
                 Self::NAMED
                     .iter()
@@ -228,7 +227,7 @@ macro_rules! bits {
 }
 
 bits! {
-    /// What a command does and where it may run.
+    /// The flags of a command, as reported by COMMAND INFO.
     Flags(u32) {
         /// May change data.
         WRITE "write",
@@ -236,15 +235,15 @@ bits! {
         READONLY "readonly",
         /// Refused while memory is above maxmemory.
         DENYOOM "denyoom",
-        /// For the operator.
+        /// An administrative command.
         ADMIN "admin",
-        /// Allowed to a RESP2 connection that has subscribed, or otherwise of pub/sub.
+        /// A publish/subscribe command.
         PUBSUB "pubsub",
         /// Refused in scripts.
         NOSCRIPT "noscript",
-        /// May keep its client waiting.
+        /// May block the client.
         BLOCKING "blocking",
-        /// Allowed while the data set is loaded.
+        /// Allowed while the data set is loading.
         LOADING "loading",
         /// Allowed at a standby that is out of date.
         STALE "stale",
@@ -258,9 +257,9 @@ bits! {
         FAST "fast",
         /// Allowed before authentication.
         NO_AUTH "no_auth",
-        /// May be called with no key though it can take some.
+        /// Accepts keys but does not require any.
         NO_MANDATORY_KEYS "no_mandatory_keys",
-        /// Refused while a data set is loaded beside the one that is served.
+        /// Refused by Redis while it loads a new data set in the background.
         NO_ASYNC_LOADING "no_async_loading",
         /// Refused within MULTI.
         NO_MULTI "no_multi",
@@ -268,11 +267,11 @@ bits! {
         MOVABLEKEYS "movablekeys",
         /// Allowed while a script runs for too long.
         ALLOW_BUSY "allow_busy",
-        /// No write, but may have something to replicate; held back by CLIENT PAUSE WRITE.
+        /// Not a write, but may be replicated, so CLIENT PAUSE WRITE pauses it.
         MAY_REPLICATE "",
         /// Works on keys that its arguments do not name.
         TOUCHES_ARBITRARY_KEYS "",
-        /// There is a newer command for it.
+        /// Superseded by a newer command.
         DEPRECATED "",
         /// Used between servers.
         SYSCMD "",
@@ -306,19 +305,19 @@ bits! {
     }
 }
 
-/// What a command does with the keys of one key spec; bits of `KeySpec::flags`.
+/// The bits of `KeySpec::flags`, which describe how a command accesses a key.
 pub mod key {
     /// Reads the key's value or state.
     pub const RO: u16 = 1 << 0;
-    /// Changes the value, which depends on what it was.
+    /// Modifies the existing value.
     pub const RW: u16 = 1 << 1;
-    /// Replaces the value whatever it was.
+    /// Overwrites the value without reading it.
     pub const OW: u16 = 1 << 2;
     /// Removes the key.
     pub const RM: u16 = 1 << 3;
     /// User data in the value is returned, copied or used.
     pub const ACCESS: u16 = 1 << 4;
-    /// User data is changed in a way that may depend on what was there.
+    /// User data is updated, possibly depending on the old value.
     pub const UPDATE: u16 = 1 << 5;
     /// User data is added, none is changed.
     pub const INSERT: u16 = 1 << 6;
@@ -328,7 +327,7 @@ pub mod key {
     pub const NOT_KEY: u16 = 1 << 8;
     /// The spec may miss keys.
     pub const INCOMPLETE: u16 = 1 << 9;
-    /// Other flags hold for some arguments; see `keys`.
+    /// The flags depend on the request's other arguments; see `keys`.
     pub const VARIABLE_FLAGS: u16 = 1 << 10;
 
     const NAMES: [&str; 11] = [
@@ -345,7 +344,7 @@ pub mod key {
         "variable_flags",
     ];
 
-    /// The names of the flags, in the order in which Redis replies them.
+    /// The names of the set flags, in Redis's order.
     pub fn names(flags: u16) -> impl Iterator<Item = &'static str> {
         NAMES
             .iter()
@@ -355,40 +354,41 @@ pub mod key {
     }
 }
 
-/// Where some of a command's keys are, and what it does with them.
+/// A key specification: the positions of some of a command's keys, and how it accesses them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeySpec {
-    /// Bits of `key`.
+    /// A combination of the [`key`] flags.
     pub flags: u16,
     /// Where the search begins.
     pub begin: Begin,
-    /// What is a key from there on.
+    /// Selects the keys, starting from `begin`.
     pub find: Find,
-    /// A remark that COMMAND INFO replies; may be empty.
+    /// A note for COMMAND INFO; may be empty.
     pub notes: &'static str,
 }
 
 /// Where the search for keys begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begin {
-    /// Only the command's own code can tell.
+    /// The position can be found only by parsing the command.
     Unknown,
-    /// At that argument.
+    /// At a fixed argument index.
     Index(i16),
-    /// Behind that word, which is searched from an argument on; a negative start counts from the
-    /// end and searches backwards.
+    /// After a keyword, which is searched for from the given index. A negative index counts from
+    /// the end and searches backwards.
     Keyword(&'static str, i16),
 }
 
 /// Which arguments are keys, from where the search begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Find {
-    /// Only the command's own code can tell.
+    /// The keys can be found only by parsing the command.
     Unknown,
-    /// Up to `last`: relative to the first where not negative, else counted from the end. A `limit`
-    /// of n means that the keys are one n-th of what is left.
+    /// Every `step`-th argument up to `last`, which is relative to the first key or, if negative,
+    /// to the end. A `limit` of n restricts the keys to 1/n of the remaining arguments.
     Range { last: i16, step: i16, limit: i16 },
-    /// As many as an argument says; positions are relative to where the search begins.
+    /// The argument at `count_at` gives the number of keys. Positions are relative to the start of
+    /// the search.
     Counted {
         count_at: i16,
         first: i16,
@@ -397,14 +397,15 @@ pub enum Find {
 }
 
 impl KeySpec {
-    const fn noted(self, notes: &'static str) -> Self {
+    const fn with_notes(self, notes: &'static str) -> Self {
         Self { notes, ..self }
     }
 }
 
-/// Computes what follows from an entry's own line.
+/// Fills in a table row's implied categories, legacy key range and `MOVABLEKEYS` flag.
 const fn derive(mut spec: Spec) -> Spec {
     spec.categories = implied_categories(spec.flags, spec.categories);
+
     let specs = spec.key_specs;
     if let [
         KeySpec {
@@ -423,27 +424,29 @@ const fn derive(mut spec: Spec) -> Spec {
         }
         return spec;
     }
-    // Of several specs those count that are plain ranges, one right behind the other.
+
+    // With several key specs, the legacy range covers only the adjacent ranges of step 1.
     let mut i = 0;
     while i < specs.len() {
-        let mut plain = false;
+        let mut is_contiguous = false;
         if let (Begin::Index(first), Find::Range { last, step: 1, .. }) =
             (specs[i].begin, specs[i].find)
         {
-            plain = spec.last_key == 0 || spec.last_key == first - 1;
-            if plain {
+            is_contiguous = spec.last_key == 0 || spec.last_key == first - 1;
+            if is_contiguous {
                 let last = if last >= 0 { first + last } else { last };
                 if spec.first_key == 0 || first < spec.first_key {
                     spec.first_key = first;
                 }
-                // Negative counts from the end, which is beyond any index.
+                // Compare as unsigned, because a negative index counts from the end and so is the
+                // greater.
                 if (last as u16) > (spec.last_key as u16) {
                     spec.last_key = last;
                 }
                 spec.key_step = 1;
             }
         }
-        if !plain || specs[i].flags & key::INCOMPLETE != 0 {
+        if !is_contiguous || specs[i].flags & key::INCOMPLETE != 0 {
             spec.flags = spec.flags.union(Flags::MOVABLEKEYS);
         }
         i += 1;
@@ -451,12 +454,12 @@ const fn derive(mut spec: Spec) -> Spec {
     spec
 }
 
-const fn implied_categories(flags: Flags, own: Categories) -> Categories {
-    let mut all = own;
+const fn implied_categories(flags: Flags, explicit: Categories) -> Categories {
+    let mut all = explicit;
     if flags.contains(Flags::WRITE) {
         all = all.union(Categories::WRITE);
     }
-    if flags.contains(Flags::READONLY) && !own.contains(Categories::SCRIPTING) {
+    if flags.contains(Flags::READONLY) && !explicit.contains(Categories::SCRIPTING) {
         all = all.union(Categories::READ);
     }
     if flags.contains(Flags::ADMIN) {
@@ -468,6 +471,7 @@ const fn implied_categories(flags: Flags, own: Categories) -> Categories {
     if flags.contains(Flags::BLOCKING) {
         all = all.union(Categories::BLOCKING);
     }
+
     all.union(if flags.contains(Flags::FAST) {
         Categories::FAST
     } else {

@@ -27,7 +27,7 @@ use super::propagate::Record;
 use super::settings::notify;
 use super::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys, handler, table};
 
-/// A data set and a client of it.
+/// Runs commands against a keyspace of its own, as a single client.
 pub struct Shell {
     pub ks: Keyspace,
     follower: Keyspace,
@@ -39,13 +39,13 @@ pub struct Shell {
     pub stats: Stats,
     rng: SmallRng,
     batch: u64,
-    /// Service time, milliseconds.
+    /// Cluster time in Unix milliseconds.
     pub now: u64,
     pub db: u32,
     pub proto: Proto,
     /// Keyspace notifications of the last command as `event@db key`.
     pub events: Vec<String>,
-    /// Mutations of the last command.
+    /// The number of mutations that the last command made.
     pub mutations: usize,
 }
 
@@ -56,7 +56,7 @@ impl Default for Shell {
 }
 
 impl Shell {
-    /// Suspends key expiry for so many milliseconds, as an import's lease does.
+    /// Suspends key expiry for `ms` milliseconds, as an import's lease does.
     pub fn suspend_expiry(&mut self, ms: u64) {
         let until = (self.now + ms).to_string();
         let lease = pontoon_keyspace::mutation::Mutation::SystemPut {
@@ -74,7 +74,7 @@ impl Shell {
         Shell::at_version(version::known())
     }
 
-    /// The same at a given cluster version.
+    /// Like [`Shell::new`], at the given cluster version.
     pub fn at_version(version: u32) -> Shell {
         let keyspace = |layout: Layout| {
             let mut ks = layout.keyspace(16, Seed::new(1, 2));
@@ -100,7 +100,7 @@ impl Shell {
         }
     }
 
-    /// The same, speaking RESP3.
+    /// Like [`Shell::new`], with RESP3 replies.
     pub fn resp3() -> Shell {
         Shell {
             proto: Proto::Resp3,
@@ -125,15 +125,15 @@ impl Shell {
         text
     }
 
-    /// Changes the data as some other command would.
-    pub fn apply(&mut self, m: Mutation<'_>) {
+    /// Applies a mutation directly, without a command.
+    pub fn apply(&mut self, mutation: Mutation<'_>) {
         for ks in [&mut self.ks, &mut self.follower] {
-            ks.apply(&m, &mut Effects::default())
+            ks.apply(&mutation, &mut Effects::default())
                 .expect("a mutation that fits");
         }
     }
 
-    /// Whether what `run` does counts as a change of a key of database 0 for those who watch it.
+    /// Whether `run` triggers a WATCH on `key` in database 0.
     pub fn watched<R>(&mut self, key: &[u8], run: impl FnOnce(&mut Shell) -> R) -> bool {
         let dirty = Arc::new(AtomicBool::new(false));
         let expired = self.ks.entry(0, key).is_some_and(|e| e.expired(self.now));
@@ -147,7 +147,7 @@ impl Shell {
         render(&self.reply(args))
     }
 
-    /// Runs a command and gives its reply as a value.
+    /// Runs a command and returns its parsed reply.
     pub fn reply(&mut self, args: &[&[u8]]) -> Value {
         self.events.clear();
         let spec = match table::resolve(args) {
@@ -162,14 +162,15 @@ impl Shell {
         let Some(run) = handler(spec.id) else {
             return Value::Error(format!("ERR no handler for {}", spec.full_name));
         };
+
         let before = self.ks.digest();
         let next_gen = self.ks.next_gen();
         self.batch += 1;
-        let mut turn = PendingBatch::new(self.batch);
+        let mut pending = PendingBatch::new(self.batch);
         let mut out = ReplyBuffer::new(self.proto);
         let mut ctx = Ctx {
             ks: &mut self.ks,
-            turn: &mut turn,
+            turn: &mut pending,
             gate: &mut self.gate,
             watches: &mut self.watches,
             tracking: &mut self.tracking,
@@ -191,20 +192,23 @@ impl Shell {
             block: None,
             deleted: None,
         };
-        if let Err(fail) = run(&mut ctx, args, &mut out) {
+
+        if let Err(error) = run(&mut ctx, args, &mut out) {
             out.clear();
-            out.error(fail.as_str());
+            out.error(error.as_str());
         }
         if let Some(block) = &ctx.block {
             assert!(out.is_empty(), "a command that waits writes no reply");
             out.simple(&format!("waits {} ms", block.timeout_ms));
         }
+
         let wait = ctx.wait;
-        if !turn.is_empty() {
+        if !pending.is_empty() {
             assert_eq!(wait, self.batch, "a reply to a change waits for its batch");
         }
         self.gate.commit(self.batch);
-        self.events = turn
+
+        self.events = pending
             .events
             .iter()
             .map(|e| match e {
@@ -215,11 +219,12 @@ impl Shell {
                     format!("publish {}", String::from_utf8_lossy(channel))
                 }
                 Event::Propagate(_) | Event::StreamEnds => "stream".into(),
-                Event::Invalidate(told) => format!("invalidate {:?}", told.keys),
+                Event::Invalidate(invalidation) => format!("invalidate {:?}", invalidation.keys),
             })
             .collect();
-        self.mutations = turn.count as usize;
-        self.check(turn, before, next_gen, args);
+        self.mutations = pending.count as usize;
+        self.check_consistency(pending, before, next_gen, args);
+
         let (value, used) = parse_value(out.as_slice())
             .expect("a reply that can be read")
             .expect("a whole reply");
@@ -227,28 +232,32 @@ impl Shell {
         value
     }
 
-    /// Runs recorded commands and holds what Redis replied, and told subscribers, against what is replied and
-    /// told here; how many there were. A record reads `> line`, the reply, and, where there is something to
-    /// say, `  events: db/event key, …` and `  resp3: ` with the reply in RESP3.
+    /// Replays commands recorded from Redis, and asserts that the replies and notifications match.
+    /// Returns the number of commands.
+    ///
+    /// A record consists of `> command`, the reply, and optionally the indented lines `events:
+    /// db/event key, …` and `resp3: reply`.
     pub fn compare(records: &str) -> usize {
         let mut shell = Shell::new();
         let mut shell3 = Shell::resp3();
         shell.settings.notify =
             notify::KEYSPACE | notify::KEYEVENT | notify::ALL | notify::KEY_MISS;
+
         let mut lines = records.lines().peekable();
         let mut compared = 0;
-        let mut wrong = Vec::new();
+        let mut mismatches = Vec::new();
         while let Some(line) = lines.next() {
             let command = line.strip_prefix("> ").expect("a command");
             let reply = lines.next().expect("a reply");
-            let mut said = |what: &str| {
+            let mut optional_line = |prefix: &str| {
                 lines
-                    .next_if(|l| l.starts_with(what))
-                    .map(|l| &l[what.len()..])
+                    .next_if(|l| l.starts_with(prefix))
+                    .map(|l| &l[prefix.len()..])
             };
-            let told = said("  events: ").unwrap_or_default();
-            let reply3 = said("  resp3: ").unwrap_or(reply);
-            let got = shell.run(command);
+            let expected_events = optional_line("  events: ").unwrap_or_default();
+            let reply3 = optional_line("  resp3: ").unwrap_or(reply);
+
+            let actual = shell.run(command);
             let events: Vec<String> = shell
                 .events
                 .iter()
@@ -258,44 +267,58 @@ impl Shell {
                     Some(format!("{db}/{event} {key}"))
                 })
                 .collect();
+
             let pairs = [
-                (got, reply),
-                (events.join(", "), told),
+                (actual, reply),
+                (events.join(", "), expected_events),
                 (shell3.run(command), reply3),
             ];
-            for (got, expected) in pairs {
-                if got != expected {
-                    wrong.push(format!("> {command}\n  {got}\n  not {expected}"));
+            for (actual, expected) in pairs {
+                if actual != expected {
+                    mismatches.push(format!("> {command}\n  {actual}\n  not {expected}"));
                 }
             }
             compared += 1;
         }
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+        assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
         compared
     }
 
-    fn check(&mut self, mut turn: PendingBatch, before: u128, next_gen: u64, args: &[&[u8]]) {
+    fn check_consistency(
+        &mut self,
+        mut pending: PendingBatch,
+        before: u128,
+        next_gen: u64,
+        args: &[&[u8]],
+    ) {
         let name = String::from_utf8_lossy(args[0]).into_owned();
         let after = self.ks.digest();
         assert_eq!(self.ks.digest_slow(), after, "{name}: the digest kept");
-        // Accesses are not replicated and would be lost by the undo, so a command that changes nothing is left alone.
-        if turn.is_empty() {
+
+        // Undo would discard the recorded accesses, so skip it if the command changed nothing.
+        if pending.is_empty() {
             assert_eq!(before, after, "{name}: changed without a mutation");
             return;
         }
-        let steps = turn.effects.undo.take().expect("an undoable turn");
+
+        let steps = pending.effects.undo.take().expect("an undoable batch");
         self.ks.undo(steps);
         self.ks.set_next_gen(next_gen);
         assert_eq!(self.ks.digest(), before, "{name}: undone");
         assert_eq!(self.ks.digest_slow(), before, "{name}: undone, afresh");
+
         for ks in [&mut self.ks, &mut self.follower] {
-            let mut fx = Effects::default();
-            for m in Reader::new(turn.mutations.bytes()) {
-                ks.apply(&m.expect("a mutation"), &mut fx).expect("applies");
+            let mut effects = Effects::default();
+            for mutation in Reader::new(pending.mutations.bytes()) {
+                ks.apply(&mutation.expect("a mutation"), &mut effects)
+                    .expect("applies");
             }
             assert_eq!(ks.digest(), after, "{name}: applied from its mutations");
         }
-        // Undoing may leave room in a value that it had not before, so the count is held against what is there.
+
+        // Undo can leave spare capacity in a value, so compare with a recount, not the earlier
+        // size.
         let bytes = self.ks.recount_bytes();
         assert_eq!(self.ks.bytes(), bytes, "{name}: the bytes counted");
     }

@@ -23,7 +23,7 @@ use super::Args;
 use super::table::{self, Flags, Spec};
 use crate::limits::TRACKING_FORGET_PER_COMMAND_MAX;
 
-/// The most bytes of the table on any plan. It keeps positions within 32 bits.
+/// The table's size limit on any plan, which keeps entry positions within 32 bits.
 const TABLE_BYTES_MAX: usize = 2 << 30;
 
 /// Bytes that the table of tracked keys takes.
@@ -31,7 +31,7 @@ pub fn table_bytes(tracking: &Tracking) -> usize {
     tracking.reads.bytes
 }
 
-/// How a client tracks.
+/// A client's CLIENT TRACKING options.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     pub broadcast: bool,
@@ -39,18 +39,18 @@ pub struct Options {
     pub opt_in: bool,
     /// Reads that follow CLIENT CACHING NO are not tracked.
     pub opt_out: bool,
-    /// It is not told of its own changes.
+    /// The client is not notified of its own changes.
     pub no_loop: bool,
-    /// The client that is told instead; 0: none.
+    /// The client that receives the invalidations instead; 0 for none.
     pub redirect: u64,
-    /// What it is told of in broadcasting mode.
+    /// The key prefixes that the client tracks in broadcasting mode.
     pub prefixes: BTreeSet<Vec<u8>>,
 }
 
-/// A client to tell, and the client that is told instead (0: none).
+/// A tracking client's ID, and the ID to which it redirects (0 for none).
 pub type Recipient = (u64, u64);
 
-/// Something that caches must forget.
+/// Keys that some clients must drop from their caches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invalidation {
     /// `None`: all keys.
@@ -58,7 +58,7 @@ pub struct Invalidation {
     pub to: Vec<Recipient>,
 }
 
-/// A prefix that somebody broadcasts by: who, and the keys that changed with who changed them last.
+/// A broadcast prefix: its subscribers, and the changed keys with the last writer of each.
 #[derive(Default)]
 struct Prefix {
     clients: BTreeSet<u64>,
@@ -76,7 +76,7 @@ pub struct Tracking {
     prefixes: BTreeMap<Bytes, Prefix>,
     changed: bool,
     pending: Vec<Invalidation>,
-    /// tracking-table-max-keys; 0: no bound.
+    /// tracking-table-max-keys; 0 is unlimited.
     pub keys_max: usize,
 }
 
@@ -100,32 +100,32 @@ impl Default for Tracking {
 }
 
 impl Tracking {
-    /// Clients that track.
+    /// The number of clients with tracking enabled.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }
 
-    /// Keys that are remembered.
+    /// The number of tracked keys.
     pub fn keys(&self) -> usize {
         self.reads.len()
     }
 
-    /// Pairs of a key and a client that are remembered.
+    /// The number of tracked (key, client) pairs.
     pub fn items(&self) -> usize {
         self.reads.items
     }
 
-    /// Prefixes that somebody broadcasts by.
+    /// The number of broadcast prefixes.
     pub fn prefixes(&self) -> usize {
         self.prefixes.len()
     }
 
-    /// How a client tracks, if it does.
+    /// A client's options, if it has tracking enabled.
     pub fn options(&self, client: u64) -> Option<&Options> {
         self.clients.get(&client)
     }
 
-    /// A client tracks from now on, or in another way; prefixes are added to those it has.
+    /// Enables tracking for a client, or replaces its options. Prefixes accumulate.
     pub fn enable(&mut self, client: u64, mut options: Options) {
         if options.broadcast {
             if options.prefixes.is_empty() {
@@ -136,34 +136,34 @@ impl Tracking {
             }
             for prefix in &options.prefixes {
                 let prefix = Bytes::copy_from_slice(prefix);
-                let known = self.prefixes.entry(prefix).or_default();
-                known.clients.insert(client);
+                let entry = self.prefixes.entry(prefix).or_default();
+                entry.clients.insert(client);
             }
         }
         self.clients.insert(client, options);
     }
 
-    /// A client tracks no more.
+    /// Disables tracking for a client.
     pub fn disable(&mut self, client: u64) {
         let Some(options) = self.clients.remove(&client) else {
             return;
         };
-        // A small table stays, because INFO counts its keys as Redis does.
+        // Free only a large table, so that INFO normally keeps counting the keys, as in Redis.
         if self.clients.is_empty() && self.reads.bytes > STEP {
             self.reads = Reads::default();
         }
 
         for prefix in &options.prefixes {
-            if let Some(known) = self.prefixes.get_mut(&prefix[..]) {
-                known.clients.remove(&client);
-                if known.clients.is_empty() {
+            if let Some(entry) = self.prefixes.get_mut(&prefix[..]) {
+                entry.clients.remove(&client);
+                if entry.clients.is_empty() {
                     self.prefixes.remove(&prefix[..]);
                 }
             }
         }
     }
 
-    /// A client has run a command: what it read is remembered. `caching`: CLIENT CACHING was given.
+    /// Tracks the keys that a client's command has read. `caching` is set after CLIENT CACHING.
     pub fn read(&mut self, client: u64, caching: bool, spec: &Spec, args: Args<'_>) {
         let Some(options) = self.clients.get(&client) else {
             return;
@@ -183,8 +183,8 @@ impl Tracking {
                 }
             });
 
-            // Naming this many keys would take more memory than tracking them. The flush follows
-            // the reply, so it also covers the command's remaining keys.
+            // Invalidating this many keys by name would take more memory than tracking them, so
+            // flush. The flush follows the reply, and so also covers the command's remaining keys.
             if self.reads.bytes > bytes_max + bytes_max / 8 {
                 return self.touch_all();
             }
@@ -210,19 +210,21 @@ impl Tracking {
         }
     }
 
-    /// A key was changed while a client's request ran (0: nobody's). `sender`: that client, where a command that it sent changed
-    /// the key; 0, where a script did, or the key's time had come: NOLOOP keeps no broadcast of that back, as in Redis.
+    /// Invalidates a changed key. `by` is the client whose request is running, or 0.
+    ///
+    /// `sender` is the same client, or 0 if a script or expiry made the change. As in Redis, NOLOOP
+    /// does not suppress the broadcast of such changes.
     #[inline]
     pub fn touch(&mut self, key: &[u8], by: u64, sender: u64) {
         if !self.reads.is_empty() || !self.prefixes.is_empty() {
-            self.tell(key, by, sender);
+            self.record_change(key, by, sender);
         }
     }
 
-    fn tell(&mut self, key: &[u8], by: u64, sender: u64) {
-        for (prefix, known) in &mut self.prefixes {
+    fn record_change(&mut self, key: &[u8], by: u64, sender: u64) {
+        for (prefix, entry) in &mut self.prefixes {
             if key.starts_with(prefix) {
-                known.changed.insert(Bytes::copy_from_slice(key), sender);
+                entry.changed.insert(Bytes::copy_from_slice(key), sender);
                 self.changed = true;
             }
         }
@@ -233,12 +235,12 @@ impl Tracking {
 
     /// Returns whether any client is notified.
     fn invalidate(&mut self, read: &Read, by: u64) -> bool {
-        let told = |client: &u64| {
+        let recipient_of = |client: &u64| {
             let options = self.clients.get(client)?;
             let own = options.no_loop && *client == by;
             (!options.broadcast && !own).then_some((*client, options.redirect))
         };
-        let to: Vec<Recipient> = read.readers().iter().filter_map(told).collect();
+        let to: Vec<Recipient> = read.readers().iter().filter_map(recipient_of).collect();
         if to.is_empty() {
             return false;
         }
@@ -248,55 +250,57 @@ impl Tracking {
         true
     }
 
-    /// Everything may have changed: every client is told so, and nothing is remembered.
+    /// Invalidates all keys for every client, and clears the table.
     pub fn touch_all(&mut self) {
         self.reads = Reads::default();
         for prefix in self.prefixes.values_mut() {
             prefix.changed.clear();
         }
         self.changed = false;
+
         let to: Vec<Recipient> = self
             .clients
             .iter()
             .map(|(id, o)| (*id, o.redirect))
             .collect();
-        // Said once where several databases are flushed one after the other.
-        let again = self
+
+        // Send only one message when several databases are flushed in a row.
+        let is_repeat = self
             .pending
             .last()
             .is_some_and(|last| last.keys.is_none() && last.to == to);
-        if !to.is_empty() && !again {
+        if !to.is_empty() && !is_repeat {
             self.pending.push(Invalidation { keys: None, to });
         }
     }
 
-    /// Whether somebody is to be told of something.
+    /// Whether no invalidation is pending.
     #[inline]
     pub fn is_quiet(&self) -> bool {
         self.pending.is_empty() && !self.changed
     }
 
-    /// What is to be told, broadcasts included where `all`: as a rule they wait until the turn is over, so that a
-    /// client is told of many keys at once.
-    pub fn drain(&mut self, all: bool) -> Vec<Invalidation> {
-        if all && self.changed {
+    /// Takes the pending invalidations. Broadcasts are normally left until the batch is proposed,
+    /// so that one message carries many keys.
+    pub fn drain(&mut self, include_broadcasts: bool) -> Vec<Invalidation> {
+        if include_broadcasts && self.changed {
             self.broadcast();
         }
         self.evicted_bytes = 0;
         std::mem::take(&mut self.pending)
     }
 
-    /// Takes out what this client itself is to be told of keys that it read.
+    /// Takes the pending key invalidations for `client`, unless it redirects them.
     pub fn take_own(&mut self, client: u64) -> Vec<Bytes> {
         let mut own = Vec::new();
-        self.pending.retain_mut(|told| {
-            // In the order of their ids. Thousands may have read a key, and each of their commands asks.
-            let at = told.to.binary_search(&(client, 0));
-            if let (Ok(at), Some(keys)) = (at, &told.keys) {
+        self.pending.retain_mut(|invalidation| {
+            // Recipients are sorted by ID. There may be thousands, and this runs for each command.
+            let at = invalidation.to.binary_search(&(client, 0));
+            if let (Ok(at), Some(keys)) = (at, &invalidation.keys) {
                 own.extend(keys.iter().cloned());
-                told.to.remove(at);
+                invalidation.to.remove(at);
             }
-            !told.to.is_empty()
+            !invalidation.to.is_empty()
         });
         own
     }
@@ -307,6 +311,7 @@ impl Tracking {
             if prefix.changed.is_empty() {
                 continue;
             }
+
             let changed = std::mem::take(&mut prefix.changed);
             let mut to = Vec::new();
             for id in &prefix.clients {
@@ -327,6 +332,7 @@ impl Tracking {
                     });
                 }
             }
+
             if !to.is_empty() {
                 let keys = Some(changed.into_keys().collect());
                 self.pending.push(Invalidation { keys, to });
@@ -347,13 +353,13 @@ mod tests {
         options
     }
 
-    fn read(t: &mut Tracking, client: u64, request: &str) {
+    fn read(tracking: &mut Tracking, client: u64, request: &str) {
         let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
         let spec = table::resolve(&args).expect("a command");
-        t.read(client, false, spec, &args);
+        tracking.read(client, false, spec, &args);
     }
 
-    fn told(t: &mut Tracking) -> Vec<String> {
+    fn drain_as_text(tracking: &mut Tracking) -> Vec<String> {
         let text = |i: Invalidation| {
             let keys = i.keys.map(|keys| {
                 let keys: Vec<_> = keys.iter().map(|k| String::from_utf8_lossy(k)).collect();
@@ -362,51 +368,60 @@ mod tests {
             let to: Vec<u64> = i.to.iter().map(|(id, _)| *id).collect();
             format!("{} to {to:?}", keys.unwrap_or("*".into()))
         };
-        t.drain(true).into_iter().map(text).collect()
+        tracking.drain(true).into_iter().map(text).collect()
     }
 
     #[test]
-    fn readers_are_told_once() {
-        let mut t = Tracking::default();
-        t.enable(1, Options::default());
-        t.enable(2, options(|o| o.no_loop = true));
-        t.enable(3, options(|o| o.opt_in = true));
+    fn readers_are_notified_once() {
+        let mut tracking = Tracking::default();
+        tracking.enable(1, Options::default());
+        tracking.enable(2, options(|o| o.no_loop = true));
+        tracking.enable(3, options(|o| o.opt_in = true));
         for client in [1, 2, 3, 4] {
-            read(&mut t, client, "mget a b");
+            read(&mut tracking, client, "mget a b");
         }
-        read(&mut t, 1, "set w x");
-        assert_eq!((t.keys(), t.items()), (2, 4));
-        t.touch(b"a", 2, 2);
-        t.touch(b"a", 1, 1);
-        assert_eq!(told(&mut t), ["a to [1]"]);
-        t.touch(b"b", 0, 0);
-        assert_eq!(told(&mut t), ["b to [1, 2]"]);
-        assert_eq!((t.keys(), t.items(), table_bytes(&t)), (0, 0, 0));
-        read(&mut t, 1, "get a");
-        t.disable(1);
-        t.touch(b"a", 0, 0);
-        assert!(t.is_quiet(), "nobody is left to be told");
+        read(&mut tracking, 1, "set w x");
+        assert_eq!((tracking.keys(), tracking.items()), (2, 4));
+
+        tracking.touch(b"a", 2, 2);
+        tracking.touch(b"a", 1, 1);
+        assert_eq!(drain_as_text(&mut tracking), ["a to [1]"]);
+        tracking.touch(b"b", 0, 0);
+        assert_eq!(drain_as_text(&mut tracking), ["b to [1, 2]"]);
+        assert_eq!(
+            (tracking.keys(), tracking.items(), table_bytes(&tracking)),
+            (0, 0, 0)
+        );
+
+        read(&mut tracking, 1, "get a");
+        tracking.disable(1);
+        tracking.touch(b"a", 0, 0);
+        assert!(tracking.is_quiet(), "no reader is left");
     }
 
     #[test]
-    fn readers_that_have_gone_are_forgotten_though_the_key_never_changes() {
-        let mut t = Tracking::default();
-        t.enable(1, Options::default());
-        read(&mut t, 1, "get a");
+    fn disconnected_readers_are_pruned_from_unchanged_keys() {
+        let mut tracking = Tracking::default();
+        tracking.enable(1, Options::default());
+        read(&mut tracking, 1, "get a");
         for client in 2..1000 {
-            t.enable(client, Options::default());
-            read(&mut t, client, "get a");
-            t.disable(client);
-            assert!(t.items() <= 4, "{} readers of two that track", t.items());
+            tracking.enable(client, Options::default());
+            read(&mut tracking, client, "get a");
+            tracking.disable(client);
+            assert!(
+                tracking.items() <= 4,
+                "{} readers of two that track",
+                tracking.items()
+            );
         }
-        t.touch(b"a", 0, 0);
-        assert_eq!(told(&mut t), ["a to [1]"]);
-        assert_eq!((t.keys(), t.items()), (0, 0));
+        tracking.touch(b"a", 0, 0);
+        assert_eq!(drain_as_text(&mut tracking), ["a to [1]"]);
+        assert_eq!((tracking.keys(), tracking.items()), (0, 0));
     }
 
     #[test]
     fn prefixes() {
-        let mut t = Tracking::default();
+        let mut tracking = Tracking::default();
         let with = |prefixes: &[&str], no_loop| {
             options(|o| {
                 o.broadcast = true;
@@ -414,16 +429,21 @@ mod tests {
                 o.prefixes = prefixes.iter().map(|p| p.as_bytes().to_vec()).collect();
             })
         };
-        t.enable(1, with(&["a", "b"], false));
-        t.enable(2, with(&["a"], true));
-        t.enable(3, with(&[], false));
-        assert_eq!(t.prefixes(), 3);
+
+        tracking.enable(1, with(&["a", "b"], false));
+        tracking.enable(2, with(&["a"], true));
+        tracking.enable(3, with(&[], false));
+        assert_eq!(tracking.prefixes(), 3);
+
         for (key, by) in [("a1", 2), ("b1", 2), ("c1", 2), ("a2", 1)] {
-            t.touch(key.as_bytes(), by, by);
+            tracking.touch(key.as_bytes(), by, by);
         }
-        assert!(t.drain(false).is_empty(), "not before the turn is over");
+        assert!(
+            tracking.drain(false).is_empty(),
+            "broadcasts wait for the proposal"
+        );
         assert_eq!(
-            told(&mut t),
+            drain_as_text(&mut tracking),
             [
                 "a1,a2,b1,c1 to [3]",
                 "a2 to [2]",
@@ -431,54 +451,56 @@ mod tests {
                 "b1 to [1]"
             ]
         );
-        t.disable(1);
-        assert_eq!(t.prefixes(), 2);
-        t.touch(b"a1", 2, 0);
+
+        tracking.disable(1);
+        assert_eq!(tracking.prefixes(), 2);
+        tracking.touch(b"a1", 2, 0);
         assert_eq!(
-            told(&mut t),
+            drain_as_text(&mut tracking),
             ["a1 to [3]", "a1 to [2]"],
             "a script of client 2 did it"
         );
-        t.touch(b"b1", 0, 0);
-        t.touch_all();
-        t.touch_all();
-        assert_eq!(told(&mut t), ["* to [2, 3]"]);
+
+        tracking.touch(b"b1", 0, 0);
+        tracking.touch_all();
+        tracking.touch_all();
+        assert_eq!(drain_as_text(&mut tracking), ["* to [2, 3]"]);
     }
 
     #[test]
     fn the_table_is_bounded() {
-        let mut t = Tracking {
+        let mut tracking = Tracking {
             keys_max: 3,
             ..Tracking::default()
         };
-        t.enable(1, Options::default());
+        tracking.enable(1, Options::default());
         let mut rng = SmallRng::seed_from_u64(1);
-        read(&mut t, 1, "mget a b c d e f");
-        t.bound(&mut rng);
-        assert_eq!((t.keys(), t.items()), (3, 3));
-        assert_eq!(told(&mut t).len(), 3);
+        read(&mut tracking, 1, "mget a b c d e f");
+        tracking.bound(&mut rng);
+        assert_eq!((tracking.keys(), tracking.items()), (3, 3));
+        assert_eq!(drain_as_text(&mut tracking).len(), 3);
     }
 
     #[test]
     fn keys_beyond_the_byte_limit_are_invalidated() {
-        let mut t = Tracking {
+        let mut tracking = Tracking {
             bytes_max: || 5000,
             ..Tracking::default()
         };
-        t.enable(1, Options::default());
+        tracking.enable(1, Options::default());
         let mut rng = SmallRng::seed_from_u64(1);
 
         let mut invalidated = BTreeSet::new();
         for n in 0..300 {
-            read(&mut t, 1, &format!("get {n}"));
-            t.bound(&mut rng);
-            invalidated.extend(told(&mut t));
+            read(&mut tracking, 1, &format!("get {n}"));
+            tracking.bound(&mut rng);
+            invalidated.extend(drain_as_text(&mut tracking));
         }
-        assert_eq!((t.keys(), invalidated.len()), (100, 200));
+        assert_eq!((tracking.keys(), invalidated.len()), (100, 200));
 
         let names: Vec<String> = (300..900).map(|n| n.to_string()).collect();
-        read(&mut t, 1, &format!("mget {}", names.join(" ")));
-        assert_eq!(told(&mut t), ["* to [1]"]);
-        assert_eq!(table_bytes(&t), 0);
+        read(&mut tracking, 1, &format!("mget {}", names.join(" ")));
+        assert_eq!(drain_as_text(&mut tracking), ["* to [1]"]);
+        assert_eq!(table_bytes(&tracking), 0);
     }
 }

@@ -1,38 +1,37 @@
 //! The keys changed by uncommitted batches, which determine the commit that a reply waits for.
 //!
 //! A reply may be sent once everything its command read is committed. Keys are tracked by hash; a
-//! collision only causes a harmless extra wait. Each batch has its own set, which is dropped as a
-//! whole at commit, because a pipelined batch has a thousand keys and requests wait for the engine
-//! meanwhile.
+//! collision only causes a harmless extra wait. Each batch has its own set, so that a commit can
+//! drop its keys at once instead of removing them one by one under the engine's lock.
 
 use std::collections::VecDeque;
 
 use hashbrown::{HashMap, HashSet};
 
-/// Databases, and hashes of keys in them.
+/// Pairs of database and key hash.
 type Keys = HashSet<(u32, u64)>;
 
-/// The next batch is given the memory of a set with room for so many keys, and not that of a larger one.
-const KEYS_KEPT: usize = 16 * 1024;
+/// The largest capacity of a set that is reused for the next batch.
+const SPARE_CAPACITY_MAX: usize = 16 * 1024;
 
 /// The uncommitted changes by key. Batch numbers count within the current epoch.
 #[derive(Default)]
 pub struct UncommittedKeys {
-    /// What each batch changed, in their order.
+    /// Each uncommitted batch and the keys that it changed, oldest first.
     batches: VecDeque<(u64, Keys)>,
     /// An empty set, for the next batch.
     spare: Keys,
     /// Per database, the last batch that changed it as a whole (flush, swap).
-    floors: HashMap<u32, u64>,
+    databases: HashMap<u32, u64>,
     /// The last batch that changed anything.
     last: u64,
-    /// The last batch that changed a table beside the databases.
+    /// The last batch that changed a system table.
     system: u64,
     committed: u64,
 }
 
 impl UncommittedKeys {
-    /// A batch changes a key.
+    /// Records that `batch` changes a key.
     pub fn wrote(&mut self, db: u32, hash: u64, batch: u64) {
         self.last = batch;
         if self.batches.back().is_none_or(|(last, _)| *last != batch) {
@@ -44,19 +43,19 @@ impl UncommittedKeys {
         }
     }
 
-    /// A batch changes a database as a whole.
+    /// Records that `batch` changes a whole database.
     pub fn wrote_db(&mut self, db: u32, batch: u64) {
         self.last = batch;
-        self.floors.insert(db, batch);
+        self.databases.insert(db, batch);
     }
 
-    /// A batch changes a table beside the databases.
+    /// Records that `batch` changes a system table.
     pub fn wrote_system(&mut self, batch: u64) {
         self.last = batch;
         self.system = batch;
     }
 
-    /// The batch that a look at a table beside the databases waits for; 0: none. Every request looks at the users'.
+    /// The batch that a read of a system table must wait for, or 0. Every request reads the users.
     pub fn system(&self) -> u64 {
         if self.system > self.committed {
             self.system
@@ -65,7 +64,7 @@ impl UncommittedKeys {
         }
     }
 
-    /// The batch that a look at a key waits for; 0: none.
+    /// The batch that a read of a key must wait for, or 0.
     pub fn key(&self, db: u32, hash: u64) -> u64 {
         if self.last <= self.committed || pontoon_common::fault_injection::is("open-gate") {
             return 0;
@@ -73,12 +72,12 @@ impl UncommittedKeys {
         let mut latest_first = self.batches.iter().rev();
         let changed = latest_first.find(|(_, keys)| keys.contains(&(db, hash)));
         let key = changed.map_or(0, |(batch, _)| *batch);
-        let floor = self.floors.get(&db).copied().unwrap_or(0);
-        let batch = key.max(floor);
+        let db_batch = self.databases.get(&db).copied().unwrap_or(0);
+        let batch = key.max(db_batch);
         if batch > self.committed { batch } else { 0 }
     }
 
-    /// The batch that a look at a whole database waits for; 0: none.
+    /// The batch that a read of a whole database must wait for, or 0.
     pub fn all(&self) -> u64 {
         if self.last > self.committed {
             self.last
@@ -87,21 +86,24 @@ impl UncommittedKeys {
         }
     }
 
-    /// Batches up to this one are committed.
+    /// Drops the changes of all batches up to `batch`, which has committed.
     pub fn commit(&mut self, batch: u64) {
         self.committed = batch;
-        while self.batches.front().is_some_and(|(of, _)| *of <= batch)
+        while self
+            .batches
+            .front()
+            .is_some_and(|(number, _)| *number <= batch)
             && let Some((_, mut keys)) = self.batches.pop_front()
         {
-            if keys.capacity() <= KEYS_KEPT {
+            if keys.capacity() <= SPARE_CAPACITY_MAX {
                 keys.clear();
                 self.spare = keys;
             }
         }
-        self.floors.retain(|_, &mut floor| floor > batch);
+        self.databases.retain(|_, &mut db_batch| db_batch > batch);
     }
 
-    /// The epoch ended: nothing is uncommitted.
+    /// Drops all changes, at the end of an epoch.
     pub fn clear(&mut self) {
         *self = UncommittedKeys::default();
     }
@@ -113,36 +115,55 @@ mod tests {
 
     #[test]
     fn a_key_waits_for_its_last_uncommitted_batch() {
-        let mut gate = UncommittedKeys::default();
-        assert_eq!(gate.key(0, 7), 0);
-        gate.wrote(0, 7, 1);
-        gate.wrote(0, 8, 1);
-        gate.wrote(0, 7, 2);
+        let mut uncommitted = UncommittedKeys::default();
+        assert_eq!(uncommitted.key(0, 7), 0);
+        uncommitted.wrote(0, 7, 1);
+        uncommitted.wrote(0, 8, 1);
+        uncommitted.wrote(0, 7, 2);
         assert_eq!(
-            (gate.key(0, 7), gate.key(0, 8), gate.key(1, 7), gate.all()),
+            (
+                uncommitted.key(0, 7),
+                uncommitted.key(0, 8),
+                uncommitted.key(1, 7),
+                uncommitted.all()
+            ),
             (2, 1, 0, 2)
         );
-        gate.commit(1);
-        assert_eq!((gate.key(0, 7), gate.key(0, 8)), (2, 0));
-        gate.wrote_db(1, 3);
-        assert_eq!((gate.key(1, 99), gate.key(0, 99)), (3, 0));
-        gate.commit(3);
-        assert_eq!((gate.key(0, 7), gate.key(1, 99), gate.all()), (0, 0, 0));
+
+        uncommitted.commit(1);
+        assert_eq!((uncommitted.key(0, 7), uncommitted.key(0, 8)), (2, 0));
+
+        uncommitted.wrote_db(1, 3);
+        assert_eq!((uncommitted.key(1, 99), uncommitted.key(0, 99)), (3, 0));
+        uncommitted.commit(3);
+        assert_eq!(
+            (
+                uncommitted.key(0, 7),
+                uncommitted.key(1, 99),
+                uncommitted.all()
+            ),
+            (0, 0, 0)
+        );
     }
 
     #[test]
-    fn a_batch_leaves_its_memory_to_the_next_unless_that_is_much() {
-        let mut gate = UncommittedKeys::default();
-        (0..100).for_each(|hash| gate.wrote(0, hash, 1));
-        gate.commit(1);
-        let room = gate.spare.capacity();
-        assert!(room >= 100);
-        gate.wrote(0, 7, 2);
-        assert_eq!((gate.spare.capacity(), gate.key(0, 8)), (0, 0));
-        (0..=KEYS_KEPT as u64).for_each(|hash| gate.wrote(0, hash, 3));
-        assert_eq!((gate.key(0, 7), gate.batches.len()), (3, 2));
-        gate.commit(3);
-        assert_eq!((gate.key(0, 7), gate.batches.len()), (0, 0));
-        assert_eq!(gate.spare.capacity(), room, "that of batch 2");
+    fn only_small_sets_are_reused() {
+        let mut uncommitted = UncommittedKeys::default();
+        (0..100).for_each(|hash| uncommitted.wrote(0, hash, 1));
+        uncommitted.commit(1);
+        let capacity = uncommitted.spare.capacity();
+        assert!(capacity >= 100);
+
+        uncommitted.wrote(0, 7, 2);
+        assert_eq!(
+            (uncommitted.spare.capacity(), uncommitted.key(0, 8)),
+            (0, 0)
+        );
+        (0..=SPARE_CAPACITY_MAX as u64).for_each(|hash| uncommitted.wrote(0, hash, 3));
+        assert_eq!((uncommitted.key(0, 7), uncommitted.batches.len()), (3, 2));
+
+        uncommitted.commit(3);
+        assert_eq!((uncommitted.key(0, 7), uncommitted.batches.len()), (0, 0));
+        assert_eq!(uncommitted.spare.capacity(), capacity, "that of batch 2");
     }
 }

@@ -9,33 +9,34 @@ use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
 
-/// Watched keys at which the marks of sessions that are gone are first swept away.
+/// The number of watched keys that triggers the first sweep for watchers of closed sessions.
 const SWEEP_MIN: usize = 1024;
 
-/// The same in bytes of keys: a few long ones weigh as much as many short ones.
+/// Adding this many bytes of key names also triggers a sweep, because a few keys can be very long.
 const SWEEP_BYTES_MIN: usize = 1024 * 1024;
 
-/// What is at a key.
+/// The state of a watched key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
     Absent,
-    /// It expired and was not deleted yet.
+    /// Expired, but not deleted yet.
     Expired,
     Present,
 }
 
-/// A session's mark that something it watches has changed.
+/// One session's watch on one key.
 struct Watcher {
     dirty: Weak<AtomicBool>,
-    /// The key is there, but had expired already when the session watched it.
+    /// The key is still stored, but had already expired when the watch began.
     expired: bool,
     /// Hash fields that expire up to this time were already gone when the watch began.
     since: u64,
 }
 
 impl Watcher {
-    /// Notes what became of the key; says whether the watcher is still to be kept.
-    fn saw(&mut self, before: State, after: State) -> bool {
+    /// Handles a change of the key. Returns false once the watch has fired or its session has
+    /// ended.
+    fn observe(&mut self, before: State, after: State) -> bool {
         let Some(dirty) = self.dirty.upgrade() else {
             return false;
         };
@@ -64,13 +65,13 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// A session watches a key: its flag is raised when the key changes. `expired`: the key is there
-    /// but its time has passed.
+    /// Starts a watch, which sets `dirty` when the key changes. `expired` means that the key has
+    /// expired but is still stored.
     pub fn add(&mut self, db: u32, key: &[u8], expired: bool, dirty: &Arc<AtomicBool>) {
         self.add_since(db, key, expired, 0, dirty);
     }
 
-    /// The same for a session to which hash fields that expire up to `since` are already gone.
+    /// Like [`Self::add`], but ignores the expiry of hash fields that were due by `since`.
     pub(crate) fn add_since(
         &mut self,
         db: u32,
@@ -82,18 +83,21 @@ impl Watches {
         if self.keys >= self.sweep_at || self.added_bytes > self.kept_bytes.max(SWEEP_BYTES_MIN) {
             self.retain(|_, _, watcher| watcher.dirty.strong_count() > 0);
             let kept = self.dbs.values().flat_map(HashMap::keys);
-            (self.kept_bytes, self.added_bytes) = (kept.map(|key| key.len()).sum(), 0);
+            self.kept_bytes = kept.map(|key| key.len()).sum();
+            self.added_bytes = 0;
             self.sweep_at = SWEEP_MIN.max(2 * self.keys);
         }
+
         let watchers = self.dbs.entry(db).or_default().entry(key.into());
         let watchers = match watchers {
-            hashbrown::hash_map::Entry::Occupied(there) => there.into_mut(),
-            hashbrown::hash_map::Entry::Vacant(free) => {
+            hashbrown::hash_map::Entry::Occupied(entry) => entry.into_mut(),
+            hashbrown::hash_map::Entry::Vacant(vacant) => {
                 self.keys += 1;
                 self.added_bytes += key.len();
-                free.insert(Vec::new())
+                vacant.insert(Vec::new())
             }
         };
+
         watchers.retain(|w| w.dirty.strong_count() > 0);
         watchers.push(Watcher {
             dirty: Arc::downgrade(dirty),
@@ -104,42 +108,42 @@ impl Watches {
 
     /// Whether a session watches a key, and no change was seen since.
     pub fn has(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> bool {
-        self.own(db, key, dirty).is_some()
+        self.find_watcher(db, key, dirty).is_some()
     }
 
-    /// Whether a session's key counts as expired already when its watch began: its time then is no change.
+    /// Whether the watch already regards the key as expired, so that its expiry is not a change.
     pub fn counts_expired(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> bool {
-        self.own(db, key, dirty).is_some_and(|w| w.expired)
+        self.find_watcher(db, key, dirty).is_some_and(|w| w.expired)
     }
 
     /// The time up to which hash fields had expired when a session's watch began.
     pub(crate) fn since(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> u64 {
-        self.own(db, key, dirty).map_or(0, |w| w.since)
+        self.find_watcher(db, key, dirty).map_or(0, |w| w.since)
     }
 
-    fn own(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> Option<&Watcher> {
+    fn find_watcher(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> Option<&Watcher> {
         let mut watchers = self.dbs.get(&db)?.get(key)?.iter();
         watchers.find(|w| std::ptr::eq(w.dirty.as_ptr(), Arc::as_ptr(dirty)))
     }
 
-    /// Nothing is watched.
     pub fn is_empty(&self) -> bool {
         self.keys == 0
     }
 
-    /// A key changed; `after` is what it is now.
+    /// Notifies the watchers of a changed key. `after` is its new state.
     pub fn touch(&mut self, db: u32, key: &[u8], after: State) {
-        self.retain_of(db, key, |w| w.saw(State::Present, after));
+        self.retain_watchers(db, key, |w| w.observe(State::Present, after));
     }
 
-    /// Expired fields of a hash were deleted; `latest` is the latest of their expiry times.
+    /// Notifies watchers that expired hash fields were deleted. `latest` is their latest expiry
+    /// time.
     pub(crate) fn fields_expired(&mut self, db: u32, key: &[u8], latest: u64) {
-        self.retain_of(db, key, |w| {
-            latest <= w.since || w.saw(State::Present, State::Present)
+        self.retain_watchers(db, key, |w| {
+            latest <= w.since || w.observe(State::Present, State::Present)
         });
     }
 
-    fn retain_of(&mut self, db: u32, key: &[u8], keep: impl FnMut(&mut Watcher) -> bool) {
+    fn retain_watchers(&mut self, db: u32, key: &[u8], keep: impl FnMut(&mut Watcher) -> bool) {
         let Some(keys) = self.dbs.get_mut(&db) else {
             return;
         };
@@ -152,15 +156,15 @@ impl Watches {
         }
     }
 
-    /// A database changed as a whole: `change` says what a key of it was and what it is now.
+    /// Notifies the watchers in a flushed or swapped database. `change` returns a key's old and new
+    /// state.
     pub fn touch_db(&mut self, db: u32, change: impl Fn(&[u8]) -> (State, State)) {
-        self.retain(|at, key, watcher| {
-            let (before, after) = if at == db {
-                change(key)
-            } else {
+        self.retain(|watched_db, key, watcher| {
+            if watched_db != db {
                 return true;
-            };
-            watcher.saw(before, after)
+            }
+            let (before, after) = change(key);
+            watcher.observe(before, after)
         });
     }
 
@@ -181,7 +185,7 @@ impl Watches {
 mod tests {
     use super::*;
 
-    fn raised(flag: &Arc<AtomicBool>) -> bool {
+    fn take_flag(flag: &Arc<AtomicBool>) -> bool {
         flag.swap(false, Relaxed)
     }
 
@@ -193,15 +197,15 @@ mod tests {
         watches.add(0, b"a", false, &a);
         watches.add(0, b"b", false, &b);
         watches.touch(1, b"a", State::Present);
-        assert!(!raised(&a));
+        assert!(!take_flag(&a));
         watches.touch(0, b"a", State::Absent);
-        assert!(raised(&a) && !raised(&b));
+        assert!(take_flag(&a) && !take_flag(&b));
         watches.touch(0, b"a", State::Present);
-        assert!(!raised(&a), "one change is enough");
+        assert!(!take_flag(&a), "one change is enough");
     }
 
     #[test]
-    fn a_key_knows_who_watches_it() {
+    fn watches_are_per_key_and_session() {
         let a = Arc::default();
         let b = Arc::default();
         let mut watches = Watches::default();
@@ -211,14 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn deleting_what_had_expired_is_no_change() {
+    fn deleting_an_already_expired_key_is_not_a_change() {
         let flag = Arc::default();
         let mut watches = Watches::default();
         watches.add(0, b"k", true, &flag);
         watches.touch(0, b"k", State::Absent);
-        assert!(!raised(&flag));
+        assert!(!take_flag(&flag));
         watches.touch(0, b"k", State::Present);
-        assert!(raised(&flag));
+        assert!(take_flag(&flag));
     }
 
     #[test]
@@ -237,14 +241,14 @@ mod tests {
             let mut watches = Watches::default();
             watches.add(3, b"k", expired, &flag);
             watches.touch_db(2, |_| (Present, Absent));
-            assert!(!raised(&flag), "another database");
+            assert!(!take_flag(&flag), "another database");
             watches.touch_db(3, |_| (before, after));
-            assert_eq!(raised(&flag), dirty, "{expired} {before:?} {after:?}");
+            assert_eq!(take_flag(&flag), dirty, "{expired} {before:?} {after:?}");
         }
     }
 
     #[test]
-    fn marks_of_sessions_that_are_gone_do_not_pile_up() {
+    fn watchers_of_closed_sessions_are_swept() {
         let mut watches = Watches::default();
         for i in 0..10 * SWEEP_MIN {
             watches.add(0, &i.to_le_bytes(), false, &Arc::default());

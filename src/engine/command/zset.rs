@@ -26,7 +26,7 @@ use algebra::Op;
 use query::By;
 use remove::End;
 
-/// Names and handlers.
+/// The name and handler of each command in this family.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("bzmpop", waiting::bzmpop),
     ("bzpopmax", |c, a, o| waiting::bzpop(c, a, o, End::Max)),
@@ -48,10 +48,10 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("zrandmember", random::zrandmember),
     ("zrange", query::zrange),
     ("zrangebylex", |c, a, o| {
-        query::fixed(c, a, o, By::Lex, false)
+        query::legacy_range(c, a, o, By::Lex, false)
     }),
     ("zrangebyscore", |c, a, o| {
-        query::fixed(c, a, o, By::Score, false)
+        query::legacy_range(c, a, o, By::Score, false)
     }),
     ("zrangestore", query::zrangestore),
     ("zrank", |c, a, o| read::rank(c, a, o, false)),
@@ -65,12 +65,14 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("zremrangebyscore", |c, a, o| {
         remove::range(c, a, o, By::Score, "zremrangebyscore")
     }),
-    ("zrevrange", |c, a, o| query::fixed(c, a, o, By::Rank, true)),
+    ("zrevrange", |c, a, o| {
+        query::legacy_range(c, a, o, By::Rank, true)
+    }),
     ("zrevrangebylex", |c, a, o| {
-        query::fixed(c, a, o, By::Lex, true)
+        query::legacy_range(c, a, o, By::Lex, true)
     }),
     ("zrevrangebyscore", |c, a, o| {
-        query::fixed(c, a, o, By::Score, true)
+        query::legacy_range(c, a, o, By::Score, true)
     }),
     ("zrevrank", |c, a, o| read::rank(c, a, o, true)),
     ("zscan", read::zscan),
@@ -79,36 +81,36 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("zunionstore", |c, a, o| algebra::store(c, a, o, Op::Union)),
 ];
 
-/// A member with its score, apart from the data set.
+/// An owned copy of a member, with its score.
 pub type Member = (Box<[u8]>, f64);
 
-/// How members are listed.
+/// The layout of members in a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     /// Members alone.
     Members,
     /// Member, score, member, score.
     Flat,
-    /// An array for each, of member and score.
+    /// A two-element array of member and score for each member.
     Pairs,
 }
 
 impl Shape {
-    /// With scores or without, as ZRANGE and most others: pairs are for RESP3 alone.
-    pub fn scores(with: bool, out: &ReplyBuffer) -> Shape {
-        match (with, out.is_resp3()) {
+    /// The layout for most commands: with scores, RESP3 uses pairs and RESP2 a flat array.
+    pub fn scores(with_scores: bool, out: &ReplyBuffer) -> Shape {
+        match (with_scores, out.is_resp3()) {
             (false, _) => Shape::Members,
             (true, false) => Shape::Flat,
             (true, true) => Shape::Pairs,
         }
     }
 
-    /// Begins the array of that many members; each is to follow.
+    /// Writes the array header for `len` members.
     fn begin(self, out: &mut ReplyBuffer, len: usize) {
         out.array(if self == Shape::Flat { 2 * len } else { len });
     }
 
-    /// Writes one of them.
+    /// Writes one member in this layout.
     fn member(self, out: &mut ReplyBuffer, member: &[u8], score: f64) {
         if self == Shape::Pairs {
             out.array(2);
@@ -133,13 +135,13 @@ pub fn emit<M: AsRef<[u8]>>(
     }
 }
 
-/// Gives a member a score that it does not have yet.
+/// Adds a member or changes its score.
 ///
-/// Redis loses the sign of a zero in a listpack and keeps it in a skiplist, and clients see it
-/// ("-0"). So it is decided here, before the mutation is made, and never again.
+/// Redis turns -0 into 0 in a listpack but not in a skiplist, and clients can see the difference.
+/// The score is normalized here, so that the mutation carries its final value.
 pub fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(), CommandError> {
     let negative_zero = score == 0.0 && score.is_sign_negative();
-    let score = if negative_zero && !large_with(ctx, key, member)? {
+    let score = if negative_zero && !is_skiplist_with(ctx, key, member)? {
         0.0
     } else {
         score
@@ -152,19 +154,19 @@ pub fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(
     })
 }
 
-/// Whether the sorted set is no listpack once it has this member.
-fn large_with(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
+/// Whether the sorted set has the skiplist encoding once it contains `member`.
+fn is_skiplist_with(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     let zset = ctx.peek_zset(key)?;
     let len = zset.map_or(0, |z| z.len());
-    let small = zset.is_none_or(|z| z.encoding() == "listpack");
+    let is_listpack = zset.is_none_or(|z| z.encoding() == "listpack");
     let fits = len < ctx.ks.limits.zset_max_listpack_entries
         && member.len() <= ctx.ks.limits.zset_max_listpack_value;
-    let known = zset.is_some_and(|z| z.score(member).is_some());
-    Ok(!small || !(fits || known))
+    let exists = zset.is_some_and(|z| z.score(member).is_some());
+    Ok(!is_listpack || !(fits || exists))
 }
 
-/// Makes a key hold exactly these members, whatever it held; without any, it is deleted.
-/// `event` is the notification of the former case.
+/// Replaces a key of any type with these members, and raises `event`. If there are no members,
+/// deletes the key instead.
 pub fn replace(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -178,14 +180,20 @@ pub fn replace(
         }
         return Ok(());
     }
-    // The sign of a zero depends on what the whole becomes, so the long ones decide at once.
+
+    // The final encoding determines whether -0 keeps its sign (see `put`).
     let limits = ctx.ks.limits;
-    let large = members.len() > limits.zset_max_listpack_entries
+    let is_skiplist = members.len() > limits.zset_max_listpack_entries
         || members
             .iter()
             .any(|(m, _)| m.len() > limits.zset_max_listpack_value);
+
     for (member, score) in members {
-        let score = if *score == 0.0 && !large { 0.0 } else { *score };
+        let score = if *score == 0.0 && !is_skiplist {
+            0.0
+        } else {
+            *score
+        };
         ctx.apply(Mutation::ZSetAdd {
             db: ctx.db,
             key,

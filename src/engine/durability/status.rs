@@ -1,15 +1,15 @@
-//! The figures about asynchronous writes that INFO and the metrics show. None affects a decision.
+//! Statistics on asynchronous writes, for INFO and the metrics. They do not affect behaviour.
 
 use super::Durability;
 use crate::EngineState;
 use crate::state::InFlight;
 
-/// The peak lag covers the current period and the one before, in microseconds.
+/// The length of a sampling period. The reported peak lag covers the last two periods.
 const PEAK_PERIOD_US: u64 = 10_000_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Status {
-    /// The service's mode. It is `Sync` until every member supports the other.
+    /// The service's mode. It is `Sync` until every member supports `Async`.
     pub mode: Durability,
     pub lag_limit_ms: u64,
     /// The age of the oldest uncommitted batch; 0 if all acknowledged writes are committed.
@@ -48,7 +48,7 @@ struct Peak {
 }
 
 impl Statistics {
-    pub fn record_loss(&mut self, term: u64, after_ms: u64) {
+    pub(crate) fn record_loss(&mut self, term: u64, after_ms: u64) {
         self.loss_term = term;
         self.loss_after_ms = after_ms;
     }
@@ -79,16 +79,16 @@ impl EngineState {
     }
 }
 
-pub fn count_closed_client(core: &mut EngineState) {
-    core.async_writes.statistics.closed_clients += 1;
+pub fn count_closed_client(state: &mut EngineState) {
+    state.async_writes.statistics.closed_clients += 1;
 }
 
-pub fn status(core: &EngineState) -> Status {
-    let state = &core.async_writes;
-    let statistics = &state.statistics;
+pub fn status(state: &EngineState) -> Status {
+    let async_writes = &state.async_writes;
+    let statistics = &async_writes.statistics;
     let mut status = Status {
-        lag_limit_ms: state.lag_limit_ms,
-        lag_peak_ms: statistics.peak_us(core.boottime_us()).div_ceil(1000),
+        lag_limit_ms: async_writes.lag_limit_ms,
+        lag_peak_ms: statistics.peak_us(state.boottime_us()).div_ceil(1000),
         replies: statistics.replies,
         waits: statistics.waits,
         closed_clients: statistics.closed_clients,
@@ -97,12 +97,12 @@ pub fn status(core: &EngineState) -> Status {
         ..Status::default()
     };
 
-    if super::is_supported(core) {
-        status.mode = state.mode;
+    if super::is_supported(state) {
+        status.mode = async_writes.mode;
     }
-    if state.has_acknowledged(core.committed + 1) {
-        status.lag_ms = core.uncommitted_age_us().div_ceil(1000);
-        status.lag_bytes = core.uncommitted_bytes() as u64;
+    if async_writes.has_acknowledged(state.committed + 1) {
+        status.lag_ms = state.uncommitted_age_us().div_ceil(1000);
+        status.lag_bytes = state.uncommitted_bytes() as u64;
         status.lag_peak_ms = status.lag_peak_ms.max(status.lag_ms);
     }
     status

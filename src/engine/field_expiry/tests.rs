@@ -43,20 +43,23 @@ impl Pair {
             engine.lock().reset(keyspace(), Default::default(), (0, 0));
             engine
         };
+
         let clock = Manual::new(0, START_MS);
         let pair = Pair {
             primary: engine(clock.clone()),
-            // Its clock stands still.
+            // The standby's clock never advances.
             standby: engine(Manual::new(0, START_MS)),
             clock,
             stream: Arc::default(),
         };
+
         let open = pair.primary.lock().open_epoch(1);
         pair.apply(&open);
+
         let stream = pair.stream.clone();
-        let mut core = pair.primary.lock();
-        core.record.on = true;
-        core.set_sink(Box::new(move |events| {
+        let mut state = pair.primary.lock();
+        state.record.on = true;
+        state.set_sink(Box::new(move |events| {
             for event in events {
                 if let Event::Propagate(unit) = event {
                     let line = |words: &[Bytes]| String::from_utf8(words.join(&b' ')).unwrap();
@@ -64,15 +67,15 @@ impl Pair {
                 }
             }
         }));
-        drop(core);
+        drop(state);
         pair
     }
 
     fn apply(&self, payload: &Bytes) {
         for engine in [&self.primary, &self.standby] {
-            let mut core = engine.lock();
-            let index = core.applied.0 + 1;
-            core.apply(index, 1, payload).expect("applies");
+            let mut state = engine.lock();
+            let index = state.applied.0 + 1;
+            state.apply(index, 1, payload).expect("applies");
         }
     }
 
@@ -96,17 +99,19 @@ impl Pair {
 fn run(engine: &Engine, line: &str) -> (String, u64) {
     let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let spec = table::resolve(&args).expect("a command");
-    let mut core = engine.lock();
-    core.tick();
-    let mark = core.begin_record();
+    let mut state = engine.lock();
+    state.tick();
+    let mark = state.begin_record();
+
     let mut out = ReplyBuffer::new(Proto::Resp2);
-    let mut ctx = core.ctx(0);
+    let mut ctx = state.ctx(0);
     handler(spec.id).expect("a data command")(&mut ctx, &args, &mut out).expect(line);
     let wait = ctx.wait;
+
     if let Some(mark) = mark {
-        core.record_done(&mark, spec, &args, 0, out.as_slice());
+        state.record_done(&mark, spec, &args, 0, out.as_slice());
     }
-    core.end_unit(true);
+    state.end_unit(true);
     let (reply, _) = parse_value(out.as_slice()).unwrap().expect("a reply");
     (render(&reply), wait)
 }
@@ -119,6 +124,7 @@ fn background_expiry_deletes_one_slice_per_commit() {
     (0..SLICE + 1).for_each(|n| pair.fill(&format!("small{n}"), 1));
     pair.commit();
     pair.clock.advance(10);
+
     let mut task = pin!(pair.primary.expire_fields(|| true));
     let mut cx = Context::from_waker(Waker::noop());
     for slices in 1..=3 {
@@ -130,6 +136,7 @@ fn background_expiry_deletes_one_slice_per_commit() {
         );
         pair.commit();
     }
+
     assert!(task.as_mut().poll(&mut cx).is_ready());
     pair.commit();
     let standby = pair.standby.lock();
@@ -147,11 +154,11 @@ fn background_expiry_can_be_suspended() {
         let pair = Pair::new();
         pair.fill("h", 3);
         pair.clock.advance(10);
-        let mut core = pair.primary.lock();
-        suspend(&mut core.settings);
-        assert_eq!(core.expire_due_fields(), 0);
-        core.settings = Settings::default();
-        assert_eq!(core.expire_due_fields(), 3);
+        let mut state = pair.primary.lock();
+        suspend(&mut state.settings);
+        assert_eq!(state.expire_due_fields(), 0);
+        state.settings = Settings::default();
+        assert_eq!(state.expire_due_fields(), 3);
     }
 }
 
@@ -162,11 +169,14 @@ fn a_field_that_a_reply_hid_does_not_return_after_a_failover() {
     pair.fill("h", 100);
     pair.commit();
     pair.clock.advance(10);
+
     let batch = pair.primary.lock().batch();
     assert_eq!(run(&pair.primary, "hlen h"), ("1".into(), batch));
     assert_eq!(run(&pair.standby, "hlen h").0, "101");
+
     pair.commit();
     assert_eq!(run(&pair.standby, "hlen h").0, "1");
+
     let open = pair.standby.lock().open_epoch(2);
     pair.apply(&open);
     assert_eq!(run(&pair.standby, "hlen h").0, "1");
@@ -178,18 +188,21 @@ fn only_a_field_that_expires_during_a_watch_is_a_change() {
         let pair = Pair::new();
         run(&pair.primary, "hset h live 1");
         pair.fill("h", 3);
+
         let before = Arc::default();
         let after = Arc::default();
         pair.primary.lock().watch(0, b"h", &before);
+
         pair.clock.advance(10);
-        let mut core = pair.primary.lock();
-        core.tick();
-        core.watch(0, b"h", &after);
+        let mut state = pair.primary.lock();
+        state.tick();
+        state.watch(0, b"h", &after);
         if deleted {
-            assert_eq!(core.expire_due_fields(), 3);
+            assert_eq!(state.expire_due_fields(), 3);
         }
+
         let aborts = |dirty: &Arc<AtomicBool>| {
-            dirty.load(Relaxed) || core.expired_since_watch(0, b"h", dirty)
+            dirty.load(Relaxed) || state.expired_since_watch(0, b"h", dirty)
         };
         assert!(aborts(&before) && !aborts(&after), "deleted: {deleted}");
     }
@@ -208,6 +221,7 @@ fn redis_replicas_get_absolute_times_and_deletions() {
     ] {
         run(&pair.primary, line);
     }
+
     pair.clock.advance(10);
     for line in [
         "hincrby h a 1",
@@ -218,6 +232,7 @@ fn redis_replicas_get_absolute_times_and_deletions() {
     }
     pair.primary.lock().expire_due_fields();
     pair.commit();
+
     expect![[r#"
         MULTI
         SELECT 0

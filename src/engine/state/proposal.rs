@@ -1,6 +1,7 @@
 //! Decides when the pending batch is proposed, and encodes it for the log.
 //!
-//! Invariant: while a batch is held back for more writes, `gathers` gives the proposer a time limit.
+//! Invariant: while a batch is held back for more writes, `gathers` gives the proposer a time
+//! limit.
 
 use std::time::Duration;
 
@@ -13,18 +14,18 @@ use crate::limits::DEFERRED_BYTES_MAX;
 use crate::pipeline::BatchSize;
 
 impl EngineState {
-    /// Changes that are executed and not proposed.
+    /// The number of mutations in the pending batch.
     pub fn turn_count(&self) -> u64 {
-        self.turn.count
+        self.pending.count
     }
 
-    /// Bytes of what is executed and not proposed, its rows and before-images included, and of messages that may wait for a
-    /// commit.
+    /// The size of the pending batch in bytes, including its rows, its undo records, and published
+    /// messages that may be waiting for a commit.
     pub fn turn_len(&self) -> usize {
-        self.turn.bytes() + self.published
+        self.pending.bytes() + self.published
     }
 
-    /// Whether the log must take the turn before more is executed.
+    /// Whether the pending batch must be proposed before more commands execute.
     #[inline]
     pub fn is_turn_full(&self) -> bool {
         self.turn_len() > memory::turn_len_max()
@@ -36,35 +37,35 @@ impl EngineState {
             return true;
         }
         matches!(self.role, Role::Leading { .. })
-            && (self.mark_wanted || !self.turn.is_empty() && !self.is_gathering())
+            && (self.force_proposal || !self.pending.is_empty() && !self.is_held_back())
             && self.has_room_in_flight()
     }
 
     /// Whether the pending batch is held back for more writes.
-    pub(crate) fn is_gathering(&self) -> bool {
-        self.is_deferred() || !self.gather.is_over(self.turn.count)
+    pub(crate) fn is_held_back(&self) -> bool {
+        self.is_deferred() || !self.group_commit.may_propose(self.pending.count)
     }
 
     /// Whether the pending batch may grow, because no client or subscriber waits for it.
     fn is_deferred(&self) -> bool {
-        self.async_writes.may_defer(self.turn.batch)
-            && !self.waiters.contains_key(&self.turn.batch)
-            && self.turn.events.is_empty()
+        self.async_writes.may_defer(self.pending.batch)
+            && !self.waiters.contains_key(&self.pending.batch)
+            && self.pending.events.is_empty()
             && self.turn_len() < DEFERRED_BYTES_MAX
     }
 
     fn has_room_in_flight(&self) -> bool {
         let in_flight = self.in_flight.iter().map(|batch| batch.size);
-        // This failpoint leaves a gap, which takes two batches.
-        self.pipeline.admits(in_flight, self.turn_size())
+        // This failpoint needs two batches in flight to create a gap in the sequence.
+        self.pipeline.admits(in_flight, self.pending_size())
             || self.in_flight.len() == 1
                 && pontoon_common::fault_injection::staged("refused-proposal")
     }
 
-    fn turn_size(&self) -> BatchSize {
+    fn pending_size(&self) -> BatchSize {
         BatchSize {
-            changes: self.turn.count,
-            bytes: self.turn.bytes(),
+            changes: self.pending.count,
+            bytes: self.pending.bytes(),
         }
     }
 
@@ -73,67 +74,73 @@ impl EngineState {
         self.pipeline.set_round_trip(round_trip);
     }
 
-    /// How many bytes of mutations the log has room for in one entry.
+    /// Sets the maximum bytes of mutations in one log entry.
     pub fn set_piece_len(&mut self, len: usize) {
         self.piece_len = len.min(PIECE_LEN_MAX);
     }
 
-    /// Whether entries go to other nodes, so that a turn is worth waiting for.
+    /// Enables group commit, which pays off only when the log is replicated.
     pub fn gather(&mut self, on: bool) {
-        self.gather.allow(on);
+        self.group_commit.set_enabled(on);
     }
 
-    /// How long the turn may wait for more changes than it has; none: it does not.
+    /// How long the pending batch may wait for more writes, or `None` if it is not held back.
     pub fn gathers(&self) -> Option<Duration> {
         if self.is_deferred() {
             return Some(self.async_writes.deferral_left(self.boottime_us()));
         }
-        self.gather.wait(self.turn.count)
+        self.group_commit.hold_time(self.pending.count)
     }
 
-    /// The turn has waited long enough.
+    /// Stops holding back the pending batch, after the time from [`Self::gathers`] has passed.
     pub fn gather_no_more(&mut self) {
         self.end_deferral();
-        self.gather.taken(self.time.boottime_us(), self.turn.count);
+        self.group_commit
+            .finish_hold(self.time.boottime_us(), self.pending.count);
     }
 
-    pub(crate) fn take_tell_of_wait(&mut self) -> bool {
-        std::mem::take(&mut self.tell_of_wait)
+    pub(crate) fn take_needs_hold_timer(&mut self) -> bool {
+        std::mem::take(&mut self.needs_hold_timer)
     }
 
-    /// A planted bug: a transaction is cut here, and what it did so far is proposed by itself.
+    /// Injected bug: proposes the part of a transaction executed so far as a separate batch.
     #[cfg(feature = "planted-bugs")]
     pub fn tear(&mut self) {
-        let whole = self.torn.is_empty() && !self.turn.is_empty();
-        if pontoon_common::fault_injection::is("torn-transaction") && whole {
-            self.mark_wanted = true;
+        let can_tear = self.torn.is_empty() && !self.pending.is_empty();
+        if pontoon_common::fault_injection::is("torn-transaction") && can_tear {
+            self.force_proposal = true;
             let piece = self.take_proposal();
             self.torn.extend(piece);
         }
     }
 
-    /// Takes what was executed for proposal, if there is something and room.
+    /// Encodes the pending batch and marks it as in flight, if it is ready and the pipeline has
+    /// room.
     pub fn take_proposal(&mut self) -> Option<Proposal> {
         #[cfg(feature = "planted-bugs")]
         if let Some(piece) = self.torn.pop_front() {
             return Some(piece);
         }
+
         let Role::Leading { epoch } = self.role else {
             return None;
         };
         if !self.wants_proposal() {
             return None;
         }
+
         self.tick();
-        self.settle_tracking(true);
-        self.mark_wanted = false;
-        let batch = self.turn.batch;
-        let size = self.turn_size();
-        let next = self.turn.successor();
-        let turn = std::mem::replace(&mut self.turn, next);
-        self.changes += turn.count;
-        let at_us = self.time.boottime_us();
-        self.gather.taken(at_us, size.changes);
+        self.flush_invalidations(true);
+        self.force_proposal = false;
+
+        let batch = self.pending.batch;
+        let size = self.pending_size();
+        let next = self.pending.successor();
+        let pending = std::mem::replace(&mut self.pending, next);
+        self.changes += pending.count;
+        let proposed_us = self.time.boottime_us();
+        self.group_commit.finish_hold(proposed_us, size.changes);
+
         let header = Header {
             epoch,
             sequence: batch,
@@ -152,17 +159,18 @@ impl EngineState {
             };
             encode_batch(&header, piece.bytes).into()
         };
-        let payloads = turn.mutations.into_pieces(self.piece_len, encode);
-        let next_gen_before = std::mem::replace(&mut self.turn_next_gen, self.ks.next_gen());
+        let payloads = pending.mutations.into_pieces(self.piece_len, encode);
+
+        let next_gen_before = std::mem::replace(&mut self.pending_next_gen, self.ks.next_gen());
         self.in_flight.push_back(InFlight {
             batch,
-            effects: turn.effects,
-            events: turn.events,
-            later: Vec::new(),
+            effects: pending.effects,
+            events: pending.events,
+            later_events: Vec::new(),
             next_gen_before,
             size,
-            at_us,
-            started_us: self.async_writes.proposed().unwrap_or(at_us),
+            proposed_us,
+            started_us: self.async_writes.proposed().unwrap_or(proposed_us),
         });
         Some(Proposal {
             era: self.era,

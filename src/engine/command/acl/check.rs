@@ -6,7 +6,8 @@ use super::selector::{READ, Selector, WRITE};
 use super::user::User;
 use crate::command::table::{self, Keys, Spec, key};
 
-/// What was not allowed; where selectors differ the last of these counts.
+/// The part of a request that was denied. If selectors fail for different reasons, the greatest is
+/// reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Why {
     Command,
@@ -14,22 +15,22 @@ pub enum Why {
     Channel,
 }
 
-/// A refusal.
+/// The reason why a request failed the ACL check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denied {
     pub why: Why,
-    /// The argument that is the key or channel; 0 for the command.
+    /// The argument index of the denied key or channel; 0 for the command.
     pub at: usize,
 }
 
 impl Denied {
-    /// The command itself.
+    /// The user may not run the command.
     pub const COMMAND: Denied = Denied {
         why: Why::Command,
         at: 0,
     };
 
-    /// As clients are told, without the error's code.
+    /// The error message for the client, without the NOPERM prefix.
     pub fn message(self, user: &[u8], spec: &Spec) -> String {
         match self.why {
             Why::Command => format!(
@@ -42,7 +43,7 @@ impl Denied {
         }
     }
 
-    /// As ACL DRYRUN tells it: with the key or channel.
+    /// The message for ACL DRYRUN, which names the key or channel.
     pub fn details(self, user: &[u8], spec: &Spec, args: &[&[u8]]) -> Vec<u8> {
         let what = match self.why {
             Why::Command => return self.message(user, spec).into_bytes(),
@@ -57,7 +58,7 @@ impl Denied {
         text
     }
 
-    /// As EXEC tells it of a command that was allowed when it was queued.
+    /// The error that EXEC returns for a command that was still allowed when it was queued.
     pub fn in_exec(self) -> String {
         let reason = match self.why {
             Why::Command => "no permission to execute the command or subcommand",
@@ -70,8 +71,8 @@ impl Denied {
     }
 }
 
-/// What a selector must allow for a key of which a command does this (bits of `table::key`).
-fn access(flags: u16) -> u8 {
+/// Maps the flags of a key specification (`table::key`) to the permissions that they require.
+fn required_access(flags: u16) -> u8 {
     let reads = flags & key::ACCESS != 0;
     let writes = flags & (key::INSERT | key::DELETE | key::UPDATE) != 0;
     (u8::from(reads) * READ) | (u8::from(writes) * WRITE)
@@ -79,7 +80,7 @@ fn access(flags: u16) -> u8 {
 
 impl Selector {
     fn allows_key(&self, name: &[u8], flags: u16) -> bool {
-        let wanted = access(flags);
+        let wanted = required_access(flags);
         self.all_keys
             || self
                 .patterns
@@ -87,7 +88,7 @@ impl Selector {
                 .any(|p| p.access & wanted == wanted && glob::matches(&p.pattern, name))
     }
 
-    /// A channel's name is matched; a pattern that is subscribed to must be allowed literally.
+    /// Whether the channel matches an allowed pattern. A PSUBSCRIBE pattern must equal one exactly.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels
             || self.channels.iter().any(|c| {
@@ -103,6 +104,7 @@ impl Selector {
         if !self.allows_command(spec, args) {
             return Err(Denied::COMMAND);
         }
+
         if !self.all_keys && spec.has_keys() {
             let keys = keys.get_or_insert_with(|| table::keys(spec, args));
             for found in keys.iter() {
@@ -114,6 +116,7 @@ impl Selector {
                 }
             }
         }
+
         if !self.all_channels
             && let Some(channels) = table::channels(spec.id, args)
             && !channels.unsubscribes
@@ -132,10 +135,7 @@ impl Selector {
 }
 
 impl User {
-    /// Whether it may send this request.
-    ///
-    /// # Errors
-    /// What is not allowed.
+    /// Checks that at least one of the user's selectors allows the request.
     pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denied> {
         let mut keys = None;
         let mut worst = Denied::COMMAND;
@@ -148,8 +148,8 @@ impl User {
         Err(worst)
     }
 
-    /// Whether it may send this request by a selector that lets it read every key: what BY and GET of
-    /// SORT ask for.
+    /// Whether a selector both allows the request and can read every key, as SORT's BY and GET
+    /// require.
     pub fn reads_all_keys(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         let mut keys = None;
         self.selectors.iter().any(|s| {
@@ -161,13 +161,13 @@ impl User {
         })
     }
 
-    /// Whether it may receive from a channel.
+    /// Whether the user may subscribe to a channel or pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let mut selectors = self.selectors.iter();
         selectors.any(|s| s.allows_channel(name, is_pattern))
     }
 
-    /// Whether, of the channels that it had before, some are not allowed to it any more.
+    /// Whether any channel permission that `before` had has been revoked.
     pub fn lost_channels(&self, before: &User) -> bool {
         if self.selectors.iter().any(|s| s.all_channels) {
             return false;

@@ -9,7 +9,7 @@ use crate::command::table::{self, COUNT, Categories, SPECS, Spec};
 
 use super::{RuleError, has_spaces, is};
 
-/// A pattern of keys and what may be done with them: bits of [`READ`] and [`WRITE`].
+/// A key pattern and its permissions, as a combination of [`READ`] and [`WRITE`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPattern {
     pub access: u8,
@@ -19,7 +19,7 @@ pub struct KeyPattern {
 pub const READ: u8 = 1;
 pub const WRITE: u8 = 2;
 
-const WORDS: usize = COUNT.div_ceil(64);
+const BITMAP_WORDS: usize = COUNT.div_ceil(64);
 
 /// Commands, keys and channels that may be used together.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -28,19 +28,20 @@ pub struct Selector {
     pub all_channels: bool,
     /// No command is denied.
     pub all_commands: bool,
-    /// It began with all commands: those of later versions are allowed too.
+    /// The rules start with `+@all`, so commands added in later versions are allowed too.
     from_all: bool,
-    allowed: [u64; WORDS],
-    /// Of commands that are denied otherwise, first arguments with which they are allowed.
+    /// A bitmap indexed by command ID.
+    allowed: [u64; BITMAP_WORDS],
+    /// For an otherwise denied command, the first arguments with which it is allowed.
     first_args: BTreeMap<u16, BTreeSet<Vec<u8>>>,
     pub patterns: Vec<KeyPattern>,
     pub channels: Vec<Vec<u8>>,
-    /// Which commands, as it was said: allowed or not, and a command or `@category` in lower case.
+    /// The command rules in order: allow or deny, and a lowercase command or `@category`.
     rules: Vec<(bool, Vec<u8>)>,
 }
 
 impl Selector {
-    /// Nothing is allowed, but, where the service says so, all channels.
+    /// Creates a selector that allows no commands or keys, and either all channels or none.
     pub fn new(all_channels: bool) -> Selector {
         Selector {
             all_channels,
@@ -48,57 +49,57 @@ impl Selector {
         }
     }
 
-    /// From rules between parentheses.
+    /// Parses the rules between a selector's parentheses.
     pub fn parse(text: &[u8], all_channels: bool) -> Result<Selector, RuleError> {
         let mut selector = Selector::new(all_channels);
-        let ops = text.split(|b| b.is_ascii_whitespace() || *b == 0x0b);
-        for op in ops.filter(|op| !op.is_empty()) {
-            selector.set(op)?;
+        let rules = text.split(|b| b.is_ascii_whitespace() || *b == 0x0b);
+        for rule in rules.filter(|rule| !rule.is_empty()) {
+            selector.set(rule)?;
         }
         Ok(selector)
     }
 
-    /// Nothing is denied by it.
+    /// Whether the selector allows every command, key and channel.
     pub fn allows_all(&self) -> bool {
         self.all_commands && self.all_keys && self.all_channels
     }
 
     /// Applies one rule.
-    pub fn set(&mut self, op: &[u8]) -> Result<(), RuleError> {
-        match op {
-            _ if is(op, "allkeys") || is(op, "~*") => {
+    pub fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match rule {
+            _ if is(rule, "allkeys") || is(rule, "~*") => {
                 self.all_keys = true;
                 self.patterns.clear();
             }
-            _ if is(op, "resetkeys") => {
+            _ if is(rule, "resetkeys") => {
                 self.all_keys = false;
                 self.patterns.clear();
             }
-            _ if is(op, "allchannels") || is(op, "&*") => {
+            _ if is(rule, "allchannels") || is(rule, "&*") => {
                 self.all_channels = true;
                 self.channels.clear();
             }
-            _ if is(op, "resetchannels") => {
+            _ if is(rule, "resetchannels") => {
                 self.all_channels = false;
                 self.channels.clear();
             }
-            _ if is(op, "allcommands") || is(op, "+@all") => self.set_all(true),
-            _ if is(op, "nocommands") || is(op, "-@all") => self.set_all(false),
-            [b'~' | b'%', ..] => self.add_pattern(op)?,
+            _ if is(rule, "allcommands") || is(rule, "+@all") => self.set_all(true),
+            _ if is(rule, "nocommands") || is(rule, "-@all") => self.set_all(false),
+            [b'~' | b'%', ..] => self.add_pattern(rule)?,
             [b'&', channel @ ..] => self.add_channel(channel)?,
             [sign @ (b'+' | b'-'), b'@', category @ ..] => {
                 let bits = Categories::by_name(category).ok_or(RuleError::UnknownCommand)?;
                 let allow = *sign == b'+';
-                self.note(&op[1..], allow);
+                self.record_rule(&rule[1..], allow);
                 let specs = SPECS.iter().chain([&table::CLIENT_DURABILITY]);
                 for spec in specs.filter(|s| s.categories.contains(bits)) {
-                    self.change(spec, allow);
+                    self.set_command(spec, allow);
                 }
             }
             [b'-', name @ ..] => {
                 let spec = table::by_full_name(name).ok_or(RuleError::UnknownCommand)?;
-                self.change(spec, false);
-                self.note(spec.full_name.as_bytes(), false);
+                self.set_command(spec, false);
+                self.record_rule(spec.full_name.as_bytes(), false);
             }
             [b'+', name @ ..] => self.allow(name)?,
             _ => return Err(RuleError::Syntax),
@@ -107,26 +108,27 @@ impl Selector {
     }
 
     fn set_all(&mut self, allow: bool) {
-        self.allowed = [if allow { u64::MAX } else { 0 }; WORDS];
+        self.allowed = [if allow { u64::MAX } else { 0 }; BITMAP_WORDS];
         self.all_commands = allow;
         self.from_all = allow;
         self.rules.clear();
         self.first_args.clear();
     }
 
-    fn add_pattern(&mut self, op: &[u8]) -> Result<(), RuleError> {
+    fn add_pattern(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         if self.all_keys {
             return Err(RuleError::PatternAfterAllKeys);
         }
-        let (access, pattern) = match op {
+
+        let (access, pattern) = match rule {
             [b'~', pattern @ ..] => (READ | WRITE, pattern),
             _ => {
-                let end = op
+                let end = rule
                     .iter()
                     .position(|&b| b == b'~')
                     .ok_or(RuleError::Syntax)?;
                 let mut access = 0;
-                for letter in &op[1..end] {
+                for letter in &rule[1..end] {
                     let bit = match letter.to_ascii_uppercase() {
                         b'R' => READ,
                         b'W' => WRITE,
@@ -140,14 +142,16 @@ impl Selector {
                 if access == 0 {
                     return Err(RuleError::Syntax);
                 }
-                (access, &op[end + 1..])
+                (access, &rule[end + 1..])
             }
         };
+
         if has_spaces(pattern) {
             return Err(RuleError::Syntax);
         }
+
         match self.patterns.iter_mut().find(|p| p.pattern == pattern) {
-            Some(known) => known.access |= access,
+            Some(existing) => existing.access |= access,
             None => self.patterns.push(KeyPattern {
                 access,
                 pattern: pattern.to_vec(),
@@ -173,54 +177,57 @@ impl Selector {
     fn allow(&mut self, name: &[u8]) -> Result<(), RuleError> {
         let Some(bar) = name.iter().rposition(|&b| b == b'|') else {
             let spec = table::by_name(name).ok_or(RuleError::UnknownCommand)?;
-            self.change(spec, true);
-            self.note(spec.full_name.as_bytes(), true);
+            self.set_command(spec, true);
+            self.record_rule(spec.full_name.as_bytes(), true);
             return Ok(());
         };
-        let outer = &name[..bar];
-        let inner = &name[bar + 1..];
-        let outer = table::by_full_name(outer).ok_or(RuleError::UnknownCommand)?;
-        if outer.container.is_some() {
+
+        let command = &name[..bar];
+        let first_arg = &name[bar + 1..];
+        let command = table::by_full_name(command).ok_or(RuleError::UnknownCommand)?;
+        if command.container.is_some() {
             return Err(RuleError::FirstArgOfSubcommand);
         }
-        if inner.is_empty() {
+        if first_arg.is_empty() {
             return Err(RuleError::Syntax);
         }
-        if outer.subcommands().is_empty() {
-            let known = self.first_args.entry(outer.id as u16).or_default();
-            known.insert(inner.to_ascii_lowercase());
+
+        if command.subcommands().is_empty() {
+            let existing = self.first_args.entry(command.id as u16).or_default();
+            existing.insert(first_arg.to_ascii_lowercase());
         } else {
             let spec = table::by_full_name(name).ok_or(RuleError::UnknownCommand)?;
-            self.change(spec, true);
+            self.set_command(spec, true);
         }
-        self.note(name, true);
+        self.record_rule(name, true);
         Ok(())
     }
 
-    fn bit(&mut self, spec: &Spec, allow: bool) {
+    fn set_bit(&mut self, spec: &Spec, allow: bool) {
         let word = spec.id as usize / 64;
         let bit = 1 << (spec.id as usize % 64);
         if allow {
             self.allowed[word] |= bit;
-            // As its rules read anew: what was denied and allowed again is in them no more.
-            self.all_commands = self.from_all && self.allowed == [u64::MAX; WORDS];
+            // Match the result of reparsing the rules, from which a reversed denial has been
+            // dropped.
+            self.all_commands = self.from_all && self.allowed == [u64::MAX; BITMAP_WORDS];
         } else {
             self.allowed[word] &= !bit;
             self.all_commands = false;
         }
     }
 
-    /// A command, and with a container all that it contains.
-    fn change(&mut self, spec: &Spec, allow: bool) {
-        self.bit(spec, allow);
+    /// Allows or denies a command and all its subcommands.
+    fn set_command(&mut self, spec: &Spec, allow: bool) {
+        self.set_bit(spec, allow);
         self.first_args.remove(&(spec.id as u16));
         for sub in spec.subcommands() {
-            self.bit(sub, allow);
+            self.set_bit(sub, allow);
         }
     }
 
-    /// Keeps a rule in place of those that it makes void.
-    fn note(&mut self, rule: &[u8], allow: bool) {
+    /// Appends a rule, and removes the earlier rules that it overrides.
+    fn record_rule(&mut self, rule: &[u8], allow: bool) {
         let rule = rule.to_ascii_lowercase();
         self.rules.retain(|(_, old)| {
             let within = old.strip_prefix(&rule[..]);
@@ -229,18 +236,20 @@ impl Selector {
         self.rules.push((allow, rule));
     }
 
-    /// Whether a command is allowed with these arguments, keys and channels aside.
+    /// Whether a command is allowed with these arguments, ignoring key and channel permissions.
     pub fn allows_command(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         if self.all_commands || spec.has(table::Flags::NO_AUTH) {
             return true;
         }
+
         let id = spec.id as usize;
         if self.allowed[id / 64] & (1 << (id % 64)) != 0 {
             return true;
         }
+
         let first = args.get(if spec.container.is_some() { 2 } else { 1 });
         match (first, self.first_args.get(&(spec.id as u16))) {
-            (Some(first), Some(known)) => known.contains(&first.to_ascii_lowercase()),
+            (Some(first), Some(existing)) => existing.contains(&first.to_ascii_lowercase()),
             _ => false,
         }
     }
@@ -265,7 +274,7 @@ impl Selector {
         text
     }
 
-    /// The patterns of keys.
+    /// The key patterns, as space-separated rules.
     pub fn keys(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -281,7 +290,7 @@ impl Selector {
         texts.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The patterns of channels.
+    /// The channel patterns, as space-separated rules.
     pub fn channel_rules(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();
@@ -290,8 +299,8 @@ impl Selector {
         texts.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// All of it as rules. `exact`: to be read anew; else as Redis shows it, which writes a pattern of
-    /// all keys as it writes `allkeys`.
+    /// Formats the selector as rules. If `exact` is set, they parse back to the same selector.
+    /// Otherwise they match Redis's output, which prints both `%RW~*` and `allkeys` as `~*`.
     pub fn describe(&self, exact: bool) -> Vec<u8> {
         let mut text = Vec::new();
         let mut add = |part: &[u8]| {
@@ -300,6 +309,7 @@ impl Selector {
                 text.push(b' ');
             }
         };
+
         let everything = |p: &&KeyPattern| p.access == READ | WRITE && p.pattern == b"*";
         match self.patterns.iter().find(everything) {
             Some(_) if exact => {
@@ -314,6 +324,7 @@ impl Selector {
             }
             _ => add(&self.keys()),
         }
+
         if !self.all_channels {
             add(b"resetchannels");
         }

@@ -16,18 +16,18 @@ fn words(text: &str) -> Vec<&[u8]> {
     words.map(str::as_bytes).collect()
 }
 
-fn refusal(rules: &str) -> &'static str {
+fn error_of(rules: &str) -> &'static str {
     let mut user = User::new(b"u", false);
     let ops = merged(&words(rules)).expect("closed parentheses");
     let failed = ops.iter().find_map(|op| user.set(op, false).err());
     failed.expect("a rule that is refused").text()
 }
 
-fn shown(rules: &str) -> String {
+fn describe(rules: &str) -> String {
     String::from_utf8(user(rules).describe()).expect("text")
 }
 
-fn may(user: &User, request: &str) -> bool {
+fn is_allowed(user: &User, request: &str) -> bool {
     let args = words(request);
     let spec = table::resolve(&args).expect("a command");
     user.check(spec, &args).is_ok()
@@ -84,7 +84,7 @@ fn rules_are_shown_as_redis_shows_them() {
             "off sanitize-payload resetchannels -@all",
         ),
     ] {
-        assert_eq!(shown(rules), expected, "{rules}");
+        assert_eq!(describe(rules), expected, "{rules}");
     }
 }
 
@@ -114,16 +114,18 @@ fn rules_that_are_refused() {
         ),
         ("(~a (+get))", "Syntax error"),
     ] {
-        assert_eq!(refusal(rules), expected, "{rules}");
+        assert_eq!(error_of(rules), expected, "{rules}");
     }
+
     assert!(
-        refusal("~* ~a")
+        error_of("~* ~a")
             .starts_with("Adding a pattern after the * pattern (or the 'allkeys' flag)")
     );
     assert!(
-        refusal("&* &a")
+        error_of("&* &a")
             .starts_with("Adding a pattern after the * pattern (or the 'allchannels' flag)")
     );
+
     let open = merged(&words("on (~a +get")).expect_err("is not closed");
     assert_eq!(
         open.as_str(),
@@ -141,15 +143,20 @@ fn commands_and_subcommands() {
         ("set k v", false),
         ("lpush k v", true),
     ] {
-        assert_eq!(may(&u, request), expected, "{request}");
+        assert_eq!(is_allowed(&u, request), expected, "{request}");
     }
+
     let u = user("+select|3 +acl allkeys");
-    assert!(may(&u, "select 3") && !may(&u, "select 4") && may(&u, "acl setuser x"));
-    assert!(may(&u, "auth x"), "who cannot log in cannot be helped");
+    assert!(
+        is_allowed(&u, "select 3")
+            && !is_allowed(&u, "select 4")
+            && is_allowed(&u, "acl setuser x")
+    );
+    assert!(is_allowed(&u, "auth x"), "AUTH is always allowed");
 }
 
 #[test]
-fn keys_and_what_is_done_with_them() {
+fn read_and_write_permissions_on_keys() {
     let u = user("+@all %R~r* %W~w* ~b*");
     for (request, expected) in [
         ("get r1", true),
@@ -168,15 +175,16 @@ fn keys_and_what_is_done_with_them() {
         ("ping", true),
         ("eval x 1 r1", false),
     ] {
-        assert_eq!(may(&u, request), expected, "{request}");
+        assert_eq!(is_allowed(&u, request), expected, "{request}");
     }
 }
 
 #[test]
 fn selectors_are_not_mixed() {
     let u = user("(+get ~a) (+set ~b)");
-    assert!(may(&u, "get a") && may(&u, "set b v"));
-    assert!(!may(&u, "get b") && !may(&u, "set a v"));
+    assert!(is_allowed(&u, "get a") && is_allowed(&u, "set b v"));
+    assert!(!is_allowed(&u, "get b") && !is_allowed(&u, "set a v"));
+
     let args = words("get b");
     let spec = table::resolve(&args).unwrap();
     let denied = u.check(spec, &args).unwrap_err();
@@ -197,11 +205,12 @@ fn selectors_are_not_mixed() {
 #[test]
 fn channels() {
     let u = user("+@all &news.*");
-    assert!(may(&u, "publish news.a x") && may(&u, "subscribe news.a news.b"));
-    assert!(!may(&u, "subscribe news.a x") && !may(&u, "spublish x y"));
-    assert!(may(&u, "psubscribe news.*"), "literally");
-    assert!(!may(&u, "psubscribe news.a*"));
-    assert!(may(&u, "unsubscribe x"), "needs no permission");
+    assert!(is_allowed(&u, "publish news.a x") && is_allowed(&u, "subscribe news.a news.b"));
+    assert!(!is_allowed(&u, "subscribe news.a x") && !is_allowed(&u, "spublish x y"));
+    assert!(is_allowed(&u, "psubscribe news.*"), "literally");
+    assert!(!is_allowed(&u, "psubscribe news.a*"));
+    assert!(is_allowed(&u, "unsubscribe x"), "needs no permission");
+
     assert!(user("&a &b").lost_channels(&user("&a &b &c")));
     assert!(!user("&a &b").lost_channels(&user("&a")));
     assert!(!user("&*").lost_channels(&user("&a")));
@@ -209,7 +218,7 @@ fn channels() {
 }
 
 #[test]
-fn what_is_stored_reads_as_it_was() {
+fn stored_rules_round_trip() {
     let rules = [
         "on >a >b ~a* %R~b +@all -@admin &c (~x +get) (+set %RW~* &*)",
         "nopass +select|0 +select|A -@connection +select|2 +@read -get|x",
@@ -226,7 +235,8 @@ fn what_is_stored_reads_as_it_was() {
         let read = User::parse(b"u", &row, &Operator::default()).unwrap();
         assert_eq!(read, user, "{rules}");
     }
-    // Its selector would end at the pattern's parenthesis once it is written down.
+
+    // Once stored, this selector would end early, at the parenthesis in its pattern.
     assert!(user("on").row().is_ok());
     let mut odd = user("on");
     odd.set(b"(~a) +get)", false).unwrap();
@@ -240,23 +250,27 @@ fn the_configured_password_follows_the_configuration() {
     let none = Operator::new(b"");
     let mut user = User::default_user(&one);
     assert!(user.admits(b"one") && !user.admits(b"two") && user.unrestricted());
+
     user.set(b">own", false).unwrap();
     user.set(b"-@dangerous", false).unwrap();
     let row = user.row().unwrap();
     let later = User::parse(b"default", &row, &two).unwrap();
     assert!(later.admits(b"two") && later.admits(b"own") && !later.admits(b"one"));
     assert!(!later.unrestricted());
+
     user.set(b"resetpass", false).unwrap();
     user.set(b">own", false).unwrap();
     let later = User::parse(b"default", &user.row().unwrap(), &two).unwrap();
     assert!(later.admits(b"own") && !later.admits(b"two"));
-    // Without a configured password `default` needs none, until it is given one.
+
+    // Without a configured password, `default` needs no password until ACL SETUSER adds one.
     let mut open = User::default_user(&none);
     assert!(open.admits(b"whatever"));
     open.set(b"-keys", false).unwrap();
     let row = open.row().unwrap();
     assert!(User::parse(b"default", &row, &none).unwrap().no_password);
     assert!(!User::parse(b"default", &row, &one).unwrap().admits(b"x"));
+
     open.set(b">own", false).unwrap();
     assert!(
         !User::parse(b"default", &open.row().unwrap(), &none)

@@ -1,4 +1,4 @@
-//! A user: whether it may log in and how, and its selectors.
+//! An ACL user: its passwords, flags and selectors.
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -9,40 +9,40 @@ use super::{RuleError, is, merged};
 use crate::durability::Durability;
 use crate::limits::USER_RULES_LEN_MAX;
 
-/// The password of `default` as the node's configuration has it: a hash, or none where every password is right.
+/// The hash of the `default` user's password from the node's configuration, if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Operator(Option<String>);
 
 impl Operator {
-    /// An empty password is none.
+    /// An empty password means that no password is required.
     pub fn new(password: &[u8]) -> Operator {
         Operator((!password.is_empty()).then(|| hash(password)))
     }
 }
 
-/// In a stored row: the configured password, or that none is needed where none is configured. ACL SETUSER does not
-/// take it.
-const OPERATOR: &[u8] = b"operator-password";
+/// A placeholder in stored rules for the configured password, or for `nopass` if none is
+/// configured. ACL SETUSER does not accept it.
+const CONFIGURED_PASSWORD_RULE: &[u8] = b"operator-password";
 
 fn hash(password: &[u8]) -> String {
     hex::encode(Sha256::digest(password))
 }
 
-/// One user.
+/// An ACL user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub name: Bytes,
     pub enabled: bool,
-    /// Every password is right.
+    /// The `nopass` flag: any password is accepted.
     pub no_password: bool,
     pub skip_sanitize: bool,
     /// SHA-256 in lower-case hexadecimal.
     pub passwords: Vec<String>,
-    /// The configured password is among them, or makes that none is needed.
+    /// Set if one of `passwords`, or `no_password`, comes from the node's configuration.
     operator: Option<Operator>,
-    /// The first is the root.
+    /// The first element is the root selector.
     pub selectors: Vec<Selector>,
-    /// Nothing is denied.
+    /// Caches whether some selector allows everything.
     unrestricted: bool,
     durability: Option<Durability>,
 }
@@ -53,7 +53,8 @@ pub fn durability_of(user: &User) -> Option<Durability> {
 }
 
 impl User {
-    /// As ACL SETUSER makes one: off, without password, with no right but, where `all_channels` says so, to channels.
+    /// Creates a user as ACL SETUSER does: disabled, with no password and no permissions, except
+    /// for channels if `all_channels` is set.
     pub fn new(name: &[u8], all_channels: bool) -> User {
         User {
             name: Bytes::copy_from_slice(name),
@@ -68,20 +69,20 @@ impl User {
         }
     }
 
-    /// The user `default` as it is before anybody changes it: it may do everything.
+    /// The initial `default` user, which has all permissions.
     pub fn default_user(operator: &Operator) -> User {
         let mut user = User::new(b"default", true);
         user.enabled = true;
-        user.trust(operator);
+        user.use_configured_password(operator);
         for rule in ["~*", "+@all"] {
             // These two cannot fail.
             let _ = user.selectors[0].set(rule.as_bytes());
         }
-        user.settle();
+        user.update_unrestricted();
         user
     }
 
-    fn trust(&mut self, operator: &Operator) {
+    fn use_configured_password(&mut self, operator: &Operator) {
         match &operator.0 {
             None => self.no_password = true,
             Some(hash) => self.passwords.push(hash.clone()),
@@ -89,78 +90,78 @@ impl User {
         self.operator = Some(operator.clone());
     }
 
-    fn settle(&mut self) {
+    fn update_unrestricted(&mut self) {
         self.unrestricted = self.selectors.iter().any(Selector::allows_all);
     }
 
-    /// Whether nothing is denied to it.
+    /// Whether the user may use every command, key and channel.
     pub fn unrestricted(&self) -> bool {
         self.unrestricted
     }
 
-    /// From a stored row.
+    /// Parses a row of the `Users` table.
     ///
     /// # Errors
-    /// A rule that this node does not know.
+    /// Fails on a rule that this node does not support.
     pub fn parse(name: &[u8], row: &[u8], operator: &Operator) -> Result<User, RuleError> {
         let mut user = User::new(name, false);
-        let ops: Vec<&[u8]> = row.split(|&b| b == b' ').collect();
-        for op in merged(&ops).map_err(|_| RuleError::Syntax)? {
-            if op == OPERATOR {
-                user.trust(operator);
+        let words: Vec<&[u8]> = row.split(|&b| b == b' ').collect();
+        for rule in merged(&words).map_err(|_| RuleError::Syntax)? {
+            if rule == CONFIGURED_PASSWORD_RULE {
+                user.use_configured_password(operator);
             } else {
-                user.apply(&op, false)?;
+                user.apply(&rule, false)?;
             }
         }
-        user.settle();
+        user.update_unrestricted();
         Ok(user)
     }
 
-    /// Applies one rule of ACL SETUSER. `all_channels`: what a new selector may do with channels.
+    /// Applies one ACL SETUSER rule. `all_channels` is the default for new selectors.
     ///
     /// # Errors
-    /// The rule makes no sense; nothing was changed.
-    pub fn set(&mut self, op: &[u8], all_channels: bool) -> Result<(), RuleError> {
-        self.apply(op, all_channels)?;
-        self.settle();
+    /// Fails if the rule is invalid, and leaves the user unchanged.
+    pub fn set(&mut self, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
+        self.apply(rule, all_channels)?;
+        self.update_unrestricted();
         Ok(())
     }
 
-    fn apply(&mut self, op: &[u8], all_channels: bool) -> Result<(), RuleError> {
-        match op {
+    fn apply(&mut self, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
+        match rule {
             [] => {}
-            _ if is(op, "on") => self.enabled = true,
-            _ if is(op, "off") => self.enabled = false,
-            _ if is(op, "skip-sanitize-payload") => self.skip_sanitize = true,
-            _ if is(op, "sanitize-payload") => self.skip_sanitize = false,
-            _ if is(op, "durability=sync") => self.durability = Some(Durability::Sync),
-            _ if is(op, "durability=async") => self.durability = Some(Durability::Async),
-            _ if is(op, "durability=default") => self.durability = None,
-            _ if is(op, "nopass") => {
-                self.forget_passwords();
+            _ if is(rule, "on") => self.enabled = true,
+            _ if is(rule, "off") => self.enabled = false,
+            _ if is(rule, "skip-sanitize-payload") => self.skip_sanitize = true,
+            _ if is(rule, "sanitize-payload") => self.skip_sanitize = false,
+            _ if is(rule, "durability=sync") => self.durability = Some(Durability::Sync),
+            _ if is(rule, "durability=async") => self.durability = Some(Durability::Async),
+            _ if is(rule, "durability=default") => self.durability = None,
+            _ if is(rule, "nopass") => {
+                self.clear_passwords();
                 self.no_password = true;
             }
-            _ if is(op, "resetpass") => self.forget_passwords(),
+            _ if is(rule, "resetpass") => self.clear_passwords(),
             [b'>', password @ ..] => self.add_password(hash(password)),
-            [b'#', given @ ..] => self.add_password(checked(given)?),
+            [b'#', given @ ..] => self.add_password(parse_hash(given)?),
             [b'<', password @ ..] => self.remove_password(&hash(password))?,
-            [b'!', given @ ..] => self.remove_password(&checked(given)?)?,
+            [b'!', given @ ..] => self.remove_password(&parse_hash(given)?)?,
             [b'(', rules @ .., b')'] => {
                 self.selectors.push(Selector::parse(rules, all_channels)?);
             }
-            _ if is(op, "clearselectors") => self.selectors.truncate(1),
-            _ if is(op, "reset") => {
+            _ if is(rule, "clearselectors") => self.selectors.truncate(1),
+            _ if is(rule, "reset") => {
                 *self = User {
                     name: self.name.clone(),
                     ..User::new(b"", all_channels)
                 };
             }
-            _ => self.selectors[0].set(op)?,
+            _ => self.selectors[0].set(rule)?,
         }
         Ok(())
     }
 
-    fn forget_passwords(&mut self) {
+    fn clear_passwords(&mut self) {
         self.operator = None;
         self.no_password = false;
         self.passwords.clear();
@@ -179,28 +180,28 @@ impl User {
     fn remove_password(&mut self, hash: &str) -> Result<(), RuleError> {
         let at = self.passwords.iter().position(|known| known == hash);
         self.passwords.remove(at.ok_or(RuleError::NoSuchPassword)?);
-        if self.is_operators(hash) {
+        if self.is_configured_password(hash) {
             self.operator = None;
         }
         Ok(())
     }
 
-    fn is_operators(&self, hash: &str) -> bool {
+    fn is_configured_password(&self, hash: &str) -> bool {
         let operator = self.operator.as_ref();
         operator.is_some_and(|o| o.0.as_deref() == Some(hash))
     }
 
-    /// Whether somebody with this password may log in as this user, in time that does not depend on the password.
+    /// Whether `password` authenticates this user. The hashes are compared in constant time.
     pub fn admits(&self, password: &[u8]) -> bool {
         let given = hash(password);
-        let mut same = subtle::Choice::from(0);
+        let mut matches = subtle::Choice::from(0);
         for known in &self.passwords {
-            same |= known.as_bytes().ct_eq(given.as_bytes());
+            matches |= known.as_bytes().ct_eq(given.as_bytes());
         }
-        self.enabled && (self.no_password || bool::from(same))
+        self.enabled && (self.no_password || bool::from(matches))
     }
 
-    /// Its flags, in Redis's order.
+    /// The user's flags, in Redis's order.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.enabled { "on" } else { "off" }];
         if self.no_password {
@@ -218,21 +219,22 @@ impl User {
         flags
     }
 
-    /// Its rules as ACL LIST shows them.
+    /// The user's rules as ACL LIST shows them.
     pub fn describe(&self) -> Vec<u8> {
         self.rules(false)
     }
 
-    /// Its rules as they are stored.
+    /// The user's rules as a row for the `Users` table.
     ///
     /// # Errors
-    /// They are longer than a user's may be, or do not say what they mean once they are written down (a pattern that
-    /// ends in a parenthesis, within a selector).
+    /// Fails if the rules are too long or would not parse back to the same user, as happens when a
+    /// pattern inside a selector ends in a parenthesis.
     pub fn row(&self) -> Result<Vec<u8>, RuleError> {
         let row = self.rules(true);
         if row.len() > USER_RULES_LEN_MAX {
             return Err(RuleError::TooLong);
         }
+
         let operator = self.operator.clone().unwrap_or_default();
         match User::parse(&self.name, &row, &operator) {
             Ok(read) if read == *self => Ok(row),
@@ -246,22 +248,25 @@ impl User {
             text.extend_from_slice(part);
             text.push(b' ');
         };
+
         let operator = stored && self.operator.is_some();
         for flag in self.flags() {
-            // Whether none is needed is then for each node's configuration to say.
+            // Each node's configuration then decides whether a password is required.
             if flag == "nopass" && operator {
-                add(OPERATOR);
+                add(CONFIGURED_PASSWORD_RULE);
             } else {
                 add(flag.as_bytes());
             }
         }
+
         for password in &self.passwords {
-            if stored && self.is_operators(password) {
-                add(OPERATOR);
+            if stored && self.is_configured_password(password) {
+                add(CONFIGURED_PASSWORD_RULE);
             } else {
                 add(format!("#{password}").as_bytes());
             }
         }
+
         for (i, selector) in self.selectors.iter().enumerate() {
             let rules = selector.describe(stored);
             if i == 0 {
@@ -276,7 +281,7 @@ impl User {
     }
 }
 
-fn checked(hash: &[u8]) -> Result<String, RuleError> {
+fn parse_hash(hash: &[u8]) -> Result<String, RuleError> {
     let digit = |b: &u8| b.is_ascii_digit() || (b'a'..=b'f').contains(b);
     match std::str::from_utf8(hash) {
         Ok(text) if text.len() == 64 && hash.iter().all(digit) => Ok(text.into()),

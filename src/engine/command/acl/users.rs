@@ -11,7 +11,7 @@ use super::user::{Operator, User};
 
 /// A user and the row that it was read from; `default` may have none.
 #[derive(Debug, Clone)]
-struct Known {
+struct CachedUser {
     row: Option<Bytes>,
     user: Arc<User>,
 }
@@ -21,7 +21,7 @@ struct Known {
 pub struct Users {
     version: u64,
     operator: Operator,
-    by_name: Arc<BTreeMap<Bytes, Known>>,
+    by_name: Arc<BTreeMap<Bytes, CachedUser>>,
 }
 
 impl Default for Users {
@@ -31,7 +31,7 @@ impl Default for Users {
 }
 
 impl Users {
-    /// `default` alone, with the password that the node's configuration has.
+    /// Creates only the `default` user, with the configured password.
     pub fn new(operator: Operator) -> Users {
         let mut users = Users {
             version: 0,
@@ -42,65 +42,66 @@ impl Users {
         users
     }
 
-    /// The version of the table that they are derived from.
+    /// The version of the table from which the users were loaded.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Derives them from the table as it is now.
+    /// Reloads the users from the table, reusing those whose rows are unchanged.
     pub fn read(&mut self, system: &System) {
         let mut by_name = BTreeMap::new();
         for (name, row) in system.iter(Table::Users) {
-            let known = match self.by_name.get(name) {
-                Some(known) if known.row.as_ref() == Some(row) => known.clone(),
-                _ => Known {
+            let cached = match self.by_name.get(name) {
+                Some(cached) if cached.row.as_ref() == Some(row) => cached.clone(),
+                _ => CachedUser {
                     row: Some(row.clone()),
                     user: Arc::new(self.parse(name, row)),
                 },
             };
-            by_name.insert(Bytes::copy_from_slice(name), known);
+            by_name.insert(Bytes::copy_from_slice(name), cached);
         }
+
         let default = Bytes::from_static(b"default");
         let unchanged = self.by_name.get(&default).filter(|k| k.row.is_none());
         by_name.entry(default).or_insert_with(|| match unchanged {
-            Some(known) => known.clone(),
-            None => Known {
+            Some(cached) => cached.clone(),
+            None => CachedUser {
                 row: None,
                 user: Arc::new(User::default_user(&self.operator)),
             },
         });
+
         self.by_name = Arc::new(by_name);
         self.version = system.version(Table::Users);
     }
 
     fn parse(&self, name: &[u8], row: &[u8]) -> User {
-        User::parse(name, row, &self.operator).unwrap_or_else(|why| {
+        User::parse(name, row, &self.operator).unwrap_or_else(|error| {
             tracing::error!(
                 user = %String::from_utf8_lossy(name),
                 "cannot parse an ACL user's rules; denying it all commands: {}",
-                why.text()
+                error.text()
             );
             User::new(name, false)
         })
     }
 
-    /// A user by its name.
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
-        self.by_name.get(name).map(|known| &known.user)
+        self.by_name.get(name).map(|cached| &cached.user)
     }
 
-    /// Whether who says nothing about itself is `default` and needs no password.
+    /// Whether a new connection is authenticated as `default` without a password.
     pub fn open(&self) -> bool {
         self.get(b"default")
             .is_some_and(|u| u.enabled && u.no_password)
     }
 
-    /// All of them, in the order of their names.
+    /// Iterates over the users in name order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
-        self.by_name.values().map(|known| &known.user)
+        self.by_name.values().map(|cached| &cached.user)
     }
 
-    /// The user of that name and password, if it may log in.
+    /// Returns the user if the name and password authenticate it.
     pub fn login(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
         self.get(name).filter(|user| user.admits(password))
     }

@@ -27,8 +27,12 @@ enum Op {
 /// Bytes that ONE combines at a time, so that it needs no second buffer of the result's size.
 const BLOCK_LEN: usize = 4096;
 
-/// BITOP operation destination key [key ...]: replies the result's length in bytes.
-pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+/// BITOP operation destination key [key ...]. Replies with the result's length in bytes.
+pub(crate) fn bitop(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let target = args[2];
     let keys = &args[3..];
     let ops = [
@@ -45,6 +49,7 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         .into_iter()
         .find(|(word, _)| is(args[1], word))
         .ok_or(CommandError::SYNTAX)?;
+
     if op == Op::Not && keys.len() != 1 {
         return Err(CommandError::BITOP_NOT_ONE_KEY);
     }
@@ -53,15 +58,18 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             "ERR BITOP {name} must be called with at least two source keys."
         )));
     }
+
     if matches!(op, Op::Diff | Op::Diff1 | Op::AndOr | Op::One) {
         // Older replicas do not know these operations.
         ctx.propagate_changes();
     }
+
     for key in keys {
         if !pontoon_common::memory::fits_scratch(ctx.string(key)?.map_or(0, Str::len)) {
             return Err(CommandError::NO_MEMORY);
         }
     }
+
     let result = combine(ctx, op, keys);
     if !result.is_empty() {
         ctx.lookup_write(target);
@@ -74,11 +82,12 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         })?;
         ctx.notify(notify::GENERIC, "del", target);
     }
+
     out.len_int(result.len());
     Ok(())
 }
 
-/// Keys that were looked at, combined; shorter ones count as filled with zeros, absent ones as empty.
+/// Combines keys that were already looked up. Short and missing values are padded with zeros.
 fn combine(ctx: &Ctx<'_>, op: Op, keys: Args<'_>) -> Vec<u8> {
     let string = |key: &&[u8]| ctx.peek_key(ctx.db, key)?.string();
     let strings: Vec<_> = keys.iter().map(string).collect();
@@ -86,6 +95,7 @@ fn combine(ctx: &Ctx<'_>, op: Op, keys: Args<'_>) -> Vec<u8> {
         .iter()
         .map(|s| s.as_deref().unwrap_or(b""))
         .collect();
+
     let len = sources.iter().map(|s| s.len()).max().unwrap_or(0);
     let first = sources[0];
     let others = &sources[1..];
@@ -165,6 +175,7 @@ mod tests {
             s.run(&format!("bitop {request}"));
             assert_eq!(s.run("get d"), format!("\"{result}\""), "{request}");
         }
+
         assert_eq!(
             s.run("bitop diff1 d a"),
             "-ERR BITOP DIFF1 must be called with at least two source keys."

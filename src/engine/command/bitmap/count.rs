@@ -14,11 +14,12 @@ pub fn bitcount(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    // An absent key is told before a wrong range.
+    // As in Redis, a missing key returns 0 even if the range is invalid.
     let Some(string) = ctx.string(args[1])? else {
         out.int(0);
         return Ok(());
     };
+
     let bytes = string.as_bytes();
     let range = match args.len() {
         2 => Some(0..bytes.len() * 8),
@@ -33,6 +34,7 @@ pub fn bitcount(
         }
         _ => return Err(CommandError::SYNTAX),
     };
+
     out.int(range.map_or(0, |range| count(&bytes, range)) as i64);
     Ok(())
 }
@@ -52,32 +54,34 @@ pub fn bitpos(
         out.int(if bit { -1 } else { 0 });
         return Ok(());
     };
+
     let bytes = string.as_bytes();
-    // What stands in the unit's place is judged before the end.
+    // As in Redis, the unit is validated before the end index.
     let unit = args.get(5);
     let (start, end) = match args.len() {
         3 => (0, None),
         4 => (int(args[3])?, None),
         5 | 6 => {
             let start = int(args[3])?;
-            counts_bits(unit)?;
+            is_bit_unit(unit)?;
             (start, Some(int(args[4])?))
         }
         _ => return Err(CommandError::SYNTAX),
     };
+
     let range = bit_range(start, end, unit, bytes.len())?;
     let found = match &range {
         None => None,
         Some(range) => find(&bytes, range.clone(), bit)
-            // Without an end the string counts as followed by zeros.
+            // Without an end index, the string is treated as padded with zeros.
             .or((!bit && end.is_none()).then_some(range.end)),
     };
     out.int(found.map_or(-1, |at| at as i64));
     Ok(())
 }
 
-/// Whether a range is in bits, by the argument behind it.
-fn counts_bits(unit: Option<&&[u8]>) -> Result<bool, CommandError> {
+/// Whether the optional unit argument is BIT rather than BYTE.
+fn is_bit_unit(unit: Option<&&[u8]>) -> Result<bool, CommandError> {
     match unit {
         None => Ok(false),
         Some(unit) if is(unit, "BIT") => Ok(true),
@@ -86,7 +90,8 @@ fn counts_bits(unit: Option<&&[u8]>) -> Result<bool, CommandError> {
     }
 }
 
-/// A range of a string as bits; `None` where it is empty. No `end`: to the string's end.
+/// Converts range arguments to bit offsets, or `None` if the range is empty. `end` defaults to the
+/// end of the string.
 fn bit_range(
     start: i64,
     end: Option<i64>,
@@ -94,14 +99,15 @@ fn bit_range(
     len: usize,
 ) -> Result<Option<Range<usize>>, CommandError> {
     let end = end.unwrap_or(-1);
-    Ok(if counts_bits(unit)? {
+    Ok(if is_bit_unit(unit)? {
         byte_range(start, end, len * 8)
     } else {
         byte_range(start, end, len).map(|range| range.start * 8..range.end * 8)
     })
 }
 
-/// The bits of a range: its whole bytes, and those at its edges with other bits cleared.
+/// Splits a bit range into its masked first byte, the whole bytes between, and its masked last
+/// byte.
 fn split(bytes: &[u8], range: Range<usize>) -> (u8, &[u8], u8) {
     let first = range.start / 8;
     let last = (range.end - 1) / 8;
@@ -118,7 +124,7 @@ fn split(bytes: &[u8], range: Range<usize>) -> (u8, &[u8], u8) {
     }
 }
 
-/// How many bits of a range that is not empty are set.
+/// Counts the set bits in a range.
 fn count(bytes: &[u8], range: Range<usize>) -> u64 {
     if range.is_empty() {
         return 0;
@@ -133,38 +139,43 @@ fn count(bytes: &[u8], range: Range<usize>) -> u64 {
     whole + u64::from(rest + head.count_ones() + tail.count_ones())
 }
 
-/// The first bit of a range that is not empty with this value.
+/// Finds the first bit equal to `bit` in a non-empty range.
 fn find(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     let first = range.start / 8;
     let last = (range.end - 1) / 8;
-    // Seen so that the bit looked for is a one.
-    let seen = |byte: u8| if bit { byte } else { !byte };
-    let none = if bit { 0 } else { u64::MAX };
-    let edge = |at: usize| {
-        let at_first = if at == first {
+    // When searching for a 0, invert the bytes and search for a 1.
+    let normalize = |byte: u8| if bit { byte } else { !byte };
+    let no_match = if bit { 0 } else { u64::MAX };
+
+    let search_byte = |at: usize| {
+        let head_mask = if at == first {
             0xff >> (range.start % 8)
         } else {
             0xff
         };
-        let at_last = if at == last {
+        let tail_mask = if at == last {
             0xffu8 << (7 - (range.end - 1) % 8)
         } else {
             0xff
         };
-        let byte = seen(bytes[at]) & at_first & at_last;
+        let byte = normalize(bytes[at]) & head_mask & tail_mask;
         (byte != 0).then(|| at * 8 + byte.leading_zeros() as usize)
     };
+
     let middle = || {
         let inner = bytes.get(first + 1..last)?;
-        // Whole words first: what is looked for may be far away.
+        // Skip whole words first, because the match may be far away.
         let words = inner
             .chunks_exact(8)
-            .take_while(|w| word(w) == none)
+            .take_while(|w| word(w) == no_match)
             .count();
-        let at = inner[words * 8..].iter().position(|&b| seen(b) != 0)?;
-        edge(first + 1 + words * 8 + at)
+        let at = inner[words * 8..].iter().position(|&b| normalize(b) != 0)?;
+        search_byte(first + 1 + words * 8 + at)
     };
-    edge(first).or_else(middle).or_else(|| edge(last))
+
+    search_byte(first)
+        .or_else(middle)
+        .or_else(|| search_byte(last))
 }
 
 fn word(bytes: &[u8]) -> u64 {

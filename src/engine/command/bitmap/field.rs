@@ -14,11 +14,11 @@ use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::bit::field_offset;
 
-/// Changed bytes that lie no further apart are written as one range: each range costs a row of the store, which
-/// is much longer, and there may be a hundred thousand operations.
+/// Changed bytes at most this far apart are written as one range. Each range rewrites a much larger
+/// row in the store, and one command can have very many operations.
 const GAP_MAX: usize = 1024;
 
-/// What happens to a value that its field cannot hold.
+/// The handling of a value that does not fit in its field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overflow {
     /// The bits that do not fit are lost.
@@ -43,19 +43,19 @@ struct Op {
     overflow: Overflow,
 }
 
-/// Where an integer is, and how it is to be read.
+/// The position and type of an integer within a string.
 #[derive(Debug, Clone, Copy)]
 struct Field {
     signed: bool,
-    /// 1 to 64, unsigned to 63.
+    /// 1 to 64 if signed, 1 to 63 if unsigned.
     bits: u32,
-    /// In bits from the string's start.
+    /// The bit offset from the start of the string.
     offset: u64,
 }
 
 /// BITFIELD key [GET type offset | SET type offset value | INCRBY type offset increment
 /// | OVERFLOW WRAP | SAT | FAIL] ...
-pub fn bitfield(
+pub(crate) fn bitfield(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -69,7 +69,7 @@ pub fn bitfield(
 }
 
 /// BITFIELD_RO key [GET type offset ...]
-pub fn bitfield_ro(
+pub(crate) fn bitfield_ro(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -86,7 +86,7 @@ fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, CommandError> {
     let mut overflow = Overflow::Wrap;
     let mut cursor = Cursor::from(args, 2);
     while !cursor.is_empty() {
-        // A word without enough behind it is a syntax error, whatever the rest is.
+        // A subcommand with too few arguments is a syntax error, even if they are invalid as well.
         let left = cursor.left() - 1;
         let action = if left >= 2 && cursor.keyword("GET") {
             Action::Get
@@ -95,12 +95,13 @@ fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, CommandError> {
         } else if left >= 3 && cursor.keyword("INCRBY") {
             Action::Add(0)
         } else if left >= 1 && cursor.keyword("OVERFLOW") {
-            overflow = overflow_type(&mut cursor)?;
+            overflow = parse_overflow(&mut cursor)?;
             continue;
         } else {
             return Err(CommandError::SYNTAX);
         };
-        let (signed, bits) = field_type(cursor.next()?)?;
+
+        let (signed, bits) = parse_field_type(cursor.next()?)?;
         let field = Field {
             signed,
             bits,
@@ -111,6 +112,7 @@ fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, CommandError> {
             Action::Set(_) => Action::Set(int(cursor.next()?)?),
             Action::Add(_) => Action::Add(int(cursor.next()?)?),
         };
+
         ops.push(Op {
             action,
             field,
@@ -120,7 +122,7 @@ fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, CommandError> {
     Ok(ops)
 }
 
-fn overflow_type(cursor: &mut Cursor<'_>) -> Result<Overflow, CommandError> {
+fn parse_overflow(cursor: &mut Cursor<'_>) -> Result<Overflow, CommandError> {
     let types = [
         ("WRAP", Overflow::Wrap),
         ("SAT", Overflow::Saturate),
@@ -132,8 +134,8 @@ fn overflow_type(cursor: &mut Cursor<'_>) -> Result<Overflow, CommandError> {
         .ok_or(CommandError::BITFIELD_OVERFLOW_TYPE)
 }
 
-/// A type such as `i16` or `u8`: whether it is signed, and its bits.
-fn field_type(arg: &[u8]) -> Result<(bool, u32), CommandError> {
+/// Parses a type such as `i16` or `u8` into its signedness and width.
+fn parse_field_type(arg: &[u8]) -> Result<(bool, u32), CommandError> {
     let (signed, bits) = match arg {
         [b'i', bits @ ..] => (true, bits),
         [b'u', bits @ ..] => (false, bits),
@@ -161,7 +163,7 @@ fn read(
     Ok(())
 }
 
-/// Runs operations of which some write; `end` is the byte behind the last one that any may write.
+/// Runs operations that include a write. `end` is the string length that the writes require.
 fn write(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -172,25 +174,28 @@ fn write(
     let string = bytes_of(ctx.find_write(key))?;
     let old = string.as_deref().unwrap_or(b"");
     let grows = old.len() < end;
+
     let mut changed = false;
-    // By their places; each operation sees what those before it wrote.
+    // The changed bytes by offset, so that each operation sees the earlier writes.
     let mut written = BTreeMap::<usize, u8>::new();
     out.array(ops.len());
     for op in ops {
         let byte = |at: usize| written.get(&at).or_else(|| old.get(at)).copied();
         let word = op.field.load(byte);
-        let was = op.field.value(word);
-        let Some((reply, now)) = op.outcome(was) else {
+        let old_value = op.field.value(word);
+        let Some((reply, new_value)) = op.evaluate(old_value) else {
             out.null();
             continue;
         };
+
         out.int(reply as i64);
-        if now != was {
-            let (first, bytes, len) = op.field.store(word, now);
+        if new_value != old_value {
+            let (first, bytes, len) = op.field.store(word, new_value);
             written.extend((first..).zip(bytes).take(len));
         }
-        changed |= op.writes() && (grows || now != was);
+        changed |= op.writes() && (grows || new_value != old_value);
     }
+
     let mut ranges: Vec<(usize, Vec<u8>)> = Vec::new();
     for (at, byte) in written {
         match ranges.last_mut() {
@@ -205,11 +210,13 @@ fn write(
     for (first, bytes) in &ranges {
         ctx.set_range(key, *first, bytes)?;
     }
-    // The string is made long enough for every field, also where zeros or nothing were written.
+
+    // Extend the string to cover every written field, even if its value did not change.
     let string = bytes_of(ctx.peek_key(ctx.db, key))?;
     if string.map_or(0, |string| string.len()) < end {
         ctx.set_range(key, end - 1, &[0])?;
     }
+
     if changed {
         ctx.notify(notify::STRING, "setbit", key);
     }
@@ -221,26 +228,27 @@ impl Op {
         !matches!(self.action, Action::Get)
     }
 
-    /// What to reply and what the field holds then, given what it holds; `None` where the value
-    /// does not fit and must not be made to.
-    fn outcome(&self, was: i128) -> Option<(i128, i128)> {
+    /// Returns the reply and the field's new value, or `None` on an overflow under OVERFLOW FAIL.
+    fn evaluate(&self, old_value: i128) -> Option<(i128, i128)> {
         let wanted = match self.action {
-            Action::Get => return Some((was, was)),
+            Action::Get => return Some((old_value, old_value)),
             // As in Redis: a negative value for an unsigned field counts as a huge one.
             Action::Set(value) if !self.field.signed => i128::from(value as u64),
             Action::Set(value) => i128::from(value),
-            Action::Add(by) => was + i128::from(by),
+            Action::Add(by) => old_value + i128::from(by),
         };
+
         let (min, max) = self.field.bounds();
-        let now = match self.overflow {
+        let new_value = match self.overflow {
             _ if (min..=max).contains(&wanted) => wanted,
             Overflow::Wrap => self.field.value_of_bits(wanted as u128),
             Overflow::Saturate => wanted.clamp(min, max),
             Overflow::Fail => return None,
         };
+
         Some(match self.action {
-            Action::Set(_) => (was, now),
-            _ => (now, now),
+            Action::Set(_) => (old_value, new_value),
+            _ => (new_value, new_value),
         })
     }
 }
@@ -251,12 +259,12 @@ impl Field {
         (self.offset >> 3) as usize
     }
 
-    /// The byte behind the last one that does.
+    /// The index after the field's last byte.
     fn end(&self) -> usize {
         ((self.offset + u64::from(self.bits)).div_ceil(8)) as usize
     }
 
-    /// The bits behind the field in its last byte.
+    /// The number of bits that follow the field in its last byte.
     fn shift(&self) -> u32 {
         (self.end() as u64 * 8 - self.offset) as u32 - self.bits
     }
@@ -273,17 +281,17 @@ impl Field {
         }
     }
 
-    /// The bytes that hold the field as one number, those beyond the end being zero.
+    /// Loads the bytes that contain the field as a big-endian word. Missing bytes are zero.
     fn load(&self, byte: impl Fn(usize) -> Option<u8>) -> u128 {
         (self.first()..self.end()).fold(0, |word, at| word << 8 | u128::from(byte(at).unwrap_or(0)))
     }
 
-    /// The field's value in that number.
+    /// Extracts the field's value from a word returned by `load`.
     fn value(&self, word: u128) -> i128 {
         self.value_of_bits(word >> self.shift())
     }
 
-    /// The value that the lowest bits of a number mean here.
+    /// Truncates `bits` to the field's width, and sign-extends it if the field is signed.
     fn value_of_bits(&self, bits: u128) -> i128 {
         let value = (bits & self.mask()) as i128;
         let negative = self.signed && value >> (self.bits - 1) != 0;
@@ -294,7 +302,7 @@ impl Field {
         }
     }
 
-    /// That number's bytes with another value in the field: where they go, and how many they are.
+    /// Replaces the field in `word`. Returns the byte offset, the new bytes and their count.
     fn store(&self, word: u128, value: i128) -> (usize, [u8; 9], usize) {
         let bits = (value as u128 & self.mask()) << self.shift();
         let word = word & !(self.mask() << self.shift()) | bits;

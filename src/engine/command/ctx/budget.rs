@@ -14,11 +14,11 @@ use pontoon_keyspace::mutation::Mutation;
 use super::Ctx;
 use crate::command::CommandError;
 
-/// The length of what a mutation carries, where that can be long.
+/// The total length of a mutation's variable-size fields, for the kinds that add data.
 #[inline]
-fn payload_len(m: &Mutation<'_>) -> usize {
+fn payload_len(mutation: &Mutation<'_>) -> usize {
     use Mutation::*;
-    match *m {
+    match *mutation {
         StrSet { key, value, .. }
         | ListPush { key, value, .. }
         | ListSet { key, value, .. }
@@ -37,35 +37,37 @@ fn payload_len(m: &Mutation<'_>) -> usize {
 }
 
 impl Ctx<'_> {
-    /// Fails if applying `m` would take more memory than is free.
+    /// Fails if applying `mutation` would take more memory than is free.
     #[inline]
-    pub(super) fn afford(&mut self, m: &Mutation<'_>) -> Result<(), CommandError> {
+    pub(super) fn check_budget(&mut self, mutation: &Mutation<'_>) -> Result<(), CommandError> {
         let Some(check_at) = self.turn.mutations.check_at else {
             return Ok(());
         };
-        let held = self.turn.bytes();
-        let cost = self.cost_of(m);
-        if held.saturating_add(cost) > check_at {
-            self.ask_budget(m, held, cost)
+
+        let batch_bytes = self.turn.bytes();
+        let cost = self.cost_of(mutation);
+        if batch_bytes.saturating_add(cost) > check_at {
+            self.reserve_memory(mutation, batch_bytes, cost)
         } else {
             Ok(())
         }
     }
 
-    /// Roughly the bytes that `m` allocates: in the keyspace, the log entry and the store's rows.
+    /// Roughly the bytes that `mutation` allocates: in the keyspace, the log entry and the store's
+    /// rows.
     #[inline]
-    fn cost_of(&self, m: &Mutation<'_>) -> usize {
-        let len = payload_len(m);
+    fn cost_of(&self, mutation: &Mutation<'_>) -> usize {
+        let len = payload_len(mutation);
         let size = |db, key| self.ks.entry(db, key).map_or(0, Entry::bytes) as usize;
-        match *m {
+        match *mutation {
             // The rows of a large string share its bytes.
             Mutation::StrSet { .. } => 2 * len,
             Mutation::StrRange {
                 db, key, offset, ..
             } => {
                 let end = (offset as usize).saturating_add(len);
-                let moves = end >= STEP && end > size(db, key);
-                (3 * len).saturating_add(if moves { end } else { 0 })
+                let reallocates = end >= STEP && end > size(db, key);
+                (3 * len).saturating_add(if reallocates { end } else { 0 })
             }
             Mutation::Copy { db, key, .. } => 3 * len + 2 * size(db, key),
             _ => 3 * len,
@@ -73,32 +75,38 @@ impl Ctx<'_> {
     }
 
     #[cold]
-    fn ask_budget(
+    fn reserve_memory(
         &mut self,
-        m: &Mutation<'_>,
-        held: usize,
+        mutation: &Mutation<'_>,
+        batch_bytes: usize,
         cost: usize,
     ) -> Result<(), CommandError> {
-        // With a fixed distance, every check in a loop of writes and removals could meet a removal.
-        let next_check = Some(held + self.rng.random_range(STEP * 7 / 8..=STEP));
+        // With a fixed interval, a loop of writes and deletions could hit every check on a
+        // deletion.
+        let next_check = Some(batch_bytes + self.rng.random_range(STEP * 7 / 8..=STEP));
 
-        // Deleting a key and expiry always run. Other removals ask under `memory::Freeing`.
-        let frees = self.expires || matches!(m, Mutation::Del { .. } | Mutation::FlushDb { .. });
+        // Key deletion and expiry are always allowed. Other removals are exempted by
+        // `memory::Freeing`.
+        let frees =
+            self.expires || matches!(mutation, Mutation::Del { .. } | Mutation::FlushDb { .. });
         if frees {
-            // A small write that follows is not refused for what the deletions took.
+            // Move the threshold, so that a later small write is not charged for the deletions.
             self.turn.mutations.check_at = next_check;
             return Ok(());
         }
+
         let log = &mut self.turn.mutations;
-        let room = payload_len(m) + STEP;
-        // A buffer that grows is copied, one at a time.
-        let copied = log.copied_by(room).max(self.turn.effects.weight());
-        // A mutation that is smaller than a step got here because many like it came before.
+        let needed = payload_len(mutation) + STEP;
+        // Growing a buffer copies it, but only one buffer grows at a time.
+        let copied = log.copied_by(needed).max(self.turn.effects.weight());
+        // A small mutation reaches this check only after many others, so request memory for a whole
+        // step of them.
         if !memory::draw(cost.max(3 * STEP)) && !memory::fits(cost.saturating_add(copied + STEP)) {
             return Err(CommandError::NO_MEMORY);
         }
-        if log.copied_by(room) > 0 || log.is_empty() {
-            log.reserve(room + STEP);
+
+        if log.copied_by(needed) > 0 || log.is_empty() {
+            log.reserve(needed + STEP);
         }
         log.check_at = next_check;
         Ok(())

@@ -14,18 +14,18 @@ use crate::command::hash::LiveHash;
 use crate::command::settings::notify;
 
 impl Ctx<'_> {
-    /// Fields that expire up to this time are gone for this command. It is 0 during an import and
-    /// for the commands of a replication source.
+    /// The command treats fields that expire up to this time as missing. It is 0 during an import
+    /// and for the commands of a replication source.
     pub fn expired_until(&self) -> u64 {
         if self.is_past(self.now) { self.now } else { 0 }
     }
 
     /// The hash of a key without its expired fields, for reading.
     pub fn live_hash(&mut self, key: &[u8]) -> Result<Option<LiveHash<'_>>, CommandError> {
-        let Some(place) = self.look_and_count(key) else {
+        let Some(position) = self.locate_for_read(key) else {
             return Ok(None);
         };
-        let entry = self.ks.unpack(self.db, place);
+        let entry = self.ks.unpack(self.db, position);
         let hash = as_hash(&entry.value).ok_or(CommandError::WRONG_TYPE)?;
         let until = if self.has_expired_fields(hash) {
             self.now
@@ -42,11 +42,12 @@ impl Ctx<'_> {
         key: &[u8],
         fields: impl IntoIterator<Item = &'f [u8]>,
     ) -> Result<bool, CommandError> {
-        let Some(place) = self.look(key) else {
+        let Some(position) = self.locate(key) else {
             return Ok(false);
         };
-        let entry = self.ks.unpack(self.db, place);
+        let entry = self.ks.unpack(self.db, position);
         let hash = as_hash(&entry.value).ok_or(CommandError::WRONG_TYPE)?;
+
         if self.has_expired_fields(hash) {
             let is_due = |field: &&[u8]| hash.expiry(field).is_some_and(|at| self.is_past(at));
             let mut due: Vec<_> = fields.into_iter().filter(is_due).map(Box::from).collect();
@@ -74,7 +75,7 @@ impl Ctx<'_> {
     }
 
     /// Deletes up to `max` expired fields of a hash, or the key if all have expired. Returns the
-    /// number of fields that went.
+    /// number of deleted fields.
     pub(crate) fn expire_due_fields(&mut self, db: u32, key: &[u8], max: usize) -> usize {
         let hash = self.stored_hash(db, key);
         let Some(hash) = hash.filter(|hash| self.has_expired_fields(hash)) else {
@@ -94,12 +95,14 @@ impl Ctx<'_> {
             .stored_hash(db, key)
             .filter(|_| !self.watches.is_empty());
         let latest = watched.and_then(|hash| fields.iter().filter_map(|f| hash.expiry(f)).max());
+
         self.expires = true;
         fields.retain(|field| self.apply(Mutation::HashDel { db, key, field }).is_ok());
         self.expires = false;
         if fields.is_empty() {
             return 0;
         }
+
         if let Some(latest) = latest {
             self.watches.fields_expired(db, key, latest);
         }
@@ -115,12 +118,13 @@ impl Ctx<'_> {
     /// Deletes a hash whose `len` fields have all expired. Returns how many it deleted.
     fn expire_hash(&mut self, db: u32, key: &[u8], len: usize) -> usize {
         self.expires = true;
-        let gone = self.apply(Mutation::Del { db, key }).is_ok();
+        let deleted = self.apply(Mutation::Del { db, key }).is_ok();
         self.expires = false;
-        if !gone {
+        if !deleted {
             return 0;
         }
-        // What is written there next is a new key.
+
+        // A later write to this key must raise a `new` notification.
         self.deleted = None;
         if self.record.on {
             // UNLINK, because the hash can be of any size.

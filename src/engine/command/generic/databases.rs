@@ -18,7 +18,7 @@ pub(super) fn dbsize(
 }
 
 /// ASYNC and SYNC are the same here: memory is always freed in the background.
-fn mode(args: Args<'_>) -> Result<(), CommandError> {
+fn check_flush_mode(args: Args<'_>) -> Result<(), CommandError> {
     match args {
         [_] => Ok(()),
         [_, word] if arg::is(word, "async") || arg::is(word, "sync") => Ok(()),
@@ -38,9 +38,9 @@ pub(super) fn flushdb(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    mode(args)?;
+    check_flush_mode(args)?;
     ctx.look_at_all();
-    // Also where nothing is flushed.
+    // As in Redis, client caches are invalidated even if the database is empty.
     ctx.tracking.touch_all();
     let db = ctx.db;
     flush(ctx, db)?;
@@ -53,7 +53,7 @@ pub(super) fn flushall(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    mode(args)?;
+    check_flush_mode(args)?;
     ctx.look_at_all();
     ctx.tracking.touch_all();
     for db in 0..ctx.ks.databases() {
@@ -68,20 +68,22 @@ pub(super) fn swapdb(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let number = |arg: &[u8], what| {
-        let number = pontoon_resp::number::parse_i64(arg).ok_or(CommandError::new(what))?;
-        i32::try_from(number).map_err(|_| CommandError::new(what))
+    let number = |arg: &[u8], message| {
+        let number = pontoon_resp::number::parse_i64(arg).ok_or(CommandError::new(message))?;
+        i32::try_from(number).map_err(|_| CommandError::new(message))
     };
     let a = number(args[1], "ERR invalid first DB index")?;
     let b = number(args[2], "ERR invalid second DB index")?;
-    let known = |n: i32| {
+
+    let check_index = |n: i32| {
         u32::try_from(n)
             .ok()
             .filter(|&n| n < ctx.ks.selectable())
             .ok_or(CommandError::DB_INDEX)
     };
-    let a = known(a)?;
-    let b = known(b)?;
+    let a = check_index(a)?;
+    let b = check_index(b)?;
+
     ctx.look_at_all();
     if a != b {
         ctx.apply(Mutation::SwapDb { a, b })?;

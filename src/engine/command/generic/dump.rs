@@ -23,7 +23,7 @@ const TTL: CommandError = CommandError::new("ERR Invalid TTL value, must be >= 0
 const IDLE_TIME: CommandError = CommandError::new("ERR Invalid IDLETIME value, must be >= 0");
 const FREQ: CommandError = CommandError::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
 
-/// A key's value for encoding.
+/// Borrows a value in the form that the RDB encoder takes.
 pub fn view(value: &Value) -> ValueRef<'_> {
     match value {
         Value::Str(string) => ValueRef::Str(string),
@@ -44,7 +44,7 @@ pub(super) fn dump(
     let limits = ctx.ks.limits;
     let until = ctx.expired_until();
     match ctx.lookup(args[1]) {
-        // The payload, and its copy in the reply.
+        // Memory is needed for both the payload and its copy in the reply.
         Some(entry) if !pontoon_common::memory::fits_scratch(2 * entry.bytes() as usize) => {
             return Err(CommandError::NO_MEMORY_FOR_REPLY);
         }
@@ -60,7 +60,7 @@ pub(super) fn dump(
     Ok(())
 }
 
-/// What RESTORE is told beside key, time and payload.
+/// The options of RESTORE.
 #[derive(Default)]
 struct Options {
     replace: bool,
@@ -72,17 +72,18 @@ struct Options {
 impl Options {
     fn parse(args: Args<'_>) -> Result<Options, CommandError> {
         let mut options = Options::default();
-        let mut words = Cursor::from(args, 4);
-        while !words.is_empty() {
-            if words.keyword("replace") {
+        let mut cursor = Cursor::from(args, 4);
+        while !cursor.is_empty() {
+            if cursor.keyword("replace") {
                 options.replace = true;
-            } else if words.keyword("absttl") {
+            } else if cursor.keyword("absttl") {
                 options.absolute = true;
-            } else if words.left() >= 2 && options.freq.is_none() && words.keyword("idletime") {
-                let seconds = words.int()?;
+            } else if cursor.left() >= 2 && options.freq.is_none() && cursor.keyword("idletime") {
+                let seconds = cursor.int()?;
                 options.idle_seconds = Some(u64::try_from(seconds).map_err(|_| IDLE_TIME)?);
-            } else if words.left() >= 2 && options.idle_seconds.is_none() && words.keyword("freq") {
-                options.freq = Some(u8::try_from(words.int()?).map_err(|_| FREQ)?);
+            } else if cursor.left() >= 2 && options.idle_seconds.is_none() && cursor.keyword("freq")
+            {
+                options.freq = Some(u8::try_from(cursor.int()?).map_err(|_| FREQ)?);
             } else {
                 return Err(CommandError::SYNTAX);
             }
@@ -91,7 +92,7 @@ impl Options {
     }
 }
 
-/// Notes how much a key was used before it came here, if the policy in force counts that.
+/// Sets a restored key's idle time or access frequency, whichever the eviction policy uses.
 pub fn used(
     (db, key): (u32, &[u8]),
     idle_seconds: Option<u64>,
@@ -122,22 +123,26 @@ pub(super) fn restore(
     if exists && !options.replace {
         return Err(BUSY_KEY);
     }
+
     let ttl = u64::try_from(arg::int(args[2])?).map_err(|_| TTL)?;
-    let (rdb_version, opened) = payload::open_any(args[3])
+    let (rdb_version, body) = payload::open_any(args[3])
         .filter(|(rdb_version, _)| payload::is_known(*rdb_version))
         .ok_or(WRONG_FOOTER)?;
-    // All are checked, whatever the setting says: it says what is counted.
-    let checked = ctx.settings.shown.get("sanitize-dump-payload");
+
+    // Every payload is validated. The setting only controls the INFO counter.
+    let sanitize = ctx.settings.shown.get("sanitize-dump-payload");
     let packed = |k: &u8| *k == kind::SET_INTSET || *k >= kind::STREAM;
-    if checked.is_some_and(|v| v != "no") && opened.first().is_some_and(packed) {
+    if sanitize.is_some_and(|v| v != "no") && body.first().is_some_and(packed) {
         ctx.stats.sanitized += 1;
     }
+
     let limits = ctx.ks.limits;
-    let value = match payload::read_opened(rdb_version, opened, &limits) {
+    let value = match payload::read_opened(rdb_version, body, &limits) {
         Ok(decoded) => decoded.value,
         Err(error) if rdb::budget::is_refusal(&error) => return Err(CommandError::NO_MEMORY),
         Err(_) => return Err(BAD_FORMAT),
     };
+
     let expire_at = match ttl {
         0 => 0,
         ttl if options.absolute => ttl,
@@ -151,9 +156,10 @@ pub(super) fn restore(
             _ => version::UNOWNED_PENDING,
         })?;
     }
+
     if exists {
         ctx.apply(Mutation::Del { db, key })?;
-        // To Redis the key that takes its place is new.
+        // Redis raises a `new` notification for the replacement.
         ctx.deleted = None;
     }
     if is_past {
@@ -163,14 +169,14 @@ pub(super) fn restore(
         out.ok();
         return Ok(());
     }
+
     build((db, key), &value, expire_at, &mut |m| ctx.apply(m))?;
-    let idle = options.idle_seconds;
-    let freq = options.freq;
-    used((db, key), idle, freq, ctx);
+    used((db, key), options.idle_seconds, options.freq, ctx);
     ctx.notify(notify::GENERIC, "restore", key);
     if ctx.record.on && (is_newer || rdb_version > rdb::VERSION) {
         propagate_portably(ctx, key, value.view(), expire_at);
     }
+
     out.ok();
     Ok(())
 }
@@ -188,10 +194,11 @@ fn propagate_portably(ctx: &mut Ctx<'_>, key: &[u8], value: ValueRef<'_>, expire
     ctx.propagate_as(&[b"RESTORE", key, at, &payload, b"REPLACE", b"ABSTTL"]);
 }
 
-/// What makes a key with its value where there is none, in order. `expire_at` 0: it never expires.
+/// Passes to `apply` the mutations that create a key, which must not exist yet. An `expire_at` of 0
+/// means no expiry.
 ///
 /// # Errors
-/// The first that `apply` gives.
+/// Returns the first error from `apply`.
 pub fn build<E>(
     (db, key): (u32, &[u8]),
     value: &rdb::Value,
@@ -249,6 +256,7 @@ pub fn build<E>(
         }
         rdb::Value::Stream(stream) => build_stream((db, key), stream, apply)?,
     }
+
     if expire_at != 0 {
         let at = expire_at;
         apply(Mutation::Expire { db, key, at })?;
@@ -256,7 +264,8 @@ pub fn build<E>(
     Ok(())
 }
 
-/// The header comes behind the entries, which raise it; it also makes a stream that has none.
+/// The header is set after the entries, because adding them changes it. Setting it also creates the
+/// stream if it has no entries.
 fn build_stream<E>(
     (db, key): (u32, &[u8]),
     stream: &Stream,
@@ -270,6 +279,7 @@ fn build_stream<E>(
             fields,
         })?;
     }
+
     apply(Mutation::StreamSet {
         db,
         key,
@@ -277,6 +287,7 @@ fn build_stream<E>(
         max_deleted: stream.header.max_deleted,
         added: stream.header.added,
     })?;
+
     for (name, group) in stream.groups() {
         apply(Mutation::StreamGroup {
             db,
@@ -285,6 +296,7 @@ fn build_stream<E>(
             last: group.last,
             read: group.read,
         })?;
+
         for (consumer, times) in &group.consumers {
             apply(Mutation::StreamConsumer {
                 db,
@@ -295,6 +307,7 @@ fn build_stream<E>(
                 active: times.active,
             })?;
         }
+
         for (&id, pending) in &group.pending {
             if stream.is_released(name, id) {
                 continue;
@@ -309,6 +322,7 @@ fn build_stream<E>(
                 count: pending.count,
             })?;
         }
+
         for id in stream.released(name) {
             apply(Mutation::StreamNack {
                 db,

@@ -9,24 +9,24 @@ use crate::command::args as arg;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, quoted};
 
-/// NX, XX, GT, LT.
+/// The condition under which an expiry time is set: NX, XX, GT or LT.
 #[derive(Default)]
-pub(crate) struct When {
+pub(crate) struct ExpireCondition {
     nx: bool,
     xx: bool,
     gt: bool,
     lt: bool,
 }
 
-impl When {
-    pub(crate) fn parse(options: Args<'_>) -> Result<When, CommandError> {
-        let mut when = When::default();
+impl ExpireCondition {
+    pub(crate) fn parse(options: Args<'_>) -> Result<ExpireCondition, CommandError> {
+        let mut condition = ExpireCondition::default();
         for option in options {
             let flag = match &option.to_ascii_lowercase()[..] {
-                b"nx" => &mut when.nx,
-                b"xx" => &mut when.xx,
-                b"gt" => &mut when.gt,
-                b"lt" => &mut when.lt,
+                b"nx" => &mut condition.nx,
+                b"xx" => &mut condition.xx,
+                b"gt" => &mut condition.gt,
+                b"lt" => &mut condition.lt,
                 _ => {
                     let shown = quoted(option);
                     return Err(CommandError::text(format!(
@@ -36,70 +36,76 @@ impl When {
             };
             *flag = true;
         }
-        if when.nx && (when.xx || when.gt || when.lt) {
+
+        if condition.nx && (condition.xx || condition.gt || condition.lt) {
             return Err(CommandError::new(
                 "ERR NX and XX, GT or LT options at the same time are not compatible",
             ));
         }
-        if when.gt && when.lt {
+        if condition.gt && condition.lt {
             return Err(CommandError::new(
                 "ERR GT and LT options at the same time are not compatible",
             ));
         }
-        Ok(when)
+        Ok(condition)
     }
 
-    /// Whether a key or field that expires at `was` (0: never) gets `at`.
-    pub(crate) fn allows(&self, was: u64, at: i64) -> bool {
-        let was = (was != 0).then_some(was as i64);
-        !(self.nx && was.is_some()
-            || self.xx && was.is_none()
-            // Never is later than any time.
-            || self.gt && was.is_none_or(|was| at <= was)
-            || self.lt && was.is_some_and(|was| at >= was))
+    /// Whether the expiry time may change from `current` (0 for none) to `at`.
+    pub(crate) fn allows(&self, current: u64, at: i64) -> bool {
+        let current = (current != 0).then_some(current as i64);
+        !(self.nx && current.is_some()
+            || self.xx && current.is_none()
+            // No expiry counts as later than any time.
+            || self.gt && current.is_none_or(|current| at <= current)
+            || self.lt && current.is_some_and(|current| at >= current))
     }
 }
 
-/// A time that stands for itself or counts from `base`, in units of `unit` milliseconds.
-fn set(
+/// Sets a key's expiry time to `base_ms` plus the time argument multiplied by `unit_ms`.
+fn set_expiry(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-    base: u64,
-    unit: i64,
+    base_ms: u64,
+    unit_ms: i64,
 ) -> Result<(), CommandError> {
     let key = args[1];
-    let when = When::parse(&args[3..])?;
+    let condition = ExpireCondition::parse(&args[3..])?;
     let invalid = || CommandError::expire_time(&String::from_utf8_lossy(args[0]));
-    let at = arg::int(args[2])?.checked_mul(unit).ok_or_else(invalid)?;
-    let at = at.checked_add(base as i64).ok_or_else(invalid)?;
+    let at = arg::int(args[2])?
+        .checked_mul(unit_ms)
+        .ok_or_else(invalid)?;
+    let at = at.checked_add(base_ms as i64).ok_or_else(invalid)?;
+
     let db = ctx.db;
-    let Some(was) = ctx.lookup_write(key).map(|e| e.expire_at) else {
+    let Some(current) = ctx.lookup_write(key).map(|e| e.expire_at) else {
         out.int(0);
         return Ok(());
     };
-    if !when.allows(was, at) {
+    if !condition.allows(current, at) {
         out.int(0);
         return Ok(());
     }
+
     match u64::try_from(at)
         .ok()
         .filter(|&at| at > 0 && !ctx.is_past(at))
     {
         Some(at) => {
-            if at == was {
+            if at == current {
                 ctx.touched(db, key);
             } else {
                 ctx.apply(Mutation::Expire { db, key, at })?;
             }
             ctx.notify(notify::GENERIC, "expire", key);
         }
-        // Its time has come already.
+        // The time has already passed.
         None => {
             ctx.delete(key)?;
             ctx.notify(notify::GENERIC, "del", key);
         }
     }
+
     out.int(1);
     Ok(())
 }
@@ -110,7 +116,7 @@ pub(super) fn expire(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let now = ctx.now;
-    set(ctx, args, out, now, 1000)
+    set_expiry(ctx, args, out, now, 1000)
 }
 
 pub(super) fn pexpire(
@@ -119,7 +125,7 @@ pub(super) fn pexpire(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let now = ctx.now;
-    set(ctx, args, out, now, 1)
+    set_expiry(ctx, args, out, now, 1)
 }
 
 pub(super) fn expireat(
@@ -127,7 +133,7 @@ pub(super) fn expireat(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    set(ctx, args, out, 0, 1000)
+    set_expiry(ctx, args, out, 0, 1000)
 }
 
 pub(super) fn pexpireat(
@@ -135,21 +141,22 @@ pub(super) fn pexpireat(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    set(ctx, args, out, 0, 1)
+    set_expiry(ctx, args, out, 0, 1)
 }
 
-/// -2 for an absent key, -1 for one that never expires, else what `show` makes of its time and now.
-fn time(
+/// Replies with -2 for a missing key, -1 for a key without expiry, and otherwise with
+/// `convert(expire_at, now)`.
+fn reply_expiry(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-    show: impl Fn(u64, u64) -> u64,
+    convert: impl Fn(u64, u64) -> u64,
 ) -> Result<(), CommandError> {
     let at = ctx.find_untouched(args[1]).map(|e| e.expire_at());
     out.int(match at {
         None => -2,
         Some(0) => -1,
-        Some(at) => show(at, ctx.now) as i64,
+        Some(at) => convert(at, ctx.now) as i64,
     });
     Ok(())
 }
@@ -159,7 +166,7 @@ pub(super) fn ttl(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    time(ctx, args, out, |at, now| {
+    reply_expiry(ctx, args, out, |at, now| {
         (at.saturating_sub(now) + 500) / 1000
     })
 }
@@ -169,7 +176,7 @@ pub(super) fn pttl(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    time(ctx, args, out, |at, now| at.saturating_sub(now))
+    reply_expiry(ctx, args, out, |at, now| at.saturating_sub(now))
 }
 
 pub(super) fn expiretime(
@@ -177,7 +184,7 @@ pub(super) fn expiretime(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    time(ctx, args, out, |at, _| (at + 500) / 1000)
+    reply_expiry(ctx, args, out, |at, _| (at + 500) / 1000)
 }
 
 pub(super) fn pexpiretime(
@@ -185,7 +192,7 @@ pub(super) fn pexpiretime(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    time(ctx, args, out, |at, _| at)
+    reply_expiry(ctx, args, out, |at, _| at)
 }
 
 pub(super) fn persist(

@@ -12,18 +12,18 @@ pub(super) fn del(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let mut gone = 0;
+    let mut deleted = 0;
     for key in &args[1..] {
         ctx.prepare(ctx.db, key);
         if ctx.peek_key(ctx.db, key).is_some() {
             ctx.delete(key)?;
             ctx.notify(notify::GENERIC, "del", key);
-            gone += 1;
+            deleted += 1;
         } else {
             evict::record_absent_delete(ctx.ks, ctx.db, key);
         }
     }
-    out.int(gone);
+    out.int(deleted);
     Ok(())
 }
 
@@ -32,11 +32,11 @@ pub(super) fn exists(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let mut there = 0;
+    let mut found = 0;
     for key in &args[1..] {
-        there += i64::from(ctx.find_untouched(key).is_some());
+        found += i64::from(ctx.find_untouched(key).is_some());
     }
-    out.int(there);
+    out.int(found);
     Ok(())
 }
 
@@ -45,18 +45,18 @@ pub(super) fn touch(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    // TOUCH notes the access even for a client that asked for none of its own (CLIENT NO-TOUCH).
+    // TOUCH records the access even under CLIENT NO-TOUCH.
     let no_touch = std::mem::replace(&mut ctx.no_touch, false);
-    let mut there = 0;
+    let mut found = 0;
     for key in &args[1..] {
-        there += i64::from(ctx.find(key).is_some());
+        found += i64::from(ctx.find(key).is_some());
     }
     ctx.no_touch = no_touch;
-    out.int(there);
+    out.int(found);
     Ok(())
 }
 
-pub(super) fn kind(
+pub(super) fn key_type(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

@@ -5,8 +5,8 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::command::{Args, CommandError, Ctx, Cursor, help};
 
-/// The entry of the key, looked at without a trace but in the counters of hits and misses.
-fn entry<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<&'a Entry> {
+/// Looks up a key. Counts a hit or miss, but records no access and raises no `keymiss` event.
+fn inspect<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<&'a Entry> {
     let db = ctx.db;
     ctx.prepare(db, key);
     let found = ctx.peek(db, key).is_some();
@@ -23,7 +23,7 @@ pub(super) fn encoding(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    match entry(ctx, args[2]) {
+    match inspect(ctx, args[2]) {
         Some(e) => out.bulk(e.value.encoding().as_bytes()),
         None => out.null(),
     }
@@ -44,7 +44,7 @@ pub(super) fn freq(
 ) -> Result<(), CommandError> {
     let now = ctx.now;
     let settings = ctx.settings.eviction;
-    match entry(ctx, args[2]).map(|e| e.access) {
+    match inspect(ctx, args[2]).map(|e| e.access) {
         None => out.null(),
         Some(_) if !settings.policy.is_lfu() => return Err(NO_LFU),
         Some(access) => out.int(evict::frequency(ctx.ks, access, now, &settings).into()),
@@ -59,7 +59,7 @@ pub(super) fn idletime(
 ) -> Result<(), CommandError> {
     let now = ctx.now;
     let settings = ctx.settings.eviction;
-    match entry(ctx, args[2]).map(|e| e.access) {
+    match inspect(ctx, args[2]).map(|e| e.access) {
         None => out.null(),
         Some(_) if settings.policy.is_lfu() => return Err(LFU),
         Some(access) => out.int(evict::idle_seconds(access, now) as i64),
@@ -67,22 +67,23 @@ pub(super) fn idletime(
     Ok(())
 }
 
-/// Values are not shared here. Redis shares small numbers where no access clock needs a value of its own, and
-/// shows the largest count for them; so does this.
+/// Pontoon does not share values, but imitates Redis: small integers report the maximum count
+/// unless the eviction policy tracks accesses.
 pub(super) fn refcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let shares = ctx.settings.maxmemory == 0 || !ctx.settings.eviction.policy.goes_by_use();
-    // One that was changed in place is no number to Redis, whatever it reads.
+    // A string that was modified in place loses the `int` encoding, even if it is numeric.
     let small = |e: &Entry| match &e.value {
         Value::Str(s) if s.encoding() == "int" => {
             s.as_int().is_some_and(|i| (0..10_000).contains(&i))
         }
         _ => false,
     };
-    match entry(ctx, args[2]) {
+
+    match inspect(ctx, args[2]) {
         None => out.null(),
         Some(e) if shares && small(e) => out.int(i32::MAX.into()),
         Some(_) => out.int(1),
@@ -90,7 +91,7 @@ pub(super) fn refcount(
     Ok(())
 }
 
-/// SAMPLES is read and not needed: sizes are kept as the data change.
+/// SAMPLES is validated and ignored, because sizes are maintained incrementally.
 pub(super) fn memory_usage(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -102,6 +103,7 @@ pub(super) fn memory_usage(
             return Err(CommandError::SYNTAX);
         }
     }
+
     let db = ctx.db;
     ctx.prepare(db, args[2]);
     match ctx.peek_key(db, args[2]) {

@@ -12,7 +12,7 @@ pub(super) fn rename(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    moved(ctx, args[1], args[2], false)?;
+    rename_key(ctx, args[1], args[2], false)?;
     out.ok();
     Ok(())
 }
@@ -22,21 +22,28 @@ pub(super) fn renamenx(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let done = moved(ctx, args[1], args[2], true)?;
+    let done = rename_key(ctx, args[1], args[2], true)?;
     out.int(done.into());
     Ok(())
 }
 
-fn moved(ctx: &mut Ctx<'_>, key: &[u8], to: &[u8], only_new: bool) -> Result<bool, CommandError> {
+fn rename_key(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    to: &[u8],
+    only_new: bool,
+) -> Result<bool, CommandError> {
     let db = ctx.db;
     ctx.lookup_write(key).ok_or(CommandError::NO_KEY)?;
     if key == to {
         return Ok(!only_new);
     }
+
     ctx.prepare(db, to);
     if only_new && ctx.peek(db, to).is_some() {
         return Ok(false);
     }
+
     ctx.apply(Mutation::Rename {
         db,
         key,
@@ -71,6 +78,7 @@ pub(super) fn copy(
     if db == to_db && key == to {
         return Err(CommandError::SAME_OBJECT);
     }
+
     if ctx.lookup(key).is_none() {
         out.int(0);
         return Ok(());
@@ -80,6 +88,7 @@ pub(super) fn copy(
         out.int(0);
         return Ok(());
     }
+
     ctx.apply(Mutation::Copy { db, key, to_db, to })?;
     ctx.notify_in(notify::GENERIC, "copy_to", to_db, to);
     out.int(1);
@@ -97,6 +106,7 @@ pub(super) fn move_key(
     if db == to_db {
         return Err(CommandError::SAME_OBJECT);
     }
+
     if ctx.lookup_write(key).is_none() {
         out.int(0);
         return Ok(());
@@ -106,6 +116,7 @@ pub(super) fn move_key(
         out.int(0);
         return Ok(());
     }
+
     let to = key;
     ctx.apply(Mutation::Rename { db, key, to_db, to })?;
     ctx.notify(notify::GENERIC, "move_from", key);

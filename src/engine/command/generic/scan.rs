@@ -16,9 +16,10 @@ pub(super) fn keys(
     let pattern = args[1];
     ctx.look_at_all();
     let db = ctx.db;
-    // A star alone also means the empty key, which no other pattern with a star matches.
+    // As in Redis, `*` matches the empty key, although other patterns of stars do not.
     let all = pattern == b"*";
-    let begun = out.deferred();
+
+    let header = out.deferred();
     let mut found = 0;
     if glob::is_literal(pattern) {
         if ctx.peek(db, pattern).is_some() {
@@ -34,7 +35,7 @@ pub(super) fn keys(
             }
         }
     }
-    out.end_array(begun, found);
+    out.end_array(header, found);
     Ok(())
 }
 
@@ -45,6 +46,7 @@ pub(super) fn scan(
 ) -> Result<(), CommandError> {
     let cursor = scan::cursor(args[1])?;
     let options = ScanArgs::parse(Cursor::from(args, 2), true)?;
+
     ctx.look_at_all();
     let db = ctx.db;
     let mut names = Vec::new();
@@ -59,6 +61,7 @@ pub(super) fn scan(
             expired.push(Small::new(entry.name()));
             return;
         }
+
         live += 1;
         let name = entry.type_name().as_bytes();
         if options
@@ -68,15 +71,18 @@ pub(super) fn scan(
             names.push(Small::new(entry.name()));
         }
     });
-    // To learn its type Redis looks each key up, and counts that.
+
+    // Redis looks up each key to filter by type, which counts as a hit or miss.
     if options.kind.is_some() {
         ctx.stats.hits += live;
         ctx.stats.misses += expired.len() as u64;
     }
-    // As in Redis, what is found expired on the way goes.
+
+    // As in Redis, the scan deletes the expired keys that it finds.
     for key in expired {
         ctx.prepare(db, key.as_bytes());
     }
+
     scan::reply(out, next, |out| {
         names.iter().for_each(|name| out.bulk(name.as_bytes()));
         names.len()
@@ -84,8 +90,8 @@ pub(super) fn scan(
     Ok(())
 }
 
-/// Keys drawn that may turn out to have expired before an expired one is answered, where none may be
-/// deleted: at a standby, and while CLIENT PAUSE holds writes back.
+/// After this many attempts, RANDOMKEY may return an expired key that it cannot delete, on a
+/// standby or during CLIENT PAUSE.
 const DRAWS_MAX: usize = 100;
 
 pub(super) fn randomkey(
@@ -107,15 +113,17 @@ pub(super) fn randomkey(
             out.bulk_or_null(live.map(|e| e.name()));
             return Ok(());
         }
+
         if expired {
             ctx.prepare(db, key.as_bytes());
         }
-        let stays = expired && ctx.ks.key(db, key.as_bytes()).is_some();
-        if !expired || stays && draw >= DRAWS_MAX {
+        let is_undeletable = expired && ctx.ks.key(db, key.as_bytes()).is_some();
+        if !expired || is_undeletable && draw >= DRAWS_MAX {
             out.bulk(key.as_bytes());
             return Ok(());
         }
     }
+
     out.null();
     Ok(())
 }

@@ -30,13 +30,13 @@ const BY_DENIED: CommandError =
 const GET_DENIED: CommandError =
     CommandError::new("ERR GET option of SORT denied due to insufficient ACL permissions.");
 
-/// What was asked for.
+/// The options of SORT.
 #[derive(Default)]
 struct Options<'a> {
     descending: bool,
     alpha: bool,
     by: Option<&'a [u8]>,
-    /// BY a name without `*`: the elements stay in their order.
+    /// The BY pattern has no `*`, so the elements are not sorted.
     unsorted: bool,
     gets: Vec<&'a [u8]>,
     limit: Option<(i64, i64)>,
@@ -44,7 +44,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// `all_keys`: BY and GET may name any key.
+    /// `all_keys` is whether the user may read every key, which BY and GET patterns require.
     fn parse(args: Args<'a>, may_store: bool, all_keys: bool) -> Result<Self, CommandError> {
         let mut options = Options::default();
         let mut args = Cursor::from(args, 2);
@@ -64,7 +64,7 @@ impl<'a> Options<'a> {
                 let by = args.next()?;
                 options.by = Some(by);
                 let is_pattern = by.contains(&b'*');
-                // As in Redis, no later BY takes that back.
+                // As in Redis, a later BY does not re-enable sorting.
                 options.unsorted |= !is_pattern;
                 if is_pattern && !all_keys {
                     return Err(BY_DENIED);
@@ -81,7 +81,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The elements that LIMIT leaves of so many.
+    /// The range that LIMIT selects from `len` elements.
     fn range(&self, len: usize) -> std::ops::Range<usize> {
         let (start, count) = self.limit.unwrap_or((0, -1));
         let start = usize::try_from(start.max(0)).map_or(len, |start| start.min(len));
@@ -93,16 +93,16 @@ impl<'a> Options<'a> {
     }
 }
 
-/// What an element is sorted by.
+/// The sort key of an element.
 #[derive(PartialEq)]
 enum Weight<'a> {
-    /// The element itself, or a key that is not there in a numeric sort.
+    /// A missing BY key counts as 0.
     Number(f64),
     Text(Option<Cow<'a, [u8]>>),
 }
 
 /// An element's weight and index.
-type Weighed<'a> = (Weight<'a>, usize);
+type Weighted<'a> = (Weight<'a>, usize);
 
 pub(super) fn sort(
     ctx: &mut Ctx<'_>,
@@ -120,7 +120,7 @@ pub(super) fn sort_ro(
     run(ctx, args, out, false)
 }
 
-/// The names of the keys of BY and GET come from the data: who uses them must be allowed to read all keys.
+/// BY and GET derive key names from the data, so the user must be allowed to read all keys.
 fn reads_all_keys(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     ctx.user
         .as_ref()
@@ -134,13 +134,16 @@ fn run(
     may_store: bool,
 ) -> Result<(), CommandError> {
     let mut options = Options::parse(args, may_store, reads_all_keys(ctx, args))?;
-    let (elements, is_set) = elements(ctx, args[1], &options)?;
-    // What is stored of a set must not depend on how the set lies in memory.
+    let (elements, is_set) = load_elements(ctx, args[1], &options)?;
+    // A result that is stored or returned to a script must not depend on the set's internal order.
     if options.unsorted && is_set && (options.store.is_some() || ctx.script) {
-        (options.unsorted, options.alpha, options.by) = (false, true, None);
+        options.unsorted = false;
+        options.alpha = true;
+        options.by = None;
     }
+
     let chosen = if !options.unsorted {
-        ordered(ctx, elements, &options)?
+        sort_elements(ctx, elements, &options)?
     } else if is_set {
         let range = options.range(elements.len());
         elements
@@ -152,14 +155,14 @@ fn run(
         elements
     };
 
-    let Some(to) = options.store else {
+    let Some(destination) = options.store else {
         let count = chosen.len().saturating_mul(options.gets.len().max(1));
-        // Nulls take room, too.
+        // Even a reply of only nulls could exceed the limit.
         if count > REPLY_LEN_MAX / b"$-1\r\n".len() {
             return Err(CommandError::new(REPLY_TOO_LONG));
         }
         out.array(count);
-        return each(ctx, &chosen, &options.gets, |value| {
+        return for_each_result(ctx, &chosen, &options.gets, |value| {
             out.bulk_or_null(value);
             if out.take_overflown() {
                 Err(CommandError::new(REPLY_TOO_LONG))
@@ -168,9 +171,10 @@ fn run(
             }
         });
     };
+
     let mut values = Vec::<Option<Element>>::new();
     let mut bytes = 0;
-    each(ctx, &chosen, &options.gets, |value| {
+    for_each_result(ctx, &chosen, &options.gets, |value| {
         let before = bytes;
         bytes += size_of::<Option<Element>>() + value.map_or(0, <[u8]>::len);
         if bytes > BATCH_LEN_MAX {
@@ -182,24 +186,25 @@ fn run(
         values.push(value.map(Box::from));
         Ok(())
     })?;
-    store(ctx, to, &values)?;
+
+    store(ctx, destination, &values)?;
     out.len_int(values.len());
     Ok(())
 }
 
-/// Gives `take` what GET names for each element, or the element where there is no GET.
-fn each(
+/// Calls `visit` with each element's GET values, or with the element if there is no GET.
+fn for_each_result(
     ctx: &mut Ctx<'_>,
     elements: &[Element],
     gets: &[&[u8]],
-    mut take: impl FnMut(Option<&[u8]>) -> Result<(), CommandError>,
+    mut visit: impl FnMut(Option<&[u8]>) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
     for element in elements {
         if gets.is_empty() {
-            take(Some(&element[..]))?;
+            visit(Some(&element[..]))?;
         }
         for pattern in gets {
-            take(pointed_at(ctx, pattern, element).as_deref())?;
+            visit(lookup_pattern(ctx, pattern, element).as_deref())?;
         }
     }
     Ok(())
@@ -207,33 +212,34 @@ fn each(
 
 type Element = Box<[u8]>;
 
-/// The elements in the order in which they lie, and whether that order means nothing. Where it is to stay and means
-/// something, those alone that LIMIT asks for: a page of a long list takes no longer than one of a short one.
-fn elements(
+/// Returns the elements in stored order, and whether the key is a set. For an unsorted list or
+/// sorted set, LIMIT is applied here, so that only the requested range is copied.
+fn load_elements(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     options: &Options<'_>,
 ) -> Result<(Vec<Element>, bool), CommandError> {
-    let back = options.unsorted && options.descending;
-    // The first to be taken, and how many.
+    let reverse = options.unsorted && options.descending;
+    // Computes the first index and the number of elements to copy.
     let part = |len: usize| {
         let range = if options.unsorted {
             options.range(len)
         } else {
             0..len
         };
-        let first = if back {
+        let first = if reverse {
             len.saturating_sub(range.start + 1)
         } else {
             range.start
         };
         (first, range.len())
     };
+
     Ok(match ctx.lookup(key).map(|e| &e.value) {
         None => (Vec::new(), false),
         Some(Value::List(c)) => {
             let (first, count) = part(c.data.len());
-            let elements = if back {
+            let elements = if reverse {
                 scratch::copies(c.data.iter_back_from(first).take(count))?
             } else {
                 scratch::copies(c.data.iter_from(first).take(count))?
@@ -243,7 +249,7 @@ fn elements(
         Some(Value::Set(c)) => (scratch::copies(c.data.iter())?, true),
         Some(Value::ZSet(c)) => {
             let (first, count) = part(c.data.len());
-            let members = c.data.range_by_rank(first, count, back);
+            let members = c.data.range_by_rank(first, count, reverse);
             (scratch::copies(members.map(|(member, _)| member))?, false)
         }
         Some(_) => return Err(CommandError::WRONG_TYPE),
@@ -251,24 +257,25 @@ fn elements(
 }
 
 /// The elements that LIMIT asks for, sorted.
-fn ordered(
+fn sort_elements(
     ctx: &mut Ctx<'_>,
     mut elements: Vec<Element>,
     options: &Options<'_>,
 ) -> Result<Vec<Element>, CommandError> {
     if let Some(pattern) = options.by {
         for element in &elements {
-            pointed_at(ctx, pattern, element);
+            lookup_pattern(ctx, pattern, element);
         }
     }
-    // All were looked at: from here on they can be compared where they are.
+
+    // All BY keys have been looked up, so their values can now be borrowed together.
     let ctx = &*ctx;
-    scratch::check::<(Weighed<'_>, Element)>(elements.len())?;
-    let mut weighed = Vec::with_capacity(elements.len());
+    scratch::check::<(Weighted<'_>, Element)>(elements.len())?;
+    let mut weighted = Vec::with_capacity(elements.len());
     let mut copied = scratch::Meter::default();
     for (i, element) in elements.iter().enumerate() {
         let by = match options.by {
-            Some(pattern) => seen(ctx, pattern, element),
+            Some(pattern) => peek_pattern(ctx, pattern, element),
             None => Some(Cow::from(&element[..])),
         };
         if options.alpha
@@ -280,14 +287,14 @@ fn ordered(
         let weight = match by {
             by if options.alpha => Weight::Text(by),
             None => Weight::Number(0.0),
-            Some(text) => Weight::Number(score(&text)?),
+            Some(text) => Weight::Number(parse_score(&text)?),
         };
-        weighed.push((weight, i));
+        weighted.push((weight, i));
     }
 
-    let compare = |(a, x): &Weighed<'_>, (b, y): &Weighed<'_>| {
+    let compare = |(a, x): &Weighted<'_>, (b, y): &Weighted<'_>| {
         let order = match (a, b) {
-            // Equal numbers: by the elements, so that the order is the same each time.
+            // Break ties by element, so that the order is deterministic.
             (Weight::Number(a), Weight::Number(b)) => {
                 let by_number = a.partial_cmp(b).unwrap_or(Ordering::Equal);
                 by_number.then_with(|| elements[*x].cmp(&elements[*y]))
@@ -303,22 +310,23 @@ fn ordered(
         .then(x.cmp(y))
     };
 
-    let range = options.range(weighed.len());
-    if range.end < weighed.len() {
-        weighed.select_nth_unstable_by(range.end, compare);
+    let range = options.range(weighted.len());
+    if range.end < weighted.len() {
+        weighted.select_nth_unstable_by(range.end, compare);
     }
-    weighed[..range.end].sort_unstable_by(compare);
+    weighted[..range.end].sort_unstable_by(compare);
 
-    let indexes: Vec<usize> = weighed[range].iter().map(|(_, i)| *i).collect();
-    drop(weighed);
+    let indexes: Vec<usize> = weighted[range].iter().map(|(_, i)| *i).collect();
+    drop(weighted);
     Ok(indexes
         .into_iter()
         .map(|i| std::mem::take(&mut elements[i]))
         .collect())
 }
 
-/// A text as C's strtod reads it, spaces in front included: it ends at a zero byte, and an empty one is 0.
-fn score(text: &[u8]) -> Result<f64, CommandError> {
+/// Parses a number as Redis does with `strtod`: leading whitespace is skipped, a NUL ends the text,
+/// and an empty text is 0.
+fn parse_score(text: &[u8]) -> Result<f64, CommandError> {
     let text = text.split(|&b| b == 0).next().unwrap_or_default();
     if text.is_empty() {
         return Ok(0.0);
@@ -328,9 +336,9 @@ fn score(text: &[u8]) -> Result<f64, CommandError> {
     number::parse_f64(&text[start..]).ok_or(NOT_NUMBERS)
 }
 
-/// The value that a pattern names for an element: `#` the element itself, `weight_*` a string,
-/// `object_*->field` a field of a hash.
-fn pointed_at<'a>(
+/// Looks up the value that a pattern selects for an element: `#` is the element itself, `weight_*`
+/// a string, and `object_*->field` a hash field.
+fn lookup_pattern<'a>(
     ctx: &'a mut Ctx<'_>,
     pattern: &[u8],
     element: &'a [u8],
@@ -338,25 +346,26 @@ fn pointed_at<'a>(
     if pattern == b"#" {
         return Some(element.into());
     }
-    let (key, field) = named(pattern, element)?;
+    let (key, field) = expand_pattern(pattern, element)?;
     let until = field.map_or(0, |_| ctx.expired_until());
-    held(ctx.find(&key)?, field, until)
+    read_value(ctx.find(&key)?, field, until)
 }
 
-/// The same of a key that was looked at already; for holding several at once.
-fn seen<'a>(ctx: &'a Ctx<'_>, pattern: &[u8], element: &[u8]) -> Option<Cow<'a, [u8]>> {
-    let (key, field) = named(pattern, element)?;
+/// Like `lookup_pattern`, for a key that was already looked up. Several results can be held at
+/// once.
+fn peek_pattern<'a>(ctx: &'a Ctx<'_>, pattern: &[u8], element: &[u8]) -> Option<Cow<'a, [u8]>> {
+    let (key, field) = expand_pattern(pattern, element)?;
     let until = field.map_or(0, |_| ctx.expired_until());
-    held(ctx.peek_key(ctx.db, &key)?, field, until)
+    read_value(ctx.peek_key(ctx.db, &key)?, field, until)
 }
 
-/// The key, and the field if there is one, that a pattern with a star names for an element.
-fn named<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [u8]>)> {
+/// Substitutes an element for the pattern's `*`. Returns the key and the optional hash field.
+fn expand_pattern<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [u8]>)> {
     let star = pattern.iter().position(|&b| b == b'*')?;
     let head = &pattern[..star];
     let tail = &pattern[star + 1..];
     let arrow = tail.windows(2).position(|w| w == b"->");
-    // An arrow at the very end belongs to the name.
+    // A trailing `->` is part of the key name.
     let (tail, field) = match arrow.filter(|at| at + 2 < tail.len()) {
         Some(at) => (&tail[..at], Some(&tail[at + 2..])),
         None => (tail, None),
@@ -365,7 +374,7 @@ fn named<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [
 }
 
 /// A key's string, or a field of its hash that does not expire by `until`.
-fn held<'a>(key: KeyRef<'a>, field: Option<&[u8]>, until: u64) -> Option<Cow<'a, [u8]>> {
+fn read_value<'a>(key: KeyRef<'a>, field: Option<&[u8]>, until: u64) -> Option<Cow<'a, [u8]>> {
     let Some(field) = field else {
         return Some(match key.string()? {
             View::Bytes(bytes) => bytes.into(),
@@ -395,6 +404,7 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<
             value: value.as_deref().unwrap_or_default(),
         })?;
     }
+
     if !values.is_empty() {
         ctx.notify(notify::LIST, "sortstore", key);
     } else if replaced {

@@ -1,6 +1,8 @@
-//! The generic commands against what Redis 7.2.6 replied to the same lines, and what it told subscribers
-//! to keyspace notifications (all classes but `n`). Recorded with `notify-keyspace-events KEAm`. Idle
-//! times are left out: the shell takes each change back and applies it anew, without noting an access.
+//! Tests of the generic commands against replies and keyspace notifications recorded from Redis
+//! 7.2.6 with `notify-keyspace-events KEAm`. Idle times are omitted, because `Shell` undoes and
+//! reapplies each change without recording an access.
+
+mod dump;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -16,12 +18,12 @@ fn replies_and_events_are_those_of_redis() {
 }
 
 #[test]
-fn while_a_redis_is_imported_keys_go_when_it_deletes_them() {
-    let mut s = Shell::new();
-    s.suspend_expiry(1000);
+fn keys_do_not_expire_during_an_import() {
+    let mut shell = Shell::new();
+    shell.suspend_expiry(1000);
     for (wait, line, reply) in [
         (0, "set k 5 px 10", "OK"),
-        // It was prolonged in time at the source, more than once.
+        // The key is past its expiry time here, but the source may have extended it.
         (20, "incr k", "6"),
         (0, "keys k*", "[\"k\"]"),
         (0, "scan 0 match k", "[\"0\", [\"k\"]]"),
@@ -32,20 +34,20 @@ fn while_a_redis_is_imported_keys_go_when_it_deletes_them() {
         (0, "pttl k", "0"),
         // The lease has run out.
         (1, "get k", "nil"),
-        // No key suspends expiry.
+        // A client cannot suspend expiry by writing a specially named key.
         (0, "set pontoon:import place px 1000", "OK"),
         (0, "set k 5 px 5", "OK"),
         (5, "get k", "nil"),
     ] {
-        s.now += wait;
-        assert_eq!(s.run(line), reply, "{line}");
+        shell.now += wait;
+        assert_eq!(shell.run(line), reply, "{line}");
     }
 }
 
-/// Numbers of a fixed width, as C programs write them.
+/// C programs may write numbers in fixed-width, NUL-terminated fields.
 #[test]
 fn sort_reads_numbers_up_to_a_zero_byte() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     for (line, reply) in [
         (r#"rpush l "3\x00a" 10 "2\x00""#, "3"),
         ("sort l", r#"["2\x00", "3\x00a", "10"]"#),
@@ -55,17 +57,18 @@ fn sort_reads_numbers_up_to_a_zero_byte() {
             "-ERR One or more scores can't be converted into double",
         ),
     ] {
-        assert_eq!(s.run(line), reply, "{line}");
+        assert_eq!(shell.run(line), reply, "{line}");
     }
 }
 
-/// Who asks about a key, and not for its value, does not use it. What the shell applied anew counts as never used.
+/// Metadata commands do not count as accesses. The keys start unused, because `Shell` reapplies
+/// their creation without recording an access.
 #[test]
-fn what_is_read_or_written_is_evicted_later() {
+fn reads_and_writes_delay_eviction() {
     for policy in [Policy::AllKeysLru, Policy::AllKeysLfu] {
-        let mut s = Shell::new();
-        s.settings.eviction.policy = policy;
-        s.run("mset read 1 written 1 asked 1");
+        let mut shell = Shell::new();
+        shell.settings.eviction.policy = policy;
+        shell.run("mset read 1 written 1 asked 1");
         for line in [
             "get read",
             "incr written",
@@ -75,10 +78,13 @@ fn what_is_read_or_written_is_evicted_later() {
             "object encoding asked",
             "scan 0",
         ] {
-            s.run(line);
+            shell.run(line);
         }
+
         let mut rng = SmallRng::seed_from_u64(7);
-        let victim = s.ks.victim(&s.settings.eviction, s.now, &mut rng);
+        let victim = shell
+            .ks
+            .victim(&shell.settings.eviction, shell.now, &mut rng);
         assert_eq!(victim, Some((0, b"asked".to_vec())), "{policy:?}");
     }
 }

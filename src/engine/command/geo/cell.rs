@@ -1,18 +1,19 @@
 //! Geohash cells: positions as interleaved bits, and back.
 //!
-//! **Invariant**: every float is computed in the order in which Redis 7.2 does it, so that scores and
-//! positions are equal bit for bit. A cell's even bits are its latitude, the odd ones its longitude.
+//! Invariant: floating-point operations run in the same order as in Redis 7.2, so that scores and
+//! positions match bit for bit. A cell's even bits encode its latitude, and its odd bits its
+//! longitude.
 
 /// Bits of each coordinate in a score.
-pub const STEP_MAX: u32 = 26;
+pub(crate) const STEP_MAX: u32 = 26;
 
 /// Longitudes that can be indexed, in degrees.
-pub const LONGITUDE: Span = Span {
+pub(crate) const LONGITUDE: Span = Span {
     min: -180.0,
     max: 180.0,
 };
-/// Latitudes that can be indexed, in degrees: those of the square web map.
-pub const LATITUDE: Span = Span {
+/// Latitudes that can be indexed, in degrees. These are the limits of Web Mercator.
+pub(crate) const LATITUDE: Span = Span {
     min: -85.05112878,
     max: 85.05112878,
 };
@@ -20,7 +21,7 @@ pub const LATITUDE: Span = Span {
 const ODD: u64 = 0xaaaa_aaaa_aaaa_aaaa;
 const EVEN: u64 = 0x5555_5555_5555_5555;
 
-/// Degrees from one to another.
+/// A closed interval of degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Span {
     pub min: f64,
@@ -32,13 +33,14 @@ impl Span {
         (self.min..=self.max).contains(&degrees)
     }
 
-    /// Where a coordinate lies, as a number of `step` bits.
+    /// Divides the span into 2^`step` parts, and returns the index of the part that contains
+    /// `degrees`.
     fn index(&self, degrees: f64, step: u32) -> u32 {
         let offset = (degrees - self.min) / (self.max - self.min);
         (offset * (1u64 << step) as f64) as u32
     }
 
-    /// The part of this span that has that number among those of `step` bits.
+    /// Divides the span into 2^`step` parts, and returns the part at `index`.
     fn part(&self, index: u32, step: u32) -> Span {
         let scale = self.max - self.min;
         let parts = (1u64 << step) as f64;
@@ -62,9 +64,10 @@ pub struct Position {
 }
 
 impl Position {
-    /// The position that a score stands for; any score stands for one.
-    pub fn of_score(score: f64) -> Position {
-        // As the conversion of C does it on x86-64: a negative score wraps, one too large is 0.
+    /// Decodes a score. Every score is accepted, even one that GEOADD cannot produce.
+    pub(crate) fn from_score(score: f64) -> Position {
+        // Match C's conversion on x86-64: a negative score wraps, and one that is too large becomes
+        // 0.
         let bits = if score < 0.0 {
             score as i64 as u64
         } else if score < 2f64.powi(64) {
@@ -72,6 +75,7 @@ impl Position {
         } else {
             0
         };
+
         let (longitude, latitude) = Cell {
             bits,
             step: STEP_MAX,
@@ -89,7 +93,7 @@ impl Position {
     }
 
     /// The standard geohash, of 11 characters; a score has bits for 10, so the last is always 0.
-    pub fn geohash(&self) -> [u8; 11] {
+    pub(crate) fn geohash(&self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let whole = Span {
             min: -90.0,
@@ -124,7 +128,7 @@ impl Cell {
     }
 
     /// The longitudes and latitudes of the cell.
-    pub fn area(&self) -> (Span, Span) {
+    pub(crate) fn area(&self) -> (Span, Span) {
         (
             LONGITUDE.part(gather(self.bits >> 1), self.step),
             LATITUDE.part(gather(self.bits), self.step),
@@ -132,12 +136,12 @@ impl Cell {
     }
 
     /// The least score of a position in this cell.
-    pub fn first_score(&self) -> f64 {
+    pub(crate) fn first_score(&self) -> f64 {
         (self.bits << (52 - 2 * self.step)) as f64
     }
 
     /// The least score above all those of this cell.
-    pub fn end_score(&self) -> f64 {
+    pub(crate) fn end_score(&self) -> f64 {
         let next = Cell {
             bits: self.bits.wrapping_add(1),
             ..*self
@@ -145,18 +149,19 @@ impl Cell {
         next.first_score()
     }
 
-    /// The cell so many steps (-1, 0 or 1) to the east and to the north; the map wraps around.
+    /// The adjacent cell at the given offsets (-1, 0 or 1). The map wraps around.
     pub fn neighbor(&self, east: i32, north: i32) -> Cell {
         let unused = 64 - 2 * self.step;
         Cell {
-            bits: moved(self.bits, ODD, unused, east) | moved(self.bits, EVEN, unused, north),
+            bits: step_coordinate(self.bits, ODD, unused, east)
+                | step_coordinate(self.bits, EVEN, unused, north),
             ..*self
         }
     }
 }
 
-/// One coordinate of `bits`, those under `mask`, moved by `by` within the bits that are in use.
-fn moved(bits: u64, mask: u64, unused: u32, by: i32) -> u64 {
+/// Adds `by` (-1, 0 or 1) to the coordinate that `mask` selects, wrapping within the used bits.
+fn step_coordinate(bits: u64, mask: u64, unused: u32, by: i32) -> u64 {
     let own = bits & mask;
     let others = !mask >> unused;
     let moved = match by {
@@ -167,7 +172,7 @@ fn moved(bits: u64, mask: u64, unused: u32, by: i32) -> u64 {
     moved & (mask >> unused)
 }
 
-const HALVES: [(u32, u64); 5] = [
+const SPREAD_MASKS: [(u32, u64); 5] = [
     (16, 0x0000_ffff_0000_ffff),
     (8, 0x00ff_00ff_00ff_00ff),
     (4, 0x0f0f_0f0f_0f0f_0f0f),
@@ -175,16 +180,18 @@ const HALVES: [(u32, u64); 5] = [
     (1, EVEN),
 ];
 
-/// The bits of a number at the even places.
+/// Spreads a number's bits over the even bit positions.
 fn spread(number: u32) -> u64 {
-    HALVES.iter().fold(u64::from(number), |bits, &(by, mask)| {
-        (bits | (bits << by)) & mask
-    })
+    SPREAD_MASKS
+        .iter()
+        .fold(u64::from(number), |bits, &(by, mask)| {
+            (bits | (bits << by)) & mask
+        })
 }
 
-/// The number whose bits are at the even places.
+/// The inverse of `spread`.
 fn gather(bits: u64) -> u32 {
-    let joined = HALVES.iter().rev().fold(bits, |bits, &(by, mask)| {
+    let joined = SPREAD_MASKS.iter().rev().fold(bits, |bits, &(by, mask)| {
         let bits = bits & mask;
         bits | (bits >> by)
     });
@@ -206,15 +213,15 @@ mod tests {
     #[test]
     fn neighbors_wrap_around_and_lead_back() {
         for step in [1, 2, 13, 26] {
-            let place = Position {
+            let position = Position {
                 longitude: 179.999,
                 latitude: -85.0,
             };
-            let cell = Cell::around(place, step);
+            let cell = Cell::around(position, step);
             for (east, north) in [(1, 0), (0, 1), (-1, 1), (1, -1), (-1, -1)] {
-                let there = cell.neighbor(east, north);
-                assert_ne!(there, cell);
-                assert_eq!(there.neighbor(-east, -north), cell);
+                let neighbor = cell.neighbor(east, north);
+                assert_ne!(neighbor, cell);
+                assert_eq!(neighbor.neighbor(-east, -north), cell);
             }
         }
     }

@@ -9,7 +9,7 @@ use super::shape::{DEGREE, cover, distance};
 
 /// At least three vertices; the last is joined to the first.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Polygon {
+pub(crate) struct Polygon {
     vertices: Vec<Position>,
     /// The mean direction of the vertices from the earth's center. Distances are measured from it.
     center: Position,
@@ -27,6 +27,7 @@ impl Polygon {
             y += latitude.cos() * longitude.sin();
             z += latitude.sin();
         }
+
         let center = Position {
             longitude: f64::atan2(y, x) / DEGREE,
             latitude: f64::atan2(z, f64::sqrt(x * x + y * y)) / DEGREE,
@@ -51,23 +52,25 @@ impl Polygon {
     pub fn cells(&self) -> Vec<Cell> {
         let longitudes = self.span(|v| v.longitude);
         let latitudes = self.span(|v| v.latitude);
-        let mut reach = 0.0;
+
+        let mut radius = 0.0;
         for longitude in [longitudes.min, longitudes.max] {
             for latitude in [latitudes.min, latitudes.max] {
                 let corner = Position {
                     longitude,
                     latitude,
                 };
-                reach = distance(self.center, corner).max(reach);
+                radius = distance(self.center, corner).max(radius);
             }
         }
+
         // The center of a polygon around a pole lies beyond the latitudes that have cells.
         let limit = LATITUDE.max - 1e-9;
         let center = Position {
             latitude: self.center.latitude.clamp(-limit, limit),
             ..self.center
         };
-        cover(center, longitudes, latitudes, reach)
+        cover(center, longitudes, latitudes, radius)
     }
 
     fn span(&self, coordinate: fn(&Position) -> f64) -> Span {
@@ -91,11 +94,11 @@ mod tests {
 
     #[test]
     fn a_center_beyond_the_indexed_latitudes_is_searched() {
-        let mut s = Shell::new();
-        s.run("geoadd k 10 84.5 a");
+        let mut shell = Shell::new();
+        shell.run("geoadd k 10 84.5 a");
         let polygon = "4 -100 84 100 84 100 85 -100 85";
         assert_eq!(
-            s.run(&format!("geosearch k bypolygon {polygon}")),
+            shell.run(&format!("geosearch k bypolygon {polygon}")),
             "[\"a\"]"
         );
     }

@@ -1,7 +1,7 @@
 //! GEOSEARCH, GEOSEARCHSTORE and the older GEORADIUS family: one query, parsed from two syntaxes.
 //!
-//! **Invariant**: the source key is looked at before anything is parsed, as in Redis, because which
-//! error is reported first depends on what it holds.
+//! Invariant: as in Redis, the source key is looked up before the arguments are parsed, because its
+//! contents determine which error is reported first.
 
 use pontoon_keyspace::types::ZSet;
 use pontoon_resp::ReplyBuffer;
@@ -10,15 +10,15 @@ use pontoon_resp::number;
 use super::cell::{Cell, Position};
 use super::polygon::Polygon;
 use super::shape::{Shape, Size};
-use super::{LOST_MEMBER, bulk_distance, coordinates, position, unit};
+use super::{MISSING_MEMBER, parse_position, position, unit, write_distance};
 use crate::command::scratch;
 use crate::command::zset::replace;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-/// Which syntax.
+/// The command variant, which determines the syntax.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// GEORADIUS; `read_only` without STORE.
+    /// GEORADIUS, or GEORADIUS_RO, which has no STORE option.
     Radius {
         read_only: bool,
     },
@@ -50,18 +50,19 @@ enum Order {
     Farthest,
 }
 
-/// A search as it was asked for.
+/// A parsed search request.
 struct Query<'a> {
-    /// `None` where the source is absent and the shape cannot or need not be known.
+    /// `None` for a polygon, or if the center is a member of a missing key.
     center: Option<Position>,
+    /// The size of the area, and its unit in metres.
     size: Option<(Size, f64)>,
-    /// Excludes `center` and `size`.
+    /// Mutually exclusive with `center` and `size`.
     polygon: Option<Polygon>,
     with_dist: bool,
     with_hash: bool,
     with_coord: bool,
     order: Order,
-    /// 0: all.
+    /// The maximum number of results; 0 is unlimited.
     count: usize,
     any: bool,
     store: Option<&'a [u8]>,
@@ -69,14 +70,14 @@ struct Query<'a> {
 }
 
 /// A member that was found.
-struct Found<'z> {
+struct Match<'z> {
     member: &'z [u8],
     score: f64,
     position: Position,
     metres: f64,
 }
 
-/// Runs a command of that form.
+/// Runs any of the search commands.
 pub fn search(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -86,6 +87,7 @@ pub fn search(
     let source = if form == Form::SearchStore { 2 } else { 1 };
     let zset = ctx.zset(args[source])?;
     let query = Query::parse(zset, args, form)?;
+
     let found = match (zset, &query.polygon, query.center, query.size) {
         (Some(zset), Some(polygon), ..) => {
             query.run(zset, polygon.cells(), |to| polygon.distance(to))?
@@ -96,14 +98,23 @@ pub fn search(
         }
         _ => Vec::new(),
     };
+
     let metres = query.size.map_or(1.0, |(_, unit)| unit);
     let Some(target) = query.store else {
         query.reply(&found, metres, out);
         return Ok(());
     };
-    let members = scratch::scored_copies(found.iter().map(|f| {
-        let distance = f.metres / metres;
-        (f.member, if query.store_dist { distance } else { f.score })
+
+    let members = scratch::scored_copies(found.iter().map(|hit| {
+        let distance = hit.metres / metres;
+        (
+            hit.member,
+            if query.store_dist {
+                distance
+            } else {
+                hit.score
+            },
+        )
     }))?;
     let event = if form.is_search() {
         "geosearchstore"
@@ -130,15 +141,16 @@ impl<'a> Query<'a> {
             store: None,
             store_dist: false,
         };
+
         let at = match form {
             Form::Radius { .. } => {
-                query.center = Some(coordinates(args[2], args[3])?);
+                query.center = Some(parse_position(args[2], args[3])?);
                 query.size = Some(radius(args[4], args[5])?);
                 6
             }
             Form::RadiusByMember { .. } => {
                 if let Some(zset) = zset {
-                    query.center = Some(position(zset, args[2]).ok_or(LOST_MEMBER)?);
+                    query.center = Some(position(zset, args[2]).ok_or(MISSING_MEMBER)?);
                     query.size = Some(radius(args[3], args[4])?);
                 }
                 5
@@ -149,11 +161,12 @@ impl<'a> Query<'a> {
                 3
             }
         };
-        query.options(zset, Cursor::from(args, at), form, args[0])?;
+
+        query.parse_options(zset, Cursor::from(args, at), form, args[0])?;
         Ok(query)
     }
 
-    fn options(
+    fn parse_options(
         &mut self,
         zset: Option<&ZSet>,
         mut cursor: Cursor<'a>,
@@ -164,7 +177,7 @@ impl<'a> Query<'a> {
         let mut by_position = false;
         while !cursor.is_empty() {
             let left = cursor.left();
-            let boxed = matches!(self.size, Some((Size::Box { .. }, _)));
+            let is_box = matches!(self.size, Some((Size::Box { .. }, _)));
             // A polygon has its own center and size.
             let centered = form.is_search() && self.polygon.is_none();
             let shapeless = form.is_search() && !by_member && !by_position && self.size.is_none();
@@ -186,34 +199,37 @@ impl<'a> Query<'a> {
                     return Err(CommandError::new("ERR COUNT must be > 0"));
                 }
             } else if left > 1 && form.may_store() && cursor.keyword("store") {
-                (self.store, self.store_dist) = (Some(cursor.next()?), false);
+                self.store = Some(cursor.next()?);
+                self.store_dist = false;
             } else if left > 1 && form.may_store() && cursor.keyword("storedist") {
-                (self.store, self.store_dist) = (Some(cursor.next()?), true);
+                self.store = Some(cursor.next()?);
+                self.store_dist = true;
             } else if form == Form::SearchStore && cursor.keyword("storedist") {
                 self.store_dist = true;
             } else if centered && left > 1 && !by_position && cursor.keyword("frommember") {
                 let member = cursor.next()?;
                 by_member = true;
                 if let Some(zset) = zset {
-                    self.center = Some(position(zset, member).ok_or(LOST_MEMBER)?);
+                    self.center = Some(position(zset, member).ok_or(MISSING_MEMBER)?);
                 }
             } else if centered && left > 2 && !by_member && cursor.keyword("fromlonlat") {
-                self.center = Some(coordinates(cursor.next()?, cursor.next()?)?);
+                self.center = Some(parse_position(cursor.next()?, cursor.next()?)?);
                 by_position = true;
-            } else if centered && left > 2 && !boxed && cursor.keyword("byradius") {
+            } else if centered && left > 2 && !is_box && cursor.keyword("byradius") {
                 self.size = Some(radius(cursor.next()?, cursor.next()?)?);
             } else if centered
                 && left > 3
-                && (boxed || self.size.is_none())
+                && (is_box || self.size.is_none())
                 && cursor.keyword("bybox")
             {
-                self.size = Some(rectangle(cursor.next()?, cursor.next()?, cursor.next()?)?);
+                self.size = Some(parse_box(cursor.next()?, cursor.next()?, cursor.next()?)?);
             } else if shapeless && left > 2 && cursor.keyword("bypolygon") {
                 self.polygon = Some(polygon(&mut cursor)?);
             } else {
                 return Err(CommandError::SYNTAX);
             }
         }
+
         if self.store.is_some() && (self.with_dist || self.with_hash || self.with_coord) {
             let what = if form == Form::SearchStore {
                 "GEOSEARCHSTORE"
@@ -224,6 +240,7 @@ impl<'a> Query<'a> {
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
+
         let missing = |what: &str| {
             let name = String::from_utf8_lossy(name);
             CommandError::text(format!(
@@ -242,7 +259,8 @@ impl<'a> Query<'a> {
                 "ERR the ANY argument requires COUNT argument",
             ));
         }
-        // The nearest ones are meant by a count alone.
+
+        // COUNT without ANY or an explicit order returns the nearest members.
         if self.count > 0 && self.order == Order::Any && !self.any {
             self.order = Order::Nearest;
         }
@@ -255,16 +273,16 @@ impl<'a> Query<'a> {
         zset: &'z ZSet,
         cells: Vec<Cell>,
         distance: impl Fn(Position) -> Option<f64>,
-    ) -> Result<Vec<Found<'z>>, CommandError> {
+    ) -> Result<Vec<Match<'z>>, CommandError> {
         let members = cells.into_iter().flat_map(|cell| {
             let start = zset.lower_bound_score(cell.first_score(), false);
             let end = zset.lower_bound_score(cell.end_score(), false);
             zset.range_by_rank(start, end.saturating_sub(start), false)
         });
         let within = members.filter_map(|(member, score)| {
-            let position = Position::of_score(score);
+            let position = Position::from_score(score);
             let metres = distance(position)?;
-            Some(Found {
+            Some(Match {
                 member,
                 score,
                 position,
@@ -275,8 +293,8 @@ impl<'a> Query<'a> {
         let limit = if self.any { self.count } else { usize::MAX };
         let mut found = scratch::collect(within.take(limit))?;
         if self.order != Order::Any {
-            // The buffer of a stable sort.
-            scratch::check::<Found<'_>>(found.len() / 2)?;
+            // A stable sort allocates a buffer of half the length.
+            scratch::check::<Match<'_>>(found.len() / 2)?;
         }
 
         match self.order {
@@ -290,39 +308,40 @@ impl<'a> Query<'a> {
         Ok(found)
     }
 
-    fn reply(&self, found: &[Found<'_>], unit: f64, out: &mut ReplyBuffer) {
+    fn reply(&self, found: &[Match<'_>], unit: f64, out: &mut ReplyBuffer) {
         let extras = [self.with_dist, self.with_hash, self.with_coord];
         let extras = extras.into_iter().filter(|&with| with).count();
+
         out.array(found.len());
-        for f in found {
+        for hit in found {
             if extras > 0 {
                 out.array(extras + 1);
             }
-            out.bulk(f.member);
+            out.bulk(hit.member);
             if self.with_dist {
-                bulk_distance(f.metres / unit, out);
+                write_distance(hit.metres / unit, out);
             }
             if self.with_hash {
-                out.int(f.score as i64);
+                out.int(hit.score as i64);
             }
             if self.with_coord {
-                super::emit(f.position, out);
+                super::write_position(hit.position, out);
             }
         }
     }
 }
 
-/// A length that is no number fails with that text.
-fn length(arg: &[u8], otherwise: &'static str) -> Result<f64, CommandError> {
+/// Parses a length, or fails with the message `otherwise`.
+fn parse_length(arg: &[u8], otherwise: &'static str) -> Result<f64, CommandError> {
     number::parse_f64(arg).ok_or(CommandError::new(otherwise))
 }
 
-fn radius(arg: &[u8], of: &[u8]) -> Result<(Size, f64), CommandError> {
-    let radius = length(arg, "ERR need numeric radius")?;
+fn radius(arg: &[u8], unit_name: &[u8]) -> Result<(Size, f64), CommandError> {
+    let radius = parse_length(arg, "ERR need numeric radius")?;
     if radius < 0.0 {
         return Err(CommandError::new("ERR radius cannot be negative"));
     }
-    Ok((Size::Radius(radius), unit(of)?))
+    Ok((Size::Radius(radius), unit(unit_name)?))
 }
 
 /// Reads the number of vertices and their coordinates.
@@ -334,15 +353,15 @@ fn polygon(cursor: &mut Cursor<'_>) -> Result<Polygon, CommandError> {
             "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices",
         ));
     }
-    let vertices = (0..count).map(|_| coordinates(cursor.next()?, cursor.next()?));
+    let vertices = (0..count).map(|_| parse_position(cursor.next()?, cursor.next()?));
     Ok(Polygon::new(vertices.collect::<Result<_, _>>()?))
 }
 
-fn rectangle(width: &[u8], height: &[u8], of: &[u8]) -> Result<(Size, f64), CommandError> {
-    let width = length(width, "ERR need numeric width")?;
-    let height = length(height, "ERR need numeric height")?;
+fn parse_box(width: &[u8], height: &[u8], unit_name: &[u8]) -> Result<(Size, f64), CommandError> {
+    let width = parse_length(width, "ERR need numeric width")?;
+    let height = parse_length(height, "ERR need numeric height")?;
     if width < 0.0 || height < 0.0 {
         return Err(CommandError::new("ERR height or width cannot be negative"));
     }
-    Ok((Size::Box { width, height }, unit(of)?))
+    Ok((Size::Box { width, height }, unit(unit_name)?))
 }

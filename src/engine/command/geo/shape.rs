@@ -6,12 +6,11 @@
 
 use super::cell::{Cell, Position, STEP_MAX, Span};
 
-/// Metres.
-const EARTH_RADIUS: f64 = 6372797.560856;
-/// Half the width of the web map, in metres.
+const EARTH_RADIUS_METRES: f64 = 6372797.560856;
+/// Half the width of the Web Mercator map, in metres.
 const MERCATOR_MAX: f64 = 20037726.37;
 /// Radians in a degree.
-pub const DEGREE: f64 = std::f64::consts::PI / 180.0;
+pub(crate) const DEGREE: f64 = std::f64::consts::PI / 180.0;
 
 /// Metres between two positions, by the haversine formula.
 pub fn distance(a: Position, b: Position) -> f64 {
@@ -23,21 +22,21 @@ pub fn distance(a: Position, b: Position) -> f64 {
     let to = b.latitude * DEGREE;
     let u = ((to - from) / 2.0).sin();
     let square = u * u + from.cos() * to.cos() * v * v;
-    2.0 * EARTH_RADIUS * square.sqrt().asin()
+    2.0 * EARTH_RADIUS_METRES * square.sqrt().asin()
 }
 
 fn along_meridian(from: f64, to: f64) -> f64 {
-    EARTH_RADIUS * (to * DEGREE - from * DEGREE).abs()
+    EARTH_RADIUS_METRES * (to * DEGREE - from * DEGREE).abs()
 }
 
-/// A size in some unit.
+/// The dimensions of a search area, in the request's unit.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Size {
     Radius(f64),
     Box { width: f64, height: f64 },
 }
 
-/// What a search looks at.
+/// A circular or rectangular search area.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
     pub center: Position,
@@ -86,21 +85,23 @@ impl Shape {
                 (w, h, (w * w + h * h).sqrt())
             }
         };
-        let angle = self.unit * half_width / EARTH_RADIUS;
-        let up = (self.unit * half_height / EARTH_RADIUS) / DEGREE;
+
+        let angle = self.unit * half_width / EARTH_RADIUS_METRES;
+        let latitude_delta = (self.unit * half_height / EARTH_RADIUS_METRES) / DEGREE;
         // Meridians are closest together at the edge nearer to a pole.
         let edge = if latitude < 0.0 {
-            latitude - up
+            latitude - latitude_delta
         } else {
-            latitude + up
+            latitude + latitude_delta
         };
-        let aside = (angle / (edge * DEGREE).cos()) / DEGREE;
+        let longitude_delta = (angle / (edge * DEGREE).cos()) / DEGREE;
+
         let around = |middle: f64, by: f64| Span {
             min: middle - by,
             max: middle + by,
         };
-        let across = around(longitude, aside);
-        let along = around(latitude, up);
+        let across = around(longitude, longitude_delta);
+        let along = around(latitude, latitude_delta);
         cover(self.center, across, along, reach * self.unit)
     }
 }
@@ -112,6 +113,7 @@ pub fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cel
     let east = across.max;
     let south = along.min;
     let north = along.max;
+
     let mut step = step_for(reach, middle.latitude);
     let mut center = Cell::around(middle, step);
     let beside = |east, north| center.neighbor(east, north).area();
@@ -125,7 +127,7 @@ pub fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cel
     }
 
     let (longitudes, latitudes) = center.area();
-    let useless = |x: i32, y: i32| {
+    let is_outside = |x: i32, y: i32| {
         step >= 2
             && ((y < 0 && latitudes.min < south)
                 || (y > 0 && latitudes.max > north)
@@ -142,19 +144,20 @@ pub fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cel
         (1, -1),
         (-1, -1),
     ];
+
     let mut cells = vec![center];
     for (x, y) in ORDER {
         let cell = center.neighbor(x, y);
-        // Redis compares with the last one only, and never with the center.
+        // Redis skips a cell only if it equals the previous neighbor, not if it equals the center.
         let repeated = cells.len() > 1 && cells.last() == Some(&cell);
-        if !useless(x, y) && !repeated {
+        if !is_outside(x, y) && !repeated {
             cells.push(cell);
         }
     }
     cells
 }
 
-/// The size of cells of which nine cover so many metres around a latitude.
+/// Estimates the precision at which a cell and its eight neighbors cover a radius of `metres`.
 fn step_for(mut metres: f64, latitude: f64) -> u32 {
     if metres == 0.0 {
         return STEP_MAX;

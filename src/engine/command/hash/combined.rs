@@ -6,21 +6,21 @@ use pontoon_resp::ReplyBuffer;
 
 use super::expire::Change;
 use super::fields::{self, NUMFIELDS};
-use super::write::{Expiry, delete_field, deleted_fields, set_field};
+use super::write::{Expiry, delete_field, notify_fields_deleted, set_field};
 use crate::command::settings::notify;
-use crate::command::string::expiry::Lifetime;
+use crate::command::string::expiry::ExpiryOption;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// The change that an expiry option asks for, if any.
 fn change_of(
     ctx: &mut Ctx<'_>,
-    lifetime: Lifetime<'_>,
+    expiry_option: ExpiryOption<'_>,
     name: &str,
 ) -> Result<Option<Change>, CommandError> {
-    match lifetime {
-        Lifetime::Unsaid | Lifetime::Keep => Ok(None),
-        Lifetime::Persist => Ok(Some(Change::Persist)),
-        Lifetime::Until(unit, arg) => {
+    match expiry_option {
+        ExpiryOption::Unspecified | ExpiryOption::Keep => Ok(None),
+        ExpiryOption::Persist => Ok(Some(Change::Persist)),
+        ExpiryOption::Until(unit, arg) => {
             let at = fields::time(unit, arg, ctx.now, name)?;
             Change::to(ctx, at).map(Some)
         }
@@ -36,14 +36,16 @@ pub(super) fn hgetdel(
     let fields = fields::counted(&args[3..], 1, NUMFIELDS)?;
     ctx.hash_write(key)?;
     ctx.propagate_changes();
+
     out.array(fields.len());
     let mut deleted = false;
     for field in fields {
         out.bulk_or_null(ctx.field(key, field).map(|(value, _)| value));
         deleted |= delete_field(ctx, key, field)?;
     }
+
     if deleted {
-        deleted_fields(ctx, key, "hdel");
+        notify_fields_deleted(ctx, key, "hdel");
     }
     Ok(())
 }
@@ -56,21 +58,24 @@ pub(super) fn hgetex(
     let key = args[1];
     let (options, list) = fields::split(&args[2..])?;
     let mut options = Cursor::from(options, 0);
-    let mut lifetime = Lifetime::Unsaid;
-    while lifetime.take_for_get(&mut options)? {}
+    let mut expiry_option = ExpiryOption::Unspecified;
+    while expiry_option.take_for_get(&mut options)? {}
     options.end()?;
     let fields = fields::counted(list, 1, NUMFIELDS)?;
+
     ctx.hash(key)?;
-    let change = change_of(ctx, lifetime, "hgetex")?;
+    let change = change_of(ctx, expiry_option, "hgetex")?;
+
     out.array(fields.len());
     let mut changed = false;
     for field in fields {
         let found = ctx.field(key, field);
         out.bulk_or_null(found.map(|(value, _)| value));
-        if let (Some(change), Some((_, was))) = (change, found) {
-            changed |= change.apply(ctx, key, field, was)? > 0;
+        if let (Some(change), Some((_, current))) = (change, found) {
+            changed |= change.apply(ctx, key, field, current)? > 0;
         }
     }
+
     if let Some(change) = change.filter(|_| changed) {
         change.notify(ctx, key);
     }
@@ -83,7 +88,7 @@ struct SetOptions<'a> {
     key_exists: Option<bool>,
     /// Whether all fields must exist (FXX) or none may (FNX).
     fields_exist: Option<bool>,
-    lifetime: Lifetime<'a>,
+    expiry_option: ExpiryOption<'a>,
 }
 
 impl<'a> SetOptions<'a> {
@@ -91,9 +96,9 @@ impl<'a> SetOptions<'a> {
         let mut options = Cursor::from(options, 0);
         let mut key_exists = None;
         let mut fields_exist = None;
-        let mut lifetime = Lifetime::Unsaid;
+        let mut expiry_option = ExpiryOption::Unspecified;
         while !options.is_empty() {
-            let (condition, exists) = if lifetime.take_for_set(&mut options)? {
+            let (condition, exists) = if expiry_option.take_for_set(&mut options)? {
                 continue;
             } else if options.keyword("nx") {
                 (&mut key_exists, false)
@@ -106,6 +111,7 @@ impl<'a> SetOptions<'a> {
             } else {
                 return Err(CommandError::SYNTAX);
             };
+
             if condition.replace(exists) == Some(!exists) {
                 return Err(CommandError::SYNTAX);
             }
@@ -113,7 +119,7 @@ impl<'a> SetOptions<'a> {
         Ok(SetOptions {
             key_exists,
             fields_exist,
-            lifetime,
+            expiry_option,
         })
     }
 }
@@ -128,32 +134,36 @@ pub(super) fn hsetex(
     let options = SetOptions::parse(options)?;
     let (pairs, _) = fields::counted(list, 2, NUMFIELDS)?.as_chunks::<2>();
     let fields = || pairs.iter().map(|[field, _]| *field);
+
     let exists = ctx.hash_for_update(key, fields())?;
     if options.key_exists == Some(!exists) {
         out.int(0);
         return Ok(());
     }
-    let change = change_of(ctx, options.lifetime, "hsetex")?;
+
+    let change = change_of(ctx, options.expiry_option, "hsetex")?;
     if let Some(wanted) = options.fields_exist
         && fields().any(|field| ctx.field(key, field).is_some() != wanted)
     {
         out.int(0);
         return Ok(());
     }
+
     ctx.propagate_changes();
-    let expiry = match options.lifetime {
-        Lifetime::Keep => Expiry::Keep,
+    let expiry = match options.expiry_option {
+        ExpiryOption::Keep => Expiry::Keep,
         _ => Expiry::Clear,
     };
     for [field, value] in pairs {
         set_field(ctx, key, field, value, expiry)?;
     }
     ctx.notify(notify::HASH, "hset", key);
+
     // A second pass, so that replicas get one HSET and one HPEXPIREAT.
     if let Some(change) = change {
         for field in fields() {
-            if let Some((_, was)) = ctx.field(key, field) {
-                change.apply(ctx, key, field, was)?;
+            if let Some((_, current)) = ctx.field(key, field) {
+                change.apply(ctx, key, field, current)?;
             }
         }
         if matches!(change, Change::Delete) {
@@ -161,6 +171,7 @@ pub(super) fn hsetex(
         }
         change.notify(ctx, key);
     }
+
     out.int(1);
     Ok(())
 }

@@ -7,20 +7,20 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_resp::ReplyBuffer;
 
 use super::fields::{self, NUMFIELDS};
-use super::write::deleted_fields;
-use crate::command::generic::expire::When;
+use super::write::notify_fields_deleted;
+use crate::command::generic::expire::ExpireCondition;
 use crate::command::settings::notify;
 use crate::command::string::expiry::Unit;
 use crate::command::{Args, CommandError, Ctx};
 
-/// Replies for one field.
+// The reply codes for each field.
 const MISSING: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 
-/// What a command does to the expiry of its fields.
+/// A change to the expiry of hash fields.
 #[derive(Clone, Copy)]
 pub(super) enum Change {
     Persist,
@@ -30,7 +30,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// The change that an expiry time means. Fails before cluster version 2.
+    /// Converts an expiry time to a change. Fails before cluster version 2.
     pub(super) fn to(ctx: &mut Ctx<'_>, at: u64) -> Result<Change, CommandError> {
         ctx.require_cluster_version(version::FIELD_EXPIRY)?;
         Ok(if at == 0 || ctx.is_past(at) {
@@ -40,18 +40,19 @@ impl Change {
         })
     }
 
-    /// Applies the change to a field that expires at `was` (0: never). Returns the field's reply.
+    /// Applies the change to a field that expires at `current` (0: never). Returns the field's
+    /// reply.
     pub(super) fn apply(
         self,
         ctx: &mut Ctx<'_>,
         key: &[u8],
         field: &[u8],
-        was: u64,
+        current: u64,
     ) -> Result<i64, CommandError> {
         let db = ctx.db;
         ctx.propagate_changes();
         let at = match self {
-            Change::Persist if was == 0 => return Ok(NO_EXPIRY),
+            Change::Persist if current == 0 => return Ok(NO_EXPIRY),
             Change::Persist => 0,
             Change::ExpireAt(at) => at,
             Change::Delete => {
@@ -60,7 +61,8 @@ impl Change {
                 return Ok(DELETED);
             }
         };
-        if at == was {
+
+        if at == current {
             ctx.touched(db, key);
         } else {
             ctx.apply(Mutation::HashExpire { db, key, field, at })?;
@@ -73,7 +75,7 @@ impl Change {
         match self {
             Change::Persist => ctx.notify(notify::HASH, "hpersist", key),
             Change::ExpireAt(_) => ctx.notify(notify::HASH, "hexpire", key),
-            Change::Delete => deleted_fields(ctx, key, "hexpired"),
+            Change::Delete => notify_fields_deleted(ctx, key, "hexpired"),
         }
     }
 
@@ -87,17 +89,19 @@ impl Change {
         out: &mut ReplyBuffer,
     ) -> Result<(), CommandError> {
         ctx.hash_write(key)?;
+
         out.array(fields.len());
         let mut changed = false;
         for field in fields {
             let reply = match ctx.field(key, field).map(|(_, at)| at) {
                 None => MISSING,
-                Some(was) if !allows(was) => CONDITION_NOT_MET,
-                Some(was) => self.apply(ctx, key, field, was)?,
+                Some(current) if !allows(current) => CONDITION_NOT_MET,
+                Some(current) => self.apply(ctx, key, field, current)?,
             };
             changed |= reply >= CHANGED;
             out.int(reply);
         }
+
         if changed {
             self.notify(ctx, key);
         }
@@ -105,7 +109,7 @@ impl Change {
     }
 }
 
-fn set(
+fn set_expiry(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -113,10 +117,10 @@ fn set(
     name: &str,
 ) -> Result<(), CommandError> {
     let (options, list) = fields::split(&args[3..])?;
-    let when = When::parse(options)?;
+    let condition = ExpireCondition::parse(options)?;
     let fields = fields::counted(list, 1, NUMFIELDS)?;
     let at = fields::time(unit, args[2], ctx.now, name)?;
-    let allows = |was| when.allows(was, at as i64);
+    let allows = |current| condition.allows(current, at as i64);
     Change::to(ctx, at)?.apply_to_all(ctx, args[1], fields, allows, out)
 }
 
@@ -125,7 +129,7 @@ pub(super) fn hexpire(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    set(ctx, args, out, Unit::Ex, "hexpire")
+    set_expiry(ctx, args, out, Unit::Ex, "hexpire")
 }
 
 pub(super) fn hpexpire(
@@ -133,7 +137,7 @@ pub(super) fn hpexpire(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    set(ctx, args, out, Unit::Px, "hpexpire")
+    set_expiry(ctx, args, out, Unit::Px, "hpexpire")
 }
 
 pub(super) fn hexpireat(
@@ -141,7 +145,7 @@ pub(super) fn hexpireat(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    set(ctx, args, out, Unit::ExAt, "hexpireat")
+    set_expiry(ctx, args, out, Unit::ExAt, "hexpireat")
 }
 
 pub(super) fn hpexpireat(
@@ -149,7 +153,7 @@ pub(super) fn hpexpireat(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    set(ctx, args, out, Unit::PxAt, "hpexpireat")
+    set_expiry(ctx, args, out, Unit::PxAt, "hpexpireat")
 }
 
 pub(super) fn hpersist(
@@ -162,22 +166,23 @@ pub(super) fn hpersist(
     Change::Persist.apply_to_all(ctx, args[1], fields, |_| true, out)
 }
 
-/// Replies with what `show` makes of each field's expiry time and the current time.
-fn times(
+/// Replies with `convert(expire_at, now)` for each field.
+fn reply_expiries(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-    show: impl Fn(u64, u64) -> u64,
+    convert: impl Fn(u64, u64) -> u64,
 ) -> Result<(), CommandError> {
     let fields = fields::counted(&args[3..], 1, CommandError::SYNTAX)?;
     let now = ctx.now;
     let hash = ctx.live_hash(args[1])?;
+
     out.array(fields.len());
     for field in fields {
         out.int(match hash.and_then(|h| h.expiry(field)) {
             None => MISSING,
             Some(0) => NO_EXPIRY,
-            Some(at) => i64::try_from(show(at, now)).unwrap_or(i64::MAX),
+            Some(at) => i64::try_from(convert(at, now)).unwrap_or(i64::MAX),
         });
     }
     Ok(())
@@ -192,7 +197,7 @@ pub(super) fn httl(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    times(ctx, args, out, |at, now| {
+    reply_expiries(ctx, args, out, |at, now| {
         nearest_second(at.saturating_sub(now))
     })
 }
@@ -202,7 +207,7 @@ pub(super) fn hpttl(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    times(ctx, args, out, |at, now| at.saturating_sub(now))
+    reply_expiries(ctx, args, out, |at, now| at.saturating_sub(now))
 }
 
 pub(super) fn hexpiretime(
@@ -210,7 +215,7 @@ pub(super) fn hexpiretime(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    times(ctx, args, out, |at, _| nearest_second(at))
+    reply_expiries(ctx, args, out, |at, _| nearest_second(at))
 }
 
 pub(super) fn hpexpiretime(
@@ -218,5 +223,5 @@ pub(super) fn hpexpiretime(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    times(ctx, args, out, |at, _| at)
+    reply_expiries(ctx, args, out, |at, _| at)
 }

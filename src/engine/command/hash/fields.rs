@@ -1,6 +1,6 @@
 //! The arguments that the field expiry commands share: `FIELDS numfields field...` and times.
 //!
-//! Invariant: of several mistakes in one request, the one that Valkey reports is reported.
+//! Invariant: a request with several errors fails with the same one as in Valkey.
 
 use crate::command::args::{int, is};
 use crate::command::string::expiry::Unit;
@@ -32,7 +32,7 @@ pub(super) fn counted(
     Ok(items)
 }
 
-/// The time that `arg` means, in milliseconds since 1970. Unlike SET, these commands accept 0.
+/// Parses an expiry argument into Unix milliseconds. Unlike SET, these commands accept 0.
 pub(super) fn time(unit: Unit, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
     match int(arg)? {
         0 if unit.is_absolute() => Ok(0),

@@ -1,6 +1,6 @@
 //! A hash as clients see it: without the fields that have expired but are not deleted yet.
 //!
-//! Invariant: for a hash without such fields, every method costs what the hash's own does.
+//! Invariant: if no field has expired, every method is as fast as that of the underlying hash.
 
 use std::borrow::Cow;
 
@@ -97,7 +97,8 @@ impl<'a> LiveHash<'a> {
 
     /// A random field with its value; all live fields are equally likely.
     pub fn random(self, rng: &mut impl RngCore) -> Option<(&'a [u8], &'a [u8])> {
-        // A draw costs several steps of a walk, so a walk is cheaper when few fields are live.
+        // A random draw costs several iteration steps, so fall back to iterating if few fields are
+        // live.
         for _ in 0..=self.hash.len() / 8 {
             let (field, value, at) = self.hash.random_with_expiry(rng)?;
             if self.is_live(at) {

@@ -1,4 +1,4 @@
-//! Hash commands that change nothing.
+//! Read-only hash commands.
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -86,7 +86,7 @@ pub(super) fn hkeys(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    column(ctx, args, out, |(field, _)| field)
+    reply_column(ctx, args, out, |(field, _)| field)
 }
 
 pub(super) fn hvals(
@@ -94,14 +94,14 @@ pub(super) fn hvals(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    column(ctx, args, out, |(_, value)| value)
+    reply_column(ctx, args, out, |(_, value)| value)
 }
 
-fn column(
+fn reply_column(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-    which: impl for<'a> Fn((&'a [u8], &'a [u8])) -> &'a [u8],
+    select: impl for<'a> Fn((&'a [u8], &'a [u8])) -> &'a [u8],
 ) -> Result<(), CommandError> {
     let Some(hash) = ctx.live_hash(args[1])? else {
         out.array(0);
@@ -109,7 +109,7 @@ fn column(
     };
     out.array(hash.len());
     for pair in hash.pairs() {
-        out.bulk(which(pair));
+        out.bulk(select(pair));
     }
     Ok(())
 }
@@ -124,6 +124,7 @@ pub(super) fn hscan(
         scan::nothing(out);
         return Ok(());
     };
+
     let (options, names_only) = scan::options_with(args, scan::NOVALUES)?;
     let mut found = ScratchVec::new();
     let next = hash.scan(cursor, options.count, |field, value| {
@@ -154,11 +155,13 @@ pub(super) fn hrandfield(
         out.bulk_or_null(field.map(|(field, _)| field));
         return Ok(());
     }
+
     let (count, with_values) = Count::with_option(args, "withvalues")?;
     let Some(hash) = ctx.live_hash(args[1])? else {
         out.array(0);
         return Ok(());
     };
+
     // RESP3 nests each pair, RESP2 sees one flat array.
     let nested = with_values && out.is_resp3();
     let per_field = if with_values && !nested { 2 } else { 1 };
@@ -171,6 +174,7 @@ pub(super) fn hrandfield(
             out.bulk(value);
         }
     };
+
     match count {
         Count::Distinct(count) => {
             let len = hash.len();
@@ -187,7 +191,8 @@ pub(super) fn hrandfield(
         }
         Count::Repeated(count) => {
             out.array(count.saturating_mul(per_field));
-            // Listing the live fields once is then cheaper than skipping expired ones in each draw.
+            // For many draws, listing the live fields once is cheaper than skipping expired ones
+            // each time.
             let listed: Option<Vec<_>> =
                 (hash.has_expired() && count > hash.len_bounded()).then(|| hash.pairs().collect());
             random::repeated(out, count, |out| {

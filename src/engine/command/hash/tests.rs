@@ -1,5 +1,7 @@
 //! Hash commands case by case. Small hashes keep their order, so replies are compared as they are.
 
+mod expire;
+
 use expect_test::expect;
 
 use crate::command::settings::notify;

@@ -7,7 +7,7 @@ use pontoon_resp::number::{self, LongDouble};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, args as arg};
 
-/// What a write does to a field's expiry.
+/// The effect of a write on a field's expiry.
 #[derive(Clone, Copy)]
 pub(super) enum Expiry {
     Clear,
@@ -23,17 +23,19 @@ pub(super) fn set_field(
     expiry: Expiry,
 ) -> Result<bool, CommandError> {
     let db = ctx.db;
-    let was = ctx.field(key, field);
-    let at = match (expiry, was) {
+    let current = ctx.field(key, field);
+    let at = match (expiry, current) {
         (Expiry::Keep, Some((_, at))) => at,
         _ => 0,
     };
-    let new = was.is_none();
-    let same = was == Some((value, at));
-    if same {
+
+    let new = current.is_none();
+    let is_unchanged = current == Some((value, at));
+    if is_unchanged {
         ctx.touched(db, key);
         return Ok(false);
     }
+
     ctx.apply(Mutation::HashSet {
         db,
         key,
@@ -60,8 +62,8 @@ pub(super) fn delete_field(
     Ok(exists)
 }
 
-/// Notifies subscribers that fields were deleted, and that the key was if they were its last.
-pub(super) fn deleted_fields(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
+/// Raises `event` for deleted fields, and `del` if they were the key's last.
+pub(super) fn notify_fields_deleted(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::HASH, event, key);
     match ctx.ks.entry(ctx.db, key) {
         None => ctx.notify(notify::GENERIC, "del", key),
@@ -71,8 +73,7 @@ pub(super) fn deleted_fields(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str)
     }
 }
 
-/// The notification of a write.
-fn wrote(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
+fn notify_write(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::HASH, event, key);
 }
 
@@ -107,7 +108,7 @@ fn set_fields(ctx: &mut Ctx<'_>, args: Args<'_>, name: &str) -> Result<i64, Comm
     for [field, value] in pairs {
         new += i64::from(set_field(ctx, key, field, value, Expiry::Clear)?);
     }
-    wrote(ctx, key, "hset");
+    notify_write(ctx, key, "hset");
     Ok(new)
 }
 
@@ -124,8 +125,9 @@ pub(super) fn hsetnx(
         out.int(0);
         return Ok(());
     }
+
     set_field(ctx, key, field, value, Expiry::Clear)?;
-    wrote(ctx, key, "hset");
+    notify_write(ctx, key, "hset");
     out.int(1);
     Ok(())
 }
@@ -138,16 +140,20 @@ pub(super) fn hincrby(
     let key = args[1];
     let field = args[2];
     let increment = arg::int(args[3])?;
+
     ctx.hash_for_update(key, [field])?;
-    let was = match ctx.field(key, field) {
+    let current = match ctx.field(key, field) {
         Some((value, _)) => {
             number::parse_i64(value).ok_or(CommandError::new("ERR hash value is not an integer"))?
         }
         None => 0,
     };
-    let value = was.checked_add(increment).ok_or(CommandError::OVERFLOW)?;
+    let value = current
+        .checked_add(increment)
+        .ok_or(CommandError::OVERFLOW)?;
+
     set_field(ctx, key, field, &number::format_i64(value), Expiry::Keep)?;
-    wrote(ctx, key, "hincrby");
+    notify_write(ctx, key, "hincrby");
     out.int(value);
     Ok(())
 }
@@ -163,24 +169,26 @@ pub(super) fn hincrbyfloat(
     if increment.is_infinite() {
         return Err(CommandError::new("ERR value is NaN or Infinity"));
     }
+
     ctx.hash_for_update(key, [field])?;
-    let was = match ctx.field(key, field) {
+    let current = match ctx.field(key, field) {
         Some((value, _)) => {
             LongDouble::parse(value).ok_or(CommandError::new("ERR hash value is not a float"))?
         }
         None => LongDouble::ZERO,
     };
-    let value = was + increment;
+    let value = current + increment;
     if value.is_nan() || value.is_infinite() {
         return Err(CommandError::NAN_OR_INF);
     }
+
     let text = value.to_human();
     // The HSET that replicas usually get would clear the field's expiry.
     if ctx.record.on && ctx.field(key, field).is_some_and(|(_, at)| at != 0) {
         ctx.propagate_changes();
     }
     set_field(ctx, key, field, text.as_bytes(), Expiry::Keep)?;
-    wrote(ctx, key, "hincrbyfloat");
+    notify_write(ctx, key, "hincrbyfloat");
     out.bulk(text.as_bytes());
     Ok(())
 }
@@ -192,13 +200,14 @@ pub(super) fn hdel(
 ) -> Result<(), CommandError> {
     let key = args[1];
     ctx.hash_write(key)?;
-    let mut gone = 0;
+    let mut deleted = 0;
     for field in &args[2..] {
-        gone += i64::from(delete_field(ctx, key, field)?);
+        deleted += i64::from(delete_field(ctx, key, field)?);
     }
-    if gone > 0 {
-        deleted_fields(ctx, key, "hdel");
+
+    if deleted > 0 {
+        notify_fields_deleted(ctx, key, "hdel");
     }
-    out.int(gone);
+    out.int(deleted);
     Ok(())
 }

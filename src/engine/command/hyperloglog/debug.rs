@@ -21,14 +21,15 @@ pub fn pfdebug(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let what = args[1];
+    let subcommand = args[1];
     let key = args[2];
     let old = load(bytes_of(ctx.find_write(key))?)?.ok_or(CommandError::HLL_NO_KEY)?;
-    if is(what, "GETREG") {
+
+    if is(subcommand, "GETREG") {
         let dense = to_dense(ctx, key, &old)?;
         out.array(REGISTERS);
-        sketch::runs(dense.bytes(), |value, _| out.int(i64::from(value)))?;
-    } else if is(what, "DECODE") {
+        sketch::for_each_run(dense.bytes(), |value, _| out.int(i64::from(value)))?;
+    } else if is(subcommand, "DECODE") {
         if old.is_dense() {
             return Err(CommandError::HLL_NOT_SPARSE);
         }
@@ -40,21 +41,21 @@ pub fn pfdebug(
             })
             .collect();
         out.bulk(ops.join(" ").as_bytes());
-    } else if is(what, "ENCODING") {
+    } else if is(subcommand, "ENCODING") {
         out.simple(if old.is_dense() { "dense" } else { "sparse" });
-    } else if is(what, "TODENSE") {
+    } else if is(subcommand, "TODENSE") {
         to_dense(ctx, key, &old)?;
         out.int(i64::from(!old.is_dense()));
     } else {
-        let what = quoted(what);
+        let subcommand = quoted(subcommand);
         return Err(CommandError::text(format!(
-            "ERR Unknown PFDEBUG subcommand '{what}'"
+            "ERR Unknown PFDEBUG subcommand '{subcommand}'"
         )));
     }
     Ok(())
 }
 
-/// Stores it dense where it is sparse.
+/// Converts the key to the dense encoding if it is sparse, and returns the result.
 fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, CommandError> {
     let mut dense = old.clone();
     dense.make_dense()?;
@@ -64,8 +65,8 @@ fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, Comma
     Ok(dense)
 }
 
-/// PFSELFTEST: registers keep what they are given, both encodings agree, and the error is as small
-/// as the theory says.
+/// PFSELFTEST: checks that registers round-trip, that both encodings agree, and that the estimate's
+/// error is within its theoretical bound.
 pub fn pfselftest(
     ctx: &mut Ctx<'_>,
     _: Args<'_>,
@@ -73,21 +74,22 @@ pub fn pfselftest(
 ) -> Result<(), CommandError> {
     let mut packed = vec![0; REGISTERS * 6 / 8];
     for _ in 0..TEST_CYCLES {
-        let plain: Vec<u8> = (0..REGISTERS)
+        let values: Vec<u8> = (0..REGISTERS)
             .map(|_| ctx.rng.random_range(0..=dense::VALUE_MAX))
             .collect();
-        for (i, &value) in plain.iter().enumerate() {
+        for (i, &value) in values.iter().enumerate() {
             dense::set(&mut packed, i, value);
         }
-        for (i, &value) in plain.iter().enumerate() {
-            let got = dense::get(&packed, i);
-            if got != value {
+        for (i, &value) in values.iter().enumerate() {
+            let actual = dense::get(&packed, i);
+            if actual != value {
                 return Err(CommandError::text(format!(
-                    "ERR TESTFAILED Register {i} should be {value} but is {got}"
+                    "ERR TESTFAILED Register {i} should be {value} but is {actual}"
                 )));
             }
         }
     }
+
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
     let seed: u64 = ctx.rng.random();
     let mut sparse = Sketch::empty();
@@ -95,12 +97,13 @@ pub fn pfselftest(
     dense.make_dense()?;
     let mut checkpoint = 1;
     for n in 1..=TEST_ELEMENTS {
-        let (register, run) = hash::place(&(n ^ seed).to_le_bytes());
+        let (register, run) = hash::register_and_run(&(n ^ seed).to_le_bytes());
         dense.raise(register, run, bytes_max)?;
         sparse.raise(register, run, bytes_max)?;
         if n != checkpoint {
             continue;
         }
+
         if n < bytes_max as u64 / 2 && sparse.is_dense() {
             return Err(CommandError::new("ERR TESTFAILED sparse encoding not used"));
         }
@@ -108,8 +111,9 @@ pub fn pfselftest(
         if count != sketch::count(sparse.bytes())? {
             return Err(CommandError::new("ERR TESTFAILED dense/sparse disagree"));
         }
+
         let standard_error = 1.04 / (REGISTERS as f64).sqrt();
-        // Among few elements one collision is likely enough.
+        // As in Redis, allow one collision among ten elements.
         let error_max = match n {
             10 => 1,
             _ => (standard_error * 6.0 * n as f64).ceil() as u64,
@@ -122,6 +126,7 @@ pub fn pfselftest(
         }
         checkpoint *= 10;
     }
+
     out.ok();
     Ok(())
 }

@@ -1,21 +1,21 @@
-//! Dense registers: six bits each, from the lowest bits of the first byte on.
+//! The dense encoding: six bits per register, starting at the low bits of the first byte.
 //!
-//! Always: the slice holds all registers; the last one ends with its last byte.
+//! Invariant: a slice holds all registers, and the last register ends with its last byte.
 
 /// The largest value of a register.
-pub const VALUE_MAX: u8 = 63;
+pub(crate) const VALUE_MAX: u8 = 63;
 
 /// A register's value.
 pub fn get(registers: &[u8], index: usize) -> u8 {
-    let (byte, shift) = place(index);
+    let (byte, shift) = locate(index);
     let low = u16::from(registers[byte]);
     let high = u16::from(registers.get(byte + 1).copied().unwrap_or(0));
     ((low | high << 8) >> shift) as u8 & VALUE_MAX
 }
 
-/// Gives a register a value of at most [`VALUE_MAX`].
+/// Sets a register to a value of at most [`VALUE_MAX`].
 pub fn set(registers: &mut [u8], index: usize, value: u8) {
-    let (byte, shift) = place(index);
+    let (byte, shift) = locate(index);
     let mask = u16::from(VALUE_MAX) << shift;
     let bits = u16::from(value & VALUE_MAX) << shift;
     registers[byte] = registers[byte] & !(mask as u8) | bits as u8;
@@ -25,7 +25,7 @@ pub fn set(registers: &mut [u8], index: usize, value: u8) {
     }
 }
 
-/// The eight registers in six bytes, one in each byte.
+/// Expands the eight registers in six bytes to one byte each.
 #[inline]
 pub fn unpack(group: &[u8; 6]) -> [u8; 8] {
     let mut bytes = [0; 8];
@@ -39,8 +39,8 @@ pub fn unpack(group: &[u8; 6]) -> [u8; 8] {
     word.to_le_bytes()
 }
 
-/// Raises each of `values` to its register.
-pub fn merge_into(registers: &[u8], values: &mut [u8]) {
+/// Sets each element of `values` to the maximum of itself and the corresponding register.
+pub(crate) fn merge_into(registers: &[u8], values: &mut [u8]) {
     const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
 
     for (group, values) in registers.as_chunks().0.iter().zip(values.as_chunks_mut().0) {
@@ -52,8 +52,8 @@ pub fn merge_into(registers: &[u8], values: &mut [u8]) {
     }
 }
 
-/// Gives each register its value, which is at most [`VALUE_MAX`].
-pub fn set_all(registers: &mut [u8], values: &[u8]) {
+/// Packs one value, of at most [`VALUE_MAX`], into each register.
+pub(crate) fn set_all(registers: &mut [u8], values: &[u8]) {
     for (group, values) in registers
         .as_chunks_mut::<6>()
         .0
@@ -68,8 +68,8 @@ pub fn set_all(registers: &mut [u8], values: &[u8]) {
     }
 }
 
-/// The byte in which a register begins, and at which of its bits.
-fn place(index: usize) -> (usize, usize) {
+/// The byte index and bit offset at which a register starts.
+fn locate(index: usize) -> (usize, usize) {
     (index * 6 / 8, index * 6 % 8)
 }
 

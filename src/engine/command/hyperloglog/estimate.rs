@@ -12,14 +12,14 @@ impl Histogram {
         Histogram([0; 64])
     }
 
-    /// Of registers one by one.
+    /// Builds the histogram of unpacked registers, one per byte.
     pub fn of(registers: &[u8]) -> Self {
         let mut histogram = Histogram::new();
         registers.iter().for_each(|&value| histogram.add(value, 1));
         histogram
     }
 
-    /// That many registers have this value.
+    /// Records `count` registers with the given value.
     pub fn add(&mut self, value: u8, count: usize) {
         self.0[usize::from(value & 63)] += count as u32;
     }
@@ -28,19 +28,21 @@ impl Histogram {
     pub fn estimate(&self) -> u64 {
         // 1 / (2 ln 2)
         const ALPHA: f64 = 0.721_347_520_444_481_7;
+
         let m = REGISTERS as f64;
-        let share = |value: u8| f64::from(self.0[usize::from(value)]);
-        let mut z = m * tau((m - share(RUN_MAX)) / m);
+        let count_of = |value: u8| f64::from(self.0[usize::from(value)]);
+        let mut z = m * tau((m - count_of(RUN_MAX)) / m);
         for value in (1..RUN_MAX).rev() {
-            z += share(value);
+            z += count_of(value);
             z *= 0.5;
         }
-        z += m * sigma(share(0) / m);
+        z += m * sigma(count_of(0) / m);
+
         let estimate = (ALPHA * m * m / z).round();
         if estimate.is_finite() {
             estimate as u64
         } else {
-            // Only a forged value counts as infinitely many; Redis on x86 replies this.
+            // Only a forged value gives an infinite estimate. This is Redis's result on x86.
             1 << 63
         }
     }
@@ -50,14 +52,15 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
+
     let mut y = 1.0;
     let mut z = x;
     loop {
         x *= x;
-        let before = z;
+        let previous = z;
         z += x * y;
         y += y;
-        if z == before {
+        if z == previous {
             return z;
         }
     }
@@ -67,14 +70,15 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
+
     let mut y = 1.0;
     let mut z = 1.0 - x;
     loop {
         x = x.sqrt();
-        let before = z;
+        let previous = z;
         y *= 0.5;
         z -= (1.0 - x) * (1.0 - x) * y;
-        if z == before {
+        if z == previous {
             return z / 3.0;
         }
     }

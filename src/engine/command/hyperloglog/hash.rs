@@ -8,12 +8,12 @@ use super::sketch::REGISTERS;
 const SEED: u64 = 0xadc8_3b19;
 /// Bits of the hash that choose a register.
 const INDEX_BITS: u32 = REGISTERS.trailing_zeros();
-/// The longest run that is told apart.
-pub const RUN_MAX: u8 = (64 - INDEX_BITS + 1) as u8;
+/// The largest register value that a hash can produce.
+pub(crate) const RUN_MAX: u8 = (64 - INDEX_BITS + 1) as u8;
 
-/// The register of an element, and the length of the run of zeros that its hash goes on with,
-/// counted with the one that ends it: 1 to [`RUN_MAX`].
-pub fn place(element: &[u8]) -> (usize, u8) {
+/// Returns an element's register and its run length, from 1 to [`RUN_MAX`]: the position of the
+/// lowest set bit in the rest of the hash.
+pub(crate) fn register_and_run(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, SEED);
     let register = hash as usize % REGISTERS;
     let rest = hash >> INDEX_BITS;
@@ -24,6 +24,7 @@ pub fn place(element: &[u8]) -> (usize, u8) {
 fn murmur64a(data: &[u8], seed: u64) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
     const SHIFT: u32 = 47;
+
     let mut hash = seed ^ (data.len() as u64).wrapping_mul(FACTOR);
     let mut words = data.chunks_exact(8);
     for word in words.by_ref() {
@@ -33,12 +34,14 @@ fn murmur64a(data: &[u8], seed: u64) -> u64 {
         word = word.wrapping_mul(FACTOR);
         hash = (hash ^ word).wrapping_mul(FACTOR);
     }
+
     let tail = words.remainder();
     if !tail.is_empty() {
         let mut word = [0; 8];
         word[..tail.len()].copy_from_slice(tail);
         hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(FACTOR);
     }
+
     hash ^= hash >> SHIFT;
     hash = hash.wrapping_mul(FACTOR);
     hash ^ (hash >> SHIFT)

@@ -5,24 +5,24 @@
 
 use super::super::CommandError;
 use super::estimate::Histogram;
-use super::sparse::Raised;
+use super::sparse::RaiseOutcome;
 use super::{dense, sparse};
 
-/// Registers of a HyperLogLog.
-pub const REGISTERS: usize = 1 << 14;
-/// Where the kept count is.
-pub const COUNT_AT: usize = 8;
+/// The number of registers in a HyperLogLog.
+pub(crate) const REGISTERS: usize = 1 << 14;
+/// The offset of the cached count.
+pub(crate) const COUNT_OFFSET: usize = 8;
 const HEADER_LEN: usize = 16;
-const ENCODING_AT: usize = 4;
-/// The byte whose highest bit says that the kept count does not hold.
-const STALE_AT: usize = 15;
+const ENCODING_OFFSET: usize = 4;
+/// The byte whose highest bit marks the cached count as stale.
+const STALE_OFFSET: usize = 15;
 const STALE: u8 = 0x80;
 const MAGIC: &[u8] = b"HYLL";
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const DENSE_LEN: usize = HEADER_LEN + REGISTERS * 6 / 8;
 
-/// The registers contradict the format.
+/// The sparse registers are malformed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
@@ -34,27 +34,28 @@ impl From<Corrupt> for CommandError {
 
 /// How registers are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Dense,
     Sparse,
 }
 
-/// Whether a string is a HyperLogLog by its header and length; sparse registers are not looked at.
+/// Validates a string's header and length, but not its sparse opcodes. The other functions in this
+/// module require a string that has passed this check.
 pub fn check(bytes: &[u8]) -> Result<Encoding, CommandError> {
     if bytes.len() < HEADER_LEN || !bytes.starts_with(MAGIC) {
         return Err(CommandError::HLL_WRONG_TYPE);
     }
-    match bytes[ENCODING_AT] {
+    match bytes[ENCODING_OFFSET] {
         DENSE if bytes.len() == DENSE_LEN => Ok(Encoding::Dense),
         SPARSE => Ok(Encoding::Sparse),
         _ => Err(CommandError::HLL_WRONG_TYPE),
     }
 }
 
-/// The count that was kept, where it still holds. The string has passed [`check`], as for all below.
-pub fn kept_count(bytes: &[u8]) -> Option<u64> {
-    let count = bytes[COUNT_AT..HEADER_LEN].try_into().ok()?;
-    (bytes[STALE_AT] & STALE == 0).then_some(u64::from_le_bytes(count))
+/// The cached count, unless it is stale.
+pub(crate) fn cached_count(bytes: &[u8]) -> Option<u64> {
+    let count = bytes[COUNT_OFFSET..HEADER_LEN].try_into().ok()?;
+    (bytes[STALE_OFFSET] & STALE == 0).then_some(u64::from_le_bytes(count))
 }
 
 /// The bytes after the header.
@@ -65,22 +66,23 @@ pub fn registers(bytes: &[u8]) -> &[u8] {
 /// Estimates the count from the registers.
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = Histogram::new();
-    runs(bytes, |value, len| histogram.add(value, len))?;
+    for_each_run(bytes, |value, len| histogram.add(value, len))?;
     Ok(histogram.estimate())
 }
 
-/// Calls `f` with the value and length of each run of registers. They never exceed [`REGISTERS`];
-/// sparse ones that are fewer, more or cut off are corrupt.
-pub fn runs(bytes: &[u8], mut f: impl FnMut(u8, usize)) -> Result<(), Corrupt> {
+/// Calls `visit` with the value and length of each run, for at most [`REGISTERS`] registers in
+/// total. Fails if sparse opcodes are truncated or do not cover exactly that many.
+pub(crate) fn for_each_run(bytes: &[u8], mut visit: impl FnMut(u8, usize)) -> Result<(), Corrupt> {
     let registers = &bytes[HEADER_LEN..];
-    if bytes[ENCODING_AT] == DENSE {
+    if bytes[ENCODING_OFFSET] == DENSE {
         for group in registers.as_chunks().0 {
             for value in dense::unpack(group) {
-                f(value, 1);
+                visit(value, 1);
             }
         }
         return Ok(());
     }
+
     let mut count = 0;
     let mut end = 0;
     for op in sparse::ops(registers) {
@@ -89,8 +91,9 @@ pub fn runs(bytes: &[u8], mut f: impl FnMut(u8, usize)) -> Result<(), Corrupt> {
         if count > REGISTERS {
             return Err(Corrupt);
         }
-        f(op.value, op.len);
+        visit(op.value, op.len);
     }
+
     if count == REGISTERS && end == registers.len() {
         Ok(())
     } else {
@@ -98,26 +101,26 @@ pub fn runs(bytes: &[u8], mut f: impl FnMut(u8, usize)) -> Result<(), Corrupt> {
     }
 }
 
-/// The opcodes of a sparse one, as far as they can be read.
+/// The opcodes of a sparse HyperLogLog, up to the first truncated one.
 pub fn ops(bytes: &[u8]) -> impl Iterator<Item = sparse::Op> + '_ {
     sparse::ops(&bytes[HEADER_LEN..])
 }
 
-/// A HyperLogLog that is being changed.
+/// An owned, mutable copy of a HyperLogLog.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sketch(Vec<u8>);
+pub(crate) struct Sketch(Vec<u8>);
 
 impl Sketch {
-    /// One of no elements; its kept count of 0 holds.
+    /// An empty HyperLogLog with a valid cached count of 0.
     pub fn empty() -> Self {
         let mut bytes = vec![0; HEADER_LEN];
         bytes[..MAGIC.len()].copy_from_slice(MAGIC);
-        bytes[ENCODING_AT] = SPARSE;
+        bytes[ENCODING_OFFSET] = SPARSE;
         bytes.extend(sparse::zeros(REGISTERS));
         Sketch(bytes)
     }
 
-    /// A copy of a string that is one.
+    /// Validates a string and copies it.
     pub fn load(bytes: &[u8]) -> Result<Self, CommandError> {
         check(bytes)?;
         Ok(Sketch(bytes.to_vec()))
@@ -127,12 +130,12 @@ impl Sketch {
         &self.0
     }
 
-    pub fn is_dense(&self) -> bool {
-        self.0[ENCODING_AT] == DENSE
+    pub(crate) fn is_dense(&self) -> bool {
+        self.0[ENCODING_OFFSET] == DENSE
     }
 
-    /// Raises a register to a value where it is lower; says whether it was. A sparse one becomes
-    /// dense where it would be longer than `sparse_bytes_max`.
+    /// Raises a register to `value`, and returns whether it changed. Converts to the dense encoding
+    /// if the sparse one would exceed `sparse_bytes_max`.
     pub fn raise(
         &mut self,
         register: usize,
@@ -145,11 +148,12 @@ impl Sketch {
             let raised = sparse::raise(&mut opcodes, register, value, len_max);
             self.0.append(&mut opcodes);
             match raised? {
-                Raised::Not => return Ok(false),
-                Raised::Done => return Ok(true),
-                Raised::NoRoom => self.make_dense()?,
+                RaiseOutcome::Unchanged => return Ok(false),
+                RaiseOutcome::Updated => return Ok(true),
+                RaiseOutcome::NeedsDense => self.make_dense()?,
             }
         }
+
         let registers = &mut self.0[HEADER_LEN..];
         let higher = value > dense::get(registers, register);
         if higher {
@@ -158,8 +162,12 @@ impl Sketch {
         Ok(higher)
     }
 
-    /// Gives every register a value, none of which is lower than its present one.
-    pub fn raise_to(&mut self, values: &[u8], sparse_bytes_max: usize) -> Result<(), Corrupt> {
+    /// Sets all registers. No new value may be lower than the current one.
+    pub(crate) fn raise_to(
+        &mut self,
+        values: &[u8],
+        sparse_bytes_max: usize,
+    ) -> Result<(), Corrupt> {
         if self.is_dense() {
             dense::set_all(&mut self.0[HEADER_LEN..], values);
             return Ok(());
@@ -171,16 +179,19 @@ impl Sketch {
         Ok(())
     }
 
-    /// Makes it dense; the kept count stays. Nothing is changed where it is corrupt.
-    pub fn make_dense(&mut self) -> Result<(), Corrupt> {
+    /// Converts to the dense encoding and keeps the cached count. A corrupt sketch is left
+    /// unchanged.
+    pub(crate) fn make_dense(&mut self) -> Result<(), Corrupt> {
         if self.is_dense() {
             return Ok(());
         }
+
         let mut bytes = vec![0; DENSE_LEN];
         bytes[..HEADER_LEN].copy_from_slice(&self.0[..HEADER_LEN]);
-        bytes[ENCODING_AT] = DENSE;
+        bytes[ENCODING_OFFSET] = DENSE;
+
         let mut at = 0;
-        runs(&self.0, |value, len| {
+        for_each_run(&self.0, |value, len| {
             if value > 0 {
                 (at..at + len).for_each(|i| dense::set(&mut bytes[HEADER_LEN..], i, value));
             }
@@ -190,8 +201,8 @@ impl Sketch {
         Ok(())
     }
 
-    /// The kept count no longer holds.
-    pub fn forget_count(&mut self) {
-        self.0[STALE_AT] |= STALE;
+    /// Marks the cached count as stale.
+    pub(crate) fn invalidate_count(&mut self) {
+        self.0[STALE_OFFSET] |= STALE;
     }
 }

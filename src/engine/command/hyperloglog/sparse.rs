@@ -1,33 +1,35 @@
-//! Sparse registers: runs of equal ones as opcodes of a byte or two.
+//! The sparse encoding, which stores each run of equal registers as a one- or two-byte opcode.
 //!
-//! `00nnnnnn`: n+1 zeros. `01nnnnnn nnnnnnnn`: n+1 zeros. `1vvvvvnn`: n+1 registers of value v+1.
-//! Always: opcodes are changed exactly as Redis changes them, so that equal elements give equal bytes.
+//! - `00nnnnnn` and `01nnnnnn nnnnnnnn`: n+1 zeros.
+//! - `1vvvvvnn`: n+1 registers of value v+1.
+//!
+//! Invariant: opcodes are updated exactly as in Redis, so the same elements give the same bytes.
 
 use std::ops::Range;
 
 use super::sketch::Corrupt;
 
-/// The largest value that an opcode can say.
-pub const VALUE_MAX: u8 = 32;
+/// The largest value that an opcode can encode.
+pub(crate) const VALUE_MAX: u8 = 32;
 const VALUE_RUN_MAX: usize = 4;
 const ZERO_RUN_MAX: usize = 64;
-/// After a change, opcodes that may be merged are looked for among this many.
+/// The number of opcodes that are checked for merging after a change.
 const MERGE_OPS: usize = 5;
 
-/// What an opcode stands for.
+/// A decoded opcode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Op {
-    /// Where its bytes begin.
+    /// The opcode's byte offset.
     pub at: usize,
-    /// Its bytes.
+    /// The opcode's length in bytes.
     pub width: usize,
-    /// 0 for zeros.
+    /// The value of each register in the run.
     pub value: u8,
-    /// Registers.
+    /// The number of registers in the run.
     pub len: usize,
 }
 
-/// The opcodes in order; ends early where the last one is cut off.
+/// Decodes the opcodes in order, omitting a truncated last one.
 pub fn ops(opcodes: &[u8]) -> impl Iterator<Item = Op> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -53,7 +55,7 @@ fn decode(opcodes: &[u8], at: usize) -> Option<Op> {
     })
 }
 
-/// Writes zeros; none for a length of 0.
+/// Appends an opcode for `len` zeros, unless `len` is 0.
 fn push_zeros(opcodes: &mut Vec<u8>, len: usize) {
     let Some(rest) = len.checked_sub(1) else {
         return;
@@ -64,7 +66,7 @@ fn push_zeros(opcodes: &mut Vec<u8>, len: usize) {
     opcodes.push(rest as u8);
 }
 
-/// Writes registers of a value; none for a length of 0.
+/// Appends an opcode for `len` registers of `value`, unless `len` is 0.
 fn push_value(opcodes: &mut Vec<u8>, value: u8, len: usize) {
     if len > 0 {
         opcodes.push(value_op(value, len));
@@ -75,37 +77,37 @@ fn value_op(value: u8, len: usize) -> u8 {
     0x80 | (value - 1) << 2 | (len - 1) as u8
 }
 
-/// An empty set of that many registers, at most 16384.
+/// Encodes `len` zero registers, at most 16,384.
 pub fn zeros(len: usize) -> Vec<u8> {
     let mut opcodes = Vec::new();
     push_zeros(&mut opcodes, len);
     opcodes
 }
 
-/// What raising a register came to.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Raised {
-    /// It was as high already.
-    Not,
-    Done,
-    /// Nothing was changed: there is no room, or no opcode for the value.
-    NoRoom,
+pub(crate) enum RaiseOutcome {
+    /// The register already had at least that value.
+    Unchanged,
+    Updated,
+    /// Nothing was changed, because the value or the result is too large for the sparse encoding.
+    NeedsDense,
 }
 
-/// Raises a register to a value where it is lower. `len_max` bounds the opcodes, bytes.
+/// Raises a register to `value` if it is lower. The opcodes may grow to `len_max` bytes.
 pub fn raise(
     opcodes: &mut Vec<u8>,
     register: usize,
     value: u8,
     len_max: usize,
-) -> Result<Raised, Corrupt> {
+) -> Result<RaiseOutcome, Corrupt> {
     if value > VALUE_MAX {
-        return Ok(Raised::NoRoom);
+        return Ok(RaiseOutcome::NeedsDense);
     }
-    let (before, op, first) = find(opcodes, register).ok_or(Corrupt)?;
+    let (previous, op, first) = find(opcodes, register).ok_or(Corrupt)?;
     if op.value >= value {
-        return Ok(Raised::Not);
+        return Ok(RaiseOutcome::Unchanged);
     }
+
     let mut replacement = Vec::with_capacity(5);
     let left = register - first;
     let right = first + op.len - 1 - register;
@@ -118,34 +120,37 @@ pub fn raise(
         push_value(&mut replacement, value, 1);
         push_value(&mut replacement, op.value, right);
     }
+
     let grows = replacement.len() > op.width;
     if grows && opcodes.len() + replacement.len() - op.width > len_max {
-        return Ok(Raised::NoRoom);
+        return Ok(RaiseOutcome::NeedsDense);
     }
+
     opcodes.splice(bytes_of(op), replacement);
-    merge(opcodes, before.unwrap_or(0));
-    Ok(Raised::Done)
+    merge(opcodes, previous.unwrap_or(0));
+    Ok(RaiseOutcome::Updated)
 }
 
 fn bytes_of(op: Op) -> Range<usize> {
     op.at..op.at + op.width
 }
 
-/// The opcode of a register, where the one before it is, and the first register it stands for.
+/// Finds the opcode that covers a register. Returns the previous opcode's offset, the opcode, and
+/// its first register.
 fn find(opcodes: &[u8], register: usize) -> Option<(Option<usize>, Op, usize)> {
     let mut first = 0;
-    let mut before = None;
+    let mut previous = None;
     for op in ops(opcodes) {
         if register < first + op.len {
-            return Some((before, op, first));
+            return Some((previous, op, first));
         }
-        before = Some(op.at);
+        previous = Some(op.at);
         first += op.len;
     }
     None
 }
 
-/// Makes neighbours of one value into one opcode, near `at`.
+/// Merges adjacent runs of the same value, starting at offset `at`.
 fn merge(opcodes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..MERGE_OPS {
         let Some(op) = decode(opcodes, at) else {

@@ -4,18 +4,18 @@
 use pontoon_keyspace::types::List;
 use pontoon_resp::ReplyBuffer;
 
-use super::{End, add, cut, notify_gone};
+use super::{End, drop_elements, notify_removed, push_element};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor, args};
 
-/// Takes elements, of which the list has as many, off an end; with the events of a pop.
+/// Pops `count` elements and raises the notifications. The list must have at least that many.
 pub fn take(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), CommandError> {
-    cut(ctx, key, end, count)?;
-    notify_gone(ctx, end.popped(), key);
+    drop_elements(ctx, key, end, count)?;
+    notify_removed(ctx, end.pop_event(), key);
     Ok(())
 }
 
-/// Replies an array of the elements that a pop of so many takes, in the order in which they go.
+/// Replies with the next `count` elements from one end, in the order in which they are popped.
 fn reply_popped(list: &List, end: End, count: usize, out: &mut ReplyBuffer) {
     out.array(count);
     match end {
@@ -44,6 +44,7 @@ pub fn pop(
         Some(arg) => Some(args::int_from(arg, 0, CommandError::OUT_OF_RANGE_POSITIVE)? as usize),
         None => None,
     };
+
     let key = args[1];
     let taken = match (ctx.list_write(key)?, count) {
         (None, None) => {
@@ -64,6 +65,7 @@ pub fn pop(
             count
         }
     };
+
     if taken > 0 {
         take(ctx, key, end, taken)?;
     }
@@ -77,11 +79,11 @@ fn at_end(list: &List, end: End) -> Option<&[u8]> {
     }
 }
 
-/// What LMPOP and BLMPOP ask for.
+/// The arguments of LMPOP and BLMPOP.
 pub struct Multi<'a> {
     pub keys: Args<'a>,
     pub end: End,
-    /// Elements, at most; 1 or more.
+    /// The maximum number of elements to pop, at least 1.
     pub count: usize,
 }
 
@@ -95,15 +97,17 @@ impl<'a> Multi<'a> {
             return Err(CommandError::SYNTAX);
         }
         let end = End::parse(rest[numkeys])?;
+
         let mut options = Cursor::from(rest, numkeys + 1);
         let mut count = None;
         while !options.is_empty() {
             if count.is_some() || options.left() < 2 || !options.keyword("count") {
                 return Err(CommandError::SYNTAX);
             }
-            let none = CommandError::new("ERR count should be greater than 0");
-            count = Some(args::int_from(options.next()?, 1, none)? as usize);
+            let invalid_count = CommandError::new("ERR count should be greater than 0");
+            count = Some(args::int_from(options.next()?, 1, invalid_count)? as usize);
         }
+
         Ok(Multi {
             keys: &rest[..numkeys],
             end,
@@ -112,8 +116,8 @@ impl<'a> Multi<'a> {
     }
 }
 
-/// Pops from the first of the lists that is there and replies its key and the elements; false, and no
-/// reply, where none is.
+/// Pops from the first list that exists, and replies with its key and the elements. Returns false,
+/// without replying, if none exists.
 pub fn pop_first(
     ctx: &mut Ctx<'_>,
     multi: &Multi<'_>,
@@ -141,8 +145,8 @@ pub fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     Ok(())
 }
 
-/// Moves an element from an end of a list to an end of another, or of the same, and returns it;
-/// `None`, with nothing looked at but the source, where that is absent.
+/// Moves an element between the ends of two lists, which may be the same, and returns it. If the
+/// source is missing, returns `None` without looking up the destination.
 pub fn move_one(
     ctx: &mut Ctx<'_>,
     (from, from_end): (&[u8], End),
@@ -155,17 +159,19 @@ pub fn move_one(
     let Some(value) = at_end(list, from_end).map(Box::<[u8]>::from) else {
         return Ok(None);
     };
+
     ctx.list_write(to)?;
     if from == to && (from_end == to_end || len == 1) {
-        // Nothing moves, and yet Redis counts it as a change.
+        // The list is unchanged, but Redis still counts this as a write.
         ctx.touched(ctx.db, to);
     } else {
-        cut(ctx, from, from_end, 1)?;
-        add(ctx, to, to_end, &value)?;
+        drop_elements(ctx, from, from_end, 1)?;
+        push_element(ctx, to, to_end, &value)?;
         ctx.moved();
     }
-    ctx.notify(notify::LIST, to_end.pushed(), to);
-    notify_gone(ctx, from_end.popped(), from);
+
+    ctx.notify(notify::LIST, to_end.push_event(), to);
+    notify_removed(ctx, from_end.pop_event(), from);
     Ok(Some(value))
 }
 

@@ -2,10 +2,10 @@
 
 use pontoon_resp::ReplyBuffer;
 
-use super::{index, range};
+use super::{index, resolve_range};
 use crate::command::{Args, CommandError, Ctx, Cursor, args};
 
-pub fn lindex(
+pub(crate) fn lindex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -35,7 +35,7 @@ pub fn lrange(
         out.array(0);
         return Ok(());
     };
-    let (first, count) = range(start, stop, list.len());
+    let (first, count) = resolve_range(start, stop, list.len());
     out.array(count);
     for value in list.iter_from(first).take(count) {
         out.bulk(value);
@@ -43,14 +43,14 @@ pub fn lrange(
     Ok(())
 }
 
-/// What LPOS looks for.
+/// The options of LPOS.
 struct Search {
-    /// Which match is the first that counts, from 1.
+    /// The first match to return, counting from 1.
     rank: u64,
     backwards: bool,
-    /// COUNT: how many matches are replied, 0 for all; `None`: one, not as an array.
+    /// COUNT, where 0 means all matches. Without it, the reply is one index rather than an array.
     count: Option<u64>,
-    /// Elements looked at, at most.
+    /// MAXLEN: the maximum number of elements to compare.
     len_max: usize,
 }
 
@@ -80,6 +80,7 @@ impl Search {
                 return Err(CommandError::SYNTAX);
             }
         }
+
         Ok(Search {
             rank: rank.unsigned_abs(),
             backwards: rank < 0,
@@ -88,13 +89,13 @@ impl Search {
         })
     }
 
-    /// The places that were asked for, among elements given in the order of the search.
-    fn places<'a>(
+    /// The positions of the requested matches within `elements`, which are in search order.
+    fn indexes<'a>(
         &self,
         elements: impl Iterator<Item = &'a [u8]>,
         wanted: &[u8],
     ) -> impl Iterator<Item = usize> {
-        let places = elements
+        let indexes = elements
             .take(self.len_max)
             .enumerate()
             .filter(move |(_, element)| *element == wanted);
@@ -103,25 +104,30 @@ impl Search {
             Some(0) => usize::MAX,
             Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
         };
-        places
+        indexes
             .map(|(i, _)| i)
             .skip(usize::try_from(self.rank - 1).unwrap_or(usize::MAX))
             .take(count)
     }
 }
 
-pub fn lpos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(crate) fn lpos(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let search = Search::parse(Cursor::from(args, 3))?;
     let mut found = Vec::new();
     if let Some(list) = ctx.list(args[1])? {
         let last = list.len() - 1;
         if search.backwards {
-            let places = search.places(list.iter_back_from(last), args[2]);
-            found.extend(places.map(|i| last - i));
+            let indexes = search.indexes(list.iter_back_from(last), args[2]);
+            found.extend(indexes.map(|i| last - i));
         } else {
-            found.extend(search.places(list.iter(), args[2]));
+            found.extend(search.indexes(list.iter(), args[2]));
         }
     }
+
     if search.count.is_some() {
         out.array(found.len());
         found.iter().for_each(|&i| out.len_int(i));

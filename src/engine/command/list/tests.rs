@@ -1,4 +1,4 @@
-//! Each list command against what Redis 7.2.6 replied to the same lines.
+//! Tests of the list commands against the replies of Redis 7.2.6.
 
 use expect_test::{Expect, expect};
 
@@ -7,7 +7,7 @@ use pontoon_keyspace::mutation::Mutation;
 use crate::command::settings::notify;
 use crate::command::testing::Shell;
 
-/// The shell's transcript of the lines that the expected transcript has after `> `.
+/// Runs the commands in a transcript (the lines that start with `> `) and compares the replies.
 fn check(shell: &mut Shell, expected: Expect) {
     let lines: Vec<String> = expected
         .data()
@@ -94,7 +94,7 @@ fn ends_ranges_and_edits() {
 }
 
 #[test]
-fn of_another_type() {
+fn wrong_type() {
     let mut shell = Shell::new();
     shell.run("RPUSH l a b c");
     check(
@@ -147,7 +147,7 @@ fn of_another_type() {
 }
 
 #[test]
-fn places() {
+fn lpos() {
     let mut shell = Shell::new();
     check(
         &mut shell,
@@ -410,7 +410,7 @@ fn nulls_of_resp3() {
     );
 }
 
-/// The lines with the events that each made.
+/// Runs the commands, and lists each with its keyspace notifications.
 fn events(lines: &[&str]) -> String {
     let mut shell = Shell::new();
     shell.settings.notify = notify::KEYEVENT | notify::ALL | notify::NEW;
@@ -480,6 +480,7 @@ fn a_rotation_keeps_the_expiry() {
             key: b"l",
             at: shell.now + 5000,
         });
+
         for (from, to) in [("left", "right"), ("right", "left"), ("left", "left")] {
             shell.run(&format!("LMOVE l l {from} {to}"));
             let entry = shell.ks.entry(0, b"l").expect("the key is there");
@@ -489,9 +490,9 @@ fn a_rotation_keeps_the_expiry() {
     }
 }
 
-/// A list that has as many elements as a listpack may have stays one when it is turned.
+/// Rotating a list that is at the listpack limit must not change its encoding.
 #[test]
-fn a_rotation_takes_no_room() {
+fn a_rotation_keeps_the_encoding() {
     let mut shell = Shell::new();
     shell.ks.limits.list_max_listpack_size = 2;
     shell.run("RPUSH l a b");
@@ -501,7 +502,7 @@ fn a_rotation_takes_no_room() {
     }
 }
 
-/// LREM against a model, where it pops, where it removes one by one and where it takes the list apart.
+/// Compares LREM with a model, for matches at the ends and in the middle of the list.
 #[test]
 fn removals_of_any_share_of_a_long_list() {
     for len in [1usize, 2, 3, 10, 400] {
@@ -515,19 +516,21 @@ fn removals_of_any_share_of_a_long_list() {
                             format!("stays{i}")
                         }
                     };
+
                     let mut model: Vec<String> = (0..len).map(value).collect();
                     let mut shell = Shell::new();
                     shell.run(&format!("RPUSH l {}", model.join(" ")));
                     let reply = shell.run(&format!("LREM l {count} gone"));
+
                     let mut left = if count == 0 {
                         usize::MAX
                     } else {
                         count.unsigned_abs() as usize
                     };
                     let mut keep = |v: &String| {
-                        let goes = v == "gone" && left > 0;
-                        left -= usize::from(goes);
-                        !goes
+                        let is_removed = v == "gone" && left > 0;
+                        left -= usize::from(is_removed);
+                        !is_removed
                     };
                     if count < 0 {
                         model.reverse();
@@ -536,6 +539,7 @@ fn removals_of_any_share_of_a_long_list() {
                     } else {
                         model.retain(&mut keep);
                     }
+
                     assert_eq!(reply, (len - model.len()).to_string());
                     let quoted: Vec<String> = model.iter().map(|v| format!("{v:?}")).collect();
                     assert_eq!(
@@ -548,7 +552,7 @@ fn removals_of_any_share_of_a_long_list() {
     }
 }
 
-/// What is logged for a removal of half of a long list is linear in it.
+/// Removing half of a long list must log only a linear number of mutations.
 #[test]
 fn a_removal_of_many_is_not_quadratic() {
     for version in [2, 3] {
@@ -565,8 +569,8 @@ fn remove_every_other(mut shell: Shell) {
 }
 
 #[test]
-fn a_watch_counts_what_redis_counts() {
-    for (line, counts) in [
+fn watch_is_triggered_as_in_redis() {
+    for (line, is_change) in [
         ("LPUSHX none x", false),
         ("LTRIM l 0 -1", true),
         ("LMOVE l l left left", true),
@@ -580,7 +584,7 @@ fn a_watch_counts_what_redis_counts() {
         shell.run("RPUSH l a b");
         assert_eq!(
             shell.watched(b"l", |shell| shell.run(line)),
-            counts,
+            is_change,
             "{line}"
         );
     }

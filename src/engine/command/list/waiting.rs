@@ -10,8 +10,8 @@ use super::pop::{Multi, move_one, pop_first, take};
 use crate::command::blocking::{Block, Kind, timeout_seconds};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-/// `timeout_at`: which argument the timeout is.
-fn wait(
+/// Blocks the client on `keys`. `timeout_at` is the index of the timeout argument.
+fn block_on(
     ctx: &mut Ctx<'_>,
     keys: Args<'_>,
     (timeout_ms, timeout_at): (u64, usize),
@@ -37,6 +37,7 @@ pub(super) fn bpop(
 ) -> Result<(), CommandError> {
     let timeout_ms = timeout_seconds(args[args.len() - 1])?;
     let keys = &args[1..args.len() - 1];
+
     for key in keys {
         let Some(list) = ctx.list_write(key)? else {
             continue;
@@ -50,7 +51,8 @@ pub(super) fn bpop(
         out.bulk_or_null(first);
         return take(ctx, key, end, 1);
     }
-    wait(ctx, keys, (timeout_ms, args.len() - 1), true);
+
+    block_on(ctx, keys, (timeout_ms, args.len() - 1), true);
     Ok(())
 }
 
@@ -62,7 +64,7 @@ pub(super) fn blmpop(
     let multi = Multi::parse(Cursor::from(args, 2))?;
     let timeout_ms = timeout_seconds(args[1])?;
     if !pop_first(ctx, &multi, out)? {
-        wait(ctx, multi.keys, (timeout_ms, 1), true);
+        block_on(ctx, multi.keys, (timeout_ms, 1), true);
     }
     Ok(())
 }
@@ -97,7 +99,7 @@ fn move_or_wait(
     let timeout_ms = timeout_seconds(args[timeout_at])?;
     match move_one(ctx, from, to)? {
         Some(value) => out.bulk(&value),
-        None => wait(ctx, &[from.0], (timeout_ms, timeout_at), false),
+        None => block_on(ctx, &[from.0], (timeout_ms, timeout_at), false),
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Translates mutations into commands, for requests that a Redis replica cannot run as they came.
+//! Translates mutations into commands, for requests that a Redis replica cannot run unchanged.
 //!
 //! Invariant: the commands exist in Redis 7.2, except HPEXPIREAT and HPERSIST, which Redis 7.4 and
 //! Valkey 9 both accept in this form.
@@ -8,28 +8,28 @@ use bytes::Bytes;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::get_bytes;
 
-use super::{Done, Said, command, id_text, number};
+use super::{Commands, Done, command, id_text, number};
 use crate::command::hash::REDIS_EXPIRE_AT_MAX;
 
-/// Arguments of a command that stands for several mutations. Beyond: another command begins.
+/// The maximum number of arguments of a merged command. Further fields start a new command.
 const MERGED_ARGS_MAX: usize = 1024;
 
 impl Done<'_> {
     /// The commands that make `changes` on a replica.
-    pub(super) fn commands_for(&self, changes: &[Mutation<'_>]) -> Said {
+    pub(super) fn commands_for(&self, changes: &[Mutation<'_>]) -> Commands {
         translate(changes, self.stream_len)
     }
 }
 
 /// `stream_len` is the length, after all changes, of the stream that they trim.
-fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Said {
+fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Commands {
     use Mutation::*;
     let claims = changes.iter().filter_map(|m| match *m {
         StreamPending { key, group, .. } => Some((key, group)),
         _ => None,
     });
     let claimed: hashbrown::HashSet<_> = claims.collect();
-    let last_of = |key: &[u8], group: &[u8]| {
+    let last_id_of = |key: &[u8], group: &[u8]| {
         changes.iter().rev().find_map(|m| match *m {
             StreamGroup {
                 key: k,
@@ -40,7 +40,8 @@ fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Said {
             _ => None,
         })
     };
-    let mut said = Said::new();
+
+    let mut commands = Commands::new();
     for (index, change) in changes.iter().enumerate() {
         let (db, parts) = match *change {
             StrSet {
@@ -141,12 +142,12 @@ fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Said {
                     &number(count),
                 ]));
                 parts.extend(command(&[b"FORCE", b"JUSTID"]));
-                if let Some(last) = last_of(key, group) {
+                if let Some(last) = last_id_of(key, group) {
                     parts.extend(command(&[b"LASTID", &last]));
                 }
                 (db, parts)
             }
-            // A claim says these, too.
+            // XCLAIM already creates the consumer and sets the group's last ID.
             StreamGroup { key, group, .. } | StreamConsumer { key, group, .. }
                 if claimed.contains(&(key, group)) =>
             {
@@ -177,12 +178,13 @@ fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Said {
             ),
             _ => continue,
         };
-        let last = said.last_mut().filter(|(last_db, _)| *last_db == db);
+
+        let last = commands.last_mut().filter(|(last_db, _)| *last_db == db);
         if !last.is_some_and(|(_, last)| merge(last, &parts)) {
-            said.push((db, parts));
+            commands.push((db, parts));
         }
     }
-    said
+    commands
 }
 
 /// The length of a stream before `changes`, which left it with `len` entries.
@@ -198,7 +200,7 @@ fn len_before(changes: &[Mutation<'_>], len: usize) -> u64 {
 
 /// Appends the field of the hash command `next` to `last` if they differ only in their fields.
 fn merge(last: &mut Vec<Bytes>, next: &[Bytes]) -> bool {
-    // The words that must agree, and whether a field count follows them.
+    // The number of leading words that must match, and whether a field count follows them.
     let (shared, counted) = match &next[0][..] {
         b"HSET" | b"HDEL" => (2, false),
         b"HPERSIST" => (3, true),
@@ -208,6 +210,7 @@ fn merge(last: &mut Vec<Bytes>, next: &[Bytes]) -> bool {
     if last.len() >= MERGED_ARGS_MAX || !last.starts_with(&next[..shared]) {
         return false;
     }
+
     last.extend_from_slice(&next[shared + usize::from(counted)..]);
     if counted {
         last[shared] = number(last.len() - shared - 1).into();

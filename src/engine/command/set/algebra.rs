@@ -12,7 +12,7 @@ use crate::command::scratch::{self, ScratchVec};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor, args as arg};
 
-/// What is made of several sets.
+/// A set operation.
 #[derive(Clone, Copy)]
 enum Op {
     Inter,
@@ -21,7 +21,8 @@ enum Op {
 }
 
 impl Op {
-    /// Visits each member of the result once, until `take` says to stop. An absent key is an empty set.
+    /// Visits each member of the result once, until `take` returns false. A missing key is an empty
+    /// set.
     fn visit<'a>(
         self,
         sets: &[Option<&'a Set>],
@@ -36,7 +37,10 @@ impl Op {
     }
 }
 
-fn each<'a>(members: impl Iterator<Item = View<'a>>, mut take: impl FnMut(View<'a>) -> bool) {
+fn visit_while<'a>(
+    members: impl Iterator<Item = View<'a>>,
+    mut take: impl FnMut(View<'a>) -> bool,
+) {
     for member in members {
         if !take(member) {
             return;
@@ -44,7 +48,7 @@ fn each<'a>(members: impl Iterator<Item = View<'a>>, mut take: impl FnMut(View<'
     }
 }
 
-/// The smallest set decides how much work it is.
+/// Iterates over the smallest set and probes the others.
 fn inter<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else {
         return;
@@ -52,7 +56,7 @@ fn inter<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
     sets.sort_by_key(|set| set.len());
     if let Some((smallest, others)) = sets.split_first() {
         let members = smallest.iter();
-        each(
+        visit_while(
             members.filter(|m| others.iter().all(|set| set.contains(m))),
             take,
         );
@@ -71,7 +75,7 @@ fn union<'a>(
         return Ok(());
     }
 
-    // The first set answers for its own members, and those of the last are never asked for.
+    // `seen` omits the first set, which is probed directly, and the last, which no set follows.
     let mut seen = hashbrown::HashSet::new();
     for (i, set) in others.iter().enumerate() {
         for member in set.iter().filter(|member| !first.contains(member)) {
@@ -92,8 +96,8 @@ fn union<'a>(
     Ok(())
 }
 
-/// Either asks the other sets for each member of the first, or strikes their members from it: whichever is
-/// less work.
+/// Uses the cheaper of two methods: probing the other sets for each member of the first, or
+/// removing their members from a copy of it.
 fn diff<'a>(
     sets: &[Option<&'a Set>],
     take: impl FnMut(View<'a>) -> bool,
@@ -105,15 +109,16 @@ fn diff<'a>(
     if others.iter().any(|set| std::ptr::eq(*set, *first)) {
         return Ok(());
     }
-    let asking = first.len().saturating_mul(others.len() + 1) / 2;
-    let striking = others
+
+    let probe_cost = first.len().saturating_mul(others.len() + 1) / 2;
+    let removal_cost = others
         .iter()
         .fold(first.len(), |sum, set| sum.saturating_add(set.len()));
-    if asking <= striking {
-        // A member is most likely in the largest.
+    if probe_cost <= removal_cost {
+        // Probe the largest set first, because it is the most likely to match.
         others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         let members = first.iter();
-        each(
+        visit_while(
             members.filter(|m| !others.iter().any(|set| set.contains(m))),
             take,
         );
@@ -121,17 +126,20 @@ fn diff<'a>(
     }
 
     scratch::check_table::<View<'_>>(first.len())?;
-    let mut left: hashbrown::HashSet<View<'_>> = first.iter().collect();
+    let mut remaining: hashbrown::HashSet<View<'_>> = first.iter().collect();
     for member in others.into_iter().flat_map(Set::iter) {
-        left.remove(&member);
+        remaining.remove(&member);
     }
-    // In the order of the first set, as the other way gives them.
-    each(first.iter().filter(|m| left.contains(m)), take);
+    // Return the members in the first set's order, as the probing method does.
+    visit_while(first.iter().filter(|m| remaining.contains(m)), take);
     Ok(())
 }
 
-/// Looks at all keys, then holds their sets at once.
-fn sources<'a>(ctx: &'a mut Ctx<'_>, keys: Args<'_>) -> Result<Vec<Option<&'a Set>>, CommandError> {
+/// Looks up all keys, and then borrows their sets together.
+fn lookup_sources<'a>(
+    ctx: &'a mut Ctx<'_>,
+    keys: Args<'_>,
+) -> Result<Vec<Option<&'a Set>>, CommandError> {
     scratch::check_sources(keys.len())?;
     for key in keys {
         ctx.set(key)?;
@@ -140,8 +148,8 @@ fn sources<'a>(ctx: &'a mut Ctx<'_>, keys: Args<'_>) -> Result<Vec<Option<&'a Se
     keys.iter().map(|key| ctx.peek_set(key)).collect()
 }
 
-/// Writes integers in their order, and forgets them.
-fn flush(ints: &mut Vec<i64>, out: &mut ReplyBuffer) {
+/// Sorts the buffered integers and moves them to the reply.
+fn flush_integers(ints: &mut Vec<i64>, out: &mut ReplyBuffer) {
     ints.sort_unstable();
     ints.drain(..).for_each(|int| out.bulk_int(int));
 }
@@ -153,29 +161,32 @@ fn reply(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let ints_max = ctx.ks.limits.set_max_intset_entries;
-    let sets = sources(ctx, keys)?;
-    let begun = out.deferred();
+    let sets = lookup_sources(ctx, keys)?;
+
+    let header = out.deferred();
     let mut count = 0;
-    // Redis first makes a set of a union or a difference: integers ahead of all else are sorted there.
+    // Redis builds a union or difference as an intset until it meets another kind of member, so the
+    // leading integers come out sorted.
     let mut ints = Vec::new();
-    let mut leads = !matches!(op, Op::Inter);
+    let mut in_integer_prefix = !matches!(op, Op::Inter);
     op.visit(&sets, |member| {
         count += 1;
-        if leads {
+        if in_integer_prefix {
             if let Some(int) = number::parse_i64(&member)
                 && ints.len() < ints_max
             {
                 ints.push(int);
                 return true;
             }
-            leads = false;
-            flush(&mut ints, out);
+            in_integer_prefix = false;
+            flush_integers(&mut ints, out);
         }
         out.bulk(&member);
         true
     })?;
-    flush(&mut ints, out);
-    out.end_set(begun, count);
+
+    flush_integers(&mut ints, out);
+    out.end_set(header, count);
     Ok(())
 }
 
@@ -189,7 +200,7 @@ fn store(
     let db = ctx.db;
     let key = args[1];
     let mut result = ScratchVec::new();
-    op.visit(&sources(ctx, &args[2..])?, |member| {
+    op.visit(&lookup_sources(ctx, &args[2..])?, |member| {
         result.push_copy(&member, |copy| copy)
     })?;
     let result = result.finish()?;
@@ -198,6 +209,7 @@ fn store(
     for member in &result {
         ctx.apply(Mutation::SetAdd { db, key, member })?;
     }
+
     if !result.is_empty() {
         ctx.notify(notify::SET, event, key);
     } else if replaced {
@@ -260,18 +272,19 @@ pub(super) fn sintercard(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let keys = arg::int(args[1])
+    let key_count = arg::int(args[1])
         .ok()
         .filter(|&n| n > 0)
         .ok_or(CommandError::new("ERR numkeys should be greater than 0"))?;
-    let keys = usize::try_from(keys)
+    let key_count = usize::try_from(key_count)
         .ok()
         .filter(|&n| n <= args.len() - 2)
         .ok_or(CommandError::new(
             "ERR Number of keys can't be greater than number of args",
         ))?;
+
     let mut limit = 0;
-    let mut options = Cursor::from(args, 2 + keys);
+    let mut options = Cursor::from(args, 2 + key_count);
     while !options.is_empty() {
         if !options.keyword("limit") {
             return Err(CommandError::SYNTAX);
@@ -281,8 +294,9 @@ pub(super) fn sintercard(
             .and_then(|n| usize::try_from(n).ok())
             .ok_or(CommandError::new("ERR LIMIT can't be negative"))?;
     }
+
     let mut count = 0;
-    inter(&sources(ctx, &args[2..2 + keys])?, |_| {
+    inter(&lookup_sources(ctx, &args[2..2 + key_count])?, |_| {
         count += 1;
         limit == 0 || count < limit
     });

@@ -12,7 +12,7 @@ fn contains(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandErr
     Ok(ctx.peek_set(key)?.is_some_and(|set| set.contains(member)))
 }
 
-/// Adds a member to a key that was looked at; says whether it is new.
+/// Adds a member to a set that was already looked up. Returns whether the member is new.
 fn add(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     if contains(ctx, key, member)? {
         return Ok(false);
@@ -22,7 +22,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandErro
     Ok(true)
 }
 
-/// Takes a member out of a key that was looked at; says whether it was there.
+/// Removes a member from a set that was already looked up. Returns whether the member existed.
 fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     if !contains(ctx, key, member)? {
         return Ok(false);
@@ -32,8 +32,8 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandE
     Ok(true)
 }
 
-/// Notifies of a removal, and of the key's end where that was the last member.
-pub(super) fn removed(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
+/// Raises `event` for removed members, and `del` if the set is now empty.
+pub(super) fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::SET, event, key);
     if ctx.peek(ctx.db, key).is_none() {
         ctx.notify(notify::GENERIC, "del", key);
@@ -51,6 +51,7 @@ pub(super) fn sadd(
     for member in &args[2..] {
         added += i64::from(add(ctx, key, member)?);
     }
+
     if added > 0 {
         ctx.notify(notify::SET, "sadd", key);
     }
@@ -65,14 +66,15 @@ pub(super) fn srem(
 ) -> Result<(), CommandError> {
     let key = args[1];
     ctx.set_write(key)?;
-    let mut gone = 0;
+    let mut count = 0;
     for member in &args[2..] {
-        gone += i64::from(remove(ctx, key, member)?);
+        count += i64::from(remove(ctx, key, member)?);
     }
-    if gone > 0 {
-        removed(ctx, key, "srem");
+
+    if count > 0 {
+        notify_removed(ctx, key, "srem");
     }
-    out.int(gone);
+    out.int(count);
     Ok(())
 }
 
@@ -86,7 +88,8 @@ pub(super) fn smove(
     let member = args[3];
     ctx.lookup_write(from);
     ctx.lookup_write(to);
-    // The destination's type matters only where there is a source.
+
+    // The destination's type is checked only if the source exists.
     if ctx.peek_set(from)?.is_none() {
         out.int(0);
         return Ok(());
@@ -96,8 +99,9 @@ pub(super) fn smove(
         out.int(contains(ctx, from, member)?.into());
         return Ok(());
     }
+
     remove(ctx, from, member)?;
-    removed(ctx, from, "srem");
+    notify_removed(ctx, from, "srem");
     if add(ctx, to, member)? {
         ctx.notify(notify::SET, "sadd", to);
     }
@@ -162,6 +166,7 @@ pub(super) fn sscan(
         scan::nothing(out);
         return Ok(());
     };
+
     let options = scan::options(args)?;
     let mut found = ScratchVec::new();
     let next = set.scan(cursor, options.count, |member| {

@@ -7,12 +7,12 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::{Set, Small, View};
 use pontoon_resp::ReplyBuffer;
 
-use super::members::removed;
+use super::members::notify_removed;
 use crate::command::random::{self, Count};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, args as arg};
 
-/// The members that SPOP copies and removes at a time.
+/// The number of members that SPOP copies and removes at a time.
 const POP_STEP: usize = 512;
 
 fn choose<'a>(set: &'a Set, rng: &mut SmallRng, count: usize, mut take: impl FnMut(View<'a>)) {
@@ -43,11 +43,13 @@ pub(super) fn srandmember(
         3 => {}
         _ => return Err(CommandError::SYNTAX),
     }
+
     let count = Count::parse(args[2])?;
     let Some(set) = ctx.set(args[1])? else {
         out.array(0);
         return Ok(());
     };
+
     match count {
         Count::Distinct(count) => {
             out.array(count.min(set.len()));
@@ -83,6 +85,7 @@ pub(super) fn spop(
         ),
         _ => return Err(CommandError::SYNTAX),
     };
+
     let set = ctx.set_write(key)?;
     let Some(count) = count else {
         let Some(member) = set.and_then(|set| set.random(&mut rng)) else {
@@ -95,10 +98,11 @@ pub(super) fn spop(
             key,
             member: &member,
         })?;
-        removed(ctx, key, "spop");
+        notify_removed(ctx, key, "spop");
         out.bulk(&member);
         return Ok(());
     };
+
     let Some(set) = set.filter(|_| count > 0) else {
         out.set(0);
         return Ok(());

@@ -1,4 +1,4 @@
-//! Set commands case by case; members are sorted where their order means nothing.
+//! Tests of the set commands' replies, notifications and result order.
 
 use crate::command::settings::notify;
 use crate::command::testing::Shell;
@@ -34,7 +34,7 @@ fn events_and_untouched_data() {
     }
 }
 
-/// Integers before all else are sorted, what follows is in the order in which it was added.
+/// Leading integers are sorted, and the remaining members keep their insertion order.
 #[test]
 fn small_unions_and_differences_have_the_order_that_redis_gives_them() {
     let mut shell = Shell::new();
@@ -44,11 +44,12 @@ fn small_unions_and_differences_have_the_order_that_redis_gives_them() {
     shell.run("sadd d j");
     shell.run("sadd e e");
     shell.run("sadd f 2");
+
     for (line, reply) in [
         ("sunion a b", r#"["1", "3", "4", "5", "x", "2"]"#),
         ("sunion b a", r#"["1", "4", "x", "2", "3", "5"]"#),
         ("sdiff a b", r#"["3", "5"]"#),
-        // So many that the others' members are struck from the first.
+        // With this many sets, the removal method is cheaper than probing.
         (
             "sdiff c d e f",
             r#"["i", "h", "g", "f", "d", "c", "b", "a", "1"]"#,

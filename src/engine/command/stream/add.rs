@@ -33,19 +33,22 @@ const EXHAUSTED: CommandError = CommandError::new(
 );
 const TOO_LARGE: CommandError = CommandError::new("ERR Elements are too large to be stored");
 
-/// Bytes of names and values of one entry, at most.
+/// The maximum total length of an entry's field names and values.
 const ENTRY_LEN_MAX: usize = 1 << 30;
-/// Chunks that are taken off at once where no LIMIT is given; and bounds of that limit, in entries.
-const CHUNKS_AT_ONCE: usize = 100;
-const AT_ONCE_UNLIMITED: usize = 10_000;
-const AT_ONCE_MAX: usize = 1_000_000;
+/// The default LIMIT of an approximate trim, in chunks.
+const DEFAULT_LIMIT_CHUNKS: usize = 100;
+/// The default LIMIT, in entries, if chunks have no entry limit.
+const DEFAULT_LIMIT_ENTRIES: usize = 10_000;
+/// The upper bound of the default LIMIT, in entries.
+const DEFAULT_LIMIT_MAX: usize = 1_000_000;
 
-/// Which of the first entries are to go.
+/// A request to delete the oldest entries.
 #[derive(Clone, Copy)]
 struct Trim {
     bound: Bound,
-    /// `~`: no more entries than this and, with KEEPREF, only whole chunks.
-    whole: Option<usize>,
+    /// Set for `~`: the maximum number of entries to delete. KEEPREF then deletes only whole
+    /// chunks.
+    approx_limit: Option<usize>,
     policy: Policy,
 }
 
@@ -53,71 +56,77 @@ struct Trim {
 struct Options {
     trim: Option<Trim>,
     no_mkstream: bool,
-    /// The id to add, and whether its sequence number was given; `None`: `*`.
+    /// The requested ID and whether it has an explicit sequence number; `None` for `*`.
     id: Option<(Id, bool)>,
-    /// Where the fields begin.
+    /// The argument index of the first field name.
     fields: usize,
 }
 
 impl Options {
-    fn read(ctx: &mut Ctx<'_>, args: Args<'_>, add: bool) -> Result<Options, CommandError> {
-        let mut cur = Cursor::from(args, 2);
+    fn parse(ctx: &mut Ctx<'_>, args: Args<'_>, is_xadd: bool) -> Result<Options, CommandError> {
+        let mut cursor = Cursor::from(args, 2);
         let mut bound = None;
         let mut approx = false;
         let mut limit = None;
         let mut no_mkstream = false;
         let mut id = None;
         let mut policy = None;
-        while let Some(arg) = cur.peek() {
-            let more = cur.left() > 1;
-            if add && arg == b"*" {
+
+        while let Some(arg) = cursor.peek() {
+            let has_value = cursor.left() > 1;
+            if is_xadd && arg == b"*" {
                 break;
-            } else if more && (cur.keyword("maxlen") || cur.keyword("minid")) {
+            } else if has_value && (cursor.keyword("maxlen") || cursor.keyword("minid")) {
                 if bound.is_some() {
                     return Err(TWO_BOUNDS);
                 }
-                approx = cur.left() > 1 && cur.keyword("~");
-                if !approx && cur.left() > 1 {
-                    cur.keyword("=");
+                approx = cursor.left() > 1 && cursor.keyword("~");
+                if !approx && cursor.left() > 1 {
+                    cursor.keyword("=");
                 }
                 bound = Some(if arg.eq_ignore_ascii_case(b"maxlen") {
-                    Bound::Len(u64::try_from(cur.int()?).map_err(|_| NEGATIVE_LEN)?)
+                    Bound::Len(u64::try_from(cursor.int()?).map_err(|_| NEGATIVE_LEN)?)
                 } else {
-                    Bound::Id(id::exact(cur.next()?, 0)?)
+                    Bound::Id(id::parse(cursor.next()?, 0)?)
                 });
-            } else if more && cur.keyword("limit") {
-                limit = Some(usize::try_from(cur.int()?).map_err(|_| NEGATIVE_LIMIT)?);
-            } else if add && cur.keyword("nomkstream") {
+            } else if has_value && cursor.keyword("limit") {
+                limit = Some(usize::try_from(cursor.int()?).map_err(|_| NEGATIVE_LIMIT)?);
+            } else if is_xadd && cursor.keyword("nomkstream") {
                 no_mkstream = true;
-            } else if Policy::take(&mut policy, &mut cur) {
-                // Read into `policy`.
-            } else if add {
-                id = Some(id::to_add(arg)?);
+            } else if Policy::take(&mut policy, &mut cursor) {
+                // `Policy::take` has stored the option.
+            } else if is_xadd {
+                id = Some(id::parse_for_xadd(arg)?);
                 break;
             } else {
                 return Err(CommandError::SYNTAX);
             }
         }
+
         if bound.is_none() && limit.is_some_and(|limit| limit != 0) {
             return Err(LIMIT_WITHOUT_BOUND);
         }
-        if bound.is_none() && !add {
+        if bound.is_none() && !is_xadd {
             return Err(NO_BOUND);
         }
         // Redis makes `~` exact for its replicas but leaves LIMIT in, which they ignore.
         if limit.is_some() && !approx && !ctx.source {
             return Err(LIMIT_WITHOUT_APPROX);
         }
-        let at_once = || match ctx.ks.limits.stream_node_max_entries {
-            0 => AT_ONCE_UNLIMITED,
-            n => n.saturating_mul(CHUNKS_AT_ONCE).min(AT_ONCE_MAX),
+
+        let default_limit = || match ctx.ks.limits.stream_node_max_entries {
+            0 => DEFAULT_LIMIT_ENTRIES,
+            n => n
+                .saturating_mul(DEFAULT_LIMIT_CHUNKS)
+                .min(DEFAULT_LIMIT_MAX),
         };
-        let whole = match limit {
+        let approx_limit = match limit {
             _ if !approx => None,
-            None => Some(at_once()),
+            None => Some(default_limit()),
             Some(0) => Some(usize::MAX),
             some => some,
         };
+
         if policy.is_some() {
             // Older replicas do not know the policies.
             ctx.propagate_changes();
@@ -126,12 +135,12 @@ impl Options {
         Ok(Options {
             trim: bound.map(|bound| Trim {
                 bound,
-                whole,
+                approx_limit,
                 policy,
             }),
             no_mkstream,
             id,
-            fields: cur.position() + 1,
+            fields: cursor.position() + 1,
         })
     }
 }
@@ -142,9 +151,13 @@ impl Trim {
     fn select(&self, stream: &Stream) -> Vec<Id> {
         let acked = self.policy == Policy::Acked;
         let delivered = stream.groups().map(|(_, group)| group.last).min();
+
         let mut ids = Vec::new();
         for chunk in stream.chunk_ids() {
-            if self.whole.is_some_and(|max| ids.len() + chunk.len() > max) {
+            if self
+                .approx_limit
+                .is_some_and(|max| ids.len() + chunk.len() > max)
+            {
                 break;
             }
             for &id in chunk {
@@ -171,24 +184,26 @@ fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, CommandError
     let Some(stream) = ctx.peek_stream(key)? else {
         return Ok(0);
     };
-    let (first, deleted) = if trim.policy == Policy::KeepRef {
-        let count = stream.beyond(trim.bound, trim.whole);
+
+    let (prefix_len, deleted) = if trim.policy == Policy::KeepRef {
+        let count = stream.beyond(trim.bound, trim.approx_limit);
         (count, count)
     } else {
         let ids = trim.select(stream);
         let leading = stream.iter().zip(&ids).take_while(|((a, _), b)| a == *b);
-        let first = leading.count();
+        let prefix_len = leading.count();
         if trim.policy == Policy::DelRef {
             remove_references(ctx, key, &ids)?;
         }
-        // These go first, because replicas are sent the trim as the stream's final length.
-        for &id in &ids[first..] {
+        // Delete these before the trim, which replicas receive as the stream's final length.
+        for &id in &ids[prefix_len..] {
             ctx.apply(Mutation::StreamDel { db, key, id })?;
         }
-        (first, ids.len())
+        (prefix_len, ids.len())
     };
-    if first > 0 {
-        let count = first as u64;
+
+    if prefix_len > 0 {
+        let count = prefix_len as u64;
         ctx.apply(Mutation::StreamTrim { db, key, count })?;
     }
     if deleted > 0 {
@@ -197,9 +212,9 @@ fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, CommandError
     Ok(deleted)
 }
 
-/// The id of a new entry behind `last`.
-fn next_id(asked: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, CommandError> {
-    let id = match asked {
+/// Chooses the ID of a new entry, which must be greater than `last`.
+fn next_id(requested: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, CommandError> {
+    let id = match requested {
         None if now > id::ms(last) => id::of(now, 0),
         None => last.checked_add(1).ok_or(EXHAUSTED)?,
         Some((id, false)) if id::ms(id) == id::ms(last) => {
@@ -213,7 +228,7 @@ fn next_id(asked: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, CommandE
 
 pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
-    let options = Options::read(ctx, args, true)?;
+    let options = Options::parse(ctx, args, true)?;
     let fields = args.get(options.fields..).unwrap_or_default();
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err(CommandError::arity("xadd"));
@@ -221,6 +236,7 @@ pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     if options.id == Some((0, true)) {
         return Err(ZERO_ID);
     }
+
     let last = match ctx.stream_write(key)? {
         Some(stream) => stream.header.last,
         None if options.no_mkstream => {
@@ -233,6 +249,7 @@ pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
         return Err(EXHAUSTED);
     }
     let id = next_id(options.id, last, ctx.now)?;
+
     let len = fields.iter().map(|item| item.len()).sum::<usize>();
     if len > ENTRY_LEN_MAX {
         return Err(TOO_LARGE);
@@ -241,6 +258,7 @@ pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     for item in fields {
         put_bytes(&mut packed, item);
     }
+
     ctx.apply(Mutation::StreamAdd {
         db: ctx.db,
         key,
@@ -248,27 +266,32 @@ pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
         fields: &packed,
     })?;
     ctx.notify(notify::STREAM, "xadd", key);
-    if let Some(wanted) = options.trim {
-        trim(ctx, key, wanted)?;
+    if let Some(request) = options.trim {
+        trim(ctx, key, request)?;
     }
+
     id::write(out, id);
     Ok(())
 }
 
 pub fn xtrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
-    let options = Options::read(ctx, args, false)?;
+    let options = Options::parse(ctx, args, false)?;
     let present = ctx.stream_write(key)?.is_some();
     let count = match options.trim {
-        Some(wanted) if present => trim(ctx, key, wanted)?,
+        Some(request) if present => trim(ctx, key, request)?,
         _ => 0,
     };
     out.len_int(count);
     Ok(())
 }
 
-/// Sets what a stream knows beside its entries.
-pub fn set_header(ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Result<(), CommandError> {
+/// Sets a stream's last ID, greatest deleted ID and count of added entries.
+pub(crate) fn set_header(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    header: Header,
+) -> Result<(), CommandError> {
     ctx.apply(Mutation::StreamSet {
         db: ctx.db,
         key,
@@ -297,16 +320,16 @@ pub fn xsetid(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let key = args[1];
-    let last = id::exact(args[2], 0)?;
+    let last = id::parse(args[2], 0)?;
     let mut added = None;
     let mut max_deleted = 0;
     let mut options = Cursor::from(args, 3);
     while !options.is_empty() {
-        let more = options.left() > 1;
-        if more && options.keyword("entriesadded") {
+        let has_value = options.left() > 1;
+        if has_value && options.keyword("entriesadded") {
             added = Some(u64::try_from(options.int()?).map_err(|_| NEGATIVE_ADDED)?);
-        } else if more && options.keyword("maxdeletedid") {
-            max_deleted = id::exact(options.next()?, 0)?;
+        } else if has_value && options.keyword("maxdeletedid") {
+            max_deleted = id::parse(options.next()?, 0)?;
             if last < max_deleted {
                 return Err(BELOW_GIVEN_DELETED);
             }
@@ -314,6 +337,7 @@ pub fn xsetid(
             return Err(CommandError::SYNTAX);
         }
     }
+
     let stream = ctx.stream_write(key)?.ok_or(CommandError::NO_KEY)?;
     let header = stream.header;
     if last < header.max_deleted {
@@ -325,6 +349,7 @@ pub fn xsetid(
     if !stream.is_empty() && added.is_some_and(|added| added < stream.len() as u64) {
         return Err(BELOW_LEN);
     }
+
     let header = Header {
         last,
         max_deleted: if max_deleted == 0 {

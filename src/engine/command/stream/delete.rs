@@ -19,7 +19,7 @@ const ID_COUNT: CommandError = CommandError::new("ERR Number of IDs must be a po
 const TOO_FEW_IDS: CommandError =
     CommandError::new("ERR The `numids` parameter must match the number of arguments");
 
-/// What to do about the groups that refer to an entry.
+/// How a deletion treats an entry that consumer groups still refer to.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Policy {
     /// Delete the entry and leave it pending.
@@ -49,17 +49,22 @@ impl Policy {
 }
 
 /// Whether any group refers to an ID, whether or not the stream has such an entry.
-pub fn is_referenced(stream: &Stream, id: Id) -> bool {
+pub(crate) fn is_referenced(stream: &Stream, id: Id) -> bool {
     let mut groups = stream.groups();
     groups.any(|(_, group)| id > group.last || group.pending.contains_key(&id))
 }
 
 /// Removes the IDs from the pending entries of every group. `ids` is sorted.
-pub fn remove_references(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) -> Result<(), CommandError> {
+pub(crate) fn remove_references(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    ids: &[Id],
+) -> Result<(), CommandError> {
     let (Some(stream), Some(first), Some(last)) = (ctx.peek_stream(key)?, ids.first(), ids.last())
     else {
         return Ok(());
     };
+
     let mut references: Vec<(Box<[u8]>, Vec<Id>)> = Vec::new();
     for (name, group) in stream.groups() {
         let between = group.pending.range(*first..=*last).map(|(id, _)| *id);
@@ -68,6 +73,7 @@ pub fn remove_references(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) -> Result<()
             references.push((name.into(), pending));
         }
     }
+
     for (group, pending) in references {
         for id in pending {
             acknowledge(ctx, key, &group, id)?;
@@ -106,6 +112,7 @@ impl<'a> Deletion<'a> {
         let key = self.key;
         let stream = ctx.peek_stream(key)?.ok_or(CommandError::NO_KEY)?;
         let exists = stream.get(id).is_some();
+
         match self.policy {
             Policy::Acked if is_referenced(stream, id) => return Ok(Outcome::Referenced),
             Policy::DelRef => remove_references(ctx, key, &[id])?,
@@ -114,6 +121,7 @@ impl<'a> Deletion<'a> {
         if !exists {
             return Ok(Outcome::NotFound);
         }
+
         ctx.apply(Mutation::StreamDel { db, key, id })?;
         self.greatest = self.greatest.max(Some(id));
         Ok(Outcome::Deleted)
@@ -151,7 +159,7 @@ pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 }
 
 /// Reads the policy and the IDS block, which may come in either order.
-fn options(mut cursor: Cursor<'_>) -> Result<(Policy, Args<'_>), CommandError> {
+fn parse_options(mut cursor: Cursor<'_>) -> Result<(Policy, Args<'_>), CommandError> {
     let mut policy = None;
     let mut ids = None;
     while !cursor.is_empty() {
@@ -171,12 +179,13 @@ pub fn xdelex(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let exists = ctx.stream_write(args[1])?.is_some();
-    let (policy, ids) = options(Cursor::from(args, 2))?;
+    let (policy, ids) = parse_options(Cursor::from(args, 2))?;
     out.array(ids.len());
     if !exists {
         ids.iter().for_each(|_| out.int(Outcome::NotFound as i64));
         return Ok(());
     }
+
     ctx.propagate_changes();
     let mut deletion = Deletion::new(args[1], policy);
     for id in id::list(ids)? {
@@ -194,12 +203,13 @@ pub fn xackdel(
     let key = args[1];
     let group = args[2];
     let exists = ctx.stream(key)?.and_then(|s| s.group(group)).is_some();
-    let (policy, ids) = options(Cursor::from(args, 3))?;
+    let (policy, ids) = parse_options(Cursor::from(args, 3))?;
     out.array(ids.len());
     if !exists {
         ids.iter().for_each(|_| out.int(Outcome::NotFound as i64));
         return Ok(());
     }
+
     ctx.propagate_changes();
     let mut deletion = Deletion::new(key, policy);
     for id in id::list(ids)? {

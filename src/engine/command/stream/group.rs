@@ -3,7 +3,7 @@
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
-use super::{id, no_group, peek_group, see_consumer};
+use super::{id, no_group, peek_group, touch_consumer};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor, help as help_reply};
 
@@ -14,14 +14,14 @@ const BUSY_GROUP: CommandError = CommandError::new("BUSYGROUP Consumer Group nam
 const NEGATIVE_READ: CommandError =
     CommandError::new("ERR value for ENTRIESREAD must be positive or -1");
 
-/// Reads the options of CREATE and SETID: whether the stream is to be made, and the entries read.
-fn options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), CommandError> {
+/// Parses the options of CREATE and SETID. Returns MKSTREAM and ENTRIESREAD.
+fn parse_options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), CommandError> {
     let mut options = Cursor::from(args, 5);
-    let mut make = false;
+    let mut mkstream = false;
     let mut read = None;
     while !options.is_empty() {
         if create && options.keyword("mkstream") {
-            make = true;
+            mkstream = true;
         } else if options.left() > 1 && options.keyword("entriesread") {
             read = match options.int()? {
                 -1 => None,
@@ -31,11 +31,11 @@ fn options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), CommandE
             return Err(CommandError::subcommand(args));
         }
     }
-    Ok((make, read))
+    Ok((mkstream, read))
 }
 
-/// Looks at the key and the group, both of which must be there.
-fn look(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), CommandError> {
+/// Looks up the stream, and fails if it or the group is missing.
+fn require_group(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let key = args[2];
     let group = args[3];
     let stream = ctx.stream_write(key)?.ok_or(NO_STREAM)?;
@@ -53,22 +53,25 @@ pub fn create(
     let db = ctx.db;
     let key = args[2];
     let group = args[3];
-    let (make, read) = options(args, true)?;
-    let known = ctx.stream_write(key)?;
-    if known.is_none() && !make {
+    let (mkstream, read) = parse_options(args, true)?;
+
+    let existing = ctx.stream_write(key)?;
+    if existing.is_none() && !mkstream {
         return Err(NO_STREAM);
     }
     if args.len() > 8 {
         return Err(CommandError::subcommand(args));
     }
+
     let last = match args[4] {
-        b"$" => known.map_or(0, |stream| stream.header.last),
-        arg => id::exact(arg, 0)?,
+        b"$" => existing.map_or(0, |stream| stream.header.last),
+        arg => id::parse(arg, 0)?,
     };
-    if known.is_some_and(|stream| stream.group(group).is_some()) {
+    if existing.is_some_and(|stream| stream.group(group).is_some()) {
         return Err(BUSY_GROUP);
     }
-    if known.is_none() {
+
+    if existing.is_none() {
         ctx.apply(Mutation::StreamSet {
             db,
             key,
@@ -85,6 +88,7 @@ pub fn create(
         last,
         read,
     })?;
+
     ctx.notify(notify::STREAM, "xgroup-create", key);
     out.ok();
     Ok(())
@@ -93,15 +97,17 @@ pub fn create(
 pub fn setid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[2];
     let group = args[3];
-    let (_, read) = options(args, false)?;
-    look(ctx, args)?;
+    let (_, read) = parse_options(args, false)?;
+    require_group(ctx, args)?;
     if !matches!(args.len(), 5 | 7) {
         return Err(CommandError::subcommand(args));
     }
+
     let last = match args[4] {
         b"$" => peek_group(ctx, key, group)?.0.header.last,
-        arg => id::or_end(arg, 0)?,
+        arg => id::parse_bound(arg, 0)?,
     };
+
     ctx.apply(Mutation::StreamGroup {
         db: ctx.db,
         key,
@@ -140,16 +146,16 @@ pub fn createconsumer(
     let key = args[2];
     let group = args[3];
     let name = args[4];
-    look(ctx, args)?;
-    let known = peek_group(ctx, key, group)?.1.consumers.contains_key(name);
-    if !known {
-        see_consumer(ctx, key, group, name, false)?;
+    require_group(ctx, args)?;
+    let existing = peek_group(ctx, key, group)?.1.consumers.contains_key(name);
+    if !existing {
+        touch_consumer(ctx, key, group, name, false)?;
     }
-    out.int((!known).into());
+    out.int((!existing).into());
     Ok(())
 }
 
-pub fn delconsumer(
+pub(crate) fn delconsumer(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -158,9 +164,10 @@ pub fn delconsumer(
     let key = args[2];
     let group = args[3];
     let consumer = args[4];
-    look(ctx, args)?;
-    let known = peek_group(ctx, key, group)?.1.consumers.get(consumer);
-    let pending = known.map(|c| c.pending.len());
+    require_group(ctx, args)?;
+
+    let existing = peek_group(ctx, key, group)?.1.consumers.get(consumer);
+    let pending = existing.map(|c| c.pending.len());
     if pending.is_some() {
         ctx.apply(Mutation::StreamConsumerDel {
             db,

@@ -12,15 +12,15 @@ const INVALID: CommandError =
 const START: CommandError = CommandError::new("ERR invalid start ID for the interval");
 const END: CommandError = CommandError::new("ERR invalid end ID for the interval");
 
-/// An argument that is longer is no id.
+/// The maximum length of an ID argument, as in Redis.
 const LEN_MAX: usize = 127;
 
-/// An id of its two parts.
+/// Combines a timestamp and a sequence number into an ID.
 pub fn of(ms: u64, seq: u64) -> Id {
     (Id::from(ms) << 64) | Id::from(seq)
 }
 
-/// The milliseconds of an id.
+/// The timestamp part of an ID.
 pub fn ms(id: Id) -> u64 {
     (id >> 64) as u64
 }
@@ -35,9 +35,9 @@ pub fn text(id: Id) -> String {
     format!("{}-{}", ms(id), id as u64)
 }
 
-/// Reads one of the two numbers of an id as Redis does, by strtoull: space, a sign and zeros may stand before it, and
-/// one below zero counts back from 2^64. Only a plain negative number is refused.
-fn number(text: &[u8]) -> Option<u64> {
+/// Parses one part of an ID as Redis does with `strtoull`. Leading whitespace, a sign and zeros are
+/// allowed. A canonical negative number is rejected, but one such as `-01` wraps around.
+fn parse_part(text: &[u8]) -> Option<u64> {
     match text.trim_ascii_start() {
         [b'-', digits @ ..]
             if digits.first().is_some_and(u8::is_ascii_digit) && parse_i64(text).is_none() =>
@@ -48,27 +48,27 @@ fn number(text: &[u8]) -> Option<u64> {
     }
 }
 
-/// Reads `ms-seq` or `ms`; `seq` reads the sequence number, or says what it is where there is none.
-fn parts(arg: &[u8], seq: impl Fn(Option<&[u8]>) -> Option<u64>) -> Option<Id> {
+/// Parses `ms-seq` or `ms`. The callback `seq` parses the sequence number or supplies a default.
+fn parse_parts(arg: &[u8], seq: impl Fn(Option<&[u8]>) -> Option<u64>) -> Option<Id> {
     if arg.len() > LEN_MAX {
         return None;
     }
-    // As in Redis a text ends at a NUL.
+    // As in Redis, a NUL ends the argument.
     let arg = arg.split(|&byte| byte == 0).next()?;
     let dash = arg.iter().position(|&byte| byte == b'-');
-    let ms = number(&arg[..dash.unwrap_or(arg.len())])?;
+    let ms = parse_part(&arg[..dash.unwrap_or(arg.len())])?;
     Some(of(ms, seq(dash.map(|at| &arg[at + 1..]))?))
 }
 
-/// Reads an id; without a sequence number it has `missing`.
-pub fn exact(arg: &[u8], missing: u64) -> Result<Id, CommandError> {
-    let seq = |text: Option<&[u8]>| text.map_or(Some(missing), number);
-    parts(arg, seq).ok_or(INVALID)
+/// Parses an ID whose sequence number defaults to `default_seq`.
+pub fn parse(arg: &[u8], default_seq: u64) -> Result<Id, CommandError> {
+    let seq = |text: Option<&[u8]>| text.map_or(Some(default_seq), parse_part);
+    parse_parts(arg, seq).ok_or(INVALID)
 }
 
 /// Reads several IDs; a missing sequence number is 0.
 pub fn list(args: Args<'_>) -> Result<Vec<Id>, CommandError> {
-    args.iter().map(|arg| exact(arg, 0)).collect()
+    args.iter().map(|arg| parse(arg, 0)).collect()
 }
 
 /// Takes the count that follows IDS and that many arguments, without parsing them as IDs yet.
@@ -83,38 +83,39 @@ pub fn counted<'a>(
     Ok(ids)
 }
 
-/// Reads an id, or `-` or `+` for the least and the greatest there can be.
-pub fn or_end(arg: &[u8], missing: u64) -> Result<Id, CommandError> {
+/// Parses an ID, or `-` and `+` for the smallest and largest possible IDs.
+pub fn parse_bound(arg: &[u8], default_seq: u64) -> Result<Id, CommandError> {
     match arg {
         b"-" => Ok(0),
         b"+" => Ok(Id::MAX),
-        _ => exact(arg, missing),
+        _ => parse(arg, default_seq),
     }
 }
 
-/// Reads an id for XADD; the flag says whether a sequence number was given: `ms-*` asks for one.
-pub fn to_add(arg: &[u8]) -> Result<(Id, bool), CommandError> {
+/// Parses the ID argument of XADD. The flag is false for `ms-*`, whose sequence number must be
+/// generated.
+pub(crate) fn parse_for_xadd(arg: &[u8]) -> Result<(Id, bool), CommandError> {
     match arg.strip_suffix(b"-*") {
-        // The first dash ends the milliseconds: none is their sign.
+        // The first dash ends the timestamp, so it cannot be a minus sign.
         Some(ms) if arg.len() <= LEN_MAX && !ms.contains(&b'-') => {
-            Ok((of(number(ms).ok_or(INVALID)?, 0), false))
+            Ok((of(parse_part(ms).ok_or(INVALID)?, 0), false))
         }
-        _ => Ok((exact(arg, 0)?, true)),
+        _ => Ok((parse(arg, 0)?, true)),
     }
 }
 
-/// Reads where an interval starts: the first id that is in it.
+/// Parses the start of a range into an inclusive bound.
 pub fn start(arg: &[u8]) -> Result<Id, CommandError> {
     match arg {
-        [b'(', rest @ ..] if !rest.is_empty() => exact(rest, 0)?.checked_add(1).ok_or(START),
-        _ => or_end(arg, 0),
+        [b'(', rest @ ..] if !rest.is_empty() => parse(rest, 0)?.checked_add(1).ok_or(START),
+        _ => parse_bound(arg, 0),
     }
 }
 
-/// Reads where an interval ends: the last id that is in it.
+/// Parses the end of a range into an inclusive bound.
 pub fn end(arg: &[u8]) -> Result<Id, CommandError> {
     match arg {
-        [b'(', rest @ ..] if !rest.is_empty() => exact(rest, u64::MAX)?.checked_sub(1).ok_or(END),
-        _ => or_end(arg, u64::MAX),
+        [b'(', rest @ ..] if !rest.is_empty() => parse(rest, u64::MAX)?.checked_sub(1).ok_or(END),
+        _ => parse_bound(arg, u64::MAX),
     }
 }

@@ -8,8 +8,8 @@ use super::position::lag;
 use super::{id, no_group, write_entries, write_entry};
 use crate::command::{Args, CommandError, Ctx, args as arguments, help as help_reply};
 
-fn word(out: &mut ReplyBuffer, word: &str) {
-    out.bulk(word.as_bytes());
+fn write_label(out: &mut ReplyBuffer, label: &str) {
+    out.bulk(label.as_bytes());
 }
 
 fn int_or_null(out: &mut ReplyBuffer, value: Option<i64>) {
@@ -34,46 +34,48 @@ pub fn stream(
         }
         _ => return Err(CommandError::subcommand(args)),
     };
+
     out.map(if count.is_some() { 9 } else { 10 });
     let header = stream.header;
-    word(out, "length");
+    write_label(out, "length");
     out.len_int(stream.len());
     // Redis keeps its chunks in a radix tree; here they are in a B-tree, which has no such nodes.
-    word(out, "radix-tree-keys");
+    write_label(out, "radix-tree-keys");
     out.len_int(stream.chunks());
-    word(out, "radix-tree-nodes");
+    write_label(out, "radix-tree-nodes");
     out.len_int(stream.chunks() + 1);
-    word(out, "last-generated-id");
+    write_label(out, "last-generated-id");
     id::write(out, header.last);
-    word(out, "max-deleted-entry-id");
+    write_label(out, "max-deleted-entry-id");
     id::write(out, header.max_deleted);
-    word(out, "entries-added");
+    write_label(out, "entries-added");
     out.int(header.added as i64);
-    word(out, "recorded-first-entry-id");
+    write_label(out, "recorded-first-entry-id");
     id::write(out, stream.first().unwrap_or(0));
+
     match count {
         None => {
-            word(out, "groups");
+            write_label(out, "groups");
             out.len_int(stream.group_count());
-            word(out, "first-entry");
+            write_label(out, "first-entry");
             entry_or_null(out, stream.iter().next());
-            word(out, "last-entry");
+            write_label(out, "last-entry");
             entry_or_null(out, stream.iter().next_back());
         }
         Some(count) => {
-            word(out, "entries");
+            write_label(out, "entries");
             write_entries(out, stream.iter().take(count));
-            word(out, "groups");
+            write_label(out, "groups");
             out.array(stream.group_count());
             for (name, group) in stream.groups() {
-                full_group(out, stream, name, group, count);
+                write_full_group(out, stream, name, group, count);
             }
         }
     }
     Ok(())
 }
 
-/// Entries, and what is pending with each, that XINFO STREAM FULL shows without a COUNT.
+/// The default COUNT of XINFO STREAM FULL, for entries and for each list of pending entries.
 const FULL_COUNT: usize = 10;
 
 fn entry_or_null(out: &mut ReplyBuffer, entry: Option<(Id, &[u8])>) {
@@ -83,34 +85,42 @@ fn entry_or_null(out: &mut ReplyBuffer, entry: Option<(Id, &[u8])>) {
     }
 }
 
-fn full_group(out: &mut ReplyBuffer, stream: &Stream, name: &[u8], group: &Group, count: usize) {
+fn write_full_group(
+    out: &mut ReplyBuffer,
+    stream: &Stream,
+    name: &[u8],
+    group: &Group,
+    count: usize,
+) {
     out.map(7);
-    word(out, "name");
+    write_label(out, "name");
     out.bulk(name);
-    word(out, "last-delivered-id");
+    write_label(out, "last-delivered-id");
     id::write(out, group.last);
-    word(out, "entries-read");
+    write_label(out, "entries-read");
     int_or_null(out, group.read.map(|read| read as i64));
-    word(out, "lag");
+    write_label(out, "lag");
     int_or_null(out, lag(stream, group));
-    word(out, "pel-count");
+
+    write_label(out, "pel-count");
     out.len_int(group.pending.len());
-    word(out, "pending");
+    write_label(out, "pending");
     out.array(group.pending.len().min(count));
     for (id, pending) in group.pending.iter().take(count) {
         out.array(4);
         id::write(out, *id);
         out.bulk(&pending.consumer);
-        delivery(out, pending);
+        write_delivery(out, pending);
     }
-    word(out, "consumers");
+
+    write_label(out, "consumers");
     out.array(group.consumers.len());
     for (name, consumer) in &group.consumers {
-        full_consumer(out, group, name, consumer, count);
+        write_full_consumer(out, group, name, consumer, count);
     }
 }
 
-fn full_consumer(
+fn write_full_consumer(
     out: &mut ReplyBuffer,
     group: &Group,
     name: &[u8],
@@ -118,26 +128,27 @@ fn full_consumer(
     count: usize,
 ) {
     out.map(5);
-    word(out, "name");
+    write_label(out, "name");
     out.bulk(name);
-    word(out, "seen-time");
+    write_label(out, "seen-time");
     out.int(consumer.seen as i64);
-    word(out, "active-time");
+    write_label(out, "active-time");
     out.int(consumer.active.map_or(-1, |at| at as i64));
-    word(out, "pel-count");
+
+    write_label(out, "pel-count");
     out.len_int(consumer.pending.len());
-    word(out, "pending");
+    write_label(out, "pending");
     let ids = consumer.pending.iter().take(count);
     let pending = ids.filter_map(|id| Some((*id, group.pending.get(id)?)));
     out.array(pending.clone().count());
     for (id, pending) in pending {
         out.array(3);
         id::write(out, id);
-        delivery(out, pending);
+        write_delivery(out, pending);
     }
 }
 
-fn delivery(out: &mut ReplyBuffer, pending: &Pending) {
+fn write_delivery(out: &mut ReplyBuffer, pending: &Pending) {
     out.int(pending.time as i64);
     out.int(pending.count as i64);
 }
@@ -151,17 +162,17 @@ pub fn groups(
     out.array(stream.group_count());
     for (name, group) in stream.groups() {
         out.map(6);
-        word(out, "name");
+        write_label(out, "name");
         out.bulk(name);
-        word(out, "consumers");
+        write_label(out, "consumers");
         out.len_int(group.consumers.len());
-        word(out, "pending");
+        write_label(out, "pending");
         out.len_int(group.pending.len());
-        word(out, "last-delivered-id");
+        write_label(out, "last-delivered-id");
         id::write(out, group.last);
-        word(out, "entries-read");
+        write_label(out, "entries-read");
         int_or_null(out, group.read.map(|read| read as i64));
-        word(out, "lag");
+        write_label(out, "lag");
         int_or_null(out, lag(stream, group));
     }
     Ok(())
@@ -177,17 +188,19 @@ pub fn consumers(
     let name = args[3];
     let stream = ctx.stream(key)?.ok_or(CommandError::NO_KEY)?;
     let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
+
     out.array(group.consumers.len());
     for (name, consumer) in &group.consumers {
         out.map(4);
-        word(out, "name");
+        write_label(out, "name");
         out.bulk(name);
-        word(out, "pending");
+        write_label(out, "pending");
         out.len_int(consumer.pending.len());
-        word(out, "idle");
+        write_label(out, "idle");
         out.int(now.saturating_sub(consumer.seen) as i64);
-        word(out, "inactive");
-        out.int(consumer.active.map_or(-1, |at| now as i64 - at as i64));
+        write_label(out, "inactive");
+        // RESTORE can set any time, so wrap as Redis does.
+        out.int(consumer.active.map_or(-1, |at| now.wrapping_sub(at) as i64));
     }
     Ok(())
 }

@@ -6,26 +6,26 @@ use pontoon_keyspace::types::stream::{Id, Pending};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::parse_i64;
 
-use super::{id, no_key_or_group, peek_group, see_consumer, write_entry};
+use super::{id, no_key_or_group, peek_group, touch_consumer, write_entry};
 use crate::command::{Args, CommandError, Ctx, Cursor, args as arguments};
 
 /// The greatest delivery count. XNACK FATAL sets it, and later deliveries leave it there.
-pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
+pub(crate) const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// The delivery count after one more delivery.
-pub fn redelivered(count: u64) -> u64 {
+pub(crate) fn redelivered(count: u64) -> u64 {
     count.saturating_add(1).min(DELIVERIES_MAX)
 }
 
-/// Looks at the key and the group, both of which must be there.
-fn look(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError> {
+/// Looks up the stream, and fails if it or the group is missing.
+fn require_group(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError> {
     match ctx.stream(key)?.and_then(|s| s.group(group)) {
         Some(_) => Ok(()),
         None => Err(no_key_or_group(key, group, "")),
     }
 }
 
-/// An entry is not pending any more.
+/// Removes an entry from a group's pending entries.
 pub fn acknowledge(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -44,19 +44,20 @@ pub fn xack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
         out.int(0);
         return Ok(());
     }
-    let mut done = 0;
+
+    let mut acknowledged = 0;
     for id in id::list(&args[3..])? {
         if peek_group(ctx, key, group)?.1.pending.contains_key(&id) {
             acknowledge(ctx, key, group, id)?;
-            done += 1;
+            acknowledged += 1;
         }
     }
-    out.int(done);
+    out.int(acknowledged);
     Ok(())
 }
 
-/// The part of XPENDING's request that asks for entries one by one.
-struct Asked<'a> {
+/// The arguments of XPENDING's extended form.
+struct PendingQuery<'a> {
     min_idle: i64,
     from: Id,
     to: Id,
@@ -64,8 +65,8 @@ struct Asked<'a> {
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Asked<'a> {
-    fn read(args: Args<'a>) -> Result<Self, CommandError> {
+impl<'a> PendingQuery<'a> {
+    fn parse(args: Args<'a>) -> Result<Self, CommandError> {
         let mut first = 3;
         let mut min_idle = 0;
         if arguments::is(args[3], "idle") {
@@ -75,9 +76,10 @@ impl<'a> Asked<'a> {
             }
             first = 5;
         }
-        // The count is read first: of several errors Redis names that one.
+
+        // Parse the count before the IDs, to report errors in the same order as Redis.
         let count = usize::try_from(arguments::int(args[first + 2])?).unwrap_or(0);
-        Ok(Asked {
+        Ok(PendingQuery {
             min_idle,
             from: id::start(args[first])?,
             to: id::end(args[first + 1])?,
@@ -87,14 +89,15 @@ impl<'a> Asked<'a> {
     }
 }
 
-/// Milliseconds since an entry was delivered, never fewer than none.
+/// Milliseconds since an entry was delivered; 0 if its delivery time is in the future.
 pub fn idle(now: u64, pending: &Pending) -> i64 {
     now.saturating_sub(pending.time) as i64
 }
 
-/// Whether an entry has been pending for so long; 0 is any time, a negative one too.
-fn idle_for(now: u64, pending: &Pending, min: i64) -> bool {
-    min <= 0 || now as i64 - pending.time as i64 >= min
+/// Whether an entry has been idle for at least `min` milliseconds.
+fn is_idle_for(now: u64, pending: &Pending, min: i64) -> bool {
+    // RESTORE can set any time, so wrap as Redis does.
+    min <= 0 || now.wrapping_sub(pending.time) as i64 >= min
 }
 
 /// Whether a pending entry has no consumer. Such an entry satisfies any minimum idle time.
@@ -109,17 +112,21 @@ pub fn xpending(
 ) -> Result<(), CommandError> {
     let key = args[1];
     let group = args[2];
-    let asked = match args.len() {
+    let query = match args.len() {
         3 => None,
-        6..=9 => Some(Asked::read(args)?),
+        6..=9 => Some(PendingQuery::parse(args)?),
         _ => return Err(CommandError::SYNTAX),
     };
-    look(ctx, key, group)?;
-    let (stream, g) = peek_group(ctx, key, group)?;
-    let Some(asked) = asked else {
+
+    require_group(ctx, key, group)?;
+    let (stream, group_state) = peek_group(ctx, key, group)?;
+    let Some(query) = query else {
         out.array(4);
-        out.len_int(g.pending.len());
-        let ends = g.pending.first_key_value().zip(g.pending.last_key_value());
+        out.len_int(group_state.pending.len());
+        let ends = group_state
+            .pending
+            .first_key_value()
+            .zip(group_state.pending.last_key_value());
         let Some(((&first, _), (&last, _))) = ends else {
             out.null();
             out.null();
@@ -128,68 +135,76 @@ pub fn xpending(
         };
         id::write(out, first);
         id::write(out, last);
-        let busy = g.consumers.iter().filter(|(_, c)| !c.pending.is_empty());
-        out.array(busy.clone().count());
-        for (name, consumer) in busy {
+
+        let owners = group_state
+            .consumers
+            .iter()
+            .filter(|(_, c)| !c.pending.is_empty());
+        out.array(owners.clone().count());
+        for (name, consumer) in owners {
             out.array(2);
             out.bulk(name);
             out.bulk_uint(consumer.pending.len() as u64);
         }
         return Ok(());
     };
+
     let now = ctx.now;
     let array = out.deferred();
-    let mut n = 0;
+    let mut written = 0;
     let mut write = |id: Id, pending: &Pending| {
         let released = is_released(stream, group, id, pending);
-        if n < asked.count && (released || idle_for(now, pending, asked.min_idle)) {
-            n += 1;
+        if written < query.count && (released || is_idle_for(now, pending, query.min_idle)) {
+            written += 1;
             out.array(4);
             id::write(out, id);
             out.bulk(&pending.consumer);
             out.int(if released { -1 } else { idle(now, pending) });
             out.int(pending.count as i64);
         }
-        n < asked.count
+        written < query.count
     };
-    let range = asked.from..=asked.to.max(asked.from);
-    if asked.from <= asked.to && asked.count > 0 {
-        // Each returns whether there is room for more: `all` ends where there is none.
-        if let Some(name) = asked.consumer {
-            if let Some(consumer) = g.consumers.get(name) {
+
+    let range = query.from..=query.to.max(query.from);
+    if query.from <= query.to && query.count > 0 {
+        // `write` returns false once the count is reached, which stops `all`.
+        if let Some(name) = query.consumer {
+            if let Some(consumer) = group_state.consumers.get(name) {
                 let mut ids = consumer.pending.range(range);
-                ids.all(|id| g.pending.get(id).is_none_or(|p| write(*id, p)));
+                ids.all(|id| group_state.pending.get(id).is_none_or(|p| write(*id, p)));
             }
         } else {
-            g.pending.range(range).all(|(id, p)| write(*id, p));
+            group_state
+                .pending
+                .range(range)
+                .all(|(id, p)| write(*id, p));
         }
     }
-    out.end_array(array, n);
+    out.end_array(array, written);
     Ok(())
 }
 
-/// What claiming does with each entry.
+/// The parameters that XCLAIM and XAUTOCLAIM apply to each entry.
 struct Claim<'a> {
     key: &'a [u8],
     group: &'a [u8],
     consumer: &'a [u8],
     min_idle: i64,
-    /// When the entries are said to have been delivered.
+    /// The delivery time to record.
     time: u64,
-    /// How often they are said to have been delivered.
+    /// RETRYCOUNT: the delivery count to record.
     count: Option<u64>,
-    /// Also those that are not pending.
+    /// FORCE: also claim entries that are not pending.
     force: bool,
     just_id: bool,
 }
 
-/// What came of claiming an entry.
 #[derive(PartialEq, Eq)]
-enum Claimed {
-    Yes,
-    No,
-    /// The entry is gone from the stream, and was pending until now.
-    Gone,
+enum ClaimOutcome {
+    Claimed,
+    Skipped,
+    /// The entry had been deleted from the stream, so it was removed from the pending entries.
+    Deleted,
 }
 
 impl Claim<'_> {
@@ -199,66 +214,66 @@ impl Claim<'_> {
         ctx: &mut Ctx<'_>,
         out: &mut ReplyBuffer,
         id: Id,
-    ) -> Result<Claimed, CommandError> {
+    ) -> Result<ClaimOutcome, CommandError> {
         let (stream, group) = peek_group(ctx, self.key, self.group)?;
         let pending = group.pending.get(&id);
         let Some(fields) = stream.get(id) else {
             if pending.is_none() {
-                return Ok(Claimed::No);
+                return Ok(ClaimOutcome::Skipped);
             }
             acknowledge(ctx, self.key, self.group, id)?;
-            return Ok(Claimed::Gone);
+            return Ok(ClaimOutcome::Deleted);
         };
+
         let delivered = match pending {
-            None if !self.force => return Ok(Claimed::No),
-            // Redis makes it as delivered once, and counts this delivery too.
+            None if !self.force => return Ok(ClaimOutcome::Skipped),
+            // Redis creates the pending entry with a count of 1, and then adds this delivery.
             None => 1,
             Some(p) if is_released(stream, self.group, id, p) => p.count,
-            Some(p) if !idle_for(ctx.now, p, self.min_idle) => return Ok(Claimed::No),
+            Some(p) if !is_idle_for(ctx.now, p, self.min_idle) => return Ok(ClaimOutcome::Skipped),
             Some(p) => p.count,
         };
+
         if self.just_id {
             id::write(out, id);
         } else {
             write_entry(out, id, fields);
         }
-        let again = if self.just_id {
+        let next_count = if self.just_id {
             delivered
         } else {
             redelivered(delivered)
         };
-        let key = self.key;
-        let group = self.group;
-        let consumer = self.consumer;
+
         ctx.apply(Mutation::StreamPending {
             db: ctx.db,
-            key,
-            group,
-            consumer,
+            key: self.key,
+            group: self.group,
+            consumer: self.consumer,
             id,
             time: self.time,
-            count: self.count.unwrap_or(again),
+            count: self.count.unwrap_or(next_count),
         })?;
-        Ok(Claimed::Yes)
+        Ok(ClaimOutcome::Claimed)
     }
 
-    /// Makes the consumer where there is none: entries are pending with those alone that are there.
+    /// Creates the consumer if it is missing, because it must exist before it can own entries.
     fn ensure_consumer(&self, ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
         let consumers = &peek_group(ctx, self.key, self.group)?.1.consumers;
         if consumers.contains_key(self.consumer) {
             return Ok(());
         }
-        see_consumer(ctx, self.key, self.group, self.consumer, false)
+        touch_consumer(ctx, self.key, self.group, self.consumer, false)
     }
 }
 
-/// An argument as an integer, or an error that says of which argument.
-fn number_of(arg: &[u8], what: &str, command: &str) -> Result<i64, CommandError> {
+/// Parses an integer. The error names the argument and the command.
+fn parse_int_argument(arg: &[u8], argument: &str, command: &str) -> Result<i64, CommandError> {
     parse_i64(arg)
-        .ok_or_else(|| CommandError::text(format!("ERR Invalid {what} argument for {command}")))
+        .ok_or_else(|| CommandError::text(format!("ERR Invalid {argument} argument for {command}")))
 }
 
-pub fn xclaim(
+pub(crate) fn xclaim(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -266,13 +281,15 @@ pub fn xclaim(
     let key = args[1];
     let group = args[2];
     let consumer = args[3];
-    look(ctx, key, group)?;
+    require_group(ctx, key, group)?;
+
     let now = ctx.now;
-    let number = |arg, what: &str| number_of(arg, what, "XCLAIM");
+    let number = |arg, argument: &str| parse_int_argument(arg, argument, "XCLAIM");
     let min_idle = number(args[4], "min-idle-time")?;
-    // What is no id begins the options.
-    let ids = args[5..].iter().map_while(|arg| id::exact(arg, 0).ok());
+    // The options start at the first argument that is not an ID.
+    let ids = args[5..].iter().map_while(|arg| id::parse(arg, 0).ok());
     let ids: Vec<Id> = ids.collect();
+
     let mut options = Cursor::from(args, 5 + ids.len());
     let mut claim = Claim {
         key,
@@ -285,22 +302,23 @@ pub fn xclaim(
         just_id: false,
     };
     let mut last_id = 0;
+
     while let Some(option) = options.peek() {
-        let more = options.left() > 1;
+        let has_value = options.left() > 1;
         if options.keyword("force") {
             claim.force = true;
         } else if options.keyword("justid") {
             claim.just_id = true;
-        } else if more && options.keyword("idle") {
+        } else if has_value && options.keyword("idle") {
             let idle = number(options.next()?, "IDLE option")?;
             claim.time = time_or_now(i128::from(now) - i128::from(idle), now);
-        } else if more && options.keyword("time") {
+        } else if has_value && options.keyword("time") {
             claim.time = time_or_now(number(options.next()?, "TIME option")?.into(), now);
-        } else if more && options.keyword("retrycount") {
+        } else if has_value && options.keyword("retrycount") {
             let count = number(options.next()?, "RETRYCOUNT option")?;
             claim.count = u64::try_from(count).ok();
-        } else if more && options.keyword("lastid") {
-            last_id = id::exact(options.next()?, 0)?;
+        } else if has_value && options.keyword("lastid") {
+            last_id = id::parse(options.next()?, 0)?;
         } else {
             let option = super::quoted(option);
             return Err(CommandError::text(format!(
@@ -308,9 +326,10 @@ pub fn xclaim(
             )));
         }
     }
-    let g = peek_group(ctx, key, group)?.1;
-    if last_id > g.last {
-        let read = g.read;
+
+    let group_state = peek_group(ctx, key, group)?.1;
+    if last_id > group_state.last {
+        let read = group_state.read;
         ctx.apply(Mutation::StreamGroup {
             db: ctx.db,
             key,
@@ -319,29 +338,30 @@ pub fn xclaim(
             read,
         })?;
     }
+
     claim.ensure_consumer(ctx)?;
     let array = out.deferred();
-    let mut n = 0;
+    let mut written = 0;
     for id in ids {
-        n += usize::from(claim.claim(ctx, out, id)? == Claimed::Yes);
+        written += usize::from(claim.claim(ctx, out, id)? == ClaimOutcome::Claimed);
     }
-    see_consumer(ctx, key, group, consumer, n > 0)?;
-    out.end_array(array, n);
+    touch_consumer(ctx, key, group, consumer, written > 0)?;
+    out.end_array(array, written);
     Ok(())
 }
 
-/// A time of delivery; one that cannot be is taken for now, since clients compute it by clocks of their own.
+/// Replaces a negative or future delivery time with `now`, because the client's clock may differ.
 fn time_or_now(time: i128, now: u64) -> u64 {
     u64::try_from(time).map_or(now, |time| time.min(now))
 }
 
-/// Entries that XAUTOCLAIM claims where no COUNT is given, and at most; and how many it looks at for
-/// each of them.
-const CLAIMED: usize = 100;
-const CLAIMED_MAX: i64 = i64::MAX / 16;
+/// The default and maximum COUNT of XAUTOCLAIM.
+const AUTOCLAIM_COUNT_DEFAULT: usize = 100;
+const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
+/// XAUTOCLAIM examines at most COUNT times this many pending entries.
 const SCANNED_PER_CLAIM: usize = 10;
 
-pub fn xautoclaim(
+pub(crate) fn xautoclaim(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -349,18 +369,19 @@ pub fn xautoclaim(
     let key = args[1];
     let group = args[2];
     let consumer = args[3];
-    // A key of another type is found only behind all errors of syntax.
-    let min_idle = number_of(args[4], "min-idle-time", "XAUTOCLAIM")?;
+
+    // As in Redis, syntax errors are reported before a wrong key type.
+    let min_idle = parse_int_argument(args[4], "min-idle-time", "XAUTOCLAIM")?;
     let start = id::start(args[5])?;
-    let mut room = CLAIMED;
+    let mut remaining = AUTOCLAIM_COUNT_DEFAULT;
     let mut just_id = false;
     let mut options = Cursor::from(args, 6);
     while !options.is_empty() {
         if options.left() > 1 && options.keyword("count") {
             let otherwise = CommandError::new("ERR COUNT must be > 0");
             let count = arguments::int_from(options.next()?, 1, otherwise.clone())?;
-            room = match count {
-                ..=CLAIMED_MAX => count as usize,
+            remaining = match count {
+                ..=AUTOCLAIM_COUNT_MAX => count as usize,
                 _ => return Err(otherwise),
             };
         } else if options.keyword("justid") {
@@ -369,7 +390,8 @@ pub fn xautoclaim(
             return Err(CommandError::SYNTAX);
         }
     }
-    look(ctx, key, group)?;
+
+    require_group(ctx, key, group)?;
     let claim = Claim {
         key,
         group,
@@ -381,35 +403,37 @@ pub fn xautoclaim(
         just_id,
     };
     claim.ensure_consumer(ctx)?;
-    let mut attempts = room.saturating_mul(SCANNED_PER_CLAIM);
-    let mut gone = Vec::new();
-    let mut n = 0;
+
+    let mut attempts = remaining.saturating_mul(SCANNED_PER_CLAIM);
+    let mut deleted = Vec::new();
+    let mut written = 0;
     let mut next = Some(start);
-    // The reply begins with where the next call is to go on, which is known last.
+    // Buffer the entries, because the reply starts with the next cursor, which is not known yet.
     let mut claimed = ReplyBuffer::new(out.proto());
     loop {
         let pending = &peek_group(ctx, key, group)?.1.pending;
         let found = next.and_then(|next| pending.range(next..).next());
         next = found.map(|(id, _)| *id);
-        let Some(id) = next.filter(|_| attempts > 0 && room > 0) else {
+        let Some(id) = next.filter(|_| attempts > 0 && remaining > 0) else {
             break;
         };
         attempts -= 1;
         next = id.checked_add(1);
         match claim.claim(ctx, &mut claimed, id)? {
-            Claimed::No => continue,
-            Claimed::Yes => n += 1,
-            Claimed::Gone => gone.push(id),
+            ClaimOutcome::Skipped => continue,
+            ClaimOutcome::Claimed => written += 1,
+            ClaimOutcome::Deleted => deleted.push(id),
         }
-        room -= 1;
+        remaining -= 1;
     }
-    see_consumer(ctx, key, group, consumer, n > 0)?;
+
+    touch_consumer(ctx, key, group, consumer, written > 0)?;
     out.array(3);
     id::write(out, next.unwrap_or(0));
-    out.array(n);
+    out.array(written);
     out.raw(claimed.as_slice());
-    out.array(gone.len());
-    for id in gone {
+    out.array(deleted.len());
+    for id in deleted {
         id::write(out, id);
     }
     Ok(())

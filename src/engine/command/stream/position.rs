@@ -4,10 +4,10 @@
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Group, Id};
 
-/// Where a group stands: the last id delivered, and the entries read, if known.
+/// A group's last delivered ID and, if known, the number of entries that it has read.
 pub type Position = (Id, Option<u64>);
 
-/// Whether an entry of that id or above was deleted from the middle of what is there.
+/// Whether a deletion left a gap, at or after `id`, among the stream's remaining entries.
 fn has_gap_from(stream: &Stream, id: Id) -> bool {
     let deleted = stream.header.max_deleted;
     let Some(first) = stream.first() else {
@@ -16,7 +16,7 @@ fn has_gap_from(stream: &Stream, id: Id) -> bool {
     deleted != 0 && first <= deleted && id <= deleted
 }
 
-/// How many entries were ever added up to this id, that one included; `None` where it cannot be told.
+/// The number of entries ever added up to and including `id`, or `None` if it is unknown.
 fn count_up_to(stream: &Stream, id: Id) -> Option<u64> {
     let header = stream.header;
     if header.added == 0 {
@@ -25,17 +25,18 @@ fn count_up_to(stream: &Stream, id: Id) -> Option<u64> {
     let Some(first) = stream.first().filter(|_| id < header.last) else {
         return (id <= header.last).then_some(header.added);
     };
-    // Below the first entry nothing is missing but what was there before it.
-    let before = header.added.wrapping_sub(stream.len() as u64);
-    let whole = header.max_deleted == 0 || header.max_deleted < first;
+
+    // If there are no gaps, every removed entry preceded the current first entry.
+    let removed = header.added.wrapping_sub(stream.len() as u64);
+    let has_no_gaps = header.max_deleted == 0 || header.max_deleted < first;
     match id.cmp(&first) {
-        std::cmp::Ordering::Less if whole => Some(before),
-        std::cmp::Ordering::Equal if whole => Some(before.wrapping_add(1)),
+        std::cmp::Ordering::Less if has_no_gaps => Some(removed),
+        std::cmp::Ordering::Equal if has_no_gaps => Some(removed.wrapping_add(1)),
         _ => None,
     }
 }
 
-/// Where a group stands once it was given the entry of this id.
+/// A group's position after the entry `id` is delivered to it.
 pub fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
     if id <= last {
         return (last, read);
@@ -48,18 +49,20 @@ pub fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
     (id, read)
 }
 
-/// How many entries a group has yet to read; `None` where it cannot be told. Never negative.
+/// The number of entries that a group has yet to read, or `None` if it is unknown.
 pub fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     let added = stream.header.added;
     if added == 0 {
         return Some(0);
     }
+
     let read = match group.read {
         Some(read) if !has_gap_from(stream, group.last) => read,
         _ => count_up_to(stream, group.last)?,
     };
-    // ENTRIESREAD and XSETID can make the counter exceed the entries ever added. It says nothing
-    // then, so count the entries that follow the group's position.
+
+    // ENTRIESREAD and XSETID can make the counter exceed the number of entries ever added. In that
+    // case, count the entries after the group's position instead.
     let count_unread = || {
         let newest_first = stream.iter().rev();
         newest_first.take_while(|(id, _)| *id > group.last).count() as u64

@@ -20,6 +20,7 @@ pub fn range(
     let (first, last) = if reverse { (3, 2) } else { (2, 3) };
     let from = id::start(args[first])?;
     let to = id::end(args[last])?;
+
     let mut options = Cursor::from(args, 4);
     let mut count = usize::MAX;
     while !options.is_empty() {
@@ -28,6 +29,7 @@ pub fn range(
         }
         count = usize::try_from(options.int()?).unwrap_or(0);
     }
+
     let Some(stream) = ctx.stream(args[1])? else {
         out.array(0);
         return Ok(());
@@ -36,6 +38,7 @@ pub fn range(
         out.null_array();
         return Ok(());
     }
+
     let entries = stream.range(from, to);
     if reverse {
         write_entries(out, entries.rev().take(count));

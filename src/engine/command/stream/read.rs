@@ -11,7 +11,7 @@ use pontoon_resp::number::parse_i64;
 use super::pending::{idle, redelivered};
 use super::position::advance;
 use super::{
-    id, no_key_or_group, peek_group, see_consumer, write_entries, write_entry, write_fields,
+    id, no_key_or_group, peek_group, touch_consumer, write_entries, write_entry, write_fields,
 };
 use crate::command::blocking::{Block, Kind, own, timeout_ms};
 use crate::command::{Args, CommandError, Ctx, Cursor};
@@ -40,14 +40,14 @@ const NEW_WITHOUT_GROUP: CommandError = CommandError::new(
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
 );
 
-/// What stands for `>`: behind the greatest id there is nothing else to ask for.
+/// Represents `>`. No entry can follow the maximum ID, so that value is free for this purpose.
 const NEW: Id = Id::MAX;
 
-/// The arguments of both commands.
+/// The arguments of XREAD and XREADGROUP.
 struct Request<'a> {
-    /// How long to wait where there is nothing, and which argument says so; `None`: not at all.
+    /// BLOCK: the timeout in milliseconds, and its argument index.
     block: Option<(u64, usize)>,
-    /// Entries of each stream, at most.
+    /// The maximum number of entries per stream.
     count: usize,
     /// The group and the consumer.
     group: Option<(&'a [u8], &'a [u8])>,
@@ -60,38 +60,39 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn read(args: Args<'a>, grouped: bool) -> Result<Self, CommandError> {
-        let mut cur = Cursor::new(args);
+    fn parse(args: Args<'a>, grouped: bool) -> Result<Self, CommandError> {
+        let mut cursor = Cursor::new(args);
         let mut block = None;
         let mut count = usize::MAX;
         let mut group = None;
         let mut no_ack = false;
         let mut claim = None;
+
         let streams = loop {
-            if cur.is_empty() {
+            if cursor.is_empty() {
                 return Err(CommandError::SYNTAX);
             }
-            let more = cur.left() - 1;
-            if more >= 1 && cur.keyword("block") {
-                let at = args.len() - cur.left();
-                block = Some((timeout_ms(cur.next()?)?, at));
-            } else if more >= 1 && cur.keyword("count") {
-                let n = usize::try_from(cur.int()?).unwrap_or(0);
+            let remaining = cursor.left() - 1;
+            if remaining >= 1 && cursor.keyword("block") {
+                let at = args.len() - cursor.left();
+                block = Some((timeout_ms(cursor.next()?)?, at));
+            } else if remaining >= 1 && cursor.keyword("count") {
+                let n = usize::try_from(cursor.int()?).unwrap_or(0);
                 count = if n == 0 { usize::MAX } else { n };
-            } else if more >= 1 && cur.keyword("claim") {
+            } else if remaining >= 1 && cursor.keyword("claim") {
                 if !grouped {
                     return Err(NO_CLAIM_OPTION);
                 }
-                let min_idle = parse_i64(cur.next()?).ok_or(INVALID_IDLE)?;
+                let min_idle = parse_i64(cursor.next()?).ok_or(INVALID_IDLE)?;
                 claim = Some(u64::try_from(min_idle).map_err(|_| NEGATIVE_IDLE)?);
-            } else if more >= 1 && cur.keyword("streams") {
-                break cur.rest();
-            } else if more >= 2 && cur.keyword("group") {
+            } else if remaining >= 1 && cursor.keyword("streams") {
+                break cursor.rest();
+            } else if remaining >= 2 && cursor.keyword("group") {
                 if !grouped {
                     return Err(NO_GROUP_OPTION);
                 }
-                group = Some((cur.next()?, cur.next()?));
-            } else if cur.keyword("noack") {
+                group = Some((cursor.next()?, cursor.next()?));
+            } else if cursor.keyword("noack") {
                 if !grouped {
                     return Err(NO_NOACK_OPTION);
                 }
@@ -100,6 +101,7 @@ impl<'a> Request<'a> {
                 return Err(CommandError::SYNTAX);
             }
         };
+
         if streams.len() % 2 != 0 {
             let (name, id) = if grouped {
                 ("xreadgroup", '>')
@@ -113,6 +115,7 @@ impl<'a> Request<'a> {
         if grouped && group.is_none() {
             return Err(GROUP_MISSING);
         }
+
         let (keys, ids) = streams.split_at(streams.len() / 2);
         Ok(Request {
             block,
@@ -125,7 +128,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Behind which id each stream is read. All keys and groups are looked at first.
+    /// Resolves the ID after which each stream is read, and validates all keys and groups.
     fn starts(&self, ctx: &mut Ctx<'_>) -> Result<Vec<Id>, CommandError> {
         let mut starts = Vec::with_capacity(self.keys.len());
         for (key, arg) in self.keys.iter().zip(self.ids) {
@@ -133,8 +136,8 @@ impl<'a> Request<'a> {
             if let Some((group, _)) = self.group
                 && stream.and_then(|s| s.group(group)).is_none()
             {
-                let behind = " in XREADGROUP with GROUP option";
-                return Err(no_key_or_group(key, group, behind));
+                let suffix = " in XREADGROUP with GROUP option";
+                return Err(no_key_or_group(key, group, suffix));
             }
             starts.push(match (*arg, self.group) {
                 (b"$", None) => stream.map_or(0, |s| s.header.last),
@@ -143,14 +146,15 @@ impl<'a> Request<'a> {
                 (b"+", Some(_)) => return Err(LAST_ENTRY_IN_GROUP),
                 (b">", None) => return Err(NEW_WITHOUT_GROUP),
                 (b">", Some(_)) => NEW,
-                (arg, _) => id::exact(arg, 0)?,
+                (arg, _) => id::parse(arg, 0)?,
             });
         }
         Ok(starts)
     }
 
-    /// The request with ids in the place of `$`, which would mean another one later; `None` where it has none.
-    fn settled(&self, args: Args<'_>, starts: &[Id]) -> Option<Vec<Bytes>> {
+    /// Replaces each `$` with the ID that it means now, for a rerun after blocking. Returns `None`
+    /// if the request has no `$`.
+    fn resolved_args(&self, args: Args<'_>, starts: &[Id]) -> Option<Vec<Bytes>> {
         let mut args = own(args);
         let first = args.len() - starts.len();
         let mut changed = false;
@@ -165,8 +169,8 @@ impl<'a> Request<'a> {
 }
 
 /// The group and the minimum idle time, if the request is an XREADGROUP with CLAIM.
-pub fn claim_of(args: Args<'_>) -> Option<(&[u8], u64)> {
-    let request = Request::read(args, true).ok()?;
+pub(crate) fn parse_claim(args: Args<'_>) -> Option<(&[u8], u64)> {
+    let request = Request::parse(args, true).ok()?;
     Some((request.group?.0, request.claim?))
 }
 
@@ -177,17 +181,21 @@ pub fn read(
     out: &mut ReplyBuffer,
     grouped: bool,
 ) -> Result<(), CommandError> {
-    let request = Request::read(args, grouped)?;
+    let request = Request::parse(args, grouped)?;
     let starts = request.starts(ctx)?;
-    let from = out.len();
+
+    let reply_start = out.len();
     let streams = out.deferred();
     let mut served = 0;
     for (key, start) in request.keys.iter().zip(&starts) {
         served += usize::from(match request.group {
-            None => plain(ctx, out, key, *start, request.count)?,
-            Some((group, consumer)) => of_group(ctx, out, key, group, consumer, *start, &request)?,
+            None => read_stream(ctx, out, key, *start, request.count)?,
+            Some((group, consumer)) => {
+                read_for_group(ctx, out, key, group, consumer, *start, &request)?
+            }
         });
     }
+
     if served > 0 {
         if out.is_resp3() {
             out.end_map(streams, served);
@@ -196,7 +204,8 @@ pub fn read(
         }
         return Ok(());
     }
-    out.truncate(from);
+
+    out.truncate(reply_start);
     match request.block {
         None => out.null_array(),
         Some((timeout_ms, timeout_at)) => ctx.block(Block {
@@ -206,22 +215,22 @@ pub fn read(
             timeout_at,
             on_gone: grouped,
             null_array: true,
-            args: request.settled(args, &starts),
+            args: request.resolved_args(args, &starts),
         }),
     }
     Ok(())
 }
 
-/// Begins what is said of one stream.
-fn name(out: &mut ReplyBuffer, key: &[u8]) {
+/// Starts one stream's part of the reply.
+fn write_stream_key(out: &mut ReplyBuffer, key: &[u8]) {
     if !out.is_resp3() {
         out.array(2);
     }
     out.bulk(key);
 }
 
-/// Writes what a stream has behind an id; says whether that is anything.
-fn plain(
+/// Writes a stream's entries after `start`, for XREAD. Returns whether there were any.
+fn read_stream(
     ctx: &mut Ctx<'_>,
     out: &mut ReplyBuffer,
     key: &[u8],
@@ -234,13 +243,15 @@ fn plain(
     if stream.top().is_none_or(|top| top <= start) {
         return Ok(false);
     }
-    name(out, key);
+
+    write_stream_key(out, key);
     write_entries(out, stream.range(start + 1, Id::MAX).take(count));
     Ok(true)
 }
 
-/// Writes what a consumer is given of a stream; says whether it is served with that.
-fn of_group(
+/// Delivers a stream's entries to a consumer, for XREADGROUP. Returns whether the stream was added
+/// to the reply.
+fn read_for_group(
     ctx: &mut Ctx<'_>,
     out: &mut ReplyBuffer,
     key: &[u8],
@@ -251,36 +262,39 @@ fn of_group(
 ) -> Result<bool, CommandError> {
     ctx.stream(key)?;
     if start != NEW {
-        see_consumer(ctx, key, group, consumer, false)?;
-        name(out, key);
-        history(ctx, out, key, group, consumer, start, request.count)?;
+        touch_consumer(ctx, key, group, consumer, false)?;
+        write_stream_key(out, key);
+        read_history(ctx, out, key, group, consumer, start, request.count)?;
         return Ok(true);
     }
+
     let db = ctx.db;
     let time = ctx.now;
-    let (stream, g) = peek_group(ctx, key, group)?;
-    let has_new = stream.top().is_some_and(|top| top > g.last);
+    let (stream, group_state) = peek_group(ctx, key, group)?;
+    let has_new = stream.top().is_some_and(|top| top > group_state.last);
     let claimable = request.claim.into_iter();
     let claimable = claimable.flat_map(|min_idle| stream.claimable(group, time, min_idle));
     let claimed: Vec<Id> = claimable.take(request.count).collect();
     if claimed.is_empty() && !has_new {
-        see_consumer(ctx, key, group, consumer, false)?;
+        touch_consumer(ctx, key, group, consumer, false)?;
         return Ok(false);
     }
-    name(out, key);
+
+    write_stream_key(out, key);
     let array = out.deferred();
     // The entries that become pending with this consumer, each with its new delivery count.
     let mut deliveries = Vec::new();
     for id in claimed {
-        if let Some((fields, pending)) = stream.get(id).zip(g.pending.get(&id)) {
+        if let Some((fields, pending)) = stream.get(id).zip(group_state.pending.get(&id)) {
             write_delivery(out, id, fields, idle(time, pending), pending.count);
             deliveries.push((id, redelivered(pending.count)));
         }
     }
+
     let mut written = deliveries.len();
-    let before = (g.last, g.read);
+    let before = (group_state.last, group_state.read);
     let mut position = before;
-    let new = has_new.then(|| stream.range(g.last + 1, Id::MAX));
+    let new = has_new.then(|| stream.range(group_state.last + 1, Id::MAX));
     for (id, fields) in new.into_iter().flatten().take(request.count - written) {
         match request.claim {
             Some(_) => write_delivery(out, id, fields, 0, 0),
@@ -293,7 +307,8 @@ fn of_group(
         }
     }
     out.end_array(array, written);
-    see_consumer(ctx, key, group, consumer, !deliveries.is_empty())?;
+
+    touch_consumer(ctx, key, group, consumer, !deliveries.is_empty())?;
     if position != before {
         ctx.apply(Mutation::StreamGroup {
             db,
@@ -326,8 +341,8 @@ fn write_delivery(out: &mut ReplyBuffer, id: Id, fields: &[u8], idle: i64, count
     out.int(count as i64);
 }
 
-/// Writes what is pending with a consumer behind an id, and counts it as delivered once more.
-fn history(
+/// Writes a consumer's pending entries after `start`, and increments their delivery counts.
+fn read_history(
     ctx: &mut Ctx<'_>,
     out: &mut ReplyBuffer,
     key: &[u8],
@@ -336,28 +351,30 @@ fn history(
     start: Id,
     count: usize,
 ) -> Result<(), CommandError> {
-    let (stream, g) = peek_group(ctx, key, group)?;
-    let pending = g.consumers.get(consumer).map(|c| &c.pending);
+    let (stream, group_state) = peek_group(ctx, key, group)?;
+    let pending = group_state.consumers.get(consumer).map(|c| &c.pending);
     let pending = pending.into_iter().flat_map(|ids| ids.range(start + 1..));
-    let mut again = Vec::new();
+
+    let mut redeliveries = Vec::new();
     let array = out.deferred();
     let mut n = 0;
     for &id in pending.take(count) {
         n += 1;
         if let Some(fields) = stream.get(id) {
             write_entry(out, id, fields);
-            again.push((id, g.pending.get(&id).map_or(0, |p| p.count)));
+            redeliveries.push((id, group_state.pending.get(&id).map_or(0, |p| p.count)));
         } else {
-            // It was deleted since, but not acknowledged.
+            // The entry was deleted while it was pending.
             out.array(2);
             id::write(out, id);
             out.null_array();
         }
     }
     out.end_array(array, n);
+
     let db = ctx.db;
     let time = ctx.now;
-    for (id, count) in again {
+    for (id, count) in redeliveries {
         ctx.apply(Mutation::StreamPending {
             db,
             key,

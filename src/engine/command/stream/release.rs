@@ -18,7 +18,7 @@ const NO_IDS: CommandError = CommandError::new("ERR syntax error, expected IDS k
 const NEGATIVE_COUNT: CommandError =
     CommandError::new("ERR Invalid RETRYCOUNT value, must be >= 0");
 
-/// What becomes of an entry's delivery count.
+/// How XNACK changes an entry's delivery count.
 #[derive(Clone, Copy)]
 enum Count {
     /// SILENT: the last delivery does not count.
@@ -37,7 +37,7 @@ struct Request {
 }
 
 impl Request {
-    fn read(mut cursor: Cursor<'_>) -> Result<Request, CommandError> {
+    fn parse(mut cursor: Cursor<'_>) -> Result<Request, CommandError> {
         let mut count = if cursor.keyword("silent") {
             Count::Decrement
         } else if cursor.keyword("fail") {
@@ -47,6 +47,7 @@ impl Request {
         } else {
             return Err(MODE);
         };
+
         let mut force = false;
         let mut ids = None;
         while let Some(option) = cursor.peek() {
@@ -64,6 +65,7 @@ impl Request {
                 )));
             }
         }
+
         let ids = id::list(ids.ok_or(NO_IDS)?)?;
         Ok(Request { count, force, ids })
     }
@@ -81,12 +83,14 @@ pub fn xnack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     {
         return Err(no_key_or_group(key, group, ""));
     }
-    let request = Request::read(Cursor::from(args, 3))?;
+
+    let request = Request::parse(Cursor::from(args, 3))?;
     ctx.require_cluster_version(version::UNOWNED_PENDING)?;
+
     let mut released = 0;
     for id in request.ids {
-        let (stream, g) = peek_group(ctx, key, group)?;
-        let delivered = match g.pending.get(&id) {
+        let (stream, group_state) = peek_group(ctx, key, group)?;
+        let delivered = match group_state.pending.get(&id) {
             Some(pending) => pending.count,
             None if request.force && stream.get(id).is_some() => 0,
             None => continue,
@@ -96,6 +100,7 @@ pub fn xnack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             Count::Keep => delivered,
             Count::Set(count) => count,
         };
+
         ctx.apply(Mutation::StreamNack {
             db,
             key,

@@ -1,12 +1,15 @@
-//! The stream commands: against what Redis 7.2.6 replied and told subscribers (recorded with
-//! `notify-keyspace-events KEAm`, time standing still), and case by case.
+//! Tests of the stream commands. The replies and notifications in `replies.txt` were recorded from
+//! Redis 7.2.6 with `notify-keyspace-events KEAm` and a stopped clock.
+
+mod redis_8;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use crate::command::testing::Shell;
 
-/// With one correction: where Redis shows a negative lag, the file has the true one.
+/// The recording is corrected in one respect: it has the true lag where Redis reports a negative
+/// one.
 #[test]
 fn replies_and_events_are_those_of_redis() {
     let compared = Shell::compare(include_str!("replies.txt"));
@@ -14,25 +17,25 @@ fn replies_and_events_are_those_of_redis() {
 }
 
 #[test]
-fn ids_are_made_by_the_service_time_and_never_go_back() {
-    let mut s = Shell::new();
-    s.now = 5000;
-    assert_eq!(s.run("xadd s * a b"), "\"5000-0\"");
-    assert_eq!(s.run("xadd s * a b"), "\"5000-1\"");
-    s.now = 4000;
-    assert_eq!(s.run("xadd s * a b"), "\"5000-2\"");
-    assert_eq!(s.run("xadd s 5000-* a b"), "\"5000-3\"");
-    assert_eq!(s.run("xadd s 5000-18446744073709551615 a b").len(), 27);
-    assert_eq!(s.run("xadd s * a b"), "\"5001-0\"");
-    s.now = 6000;
-    assert_eq!(s.run("xadd s * a b"), "\"6000-0\"");
+fn generated_ids_follow_cluster_time_and_increase() {
+    let mut shell = Shell::new();
+    shell.now = 5000;
+    assert_eq!(shell.run("xadd s * a b"), "\"5000-0\"");
+    assert_eq!(shell.run("xadd s * a b"), "\"5000-1\"");
+    shell.now = 4000;
+    assert_eq!(shell.run("xadd s * a b"), "\"5000-2\"");
+    assert_eq!(shell.run("xadd s 5000-* a b"), "\"5000-3\"");
+    assert_eq!(shell.run("xadd s 5000-18446744073709551615 a b").len(), 27);
+    assert_eq!(shell.run("xadd s * a b"), "\"5001-0\"");
+    shell.now = 6000;
+    assert_eq!(shell.run("xadd s * a b"), "\"6000-0\"");
 }
 
-/// Redis reads the numbers of an id by strtoull.
+/// Redis parses both parts of an ID with `strtoull`.
 #[test]
 fn numbers_of_ids_may_have_space_signs_and_zeros_before_them() {
     const INVALID: &str = "-ERR Invalid stream ID specified as stream command argument";
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     for (line, reply) in [
         ("xadd s \" 5-1\" a b", "\"5-1\""),
         ("xadd s \"007- +2\" a b", "\"7-2\""),
@@ -45,21 +48,22 @@ fn numbers_of_ids_may_have_space_signs_and_zeros_before_them() {
         ("xadd s \" -01-*\" a b", INVALID),
         ("xrange s \"( 7-2\" \" 8-0\"", "[[\"8-0\", [\"a\", \"b\"]]]"),
     ] {
-        assert_eq!(s.run(line), reply, "{line}");
+        assert_eq!(shell.run(line), reply, "{line}");
     }
 }
 
 #[test]
 fn approximate_trimming_takes_whole_chunks_and_no_more_than_its_limit() {
-    let mut s = Shell::new();
-    s.ks.limits.stream_node_max_entries = 10;
-    let fill = |s: &mut Shell| {
-        s.run("del s");
+    let mut shell = Shell::new();
+    shell.ks.limits.stream_node_max_entries = 10;
+    let fill = |shell: &mut Shell| {
+        shell.run("del s");
         for id in 1..=95 {
-            s.run(&format!("xadd s {id} a b"));
+            shell.run(&format!("xadd s {id} a b"));
         }
     };
-    for (trim, gone) in [
+
+    for (trim, deleted) in [
         ("maxlen ~ 85", 10),
         ("maxlen ~ 86", 0),
         ("maxlen ~ 0", 95),
@@ -71,49 +75,53 @@ fn approximate_trimming_takes_whole_chunks_and_no_more_than_its_limit() {
         ("minid ~ 50", 40),
         ("minid 50", 49),
     ] {
-        fill(&mut s);
+        fill(&mut shell);
         assert_eq!(
-            s.run(&format!("xtrim s {trim}")),
-            gone.to_string(),
+            shell.run(&format!("xtrim s {trim}")),
+            deleted.to_string(),
             "{trim}"
         );
-        assert_eq!(s.run("xlen s"), (95 - gone).to_string(), "{trim}");
-        fill(&mut s);
-        s.run(&format!("xadd s {trim} 100 a b"));
+        assert_eq!(shell.run("xlen s"), (95 - deleted).to_string(), "{trim}");
+
+        fill(&mut shell);
+        shell.run(&format!("xadd s {trim} 100 a b"));
         let more = u32::from(trim == "maxlen 86");
         let left = match trim {
             "maxlen ~ 0" | "maxlen ~ 0 limit 0" => 0,
             "maxlen ~ 86" => 86,
-            _ => 96 - gone - more,
+            _ => 96 - deleted - more,
         };
-        assert_eq!(s.run("xlen s"), left.to_string(), "xadd s {trim}");
+        assert_eq!(shell.run("xlen s"), left.to_string(), "xadd s {trim}");
     }
-    // Where no limit is given, a hundred chunks are taken off at once.
-    s.ks.limits.stream_node_max_entries = 1;
-    s.run("del s");
+
+    // The default limit is 100 chunks.
+    shell.ks.limits.stream_node_max_entries = 1;
+    shell.run("del s");
     for id in 1..=150 {
-        s.run(&format!("xadd s {id} a b"));
+        shell.run(&format!("xadd s {id} a b"));
     }
-    assert_eq!(s.run("xtrim s maxlen ~ 0"), "100");
-    assert_eq!(s.run("xtrim s maxlen 0"), "50");
+    assert_eq!(shell.run("xtrim s maxlen ~ 0"), "100");
+    assert_eq!(shell.run("xtrim s maxlen 0"), "50");
 }
 
 #[test]
-fn how_long_entries_are_pending_and_consumers_idle() {
-    let mut s = Shell::new();
+fn idle_times_of_entries_and_consumers() {
+    let mut shell = Shell::new();
     for line in ["xadd s 1 a b", "xadd s 2 a b", "xgroup create s g 0"] {
-        s.run(line);
+        shell.run(line);
     }
-    let start = s.now;
-    s.run("xreadgroup group g c count 1 streams s >");
-    s.now += 100;
-    s.run("xreadgroup group g c streams s >");
-    s.now += 20;
-    s.run("xreadgroup group g d streams s >");
-    s.now += 5;
+
+    let start = shell.now;
+    shell.run("xreadgroup group g c count 1 streams s >");
+    shell.now += 100;
+    shell.run("xreadgroup group g c streams s >");
+    shell.now += 20;
+    shell.run("xreadgroup group g d streams s >");
+    shell.now += 5;
+
     let mut check = |pairs: &[(&str, &str)]| {
         for (line, reply) in pairs {
-            assert_eq!(s.run(line), *reply, "{line}");
+            assert_eq!(shell.run(line), *reply, "{line}");
         }
     };
     check(&[
@@ -140,7 +148,7 @@ fn how_long_entries_are_pending_and_consumers_idle() {
             "xinfo consumers s g",
             "[[\"name\", \"c\", \"pending\", 0, \"idle\", 25, \"inactive\", 25], [\"name\", \"d\", \"pending\", 2, \"idle\", 0, \"inactive\", 0]]",
         ),
-        // A time that is yet to come is taken for now.
+        // A delivery time in the future is replaced with the current time.
         ("xclaim s g c 0 1 time 99999999999999 justid", "[\"1-0\"]"),
         ("xclaim s g c 0 2 time 1000000000001 justid", "[\"2-0\"]"),
         (
@@ -148,12 +156,12 @@ fn how_long_entries_are_pending_and_consumers_idle() {
             "[[\"1-0\", \"c\", 0, 1], [\"2-0\", \"c\", 124, 1]]",
         ),
     ]);
-    assert_eq!(s.now, start + 125);
+    assert_eq!(shell.now, start + 125);
 }
 
 #[test]
-fn what_changes_nothing_writes_nothing() {
-    let mut s = Shell::new();
+fn no_ops_make_no_mutations() {
+    let mut shell = Shell::new();
     for (line, mutations) in [
         ("xadd s 1 a b", 1),
         ("xadd s 2 a b", 1),
@@ -177,14 +185,14 @@ fn what_changes_nothing_writes_nothing() {
         ("xgroup createconsumer s g c", 0),
         ("xinfo stream s full", 0),
     ] {
-        s.run(line);
-        assert_eq!(s.mutations, mutations, "{line}");
+        shell.run(line);
+        assert_eq!(shell.mutations, mutations, "{line}");
     }
 }
 
 #[test]
-fn what_a_group_knows_is_no_change_to_those_who_watch() {
-    let mut s = Shell::new();
+fn group_changes_do_not_trigger_watch() {
+    let mut shell = Shell::new();
     for (line, changes) in [
         ("xgroup create s g $ mkstream", true),
         ("xadd s 1 a b", true),
@@ -203,14 +211,14 @@ fn what_a_group_knows_is_no_change_to_those_who_watch() {
         ("xtrim s maxlen 0", true),
         ("del s", true),
     ] {
-        let changed = s.watched(b"s", |s| drop(s.run(line)));
+        let changed = shell.watched(b"s", |shell| drop(shell.run(line)));
         assert_eq!(changed, changes, "{line}");
     }
 }
 
 #[test]
-fn reading_waits_for_what_is_not_there() {
-    let mut s = Shell::new();
+fn reads_block_only_without_entries() {
+    let mut shell = Shell::new();
     for (line, reply) in [
         ("xread block 0 streams s t $ 0", "waits 0 ms"),
         ("xread block 15 count 2 streams s 0", "waits 15 ms"),
@@ -221,30 +229,31 @@ fn reading_waits_for_what_is_not_there() {
         ("xreadgroup group g c block 0 streams s 0", "[[\"s\", []]]"),
         ("xreadgroup group g c streams s >", "nil*"),
     ] {
-        assert_eq!(s.run(line), reply, "{line}");
+        assert_eq!(shell.run(line), reply, "{line}");
     }
-    assert!(s.run("xgroup help").starts_with("[XGROUP <subcommand>"));
-    assert!(s.run("xinfo help").starts_with("[XINFO <subcommand>"));
+
+    assert!(shell.run("xgroup help").starts_with("[XGROUP <subcommand>"));
+    assert!(shell.run("xinfo help").starts_with("[XINFO <subcommand>"));
 }
 
-/// Random commands over few ids, groups and consumers: the shell undoes each, applies it anew and at a
-/// follower, and holds digests and bytes against each other.
+/// Runs random commands on a few IDs, groups and consumers. `Shell` undoes each one, reapplies it,
+/// applies it to a follower, and compares digests and sizes.
 #[test]
 fn random_commands_can_be_undone_and_followed() {
     for seed in 0..20 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let mut s = Shell::new();
-        s.ks.limits.stream_node_max_entries = 3;
+        let mut shell = Shell::new();
+        shell.ks.limits.stream_node_max_entries = 3;
         for _ in 0..300 {
-            s.now += rng.random_range(0..3);
-            let line = random(&mut rng);
-            let reply = s.run(&line);
+            shell.now += rng.random_range(0..3);
+            let line = random_command(&mut rng);
+            let reply = shell.run(&line);
             assert!(!reply.contains("internal error"), "{line}: {reply}");
         }
     }
 }
 
-fn random(rng: &mut SmallRng) -> String {
+fn random_command(rng: &mut SmallRng) -> String {
     let key = ["s", "t"][rng.random_range(0..2)];
     let group = ["g", "h"][rng.random_range(0..2)];
     let consumer = ["c", "d", "e"][rng.random_range(0..3)];
@@ -252,6 +261,7 @@ fn random(rng: &mut SmallRng) -> String {
     let other = rng.random_range(0..30);
     let n = rng.random_range(0..6);
     let policy = ["keepref", "delref", "acked"][rng.random_range(0..3)];
+
     match rng.random_range(0..27) {
         0..=4 => format!("xadd {key} {} f v{n}", ["*", "*", "99-*", "7-*"][n % 4]),
         5 => format!("xadd {key} maxlen ~ {n} * a b c {id}"),

@@ -5,7 +5,7 @@
 use super::super::args::int;
 use super::super::{CommandError, Cursor};
 
-/// What a number in an option means.
+/// The unit of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     /// Seconds from now.
@@ -37,7 +37,7 @@ impl Unit {
         matches!(self, Unit::ExAt | Unit::PxAt)
     }
 
-    /// The time that an argument of this unit means. `command` is named by the error.
+    /// Parses an argument in this unit into Unix milliseconds. `command` appears in the error.
     pub fn resolve(self, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
         let number = int(arg)?;
         let factor = match self {
@@ -54,28 +54,28 @@ impl Unit {
     }
 }
 
-/// What a command says of a value's expiry.
+/// The expiry option of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lifetime<'a> {
+pub(crate) enum ExpiryOption<'a> {
     /// No option: SET's value never expires, GETEX changes nothing.
-    Unsaid,
+    Unspecified,
     /// KEEPTTL.
     Keep,
     /// PERSIST.
     Persist,
-    /// A unit and its number, not yet looked at.
+    /// A unit and its unparsed argument.
     Until(Unit, &'a [u8]),
 }
 
-impl<'a> Lifetime<'a> {
-    /// Takes one of SET's options if the next one is about the lifetime; says whether it was.
-    pub fn take_for_set(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, CommandError> {
-        self.take(cursor, "KEEPTTL", Lifetime::Keep)
+impl<'a> ExpiryOption<'a> {
+    /// Consumes the next option if it is one of SET's expiry options. Returns whether it was.
+    pub(crate) fn take_for_set(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, CommandError> {
+        self.take(cursor, "KEEPTTL", ExpiryOption::Keep)
     }
 
-    /// Likewise one of GETEX's.
-    pub fn take_for_get(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, CommandError> {
-        self.take(cursor, "PERSIST", Lifetime::Persist)
+    /// Like [`Self::take_for_set`], for the options of GETEX.
+    pub(crate) fn take_for_get(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, CommandError> {
+        self.take(cursor, "PERSIST", ExpiryOption::Persist)
     }
 
     /// The same option may be repeated, the last one counts; two different ones are a syntax error.
@@ -83,31 +83,32 @@ impl<'a> Lifetime<'a> {
         &mut self,
         cursor: &mut Cursor<'a>,
         word: &str,
-        meaning: Lifetime<'a>,
+        meaning: ExpiryOption<'a>,
     ) -> Result<bool, CommandError> {
-        let said = if cursor.keyword(word) {
+        let parsed = if cursor.keyword(word) {
             meaning
         } else if let Some(unit) = Unit::take(cursor) {
-            Lifetime::Until(unit, cursor.next()?)
+            ExpiryOption::Until(unit, cursor.next()?)
         } else {
             return Ok(false);
         };
-        let agrees = match (*self, said) {
-            (Lifetime::Unsaid, _) => true,
-            (Lifetime::Until(was, _), Lifetime::Until(unit, _)) => was == unit,
-            (was, said) => was == said,
+
+        let is_compatible = match (*self, parsed) {
+            (ExpiryOption::Unspecified, _) => true,
+            (ExpiryOption::Until(previous, _), ExpiryOption::Until(unit, _)) => previous == unit,
+            (previous, parsed) => previous == parsed,
         };
-        if !agrees {
+        if !is_compatible {
             return Err(CommandError::SYNTAX);
         }
-        *self = said;
+        *self = parsed;
         Ok(true)
     }
 
-    /// The time that was said, if one was.
+    /// The expiry time in Unix milliseconds, if the option gives one.
     pub fn resolve(self, now: u64, command: &str) -> Result<Option<u64>, CommandError> {
         match self {
-            Lifetime::Until(unit, arg) => unit.resolve(arg, now, command).map(Some),
+            ExpiryOption::Until(unit, arg) => unit.resolve(arg, now, command).map(Some),
             _ => Ok(None),
         }
     }

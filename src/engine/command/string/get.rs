@@ -5,7 +5,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
-use super::expiry::Lifetime;
+use super::expiry::ExpiryOption;
 
 /// GET key
 pub fn get(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -13,8 +13,8 @@ pub fn get(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     Ok(())
 }
 
-/// Replies a key's string, or the null; says whether there is one.
-pub fn reply_value(
+/// Replies with a key's string or a null. Returns whether the key exists.
+pub(crate) fn reply_value(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     out: &mut ReplyBuffer,
@@ -27,7 +27,7 @@ pub fn reply_value(
     Ok(true)
 }
 
-/// MGET key [key ...]: what is no string is a null.
+/// MGET key [key ...]. A key of another type yields a null.
 pub fn mget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.array(args.len() - 1);
     for key in &args[1..] {
@@ -54,23 +54,25 @@ pub fn getdel(
 /// GETEX key [EX seconds | PX ms | EXAT time | PXAT time | PERSIST]
 pub fn getex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
-    let mut lifetime = Lifetime::Unsaid;
+    let mut expiry_option = ExpiryOption::Unspecified;
     let mut cursor = Cursor::from(args, 2);
     while !cursor.is_empty() {
-        if !lifetime.take_for_get(&mut cursor)? {
+        if !expiry_option.take_for_get(&mut cursor)? {
             return Err(CommandError::SYNTAX);
         }
     }
-    // An absent key or one of another type is told before a bad expiry.
+
+    // As in Redis, a missing key or wrong type takes precedence over an invalid expiry time.
     if !reply_value(ctx, key, out)? {
         return Ok(());
     }
-    match (lifetime, lifetime.resolve(ctx.now, "getex")?) {
-        (Lifetime::Until(unit, _), Some(at)) if unit.is_absolute() && ctx.is_past(at) => {
+
+    match (expiry_option, expiry_option.resolve(ctx.now, "getex")?) {
+        (ExpiryOption::Until(unit, _), Some(at)) if unit.is_absolute() && ctx.is_past(at) => {
             remove(ctx, key)?;
         }
         (_, Some(at)) => set_expiry(ctx, key, at, "expire")?,
-        (Lifetime::Persist, _) if ctx.peek(ctx.db, key).is_some_and(|e| e.expire_at != 0) => {
+        (ExpiryOption::Persist, _) if ctx.peek(ctx.db, key).is_some_and(|e| e.expire_at != 0) => {
             set_expiry(ctx, key, 0, "persist")?;
         }
         _ => {}

@@ -1,4 +1,4 @@
-//! Counters: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT. Each stores the final value; the expiry stays.
+//! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT. Each logs the final value and keeps the expiry.
 
 use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
@@ -14,12 +14,16 @@ pub fn incr(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 }
 
 /// DECR key
-pub fn decr(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(crate) fn decr(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     add(ctx, args[1], -1, out)
 }
 
 /// INCRBY key increment
-pub fn incrby(
+pub(crate) fn incrby(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -28,23 +32,28 @@ pub fn incrby(
 }
 
 /// DECRBY key decrement
-pub fn decrby(
+pub(crate) fn decrby(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let by = int(args[2])?
+    let increment = int(args[2])?
         .checked_neg()
         .ok_or(CommandError::DECREMENT_OVERFLOW)?;
-    add(ctx, args[1], by, out)
+    add(ctx, args[1], increment, out)
 }
 
-fn add(ctx: &mut Ctx<'_>, key: &[u8], by: i64, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (value, expire_at) = counter(ctx, key, |string| match string {
+fn add(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    increment: i64,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let (value, expire_at) = load_counter(ctx, key, |string| match string {
         Some(string) => string.as_int().ok_or(CommandError::NOT_INTEGER),
         None => Ok(0),
     })?;
-    let value = value.checked_add(by).ok_or(CommandError::OVERFLOW)?;
+    let value = value.checked_add(increment).ok_or(CommandError::OVERFLOW)?;
     ctx.set_string(key, &number::format_i64(value), expire_at)?;
     ctx.notify(notify::STRING, "incrby", key);
     out.int(value);
@@ -59,14 +68,16 @@ pub fn incrbyfloat(
 ) -> Result<(), CommandError> {
     let key = args[1];
     let parse = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NOT_FLOAT);
-    let (value, expire_at) = counter(ctx, key, |string| match string {
+    let (value, expire_at) = load_counter(ctx, key, |string| match string {
         Some(string) => parse(&string.as_bytes()),
         None => Ok(LongDouble::ZERO),
     })?;
+
     let value = value + parse(args[2])?;
     if value.is_nan() || value.is_infinite() {
         return Err(CommandError::NAN_OR_INF);
     }
+
     let text = value.to_human();
     ctx.set_string(key, text.as_bytes(), expire_at)?;
     ctx.notify(notify::STRING, "incrbyfloat", key);
@@ -74,8 +85,8 @@ pub fn incrbyfloat(
     Ok(())
 }
 
-/// A counter as `read` sees its string, and its expiry (0: none).
-fn counter<T>(
+/// Returns a counter's value, as parsed by `read`, and its expiry time (0 for none).
+fn load_counter<T>(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     read: impl FnOnce(Option<&Str>) -> Result<T, CommandError>,

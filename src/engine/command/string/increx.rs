@@ -9,14 +9,14 @@ use pontoon_resp::number::{self, LongDouble};
 
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
-use super::expiry::{Lifetime, Unit};
+use super::expiry::{ExpiryOption, Unit};
 
 /// The kind of number that a counter holds.
 trait Number: Copy + PartialOrd {
     const ZERO: Self;
     /// The keyspace notification.
     const EVENT: &'static str;
-    /// How an error ends for a text that is not such a number.
+    /// Completes the error "... is not ..." for an argument that does not parse.
     const INVALID: &'static str;
     /// The error for a saturated increment that this type cannot represent.
     const UNREPRESENTABLE: CommandError;
@@ -24,7 +24,7 @@ trait Number: Copy + PartialOrd {
     /// The default bounds.
     fn range() -> (Self, Self);
     fn parse(text: &[u8]) -> Option<Self>;
-    fn of_value(value: &Str) -> Result<Self, CommandError>;
+    fn from_value(value: &Str) -> Result<Self, CommandError>;
     /// `None` on overflow.
     fn plus(self, other: Self) -> Option<Self>;
     /// `None` on overflow.
@@ -32,8 +32,8 @@ trait Number: Copy + PartialOrd {
     fn store(self, ctx: &mut Ctx<'_>, key: &[u8], expire_at: u64) -> Result<(), CommandError>;
     fn reply(self, out: &mut ReplyBuffer);
 
-    /// Parses the argument that errors call `name`.
-    fn argument(text: &[u8], name: &str) -> Result<Self, CommandError> {
+    /// Parses an argument. `name` identifies it in the error.
+    fn parse_argument(text: &[u8], name: &str) -> Result<Self, CommandError> {
         Self::parse(text)
             .ok_or_else(|| CommandError::text(format!("ERR {name} is not {}", Self::INVALID)))
     }
@@ -53,7 +53,7 @@ impl Number for i64 {
         number::parse_i64(text)
     }
 
-    fn of_value(value: &Str) -> Result<Self, CommandError> {
+    fn from_value(value: &Str) -> Result<Self, CommandError> {
         value.as_int().ok_or(CommandError::NOT_INTEGER)
     }
 
@@ -90,7 +90,7 @@ impl Number for LongDouble {
         LongDouble::parse(text)
     }
 
-    fn of_value(value: &Str) -> Result<Self, CommandError> {
+    fn from_value(value: &Str) -> Result<Self, CommandError> {
         let value = LongDouble::parse(&value.as_bytes()).ok_or(CommandError::NOT_FLOAT)?;
         finite(value).ok_or(CommandError::new("ERR value cannot be Infinity"))
     }
@@ -126,7 +126,7 @@ struct Options<'a> {
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     saturate: bool,
-    lifetime: Lifetime<'a>,
+    expiry_option: ExpiryOption<'a>,
     /// ENX: a key that already has an expiry keeps it.
     keeps_expiry: bool,
 }
@@ -138,18 +138,19 @@ fn parse(args: Args<'_>) -> Result<(Increment, Options<'_>), CommandError> {
         lower: None,
         upper: None,
         saturate: false,
-        lifetime: Lifetime::Unsaid,
+        expiry_option: ExpiryOption::Unspecified,
         keeps_expiry: false,
     };
+
     let mut cursor = Cursor::from(args, 2);
     while !cursor.is_empty() {
-        let no_lifetime = options.lifetime == Lifetime::Unsaid;
-        let may_keep = !options.keeps_expiry && options.lifetime != Lifetime::Persist;
+        let has_no_expiry = options.expiry_option == ExpiryOption::Unspecified;
+        let may_keep = !options.keeps_expiry && options.expiry_option != ExpiryOption::Persist;
         if increment.is_none() && cursor.keyword("BYINT") {
-            let by = i64::argument(cursor.next()?, "Increment")?;
+            let by = i64::parse_argument(cursor.next()?, "Increment")?;
             increment = Some(Increment::Integer(by));
         } else if increment.is_none() && cursor.keyword("BYFLOAT") {
-            let by = finite(LongDouble::argument(cursor.next()?, "Increment")?).ok_or(
+            let by = finite(LongDouble::parse_argument(cursor.next()?, "Increment")?).ok_or(
                 CommandError::new("ERR BYFLOAT increment cannot be Infinity"),
             )?;
             increment = Some(Increment::Float(by));
@@ -161,10 +162,10 @@ fn parse(args: Args<'_>) -> Result<(Increment, Options<'_>), CommandError> {
             options.saturate = true;
         } else if may_keep && cursor.keyword("ENX") {
             options.keeps_expiry = true;
-        } else if no_lifetime && may_keep && cursor.keyword("PERSIST") {
-            options.lifetime = Lifetime::Persist;
-        } else if no_lifetime && let Some(unit) = Unit::take(&mut cursor) {
-            options.lifetime = Lifetime::Until(unit, cursor.next()?);
+        } else if has_no_expiry && may_keep && cursor.keyword("PERSIST") {
+            options.expiry_option = ExpiryOption::Persist;
+        } else if has_no_expiry && let Some(unit) = Unit::take(&mut cursor) {
+            options.expiry_option = ExpiryOption::Until(unit, cursor.next()?);
         } else {
             return Err(CommandError::SYNTAX);
         }
@@ -175,7 +176,7 @@ fn parse(args: Args<'_>) -> Result<(Increment, Options<'_>), CommandError> {
 /// INCREX key [BYINT n | BYFLOAT n] [SATURATE] [LBOUND n] [UBOUND n]
 /// [EX seconds | PX ms | EXAT time | PXAT time | PERSIST] [ENX]
 ///
-/// Replies the counter's value and the increment that was applied.
+/// Replies with the counter's value and the increment that was applied.
 pub fn increx(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -195,7 +196,7 @@ fn add<N: Number>(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let bound = |text: Option<&[u8]>, name: &str, default: N| {
-        text.map_or(Ok(default), |text| N::argument(text, name))
+        text.map_or(Ok(default), |text| N::parse_argument(text, name))
     };
     let (min, max) = N::range();
     let lower = bound(options.lower, "LBOUND", min)?;
@@ -203,17 +204,20 @@ fn add<N: Number>(
     if lower > upper {
         return Err(CommandError::new("ERR LBOUND can't be greater than UBOUND"));
     }
-    let until = options.lifetime.resolve(ctx.now, "increx")?;
-    if options.keeps_expiry && until.is_none() {
+
+    let new_expiry = options.expiry_option.resolve(ctx.now, "increx")?;
+    if options.keeps_expiry && new_expiry.is_none() {
         return Err(CommandError::new("ERR ENX flag requires an expiration"));
     }
+
     let (old, old_expiry) = match ctx.lookup_write(key) {
         None => (N::ZERO, None),
         Some(entry) => {
             let value = entry.value.as_str().ok_or(CommandError::WRONG_TYPE)?;
-            (N::of_value(value)?, Some(entry.expire_at))
+            (N::from_value(value)?, Some(entry.expire_at))
         }
     };
+
     let new = match old.plus(by) {
         Some(sum) if lower <= sum && sum <= upper => Some(sum),
         _ if !options.saturate => None,
@@ -224,32 +228,37 @@ fn add<N: Number>(
         None => (old, N::ZERO),
         Some(new) => {
             let applied = new.minus(old).ok_or(N::UNREPRESENTABLE)?;
-            write(ctx, key, new, old_expiry, until, options)?;
+            write(ctx, key, new, old_expiry, new_expiry, options)?;
             (new, applied)
         }
     };
+
     out.array(2);
     value.reply(out);
     applied.reply(out);
     Ok(())
 }
 
-/// Stores the counter. `old_expiry` is `None` for a missing key, and `until` the requested expiry.
+/// Stores the counter. `old_expiry` is `None` for a missing key, and `new_expiry` the requested
+/// expiry.
 fn write<N: Number>(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     value: N,
     old_expiry: Option<u64>,
-    until: Option<u64>,
+    new_expiry: Option<u64>,
     options: &Options<'_>,
 ) -> Result<(), CommandError> {
     let current = old_expiry.unwrap_or(0);
-    let (expire_at, event) = match until {
+    let (expire_at, event) = match new_expiry {
         Some(_) if options.keeps_expiry && current != 0 => (current, None),
         Some(at) => (at, Some("expire")),
-        None if options.lifetime == Lifetime::Persist && current != 0 => (0, Some("persist")),
+        None if options.expiry_option == ExpiryOption::Persist && current != 0 => {
+            (0, Some("persist"))
+        }
         None => (current, None),
     };
+
     ctx.propagate_changes();
     if event.is_some() && ctx.is_past(expire_at) {
         if old_expiry.is_some() {
@@ -258,6 +267,7 @@ fn write<N: Number>(
         }
         return Ok(());
     }
+
     value.store(ctx, key, expire_at)?;
     ctx.notify(notify::STRING, N::EVENT, key);
     if let Some(event) = event {

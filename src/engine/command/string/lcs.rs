@@ -1,6 +1,7 @@
 //! LCS: the longest common subsequence of two strings.
 //!
-//! The table takes 4 bytes for each pair of positions; it is bounded by proto-max-bulk-len, as in Redis.
+//! The dynamic-programming table takes 4 bytes for each pair of positions. As in Redis, its size is
+//! limited by proto-max-bulk-len.
 
 use std::ops::Range;
 
@@ -10,7 +11,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::super::{Args, CommandError, Ctx, Cursor};
 
-/// Strings from this length on are refused whatever the other one is.
+/// A string of at least this length is refused, even if the other is empty.
 const LEN_LIMIT: usize = u32::MAX as usize - 1;
 
 #[derive(Default)]
@@ -39,6 +40,7 @@ impl Options {
                 return Err(CommandError::SYNTAX);
             }
         }
+
         if options.len && options.idx {
             return Err(CommandError::LCS_LEN_AND_IDX);
         }
@@ -47,9 +49,13 @@ impl Options {
 }
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]
-pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(crate) fn lcs(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let keys = [args[1], args[2]];
-    // Both are looked at before either is judged.
+    // As in Redis, both keys are looked up before either type is checked.
     let strings = keys.map(|key| {
         let entry = ctx.lookup(key);
         entry.is_none_or(|e| e.value.as_str().is_some())
@@ -57,6 +63,7 @@ pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     if strings.contains(&false) {
         return Err(CommandError::LCS_NOT_STRINGS);
     }
+
     let options = Options::parse(args)?;
     let [a, b] = keys.map(|key| {
         ctx.peek(ctx.db, key)
@@ -66,6 +73,7 @@ pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     let a = a.as_deref().unwrap_or(b"");
     let b = b.as_deref().unwrap_or(b"");
     let table = Table::new(a, b, ctx.settings.bulk_len_max)?;
+
     if options.len {
         out.len_int(table.len());
     } else if options.idx {
@@ -84,7 +92,8 @@ pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 fn reply_matches(table: &Table<'_>, options: &Options, out: &mut ReplyBuffer) {
     out.map(2);
     out.bulk(b"matches");
-    let begun = out.deferred();
+
+    let header = out.deferred();
     let mut count = 0;
     for (in_a, in_b) in table.matches() {
         if (in_a.len() as i64) < options.match_len_min {
@@ -101,7 +110,8 @@ fn reply_matches(table: &Table<'_>, options: &Options, out: &mut ReplyBuffer) {
             out.len_int(in_a.len());
         }
     }
-    out.end_array(begun, count);
+    out.end_array(header, count);
+
     out.bulk(b"len");
     out.len_int(table.len());
 }
@@ -118,6 +128,7 @@ impl<'a> Table<'a> {
         if a.len().max(b.len()) >= LEN_LIMIT {
             return Err(CommandError::LCS_TOO_LONG);
         }
+
         let width = b.len() + 1;
         let count = (a.len() + 1) as u128 * width as u128;
         if count * size_of::<u32>() as u128 > u128::from(bytes_max) {
@@ -126,11 +137,13 @@ impl<'a> Table<'a> {
         if !pontoon_common::memory::fits_scratch(count as usize * size_of::<u32>()) {
             return Err(CommandError::LCS_NO_MEMORY);
         }
+
         let mut cells = Vec::new();
         cells
             .try_reserve_exact(count as usize)
             .map_err(|_| CommandError::LCS_NO_MEMORY)?;
         cells.resize(count as usize, 0u32);
+
         for (i, &byte) in a.iter().enumerate() {
             let (above, row) = cells[i * width..(i + 2) * width].split_at_mut(width);
             for (j, &other) in b.iter().enumerate() {
@@ -153,14 +166,15 @@ impl<'a> Table<'a> {
         self.at(self.a.len(), self.b.len()) as usize
     }
 
-    /// The positions that are common, the last ones first.
+    /// The index pairs of the common subsequence, from last to first.
     fn pairs(&self) -> impl Iterator<Item = (usize, usize)> + '_ {
         let mut i = self.a.len();
         let mut j = self.b.len();
         std::iter::from_fn(move || {
             while i > 0 && j > 0 {
                 if self.a[i - 1] == self.b[j - 1] {
-                    (i, j) = (i - 1, j - 1);
+                    i -= 1;
+                    j -= 1;
                     return Some((i, j));
                 }
                 if self.at(i - 1, j) > self.at(i, j - 1) {
@@ -173,13 +187,14 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// The pairs as ranges in which both strings agree byte for byte, the last ones first.
+    /// The contiguous matching ranges in both strings, from last to first.
     fn matches(&self) -> Vec<(Range<usize>, Range<usize>)> {
         let mut matches: Vec<(Range<usize>, Range<usize>)> = Vec::new();
         for (i, j) in self.pairs() {
             match matches.last_mut() {
                 Some((a, b)) if a.start == i + 1 && b.start == j + 1 => {
-                    (a.start, b.start) = (i, j);
+                    a.start = i;
+                    b.start = j;
                 }
                 _ => matches.push((i..i + 1, j..j + 1)),
             }

@@ -10,8 +10,8 @@ use super::super::args::int;
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx};
 
-/// The part of `len` bytes (or bits) from `start` to `end`, both included and, where negative,
-/// counted from the back; `None` where it is empty.
+/// Resolves the inclusive indexes `start` and `end` within `len` bytes or bits. Negative indexes
+/// count from the end. Returns `None` if the range is empty.
 pub fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
     let from_front = |at: i64| {
         let at = if at < 0 { at + len as i64 } else { at };
@@ -29,7 +29,7 @@ pub(crate) fn bytes_of(key: Option<KeyRef<'_>>) -> Result<Option<View<'_>>, Comm
 }
 
 /// GETRANGE key start end, SUBSTR key start end
-pub fn getrange(
+pub(crate) fn getrange(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -40,7 +40,9 @@ pub fn getrange(
         out.bulk(b"");
         return Ok(());
     };
-    // Told apart before both are cut to the front, where they would name the first byte.
+
+    // Detect a reversed range first, because clamping both indexes to 0 would select the first
+    // byte.
     let backwards = start < 0 && end < 0 && start > end;
     match byte_range(start, end, string.len()).filter(|_| !backwards) {
         Some(range) => out.bulk(&string[range]),
@@ -63,6 +65,7 @@ pub fn setrange(
         out.len_int(len);
         return Ok(());
     }
+
     let end = checked_len(ctx, offset, value.len())?;
     ctx.set_range(key, offset, value)?;
     ctx.notify(notify::STRING, "setrange", key);
@@ -79,7 +82,7 @@ pub fn append(
     let key = args[1];
     let value = args[2];
     let len = match ctx.string_write(key)?.map(Str::len) {
-        // A new key is as SET makes it, so that a number is stored as one.
+        // Create a missing key as SET does, so that a number gets the integer encoding.
         None => {
             ctx.set_string(key, value, 0)?;
             value.len()
@@ -90,6 +93,7 @@ pub fn append(
             end
         }
     };
+
     ctx.notify(notify::STRING, "append", key);
     out.len_int(len);
     Ok(())
@@ -106,10 +110,10 @@ pub fn strlen(
     Ok(())
 }
 
-/// The length of a string that is written to up to there, if strings may be that long.
-fn checked_len(ctx: &Ctx<'_>, offset: usize, more: usize) -> Result<usize, CommandError> {
+/// Returns `offset + added`, or fails if that exceeds the maximum string length.
+fn checked_len(ctx: &Ctx<'_>, offset: usize, added: usize) -> Result<usize, CommandError> {
     offset
-        .checked_add(more)
+        .checked_add(added)
         .filter(|&len| len as u64 <= ctx.settings.bulk_len_max)
         .ok_or(CommandError::STRING_TOO_LONG)
 }

@@ -9,76 +9,79 @@ use super::super::args::int_between;
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::compare::Comparison;
-use super::expiry::{Lifetime, Unit};
+use super::expiry::{ExpiryOption, Unit};
 use super::get::reply_value;
 
-/// On what condition a value is set.
+/// The condition under which SET writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum When<'a> {
+enum Condition<'a> {
     Always,
     /// NX: the key must be absent.
     Absent,
     /// XX: the key must be present.
     Present,
-    /// IFEQ and its relatives.
+    /// IFEQ, IFNE, IFDEQ or IFDNE.
     Compares(Comparison<'a>),
 }
 
-impl When<'_> {
-    /// Takes NX or XX if it is next; says whether it was. Either may be repeated.
+impl Condition<'_> {
+    /// Consumes NX or XX if it is next, and returns whether it was. Either may be repeated.
     fn take_presence(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, CommandError> {
-        let when = if cursor.keyword("NX") {
-            When::Absent
+        let condition = if cursor.keyword("NX") {
+            Condition::Absent
         } else if cursor.keyword("XX") {
-            When::Present
+            Condition::Present
         } else {
             return Ok(false);
         };
-        if *self != When::Always && *self != when {
+
+        if *self != Condition::Always && *self != condition {
             return Err(CommandError::SYNTAX);
         }
-        *self = when;
+        *self = condition;
         Ok(true)
     }
 }
 
-/// SET and its forms, with their arguments told apart.
-struct Set<'a> {
-    /// Named by errors.
+/// The parsed arguments of SET or one of its variants.
+struct SetRequest<'a> {
+    /// The command's name, for error messages.
     command: &'static str,
     key: &'a [u8],
     value: &'a [u8],
-    when: When<'a>,
-    lifetime: Lifetime<'a>,
-    /// Reply the value that was there.
+    condition: Condition<'a>,
+    expiry_option: ExpiryOption<'a>,
+    /// GET: reply with the previous value.
     get: bool,
 }
 
-impl<'a> Set<'a> {
+impl<'a> SetRequest<'a> {
     fn new(command: &'static str, key: &'a [u8], value: &'a [u8]) -> Self {
-        Set {
+        SetRequest {
             command,
             key,
             value,
-            when: When::Always,
-            lifetime: Lifetime::Unsaid,
+            condition: Condition::Always,
+            expiry_option: ExpiryOption::Unspecified,
             get: false,
         }
     }
 
     fn parse(args: Args<'a>) -> Result<Self, CommandError> {
-        let mut set = Set::new("set", args[1], args[2]);
+        let mut set = SetRequest::new("set", args[1], args[2]);
         let mut cursor = Cursor::from(args, 3);
         while !cursor.is_empty() {
-            if set.when.take_presence(&mut cursor)? || set.lifetime.take_for_set(&mut cursor)? {
+            if set.condition.take_presence(&mut cursor)?
+                || set.expiry_option.take_for_set(&mut cursor)?
+            {
                 continue;
             }
             if cursor.keyword("GET") {
                 set.get = true;
-            } else if set.when == When::Always
+            } else if set.condition == Condition::Always
                 && let Some(comparison) = Comparison::take(&mut cursor)?
             {
-                set.when = When::Compares(comparison);
+                set.condition = Condition::Compares(comparison);
             } else {
                 return Err(CommandError::SYNTAX);
             }
@@ -86,17 +89,19 @@ impl<'a> Set<'a> {
         Ok(set)
     }
 
-    /// Sets the value where the condition holds; says whether it did. Replies only what GET asks for.
+    /// Sets the value if the condition holds, and returns whether it did. Writes a reply only for
+    /// the GET option.
     fn run(&self, ctx: &mut Ctx<'_>, out: &mut ReplyBuffer) -> Result<bool, CommandError> {
-        let until = self.lifetime.resolve(ctx.now, self.command)?;
+        let new_expiry = self.expiry_option.resolve(ctx.now, self.command)?;
         if self.get {
             reply_value(ctx, self.key, out)?;
         }
-        let was = ctx.find_write(self.key).map(|stored| stored.expire_at());
-        match self.when {
-            When::Absent if was.is_some() => return Ok(false),
-            When::Present if was.is_none() => return Ok(false),
-            When::Compares(comparison) => {
+
+        let old_expiry = ctx.find_write(self.key).map(|stored| stored.expire_at());
+        match self.condition {
+            Condition::Absent if old_expiry.is_some() => return Ok(false),
+            Condition::Present if old_expiry.is_none() => return Ok(false),
+            Condition::Compares(comparison) => {
                 let entry = ctx.peek(ctx.db, self.key);
                 let value = entry.map(|e| e.value.as_str().ok_or(CommandError::WRONG_TYPE));
                 if !comparison.holds(value.transpose()?)? {
@@ -106,13 +111,14 @@ impl<'a> Set<'a> {
             }
             _ => {}
         }
-        let expire_at = match self.lifetime {
-            Lifetime::Keep => was,
-            _ => until,
+
+        let expire_at = match self.expiry_option {
+            ExpiryOption::Keep => old_expiry,
+            _ => new_expiry,
         };
         ctx.set_string(self.key, self.value, expire_at.unwrap_or(0))?;
         ctx.notify(notify::STRING, "set", self.key);
-        if until.is_some() {
+        if new_expiry.is_some() {
             ctx.notify(notify::GENERIC, "expire", self.key);
         }
         Ok(true)
@@ -122,9 +128,9 @@ impl<'a> Set<'a> {
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]
 pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let set = Set::parse(args)?;
-    let done = set.run(ctx, out)?;
-    match (set.get, done) {
+    let set = SetRequest::parse(args)?;
+    let is_set = set.run(ctx, out)?;
+    match (set.get, is_set) {
         (true, _) => {}
         (false, true) => out.ok(),
         (false, false) => out.null(),
@@ -134,16 +140,16 @@ pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 
 /// SETNX key value
 pub fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let mut set = Set::new("setnx", args[1], args[2]);
-    set.when = When::Absent;
-    let done = set.run(ctx, out)?;
-    out.int(i64::from(done));
+    let mut set = SetRequest::new("setnx", args[1], args[2]);
+    set.condition = Condition::Absent;
+    let is_set = set.run(ctx, out)?;
+    out.int(i64::from(is_set));
     Ok(())
 }
 
 /// SETEX key seconds value
 pub fn setex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    set_for(ctx, args, "setex", Unit::Ex, out)
+    set_with_ttl(ctx, args, "setex", Unit::Ex, out)
 }
 
 /// PSETEX key milliseconds value
@@ -152,18 +158,18 @@ pub fn psetex(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    set_for(ctx, args, "psetex", Unit::Px, out)
+    set_with_ttl(ctx, args, "psetex", Unit::Px, out)
 }
 
-fn set_for(
+fn set_with_ttl(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     command: &'static str,
     unit: Unit,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let mut set = Set::new(command, args[1], args[3]);
-    set.lifetime = Lifetime::Until(unit, args[2]);
+    let mut set = SetRequest::new(command, args[1], args[3]);
+    set.expiry_option = ExpiryOption::Until(unit, args[2]);
     set.run(ctx, out)?;
     out.ok();
     Ok(())
@@ -175,7 +181,7 @@ pub fn getset(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let mut set = Set::new("getset", args[1], args[2]);
+    let mut set = SetRequest::new("getset", args[1], args[2]);
     set.get = true;
     set.run(ctx, out)?;
     Ok(())
@@ -189,8 +195,8 @@ pub fn mset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     Ok(())
 }
 
-/// MSETNX key value [key value ...]: all of them, or none where one key is present.
-pub fn msetnx(
+/// MSETNX key value [key value ...]. Sets no key if any of them exists.
+pub(crate) fn msetnx(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -202,6 +208,7 @@ pub fn msetnx(
             return Ok(());
         }
     }
+
     set_all(ctx, pairs)?;
     out.int(1);
     Ok(())
@@ -218,25 +225,29 @@ pub fn msetex(
         .map_err(|_| CommandError::new("ERR invalid numkeys value or out of range"))?;
     let end = 2 + 2 * count as usize;
     let pairs = args.get(2..end).ok_or(CommandError::SYNTAX)?;
-    let mut when = When::Always;
-    let mut lifetime = Lifetime::Unsaid;
+
+    let mut condition = Condition::Always;
+    let mut expiry_option = ExpiryOption::Unspecified;
     let mut cursor = Cursor::from(args, end);
     while !cursor.is_empty() {
-        if !when.take_presence(&mut cursor)? && !lifetime.take_for_set(&mut cursor)? {
+        if !condition.take_presence(&mut cursor)? && !expiry_option.take_for_set(&mut cursor)? {
             return Err(CommandError::SYNTAX);
         }
     }
+
     // An invalid expiry is reported even if the condition fails.
-    lifetime.resolve(ctx.now, "msetex")?;
-    let fails = |pair: &[&[u8]]| ctx.find_write(pair[0]).is_some() != (when == When::Present);
-    if when != When::Always && pairs.chunks_exact(2).any(fails) {
+    expiry_option.resolve(ctx.now, "msetex")?;
+    let fails =
+        |pair: &[&[u8]]| ctx.find_write(pair[0]).is_some() != (condition == Condition::Present);
+    if condition != Condition::Always && pairs.chunks_exact(2).any(fails) {
         out.int(0);
         return Ok(());
     }
+
     ctx.propagate_changes();
     for pair in pairs.chunks_exact(2) {
-        let mut set = Set::new("msetex", pair[0], pair[1]);
-        set.lifetime = lifetime;
+        let mut set = SetRequest::new("msetex", pair[0], pair[1]);
+        set.expiry_option = expiry_option;
         set.run(ctx, out)?;
     }
     out.int(1);

@@ -1,7 +1,7 @@
 //! Tests of the string commands that Redis 7.2 lacks.
 //!
-//! `replies.txt` holds what Valkey 9.1 replied and published, and for the commands and options that
-//! Valkey lacks, what Redis 8.8 did.
+//! `replies.txt` holds replies and notifications recorded from Valkey 9.1, or from Redis 8.8 for
+//! the commands and options that Valkey lacks.
 
 use crate::command::testing::Shell;
 

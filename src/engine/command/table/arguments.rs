@@ -6,7 +6,7 @@
 //! `KEYS key...`, but token and value in `[GET pattern]...`. A value's type follows from its name
 //! or is given explicitly, as in `start:string`.
 
-/// The names of values of each type. One that is not here is a string.
+/// The argument names of each type. Any other name has the type `string`.
 const TYPES: [(&str, &str); 6] = [
     (
         "integer",
@@ -29,40 +29,40 @@ const TYPES: [(&str, &str); 6] = [
     ("string", "ip:port"),
 ];
 
-/// An argument as COMMAND DOCS replies it.
+/// An argument's description in COMMAND DOCS.
 #[derive(Debug, Default)]
 pub struct Argument {
-    /// What it is called; where it holds others, as the first of them.
+    /// A `oneof` or `block` takes the name of its first child.
     pub name: String,
     /// The type of a value, or `pure-token`, `oneof`, `block`.
     pub kind: &'static str,
-    /// The word that it is, or that stands before it.
+    /// The literal keyword that is the argument or precedes it.
     pub token: Option<&'static str>,
-    /// Of `optional`, `multiple` and `multiple_token` those that hold, in this order.
+    /// Any of `optional`, `multiple` and `multiple_token`, in that order.
     pub flags: Vec<&'static str>,
-    /// What a `oneof` or `block` holds.
+    /// The children of a `oneof` or `block`.
     pub arguments: Vec<Argument>,
 }
 
-/// Reads the notation; None where the text is not in it.
+/// Parses a syntax string. Returns `None` if it is malformed.
 pub(super) fn parse(syntax: &'static str) -> Option<Vec<Argument>> {
-    let mut reader = Reader(syntax);
-    let arguments = reader.sequence()?;
-    reader.0.is_empty().then_some(arguments)
+    let mut parser = Parser(syntax);
+    let arguments = parser.sequence()?;
+    parser.0.is_empty().then_some(arguments)
 }
 
-/// What is still to be read, without blanks before it.
-struct Reader(&'static str);
+/// Holds the remaining input, without leading whitespace.
+struct Parser(&'static str);
 
-impl Reader {
-    /// Whether the mark is next; it is then behind us.
-    fn skip(&mut self, mark: &str) -> bool {
-        let rest = self.0.strip_prefix(mark);
+impl Parser {
+    /// Consumes `symbol` if it is next, and returns whether it was.
+    fn skip(&mut self, symbol: &str) -> bool {
+        let rest = self.0.strip_prefix(symbol);
         self.0 = rest.map_or(self.0, str::trim_start);
         rest.is_some()
     }
 
-    /// The next word, None where a mark or nothing is next.
+    /// Consumes the next word. Returns `None` at punctuation or the end of the input.
     fn word(&mut self) -> Option<&'static str> {
         let ends = |c: char| c.is_whitespace() || "[]()|.".contains(c);
         let (word, rest) = self.0.split_at(self.0.find(ends).unwrap_or(self.0.len()));
@@ -70,7 +70,7 @@ impl Reader {
         (!word.is_empty()).then_some(word)
     }
 
-    /// Arguments up to a mark that ends them.
+    /// Parses arguments up to a closing bracket, a `|` or the end of the input.
     fn sequence(&mut self) -> Option<Vec<Argument>> {
         let mut found = Vec::new();
         while !self.0.is_empty() && !self.0.starts_with([')', ']', '|']) {
@@ -79,13 +79,13 @@ impl Reader {
         Some(found)
     }
 
-    /// What brackets hold, `end` included.
+    /// Parses alternatives up to and including the closing bracket `end`.
     fn choice(&mut self, end: &str) -> Option<Argument> {
-        let mut ways = vec![joined("block", self.sequence()?)?];
+        let mut alternatives = vec![group("block", self.sequence()?)?];
         while self.skip("|") {
-            ways.push(joined("block", self.sequence()?)?);
+            alternatives.push(group("block", self.sequence()?)?);
         }
-        let choice = joined("oneof", ways)?;
+        let choice = group("oneof", alternatives)?;
         self.skip(end).then_some(choice)
     }
 
@@ -98,10 +98,10 @@ impl Reader {
             self.choice(")")?
         } else {
             let word = self.word()?;
-            let is_small = |c: char| c.is_ascii_lowercase();
-            if word.contains(is_small) {
+            let is_lowercase = |c: char| c.is_ascii_lowercase();
+            if word.contains(is_lowercase) {
                 value(word)?
-            } else if self.0.starts_with('(') || self.0.starts_with(is_small) {
+            } else if self.0.starts_with('(') || self.0.starts_with(is_lowercase) {
                 let value = self.argument()?;
                 return Some(Argument {
                     token: Some(word),
@@ -111,12 +111,13 @@ impl Reader {
                 Argument {
                     name: word.to_ascii_lowercase(),
                     kind: "pure-token",
-                    // `""` is the empty word.
+                    // `""` denotes an empty token.
                     token: Some(word.trim_matches('"')),
                     ..Argument::default()
                 }
             }
         };
+
         if self.skip("...") {
             argument.flags.push("multiple");
             if argument.token.is_some() {
@@ -127,8 +128,8 @@ impl Reader {
     }
 }
 
-/// Several arguments as one; a single one stays what it is.
-fn joined(kind: &'static str, mut arguments: Vec<Argument>) -> Option<Argument> {
+/// Wraps several arguments in a parent of type `kind`. A single argument is returned unchanged.
+fn group(kind: &'static str, mut arguments: Vec<Argument>) -> Option<Argument> {
     if arguments.len() == 1 {
         return arguments.pop();
     }
@@ -152,6 +153,7 @@ fn value(word: &'static str) -> Option<Argument> {
             (name, known.0)
         }
     };
+
     Some(Argument {
         name: name.to_owned(),
         kind,
@@ -163,8 +165,8 @@ fn value(word: &'static str) -> Option<Argument> {
 mod tests {
     use super::*;
 
-    /// `WORD=name/type(what it holds)+flag`
-    fn shown(arguments: &[Argument]) -> String {
+    /// Formats each argument as `TOKEN=name/type(children)+flag`.
+    fn render(arguments: &[Argument]) -> String {
         let one = |argument: &Argument| {
             let mut text = String::new();
             if let Some(token) = argument.token {
@@ -172,7 +174,7 @@ mod tests {
             }
             text += &format!("{}/{}", argument.name, argument.kind);
             if !argument.arguments.is_empty() {
-                text += &format!("({})", shown(&argument.arguments));
+                text += &format!("({})", render(&argument.arguments));
             }
             for flag in &argument.flags {
                 text += &format!("+{flag}");
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_notation() {
+    fn valid_syntax_is_parsed() {
         for (syntax, expected) in [
             ("", ""),
             (
@@ -217,12 +219,12 @@ mod tests {
             ),
         ] {
             let arguments = parse(syntax).expect(syntax);
-            assert_eq!(shown(&arguments), expected, "{syntax}");
+            assert_eq!(render(&arguments), expected, "{syntax}");
         }
     }
 
     #[test]
-    fn what_is_not_in_the_notation() {
+    fn malformed_syntax_is_rejected() {
         let wrong = "(key,key),(),[a | ],|,...,key..,start:word";
         for syntax in wrong.split(',') {
             assert!(parse(syntax).is_none(), "{syntax}");

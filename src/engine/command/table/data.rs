@@ -10,12 +10,12 @@
 use super::key::*;
 use super::{Begin, Categories, Find, Flags, Group, KeySpec, Spec, derive};
 
-/// One key at a fixed place.
+/// One key at a fixed index.
 const fn one(at: i16, flags: u16) -> KeySpec {
     range(at, 0, 1, flags)
 }
 
-/// Keys from a fixed place to `last` (counted from there, or, where negative, from the end).
+/// Keys from index `at` to `last`, which is relative to `at` or, if negative, to the end.
 const fn range(at: i16, last: i16, step: i16, flags: u16) -> KeySpec {
     KeySpec {
         flags,
@@ -29,12 +29,12 @@ const fn range(at: i16, last: i16, step: i16, flags: u16) -> KeySpec {
     }
 }
 
-/// A count at a fixed place, and that many keys behind it.
+/// A count at index `at`, followed by that many keys.
 const fn counted(at: i16, flags: u16) -> KeySpec {
     counted_every(at, 1, flags)
 }
 
-/// A count at a fixed place, and that many keys behind it, `step` arguments apart.
+/// A count at index `at`, followed by that many keys, `step` arguments apart.
 const fn counted_every(at: i16, step: i16, flags: u16) -> KeySpec {
     KeySpec {
         flags,
@@ -48,7 +48,7 @@ const fn counted_every(at: i16, step: i16, flags: u16) -> KeySpec {
     }
 }
 
-/// Keys behind a word, up to `last`, or a `limit`-th of what is left.
+/// Keys that follow a keyword. See [`Find::Range`] for `last` and `limit`.
 const fn after(word: &'static str, from: i16, last: i16, limit: i16, flags: u16) -> KeySpec {
     KeySpec {
         flags,
@@ -72,20 +72,20 @@ const fn unknown(flags: u16) -> KeySpec {
     }
 }
 
-/// What COMMAND INFO replies of how requests and replies travel in a cluster.
+/// The command tips in COMMAND INFO, which help cluster clients route requests and merge replies.
 mod tip {
-    pub const NONDETERMINISTIC_OUTPUT: &str = "nondeterministic_output";
-    pub const NONDETERMINISTIC_OUTPUT_ORDER: &str = "nondeterministic_output_order";
-    pub const ALL_NODES: &str = "request_policy:all_nodes";
-    pub const ALL_SHARDS: &str = "request_policy:all_shards";
-    pub const MULTI_SHARD: &str = "request_policy:multi_shard";
-    pub const REQUEST_SPECIAL: &str = "request_policy:special";
-    pub const AGG_LOGICAL_AND: &str = "response_policy:agg_logical_and";
-    pub const AGG_MIN: &str = "response_policy:agg_min";
-    pub const AGG_SUM: &str = "response_policy:agg_sum";
-    pub const ALL_SUCCEEDED: &str = "response_policy:all_succeeded";
-    pub const ONE_SUCCEEDED: &str = "response_policy:one_succeeded";
-    pub const RESPONSE_SPECIAL: &str = "response_policy:special";
+    pub(crate) const NONDETERMINISTIC_OUTPUT: &str = "nondeterministic_output";
+    pub(crate) const NONDETERMINISTIC_OUTPUT_ORDER: &str = "nondeterministic_output_order";
+    pub(crate) const ALL_NODES: &str = "request_policy:all_nodes";
+    pub(crate) const ALL_SHARDS: &str = "request_policy:all_shards";
+    pub(crate) const MULTI_SHARD: &str = "request_policy:multi_shard";
+    pub(crate) const REQUEST_SPECIAL: &str = "request_policy:special";
+    pub(crate) const AGG_LOGICAL_AND: &str = "response_policy:agg_logical_and";
+    pub(crate) const AGG_MIN: &str = "response_policy:agg_min";
+    pub(crate) const AGG_SUM: &str = "response_policy:agg_sum";
+    pub(crate) const ALL_SUCCEEDED: &str = "response_policy:all_succeeded";
+    pub(crate) const ONE_SUCCEEDED: &str = "response_policy:one_succeeded";
+    pub(crate) const RESPONSE_SPECIAL: &str = "response_policy:special";
 }
 
 macro_rules! container {
@@ -150,7 +150,7 @@ table! {
     Bgrewriteaof: "bgrewriteaof" 1 Server "1.0.0" [ADMIN NOSCRIPT NO_ASYNC_LOADING] [] [] [];
     Bgsave: "bgsave" -1 Server "1.0.0" [ADMIN NOSCRIPT NO_ASYNC_LOADING] [] [] [];
     Bitcount: "bitcount" -2 Bitmap "2.6.0" [READONLY] [BITMAP] [] [one(1, RO | ACCESS)];
-    Bitfield: "bitfield" -2 Bitmap "3.2.0" [WRITE DENYOOM] [BITMAP] [] [one(1, RW | ACCESS | UPDATE | VARIABLE_FLAGS).noted("Depending on its operations it reads or writes the key")];
+    Bitfield: "bitfield" -2 Bitmap "3.2.0" [WRITE DENYOOM] [BITMAP] [] [one(1, RW | ACCESS | UPDATE | VARIABLE_FLAGS).with_notes("Depending on its operations it reads or writes the key")];
     BitfieldRo: "bitfield_ro" -2 Bitmap "6.0.0" [READONLY FAST] [BITMAP] [] [one(1, RO | ACCESS)];
     Bitop: "bitop" -4 Bitmap "2.6.0" [WRITE DENYOOM] [BITMAP] [] [one(2, OW | UPDATE), range(3, -1, 1, RO | ACCESS)];
     Bitpos: "bitpos" -3 Bitmap "2.8.7" [READONLY] [BITMAP] [] [one(1, RO | ACCESS)];
@@ -242,8 +242,8 @@ table! {
     Discard: "discard" 1 Transactions "2.0.0" [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] [TRANSACTION] [] [];
     Dump: "dump" 2 Generic "2.6.0" [READONLY] [KEYSPACE] [NONDETERMINISTIC_OUTPUT] [one(1, RO | ACCESS)];
     Echo: "echo" 2 Connection "1.0.0" [LOADING STALE FAST] [CONNECTION] [] [];
-    Eval: "eval" -3 Scripting "2.6.0" [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE] [SCRIPTING] [] [counted(2, RW | ACCESS | UPDATE).noted("What the script does with its keys is not known, so RW and UPDATE")];
-    EvalRo: "eval_ro" -3 Scripting "7.0.0" [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS] [SCRIPTING] [] [counted(2, RO | ACCESS).noted("What the script does with its keys is not known, so RO and ACCESS")];
+    Eval: "eval" -3 Scripting "2.6.0" [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE] [SCRIPTING] [] [counted(2, RW | ACCESS | UPDATE).with_notes("What the script does with its keys is not known, so RW and UPDATE")];
+    EvalRo: "eval_ro" -3 Scripting "7.0.0" [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS] [SCRIPTING] [] [counted(2, RO | ACCESS).with_notes("What the script does with its keys is not known, so RO and ACCESS")];
     Evalsha: "evalsha" -3 Scripting "2.6.0" [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE] [SCRIPTING] [] [counted(2, RW | ACCESS | UPDATE)];
     EvalshaRo: "evalsha_ro" -3 Scripting "7.0.0" [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS] [SCRIPTING] [] [counted(2, RO | ACCESS)];
     Exec: "exec" 1 Transactions "1.2.0" [NOSCRIPT LOADING STALE SKIP_SLOWLOG] [TRANSACTION] [] [];
@@ -252,8 +252,8 @@ table! {
     Expireat: "expireat" -3 Generic "1.2.0" [WRITE FAST] [KEYSPACE] [] [one(1, RW | UPDATE)];
     Expiretime: "expiretime" 2 Generic "7.0.0" [READONLY FAST] [KEYSPACE] [] [one(1, RO | ACCESS)];
     Failover: "failover" -1 Server "6.2.0" [ADMIN NOSCRIPT STALE] [] [] [];
-    Fcall: "fcall" -3 Scripting "7.0.0" [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE] [SCRIPTING] [] [counted(2, RW | ACCESS | UPDATE).noted("What the function does with its keys is not known, so RW and UPDATE")];
-    FcallRo: "fcall_ro" -3 Scripting "7.0.0" [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS] [SCRIPTING] [] [counted(2, RO | ACCESS).noted("What the function does with its keys is not known, so RO and ACCESS")];
+    Fcall: "fcall" -3 Scripting "7.0.0" [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE] [SCRIPTING] [] [counted(2, RW | ACCESS | UPDATE).with_notes("What the function does with its keys is not known, so RW and UPDATE")];
+    FcallRo: "fcall_ro" -3 Scripting "7.0.0" [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS] [SCRIPTING] [] [counted(2, RO | ACCESS).with_notes("What the function does with its keys is not known, so RO and ACCESS")];
     Flushall: "flushall" -1 Server "1.0.0" [WRITE] [DANGEROUS KEYSPACE] [ALL_SHARDS ALL_SUCCEEDED] [];
     Flushdb: "flushdb" -1 Server "1.0.0" [WRITE] [DANGEROUS KEYSPACE] [ALL_SHARDS ALL_SUCCEEDED] [];
     Function: "function" -2 Scripting "7.0.0" [] [] [] [];
@@ -279,7 +279,7 @@ table! {
     Get: "get" 2 String "1.0.0" [READONLY FAST] [STRING] [] [one(1, RO | ACCESS)];
     Getbit: "getbit" 3 Bitmap "2.2.0" [READONLY FAST] [BITMAP] [] [one(1, RO | ACCESS)];
     Getdel: "getdel" 2 String "6.2.0" [WRITE FAST] [STRING] [] [one(1, RW | ACCESS | DELETE)];
-    Getex: "getex" -2 String "6.2.0" [WRITE FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE).noted("RW and UPDATE because it may change when the key expires")];
+    Getex: "getex" -2 String "6.2.0" [WRITE FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE).with_notes("RW and UPDATE because it may change when the key expires")];
     Getrange: "getrange" 4 String "2.4.0" [READONLY] [STRING] [] [one(1, RO | ACCESS)];
     Getset: "getset" 3 String "1.0.0" [WRITE DENYOOM FAST DEPRECATED] [STRING] [] [one(1, RW | ACCESS | UPDATE)];
     Hdel: "hdel" -3 Hash "2.0.0" [WRITE FAST] [HASH] [] [one(1, RW | DELETE)];
@@ -291,7 +291,7 @@ table! {
     Hget: "hget" 3 Hash "2.0.0" [READONLY FAST] [HASH] [] [one(1, RO | ACCESS)];
     Hgetall: "hgetall" 2 Hash "2.0.0" [READONLY] [HASH] [NONDETERMINISTIC_OUTPUT_ORDER] [one(1, RO | ACCESS)];
     Hgetdel: "hgetdel" -5 Hash "8.0.0" [WRITE FAST] [HASH] [] [one(1, RW | ACCESS | DELETE)];
-    Hgetex: "hgetex" -5 Hash "8.0.0" [WRITE FAST] [HASH] [] [one(1, RW | ACCESS | UPDATE).noted("RW and UPDATE because it may change when the fields expire")];
+    Hgetex: "hgetex" -5 Hash "8.0.0" [WRITE FAST] [HASH] [] [one(1, RW | ACCESS | UPDATE).with_notes("RW and UPDATE because it may change when the fields expire")];
     Hincrby: "hincrby" 4 Hash "2.0.0" [WRITE DENYOOM FAST] [HASH] [] [one(1, RW | ACCESS | UPDATE)];
     Hincrbyfloat: "hincrbyfloat" 4 Hash "2.6.0" [WRITE DENYOOM FAST] [HASH] [] [one(1, RW | ACCESS | UPDATE)];
     Hkeys: "hkeys" 2 Hash "2.0.0" [READONLY] [HASH] [NONDETERMINISTIC_OUTPUT_ORDER] [one(1, RO | ACCESS)];
@@ -373,7 +373,7 @@ table! {
     Pexpireat: "pexpireat" -3 Generic "2.6.0" [WRITE FAST] [KEYSPACE] [] [one(1, RW | UPDATE)];
     Pexpiretime: "pexpiretime" 2 Generic "7.0.0" [READONLY FAST] [KEYSPACE] [] [one(1, RO | ACCESS)];
     Pfadd: "pfadd" -2 Hyperloglog "2.8.9" [WRITE DENYOOM FAST] [HYPERLOGLOG] [] [one(1, RW | INSERT)];
-    Pfcount: "pfcount" -2 Hyperloglog "2.8.9" [READONLY MAY_REPLICATE] [HYPERLOGLOG] [] [range(1, -1, 1, RW | ACCESS).noted("RW because the cached count within the key may be renewed")];
+    Pfcount: "pfcount" -2 Hyperloglog "2.8.9" [READONLY MAY_REPLICATE] [HYPERLOGLOG] [] [range(1, -1, 1, RW | ACCESS).with_notes("RW because the cached count within the key may be renewed")];
     Pfdebug: "pfdebug" 3 Hyperloglog "2.8.9" [WRITE DENYOOM ADMIN SYSCMD] [HYPERLOGLOG] [] [one(2, RW | ACCESS)];
     Pfmerge: "pfmerge" -2 Hyperloglog "2.8.9" [WRITE DENYOOM] [HYPERLOGLOG] [] [one(1, RW | ACCESS | INSERT), range(2, -1, 1, RO | ACCESS)];
     Pfselftest: "pfselftest" 1 Hyperloglog "2.8.9" [ADMIN SYSCMD] [HYPERLOGLOG] [] [];
@@ -422,7 +422,7 @@ table! {
     Sdiff: "sdiff" -2 Set "1.0.0" [READONLY] [SET] [NONDETERMINISTIC_OUTPUT_ORDER] [range(1, -1, 1, RO | ACCESS)];
     Sdiffstore: "sdiffstore" -3 Set "1.0.0" [WRITE DENYOOM] [SET] [] [one(1, OW | UPDATE), range(2, -1, 1, RO | ACCESS)];
     Select: "select" 2 Connection "1.0.0" [LOADING STALE FAST] [CONNECTION] [] [];
-    Set: "set" -3 String "1.0.0" [WRITE DENYOOM] [STRING] [] [one(1, RW | ACCESS | UPDATE | VARIABLE_FLAGS).noted("RW and ACCESS because of the optional GET")];
+    Set: "set" -3 String "1.0.0" [WRITE DENYOOM] [STRING] [] [one(1, RW | ACCESS | UPDATE | VARIABLE_FLAGS).with_notes("RW and ACCESS because of the optional GET")];
     Setbit: "setbit" 4 Bitmap "2.2.0" [WRITE DENYOOM] [BITMAP] [] [one(1, RW | ACCESS | UPDATE)];
     Setex: "setex" 4 String "2.0.0" [WRITE DENYOOM DEPRECATED] [STRING] [] [one(1, OW | UPDATE)];
     Setnx: "setnx" 3 String "1.0.0" [WRITE DENYOOM FAST DEPRECATED] [STRING] [] [one(1, OW | INSERT)];
@@ -441,8 +441,8 @@ table! {
     Smembers: "smembers" 2 Set "1.0.0" [READONLY] [SET] [NONDETERMINISTIC_OUTPUT_ORDER] [one(1, RO | ACCESS)];
     Smismember: "smismember" -3 Set "6.2.0" [READONLY FAST] [SET] [] [one(1, RO | ACCESS)];
     Smove: "smove" 4 Set "1.0.0" [WRITE FAST] [SET] [] [one(1, RW | ACCESS | DELETE), one(2, RW | INSERT)];
-    Sort: "sort" -2 Generic "1.0.0" [WRITE DENYOOM] [DANGEROUS LIST SET SORTED_SET] [] [one(1, RO | ACCESS), unknown(RO | ACCESS).noted("Keys of BY and GET: their names come from the elements that are sorted"), unknown(OW | UPDATE).noted("The key of STORE, which may stand anywhere among the options")];
-    SortRo: "sort_ro" -2 Generic "7.0.0" [READONLY] [DANGEROUS LIST SET SORTED_SET] [] [one(1, RO | ACCESS), unknown(RO | ACCESS).noted("Keys of BY and GET: their names come from the elements that are sorted")];
+    Sort: "sort" -2 Generic "1.0.0" [WRITE DENYOOM] [DANGEROUS LIST SET SORTED_SET] [] [one(1, RO | ACCESS), unknown(RO | ACCESS).with_notes("Keys of BY and GET: their names come from the elements that are sorted"), unknown(OW | UPDATE).with_notes("The key of STORE, which may stand anywhere among the options")];
+    SortRo: "sort_ro" -2 Generic "7.0.0" [READONLY] [DANGEROUS LIST SET SORTED_SET] [] [one(1, RO | ACCESS), unknown(RO | ACCESS).with_notes("Keys of BY and GET: their names come from the elements that are sorted")];
     Spop: "spop" -2 Set "1.0.0" [WRITE FAST] [SET] [NONDETERMINISTIC_OUTPUT] [one(1, RW | ACCESS | DELETE)];
     Spublish: "spublish" 3 Pubsub "7.0.0" [PUBSUB LOADING STALE FAST MAY_REPLICATE] [] [] [one(1, NOT_KEY)];
     Srandmember: "srandmember" -2 Set "1.0.0" [READONLY] [SET] [NONDETERMINISTIC_OUTPUT] [one(1, RO | ACCESS)];
@@ -469,7 +469,7 @@ table! {
     Watch: "watch" -2 Transactions "2.2.0" [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] [TRANSACTION] [] [range(1, -1, 1, RO)];
     Xack: "xack" -4 Stream "5.0.0" [WRITE FAST] [STREAM] [] [one(1, RW | UPDATE)];
     Xackdel: "xackdel" -6 Stream "8.2.0" [WRITE FAST] [STREAM] [] [one(1, RW | UPDATE | DELETE)];
-    Xadd: "xadd" -5 Stream "5.0.0" [WRITE DENYOOM FAST] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RW | UPDATE).noted("UPDATE rather than INSERT because it may also trim")];
+    Xadd: "xadd" -5 Stream "5.0.0" [WRITE DENYOOM FAST] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RW | UPDATE).with_notes("UPDATE rather than INSERT because it may also trim")];
     Xautoclaim: "xautoclaim" -6 Stream "6.2.0" [WRITE FAST] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RW | DELETE)];
     Xclaim: "xclaim" -6 Stream "5.0.0" [WRITE FAST] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RW | UPDATE)];
     Xdel: "xdel" -3 Stream "5.0.0" [WRITE FAST] [STREAM] [] [one(1, RW | DELETE)];

@@ -5,7 +5,7 @@
 
 use super::{Categories, CommandId, Flags, Group, Spec, derive};
 
-pub static CLIENT_DURABILITY: Spec = derive(Spec {
+pub(crate) static CLIENT_DURABILITY: Spec = derive(Spec {
     id: CommandId::Client,
     full_name: "client|durability",
     container: Some(CommandId::Client),

@@ -16,9 +16,9 @@ use super::{Begin, CommandId, Find, KeySpec, Spec, key};
 /// One key among a request's arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Key {
-    /// Its position; the command's name is at 0.
+    /// The argument index, where 0 is the command name.
     pub at: usize,
-    /// What the command does with it: bits of `key`.
+    /// How the command accesses the key; see [`key`].
     pub flags: u16,
 }
 
@@ -40,7 +40,8 @@ fn find(spec: &Spec, args: &[&[u8]], routed: bool) -> Keys {
     if !spec.accepts(args.len()) {
         return keys;
     }
-    // Most requests: one key, at a place that never changes.
+
+    // Fast path for a single key at a fixed index.
     if let [
         KeySpec {
             begin: Begin::Index(at),
@@ -57,35 +58,39 @@ fn find(spec: &Spec, args: &[&[u8]], routed: bool) -> Keys {
         }
         return keys;
     }
-    // Where GEORADIUS has STORE twice the last one holds, which specs cannot say.
+
+    // Key specs cannot express that the last of several STORE options of GEORADIUS wins.
     let stores = matches!(spec.id, CommandId::Georadius | CommandId::Georadiusbymember);
-    let by_code = stores
+    let needs_parsing = stores
         || spec
             .key_specs
             .iter()
             .any(|spec| spec.flags & key::VARIABLE_FLAGS != 0);
-    if by_code || by_specs(spec, args, routed, &mut keys).is_none() {
+    if needs_parsing || find_by_specs(spec, args, routed, &mut keys).is_none() {
         keys.clear();
-        by_command(spec.id, args, &mut keys);
+        find_by_parsing(spec.id, args, &mut keys);
     }
     keys
 }
 
-/// Follows the key specs; None where they cannot tell or the request is malformed.
-fn by_specs(spec: &Spec, args: &[&[u8]], routed: bool, keys: &mut Keys) -> Option<()> {
+/// Finds keys by the key specs. Returns `None` if they are insufficient or the request is
+/// malformed.
+fn find_by_specs(spec: &Spec, args: &[&[u8]], routed: bool, keys: &mut Keys) -> Option<()> {
     let count = args.len() as i64;
     for spec in spec.key_specs {
         if spec.flags & key::NOT_KEY != 0 && !routed {
             continue;
         }
+
         let begin = match spec.begin {
             Begin::Unknown => return None,
             Begin::Index(at) => i64::from(at),
-            Begin::Keyword(word, from) => match behind(word, from, args) {
+            Begin::Keyword(word, from) => match index_after_keyword(word, from, args) {
                 Some(at) => at as i64,
                 None => continue,
             },
         };
+
         let (first, last, step) = match spec.find {
             Find::Unknown => return None,
             Find::Range { last, step, limit } => {
@@ -107,15 +112,17 @@ fn by_specs(spec: &Spec, args: &[&[u8]], routed: bool, keys: &mut Keys) -> Optio
                 (first, first.checked_add(span)?, step)
             }
         };
+
         if first >= count && !keys.is_empty() {
-            // PFMERGE without sources: the destination is a key all the same, and a user may have no right to it.
+            // PFMERGE may have no sources, but its destination must still pass the ACL check.
             continue;
         }
         if last >= count || last < first || first >= count {
             return None;
         }
-        let places = (first as usize..=last as usize).step_by(step as usize);
-        keys.extend(places.map(|at| Key {
+
+        let indexes = (first as usize..=last as usize).step_by(step as usize);
+        keys.extend(indexes.map(|at| Key {
             at,
             flags: spec.flags,
         }));
@@ -126,9 +133,9 @@ fn by_specs(spec: &Spec, args: &[&[u8]], routed: bool, keys: &mut Keys) -> Optio
     Some(())
 }
 
-/// The place behind a word: the first one from argument `from` on, or, where that is negative, the
-/// last one that is that far from the end or farther. The argument that ends the search is not looked at.
-fn behind(word: &str, from: i16, args: &[&[u8]]) -> Option<usize> {
+/// Returns the index after a keyword. Searches forwards from `from` or, if that is negative,
+/// backwards from the end. As in Redis, the final argument in that direction is skipped.
+fn index_after_keyword(word: &str, from: i16, args: &[&[u8]]) -> Option<usize> {
     let is_word = |at: &usize| args[*at].eq_ignore_ascii_case(word.as_bytes());
     let found = if from > 0 {
         (usize::from(from.unsigned_abs())..args.len().saturating_sub(1)).find(is_word)
@@ -139,13 +146,14 @@ fn behind(word: &str, from: i16, args: &[&[u8]]) -> Option<usize> {
     found.map(|at| at + 1)
 }
 
-/// Commands whose keys only their own grammar tells, or tells in more cases than their specs.
-fn by_command(id: CommandId, args: &[&[u8]], keys: &mut Keys) {
+/// Finds keys by parsing the command, where key specs are insufficient.
+fn find_by_parsing(id: CommandId, args: &[&[u8]], keys: &mut Keys) {
     let is = |at: usize, word: &str| {
         args.get(at)
             .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     };
     let mut push = |at, flags| keys.push(Key { at, flags });
+
     match id {
         CommandId::Set => {
             let get = (3..args.len()).any(|at| is(at, "get"));
@@ -176,7 +184,8 @@ fn by_command(id: CommandId, args: &[&[u8]], keys: &mut Keys) {
             let mut at = 2;
             while at < args.len() {
                 if is(at, "store") && at + 1 < args.len() {
-                    // The last one holds, and its key may itself read as an option.
+                    // The last STORE wins. Its key is skipped below, because it may look like an
+                    // option.
                     store = Some(at + 1);
                 }
                 at += match () {
@@ -243,11 +252,11 @@ fn bitfield_writes(args: &[&[u8]]) -> bool {
 /// The channels or patterns of a pub/sub request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Channels {
-    /// Their positions.
+    /// The argument indexes of the channels.
     pub at: Range<usize>,
-    /// They are patterns.
+    /// The arguments are patterns rather than channel names.
     pub patterns: bool,
-    /// The request sends; others subscribe, or end a subscription.
+    /// The request is PUBLISH or SPUBLISH.
     pub publishes: bool,
     /// The request ends subscriptions, which needs no permission.
     pub unsubscribes: bool,
@@ -264,6 +273,7 @@ pub fn channels(id: CommandId, args: &[&[u8]]) -> Option<Channels> {
         Punsubscribe => (true, false, true),
         _ => return None,
     };
+
     let end = if publishes {
         args.len().min(2)
     } else {
@@ -295,7 +305,7 @@ mod tests {
             .collect()
     }
 
-    /// The keys of a request, each with the names of its flags behind it.
+    /// Checks a request's keys, each formatted with its flags.
     fn check(request: &str, expected: &[&str]) {
         let args = words(request);
         let found: Vec<_> = keys(resolve(&args).unwrap(), &args)
@@ -319,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn fixed_places() {
+    fn fixed_indexes() {
         check("get k", &["k RO access"]);
         check("ping", &[]);
         check_names("mset a 1 b 2", "a b");
@@ -416,7 +426,7 @@ mod tests {
         assert_eq!(of("get k"), None);
     }
 
-    /// No arguments, however wrong, lead to a position that is not there.
+    /// Even malformed requests must not yield an index beyond their arguments.
     #[test]
     fn positions_exist() {
         let fillers = ["k", "0", "1", "99", "-1", "store", "keys", "streams", ""];

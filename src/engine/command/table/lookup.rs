@@ -1,7 +1,7 @@
-//! From the words of a request to the command that they name.
+//! Resolves a request's first arguments to a command.
 //!
-//! Invariants: case does not matter; nothing is allocated for a request that names a command; the
-//! index is built when compiled, and no name probes more than a few slots of it.
+//! Invariants: names are case-insensitive, and a successful lookup does not allocate. The hash
+//! index is built at compile time, and every lookup probes only a few slots.
 
 use super::data::TABLE;
 use super::{CLIENT_DURABILITY, COUNT, SPECS, Spec};
@@ -28,7 +28,7 @@ static INDEX: [u16; SLOTS] = {
     index
 };
 
-/// The longest command name, bytes.
+/// The length of the longest command name.
 const NAME_LEN_MAX: usize = {
     let mut max = 0;
     let mut i = 0;
@@ -52,11 +52,12 @@ const fn hash(name: &[u8]) -> usize {
     (hash ^ (hash >> 16)) as usize % SLOTS
 }
 
-/// The command of that name, in any case; not a subcommand.
+/// Finds a top-level command by name, ignoring case.
 pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
     if name.len() > NAME_LEN_MAX {
         return None;
     }
+
     let mut slot = hash(name);
     while INDEX[slot] != NONE {
         let spec = &SPECS[usize::from(INDEX[slot])];
@@ -68,7 +69,7 @@ pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
     None
 }
 
-/// The command or subcommand of that full name (`get`, `config|get`), in any case.
+/// Finds a command or subcommand by its full name (`get`, `config|get`), ignoring case.
 pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     match name.iter().position(|&byte| byte == b'|') {
         None => by_name(name),
@@ -76,7 +77,7 @@ pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// The handlers of these families by the dense numbers of their commands; `None` for a command that is in none of them.
+/// Builds a table of handlers indexed by command ID, with `None` for commands in no family.
 pub fn handlers<H: Copy>(families: &[&[(&str, H)]]) -> Vec<Option<H>> {
     let mut handlers = vec![None; COUNT];
     for &(name, handler) in families.iter().copied().flatten() {
@@ -98,20 +99,23 @@ fn subcommand(container: &'static Spec, name: &[u8]) -> Option<&'static Spec> {
         .find(|spec| spec.name().as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// A request that names no command. `message` is what its client is told.
+/// The reason why a request matches no command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unknown {
-    /// The first word is no command.
+    /// The first argument is not a command.
     Command,
-    /// The first word is a container, the second none of its subcommands.
+    /// The second argument is not a subcommand of the first.
     Subcommand,
 }
 
-/// The command that a request names, its subcommand where it has some. A container alone (`CONFIG`)
-/// is found as itself; its arity refuses it.
+/// Finds a request's command or subcommand. A container without a subcommand (`CONFIG`) resolves to
+/// itself and then fails the arity check.
 ///
 /// # Errors
-/// There is no such command. Panics where there is no argument at all.
+/// Fails if there is no such command.
+///
+/// # Panics
+/// Panics if `args` is empty.
 pub fn resolve(args: &[&[u8]]) -> Result<&'static Spec, Unknown> {
     let spec = by_name(args[0]).ok_or(Unknown::Command)?;
     match args.get(1) {
@@ -122,7 +126,7 @@ pub fn resolve(args: &[&[u8]]) -> Result<&'static Spec, Unknown> {
     }
 }
 
-/// Bytes of a name or of arguments that an error quotes at most.
+/// The maximum number of bytes of a name, or of the arguments, that an error quotes.
 const QUOTED_LEN_MAX: usize = 128;
 
 impl Unknown {
@@ -146,6 +150,7 @@ impl Unknown {
                     let quoted = quoted(arg, QUOTED_LEN_MAX - rest.len());
                     rest.extend_from_slice(&[b"'", quoted, b"' "].concat());
                 }
+
                 let name = quoted(args[0], QUOTED_LEN_MAX);
                 [
                     b"ERR unknown command '",
@@ -167,7 +172,7 @@ pub fn wrong_arity(spec: &Spec) -> String {
     )
 }
 
-/// What of a text is quoted: up to a NUL, as in Redis, and no more than `max` bytes.
+/// Truncates text for an error message: at the first NUL, as in Redis, or after `max` bytes.
 fn quoted(text: &[u8], max: usize) -> &[u8] {
     let end = text
         .iter()
@@ -229,7 +234,7 @@ mod tests {
         assert_eq!(find(&["get", "k"]), Ok("get"));
         assert_eq!(find(&["config"]), Ok("config"));
         assert_eq!(find(&["config", "GET", "x"]), Ok("config|get"));
-        // Has subcommands and works without.
+        // COMMAND has subcommands but also runs without one.
         assert_eq!(find(&["COMMAND"]), Ok("command"));
         assert_eq!(find(&["get", "get"]), Ok("get"));
     }
@@ -248,6 +253,7 @@ mod tests {
             message(&["config", "foo"]),
             "ERR unknown subcommand 'foo'. Try CONFIG HELP."
         );
+
         let long = "x".repeat(200);
         assert_eq!(
             message(&[&long, &long, "b"]),
@@ -257,6 +263,7 @@ mod tests {
                 &long[..128]
             )
         );
+
         assert_eq!(
             wrong_arity(CommandId::ConfigGet.spec()),
             "ERR wrong number of arguments for 'config|get' command"

@@ -35,7 +35,7 @@ impl Read {
         }
     }
 
-    /// An index slot takes 5 bytes, and about half of the slots are empty.
+    /// The entry's memory use. It includes two 5-byte index slots, because about half are empty.
     pub fn bytes(&self) -> usize {
         let readers = match &self.readers {
             Readers::One(_) => 0,
@@ -50,7 +50,7 @@ pub(super) struct Reads {
     entries: Vec<Read>,
     index: HashTable<u32>,
     hasher: RandomState,
-    /// Pairs of a name and a reader.
+    /// The number of (name, reader) pairs.
     pub items: usize,
     pub bytes: usize,
 }
@@ -111,7 +111,7 @@ impl Reads {
     }
 
     /// The table must not be empty.
-    pub fn remove_random(&mut self, rng: &mut SmallRng) -> Read {
+    pub(crate) fn remove_random(&mut self, rng: &mut SmallRng) -> Read {
         self.remove_at(rng.random_range(0..self.len()))
     }
 

@@ -9,26 +9,26 @@ use crate::command::args::float;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-/// What ZADD's options allow and count.
+/// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
-    /// Existing members stay as they are.
+    /// Only add new members.
     pub nx: bool,
-    /// No member is new.
+    /// Only update existing members.
     pub xx: bool,
-    /// An existing score only grows.
+    /// Update a score only if it increases.
     pub gt: bool,
-    /// An existing score only falls.
+    /// Update a score only if it decreases.
     pub lt: bool,
     /// The reply counts changed members too.
     pub ch: bool,
-    /// The score is added to the old one, and the reply is the new one.
+    /// Add to the existing score, and reply with the result.
     pub incr: bool,
 }
 
 /// ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]
 pub fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    parse(ctx, args, Options::default(), out)
+    parse_and_add(ctx, args, Options::default(), out)
 }
 
 /// ZINCRBY key increment member
@@ -37,15 +37,15 @@ pub fn zincrby(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    // Redis looks for ZADD's options here too, so an increment "nx" is a syntax error, no bad float.
+    // Redis parses ZADD's options here too, so "nx" gives a syntax error rather than a float error.
     let options = Options {
         incr: true,
         ..Options::default()
     };
-    parse(ctx, args, options, out)
+    parse_and_add(ctx, args, options, out)
 }
 
-fn parse(
+fn parse_and_add(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     mut options: Options,
@@ -66,11 +66,13 @@ fn parse(
             break;
         }
     }
+
     let rest = cursor.rest();
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
     options.check(rest.len() / 2)?;
+
     let pairs = rest
         .chunks_exact(2)
         .map(|pair| Ok((float(pair[0])?, pair[1])))
@@ -79,7 +81,7 @@ fn parse(
 }
 
 impl Options {
-    /// Takes NX, XX or CH, which GEOADD knows too; says whether one was there.
+    /// Consumes NX, XX or CH, the options shared with GEOADD. Returns whether one was next.
     pub fn take(&mut self, cursor: &mut Cursor<'_>) -> bool {
         for (word, option) in [
             ("nx", &mut self.nx),
@@ -94,7 +96,7 @@ impl Options {
         false
     }
 
-    /// Fails where options contradict each other, or the count of members.
+    /// Rejects conflicting options, and INCR with more than one member.
     fn check(&self, members: usize) -> Result<(), CommandError> {
         if self.nx && self.xx {
             return Err(CommandError::new(
@@ -114,14 +116,15 @@ impl Options {
         Ok(())
     }
 
-    /// The score that a member is to have; `None` where the options leave it alone.
-    fn outcome(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
+    /// A member's new score, or `None` if the options prevent the write.
+    fn new_score(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
         let Some(old) = old else {
             return Ok((!self.xx).then_some(score));
         };
         if self.nx {
             return Ok(None);
         }
+
         let new = if self.incr { old + score } else { score };
         if new.is_nan() {
             return Err(CommandError::SCORE_NAN);
@@ -142,7 +145,8 @@ pub fn add(
     let mut added = 0;
     let mut updated = 0;
     let mut result = None;
-    // Most commands have one member: it is found by the look at the key.
+
+    // Most commands have one member, so reuse the key's lookup for the first score.
     let zset = ctx.zset_write(key)?;
     let first = pairs.first().and_then(|(_, member)| zset?.score(member));
     for (at, &(score, member)) in pairs.iter().enumerate() {
@@ -150,7 +154,7 @@ pub fn add(
             0 => first,
             _ => ctx.peek_zset(key)?.and_then(|zset| zset.score(member)),
         };
-        let Some(new) = options.outcome(old, score)? else {
+        let Some(new) = options.new_score(old, score)? else {
             continue;
         };
         result = Some(new);
@@ -163,6 +167,7 @@ pub fn add(
             Some(_) => updated += 1,
         }
     }
+
     match result {
         Some(score) if options.incr => out.double(score),
         None if options.incr => out.null(),

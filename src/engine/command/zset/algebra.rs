@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sorted sets and sets.
 //!
-//! **Invariant.** Scores are summed in the order in which Redis does, from the smallest source to
-//! the largest, so that the last bit of a sum is the same.
+//! Invariant: as in Redis, scores are summed from the smallest source to the largest, so that sums
+//! are rounded identically.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -19,7 +19,7 @@ use crate::command::ctx::{as_set, as_zset};
 use crate::command::scratch;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-/// What is made of the sources.
+/// A set operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Op {
     Union,
@@ -30,7 +30,7 @@ pub enum Op {
 /// A member of a source, or of a result.
 type Scored<'a> = (Cow<'a, [u8]>, f64);
 
-/// How the scores of a member become one.
+/// How a member's scores from several sources are combined.
 #[derive(Debug, Clone, Copy)]
 enum Aggregate {
     Sum,
@@ -46,13 +46,13 @@ struct Query<'a> {
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// Members that are counted at most; 0: all.
+    /// The LIMIT of ZINTERCARD; 0 is unlimited.
     limit: usize,
 }
 
-/// What the command does with its result: decides which options it has.
+/// The form of the result, which determines the options that a command accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum Output {
     Reply,
     Store,
     Count,
@@ -66,7 +66,7 @@ pub fn reply(
     out: &mut ReplyBuffer,
     op: Op,
 ) -> Result<(), CommandError> {
-    let query = Query::parse(ctx, args, 1, op, Use::Reply)?;
+    let query = Query::parse(ctx, args, 1, op, Output::Reply)?;
     let result = query.result(ctx, op)?;
     let shape = Shape::scores(query.with_scores, out);
     emit(out, result.len(), result, shape);
@@ -80,7 +80,7 @@ pub fn store(
     out: &mut ReplyBuffer,
     op: Op,
 ) -> Result<(), CommandError> {
-    let query = Query::parse(ctx, args, 2, op, Use::Store)?;
+    let query = Query::parse(ctx, args, 2, op, Output::Store)?;
     let result = scratch::scored_copies(query.result(ctx, op)?.into_iter())?;
     let event = match op {
         Op::Union => "zunionstore",
@@ -93,12 +93,12 @@ pub fn store(
 }
 
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
-pub fn zintercard(
+pub(crate) fn zintercard(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let query = Query::parse(ctx, args, 1, Op::Inter, Use::Count)?;
+    let query = Query::parse(ctx, args, 1, Op::Inter, Output::Count)?;
     let limit = match query.limit {
         0 => usize::MAX,
         limit => limit,
@@ -109,14 +109,14 @@ pub fn zintercard(
 }
 
 impl<'a> Query<'a> {
-    /// Reads `numkeys key [key ...] [options]` from the argument `at` on, and looks at the keys:
-    /// as in Redis, a key of a wrong type is reported before a wrong option.
+    /// Parses `numkeys key [key ...] [options]` from index `at`, and looks up the keys. As in
+    /// Redis, a wrong type is reported before an invalid option.
     fn parse(
         ctx: &mut Ctx<'_>,
         args: Args<'a>,
         at: usize,
         op: Op,
-        purpose: Use,
+        output: Output,
     ) -> Result<Self, CommandError> {
         let count = int(args[at])?;
         if count < 1 {
@@ -125,12 +125,14 @@ impl<'a> Query<'a> {
                 "ERR at least 1 input key is needed for '{name}' command"
             )));
         }
+
         let first = at + 1;
         let count = usize::try_from(count)
             .ok()
             .filter(|count| *count <= args.len() - first)
             .ok_or(CommandError::SYNTAX)?;
         let keys = &args[first..first + count];
+
         scratch::check_sources(count)?;
         for key in keys {
             let entry = ctx.lookup(key);
@@ -138,6 +140,7 @@ impl<'a> Query<'a> {
                 return Err(CommandError::WRONG_TYPE);
             }
         }
+
         let mut query = Query {
             keys,
             weights: vec![1.0; count],
@@ -145,7 +148,8 @@ impl<'a> Query<'a> {
             with_scores: false,
             limit: 0,
         };
-        let weighted = op != Op::Diff && purpose != Use::Count;
+
+        let weighted = op != Op::Diff && output != Output::Count;
         let mut cursor = Cursor::from(args, first + count);
         while !cursor.is_empty() {
             if weighted && cursor.left() > count && cursor.keyword("weights") {
@@ -168,9 +172,9 @@ impl<'a> Query<'a> {
                 } else {
                     return Err(CommandError::SYNTAX);
                 };
-            } else if purpose == Use::Reply && cursor.keyword("withscores") {
+            } else if output == Output::Reply && cursor.keyword("withscores") {
                 query.with_scores = true;
-            } else if purpose == Use::Count && cursor.left() >= 2 && cursor.keyword("limit") {
+            } else if output == Output::Count && cursor.left() >= 2 && cursor.keyword("limit") {
                 let limit = usize::try_from(int(cursor.next()?).unwrap_or(-1));
                 query.limit =
                     limit.map_err(|_| CommandError::new("ERR LIMIT can't be negative"))?;
@@ -181,11 +185,11 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// The sources, as they were looked at; the smallest first where the order does not matter.
+    /// Borrows the sources that `parse` looked up. Except for a difference, the smallest is first.
     fn sources<'c>(&self, ctx: &'c Ctx<'_>, op: Op) -> Vec<Source<'c>> {
         let data = |key| match ctx.peek(ctx.db, key) {
-            Some(entry) => Source::of(&entry.value).unwrap_or(Data::Nothing),
-            None => Data::Nothing,
+            Some(entry) => Source::of(&entry.value).unwrap_or(Data::Missing),
+            None => Data::Missing,
         };
         let mut sources: Vec<Source<'c>> = self
             .keys
@@ -197,6 +201,7 @@ impl<'a> Query<'a> {
                 counted: matches!(self.aggregate, Aggregate::Count),
             })
             .collect();
+
         if op != Op::Diff {
             sources.sort_by_key(Source::len);
         }
@@ -216,19 +221,19 @@ impl<'a> Query<'a> {
     }
 }
 
-/// A key of the input.
+/// One input key, with its weight.
 struct Source<'a> {
     data: Data<'a>,
     weight: f64,
-    /// Its members have a score of 1, as those of a set do.
+    /// AGGREGATE COUNT: every member is treated as having a score of 1.
     counted: bool,
 }
 
 #[derive(Clone, Copy)]
 enum Data<'a> {
-    Nothing,
+    Missing,
     ZSet(&'a ZSet),
-    /// Its members have a score of 1.
+    /// The members of a plain set have a score of 1.
     Set(&'a Set),
 }
 
@@ -241,7 +246,7 @@ impl<'a> Source<'a> {
 
     fn len(&self) -> usize {
         match self.data {
-            Data::Nothing => 0,
+            Data::Missing => 0,
             Data::ZSet(zset) => zset.len(),
             Data::Set(set) => set.len(),
         }
@@ -249,10 +254,11 @@ impl<'a> Source<'a> {
 
     fn members(&self) -> impl Iterator<Item = Scored<'a>> + use<'a> {
         let (zset, set) = match self.data {
-            Data::Nothing => (None, None),
+            Data::Missing => (None, None),
             Data::ZSet(zset) => (Some(zset.iter()), None),
             Data::Set(set) => (None, Some(set.iter())),
         };
+
         let scored = zset.into_iter().flatten();
         let unscored = set.into_iter().flatten().map(|member| {
             let member = match member {
@@ -261,6 +267,7 @@ impl<'a> Source<'a> {
             };
             (member, 1.0)
         });
+
         let counted = self.counted;
         scored
             .map(move |(member, score)| (Cow::Borrowed(member), if counted { 1.0 } else { score }))
@@ -269,24 +276,24 @@ impl<'a> Source<'a> {
 
     fn score(&self, member: &[u8]) -> Option<f64> {
         match self.data {
-            Data::Nothing => None,
+            Data::Missing => None,
             Data::ZSet(zset) if self.counted => zset.score(member).map(|_| 1.0),
             Data::ZSet(zset) => zset.score(member),
             Data::Set(set) => set.contains(member).then_some(1.0),
         }
     }
 
-    /// A score of this source as the first of a member's; what is no number (0 × ∞) counts as 0.
+    /// Applies the source's weight to a score. NaN (0 × ∞) becomes 0.
     fn weighted(&self, score: f64) -> f64 {
-        or_zero(self.weight * score)
+        nan_to_zero(self.weight * score)
     }
 }
 
 impl Aggregate {
     fn fold(self, score: &mut f64, other: f64) {
         *score = match self {
-            Aggregate::Sum | Aggregate::Count => or_zero(*score + other),
-            // Written out, since a NaN (0 × ∞) changes nothing here.
+            Aggregate::Sum | Aggregate::Count => nan_to_zero(*score + other),
+            // As in Redis, comparing leaves the score unchanged if `other` is NaN (0 × ∞).
             Aggregate::Min if other < *score => other,
             Aggregate::Max if other > *score => other,
             Aggregate::Min | Aggregate::Max => *score,
@@ -294,7 +301,7 @@ impl Aggregate {
     }
 }
 
-fn or_zero(score: f64) -> f64 {
+fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
@@ -336,20 +343,21 @@ fn inter<'c>(sources: &[Source<'c>], aggregate: Aggregate) -> impl Iterator<Item
     })
 }
 
-/// The members of the first source that no other has, with their scores as they are.
+/// The members of the first source that are in no other, with unweighted scores.
 fn diff(mut sources: Vec<Source<'_>>) -> Result<Vec<Scored<'_>>, CommandError> {
     let others = sources.split_off(1);
     let Some(first) = sources.pop() else {
         return Ok(Vec::new());
     };
-    // Looking each member up in every source, or taking every source's members out: whichever is
-    // less work (looking up has the advantage, since the first find ends it).
+
+    // Use the cheaper method: probe the other sources for each member, or remove their members from
+    // a copy. The cost of probing is halved, because it stops at the first match.
     let total = first.len() + others.iter().map(Source::len).sum::<usize>();
     if first.len().saturating_mul(others.len() + 1) / 2 <= total {
         let mut others = others;
         others.sort_by_key(|source| Reverse(source.len()));
-        let alone = |member: &[u8]| others.iter().all(|other| other.score(member).is_none());
-        return scratch::collect(first.members().filter(|(m, _)| alone(m)));
+        let is_unique = |member: &[u8]| others.iter().all(|other| other.score(member).is_none());
+        return scratch::collect(first.members().filter(|(m, _)| is_unique(m)));
     }
 
     scratch::check_table::<Scored<'_>>(first.len())?;

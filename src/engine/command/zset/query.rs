@@ -7,7 +7,7 @@ use super::{Member, Shape, emit, replace};
 use crate::command::scratch;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-/// What a range goes by.
+/// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum By {
     Rank,
@@ -16,7 +16,7 @@ pub enum By {
 }
 
 impl By {
-    /// The range between two arguments, the lower one first.
+    /// Parses a lower and an upper bound of this kind.
     pub fn range<'a>(self, min: &'a [u8], max: &'a [u8]) -> Result<Range<'a>, CommandError> {
         match self {
             By::Rank => Range::rank(min, max),
@@ -37,8 +37,8 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Reads `key min max [options]` from the argument `at` on. `by` and `rev` are options only
-    /// where they are not given; a query to be stored takes no WITHSCORES.
+    /// Parses `key min max [options]` from index `at`. BYSCORE, BYLEX and REV are accepted only if
+    /// `by` or `rev` is `None`, and WITHSCORES only if `store` is false.
     fn parse(
         args: Args<'a>,
         at: usize,
@@ -66,6 +66,7 @@ impl<'a> Query<'a> {
                 return Err(CommandError::SYNTAX);
             }
         }
+
         let by = by.unwrap_or(By::Rank);
         let rev = rev.unwrap_or(false);
         if count != -1 && by == By::Rank {
@@ -78,14 +79,16 @@ impl<'a> Query<'a> {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
+
         let (min, max) = match by {
             By::Score | By::Lex if rev => (args[at + 2], args[at + 1]),
             _ => (args[at + 1], args[at + 2]),
         };
-        // With ranks only a LIMIT that limits nothing passes, whatever its offset.
+        // As in Redis, a rank range accepts LIMIT with a count of -1, and ignores its offset.
         if by == By::Rank {
             offset = 0;
         }
+
         Ok(Query {
             key: args[at],
             range: by.range(min, max)?,
@@ -119,8 +122,8 @@ pub fn zrange(
     Query::parse(args, 1, None, None, false)?.reply(ctx, out)
 }
 
-/// The older forms, whose names say what ZRANGE has as options.
-pub fn fixed(
+/// The older commands, such as ZREVRANGEBYSCORE, whose names determine `by` and `rev`.
+pub(crate) fn legacy_range(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -131,7 +134,7 @@ pub fn fixed(
 }
 
 /// ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]
-pub fn zrangestore(
+pub(crate) fn zrangestore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -145,13 +148,14 @@ pub fn zrangestore(
             scratch::scored_copies(range::members(zset, span, false))?
         }
     };
+
     replace(ctx, args[1], &members, "zrangestore")?;
     out.len_int(members.len());
     Ok(())
 }
 
 /// ZCOUNT key min max
-pub fn zcount(
+pub(crate) fn zcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -160,7 +164,7 @@ pub fn zcount(
 }
 
 /// ZLEXCOUNT key min max
-pub fn zlexcount(
+pub(crate) fn zlexcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

@@ -15,26 +15,28 @@ pub fn zrandmember(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    // A generator of its own, since the set is borrowed from the context.
+    // Use a separate generator, because the sorted set borrows the context.
     let mut rng = SmallRng::from_rng(&mut *ctx.rng);
     if args.len() == 2 {
         let member = ctx.zset(args[1])?.and_then(|zset| zset.random(&mut rng));
         out.bulk_or_null(member.map(|(member, _)| member));
         return Ok(());
     }
+
     let (count, with_scores) = Count::with_option(args, "withscores")?;
     let Some(zset) = ctx.zset(args[1])? else {
         out.array(0);
         return Ok(());
     };
+
     let len = zset.len();
     let shape = Shape::scores(with_scores, out);
     match count {
-        // Redis walks from the highest member down.
+        // Redis returns a whole set in descending order.
         Count::Distinct(count) if count >= len => {
             emit(out, len, range::members(zset, 0..len, true), shape);
         }
-        // And from the lowest up where it leaves out some of a small set.
+        // Redis returns a sample of a small set in ascending order.
         Count::Distinct(count) => {
             shape.begin(out, count);
             random::distinct(

@@ -29,7 +29,7 @@ pub enum Range<'a> {
     },
 }
 
-/// An end of a range.
+/// One bound of a range.
 #[derive(Debug, Clone, Copy)]
 pub struct Bound<T> {
     pub at: T,
@@ -37,7 +37,7 @@ pub struct Bound<T> {
     pub open: bool,
 }
 
-/// An end of a range of members.
+/// One bound of a lexicographic range.
 #[derive(Debug, Clone, Copy)]
 pub enum LexBound<'a> {
     /// `-`: before every member.
@@ -47,11 +47,11 @@ pub enum LexBound<'a> {
     Member(Bound<&'a [u8]>),
 }
 
-/// Neighbouring ranks, counted from the lowest.
+/// A range of ranks, counted from the lowest member.
 pub type Span = ops::Range<usize>;
 
 impl<'a> Range<'a> {
-    /// Two indices, as ZRANGE has them.
+    /// Parses two ranks, as for ZRANGE.
     pub fn rank(start: &[u8], stop: &[u8]) -> Result<Self, CommandError> {
         Ok(Range::Rank {
             start: int(start)?,
@@ -59,7 +59,7 @@ impl<'a> Range<'a> {
         })
     }
 
-    /// Two scores, each with `(` before it where it is not part of the range.
+    /// Parses two scores. A leading `(` makes a bound exclusive.
     pub fn score(min: &[u8], max: &[u8]) -> Result<Self, CommandError> {
         let bound = |text: &[u8]| {
             let (open, text) = match text {
@@ -74,10 +74,10 @@ impl<'a> Range<'a> {
         Ok(Range::Score { min, max })
     }
 
-    /// Two members, each after `[` or `(`, or `-` or `+`.
+    /// Parses two lexicographic bounds: `[member`, `(member`, `-` or `+`.
     pub fn lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, CommandError> {
         let bound = |text: &'a [u8]| match *text {
-            // To Redis a text ends at a zero byte, here.
+            // Redis compares these as C strings, which end at a NUL.
             [b'-'] | [b'-', 0, ..] => Some(LexBound::Lowest),
             [b'+'] | [b'+', 0, ..] => Some(LexBound::Highest),
             [b'(', ref at @ ..] => Some(LexBound::Member(Bound { at, open: true })),
@@ -89,7 +89,7 @@ impl<'a> Range<'a> {
         Ok(Range::Lex { min, max })
     }
 
-    /// The range's members in a set. With `rev`, ranks count from the highest member.
+    /// Resolves the range within a set. With `rev`, requested ranks count from the highest member.
     pub fn span(&self, zset: &ZSet, rev: bool) -> Span {
         let len = zset.len();
         match *self {
@@ -100,6 +100,7 @@ impl<'a> Range<'a> {
                 if start > stop || start >= len as i64 {
                     return 0..0;
                 }
+
                 let start = start as usize;
                 let end = (stop as usize).min(len - 1) + 1;
                 if rev {
@@ -130,8 +131,8 @@ impl<'a> Range<'a> {
     }
 }
 
-/// What LIMIT leaves of a span, which is read from its end if `rev`. A negative offset leaves
-/// nothing, a negative count takes all.
+/// Applies LIMIT to a span, from its end if `rev`. A negative offset selects nothing, and a
+/// negative count selects all remaining members.
 pub fn limit(span: Span, rev: bool, offset: i64, count: i64) -> Span {
     let Ok(skip) = usize::try_from(offset) else {
         return 0..0;

@@ -15,7 +15,7 @@ pub fn zcard(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 }
 
 /// ZSCORE key member
-pub fn zscore(
+pub(crate) fn zscore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -26,7 +26,7 @@ pub fn zscore(
 }
 
 /// ZMSCORE key member [member ...]
-pub fn zmscore(
+pub(crate) fn zmscore(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -58,12 +58,14 @@ pub fn rank(
         [_, _, _, _] => return Err(CommandError::SYNTAX),
         _ => return Err(CommandError::arity(if rev { "zrevrank" } else { "zrank" })),
     };
+
     let zset = ctx.zset(args[1])?;
     let found = zset.and_then(|zset| {
         let rank = zset.rank(args[2])?;
         let rank = if rev { zset.len() - 1 - rank } else { rank };
         Some((rank, zset.score(args[2])?))
     });
+
     match found {
         Some((rank, score)) if with_score => {
             out.array(2);
@@ -84,9 +86,10 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         scan::nothing(out);
         return Ok(());
     };
+
     let (options, no_scores) = scan::options_with(args, scan::NOSCORES)?;
-    // Scores are bulk strings in both protocols, and Redis writes those of a skiplist differently here.
-    let large = zset.encoding() == "skiplist";
+    // ZSCAN returns scores as bulk strings in both protocols. Redis formats them by the encoding.
+    let is_skiplist = zset.encoding() == "skiplist";
     let mut found = ScratchVec::new();
     let next = zset.scan(cursor, options.count, |member, score| {
         if options.matches(member) {
@@ -101,7 +104,7 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             if no_scores {
                 continue;
             }
-            if large {
+            if is_skiplist {
                 out.bulk(&number::format_significant(*score));
             } else {
                 out.bulk_double(*score);

@@ -1,4 +1,4 @@
-//! Taking members out: ZREM, ZREMRANGEBY*, ZPOPMIN, ZPOPMAX, ZMPOP.
+//! Commands that remove members: ZREM, ZREMRANGEBY*, ZPOPMIN, ZPOPMAX and ZMPOP.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::{Small, ZSet};
@@ -14,9 +14,9 @@ use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// The bytes of members that are copied and removed at a time.
 const REMOVE_STEP_BYTES: usize = 32 * 1024;
-/// A removal of this many members can replace the sorted set instead.
+/// Removing at least this many members may rebuild the sorted set from the remaining ones.
 const BULK_REMOVAL_MIN: usize = 64;
-/// It does so if it removes at least this many members for each that stays.
+/// A sorted set is rebuilt only if at least this many members are removed for each one kept.
 const REMOVED_PER_KEPT_MIN: usize = 3;
 
 /// An end of a sorted set, from which members are popped.
@@ -45,11 +45,12 @@ pub fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
             break;
         };
         if zset.score(member).is_some() {
-            take_out(ctx, key, member)?;
+            remove_member(ctx, key, member)?;
             removed += 1;
         }
     }
-    tell(ctx, key, removed, "zrem");
+
+    notify_removed(ctx, key, removed, "zrem");
     out.len_int(removed);
     Ok(())
 }
@@ -112,8 +113,8 @@ pub fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     Ok(())
 }
 
-/// Pops from the first of the sorted sets that is there and replies its key and the members; false, and
-/// no reply, where none is.
+/// Pops from the first sorted set that exists, and replies with its key and the members. Returns
+/// false, without replying, if none exists.
 pub fn pop_first(
     ctx: &mut Ctx<'_>,
     keys: Args<'_>,
@@ -144,6 +145,7 @@ pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64),
             .map(i64::unsigned_abs)
             .ok_or(CommandError::new(message))
     };
+
     let keys = at_least_one(args[at], "ERR numkeys should be greater than 0")?;
     let first = at + 1;
     let left = (args.len() - first) as u64;
@@ -151,6 +153,7 @@ pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64),
         return Err(CommandError::SYNTAX);
     }
     let keys = &args[first..first + keys as usize];
+
     let mut cursor = Cursor::from(args, first + keys.len());
     let end = if cursor.keyword("min") {
         End::Min
@@ -159,6 +162,7 @@ pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64),
     } else {
         return Err(CommandError::SYNTAX);
     };
+
     let count = match cursor.rest() {
         [] => 1,
         [option, count, rest @ ..] if is(option, "count") => {
@@ -173,8 +177,7 @@ pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64),
     Ok((keys, end, count))
 }
 
-/// Takes at most `count` members from an end of a sorted set, the outermost first; none where the
-/// key is absent.
+/// Pops up to `count` members from one end, outermost first. A missing key yields none.
 pub fn pop(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -223,16 +226,16 @@ fn remove_span(
 
         span.end -= step.len();
         for member in step.drain(..) {
-            take_out(ctx, key, &member)?;
+            remove_member(ctx, key, &member)?;
         }
     }
 
-    tell(ctx, key, count, event);
+    notify_removed(ctx, key, count, event);
     Ok(())
 }
 
-/// If few members stay, deletes the key and adds them again. Returns how many members that removed
-/// from the end of the span.
+/// If few members remain, deletes the key and adds them back. Returns the number of members that
+/// this removed from the end of the span.
 fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize, CommandError> {
     let db = ctx.db;
     let Some(zset) = ctx.peek_zset(key)? else {
@@ -241,7 +244,8 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
 
     let len = zset.len();
     if span.len() < len {
-        // Enough members stay for now that the new sorted set is a skiplist, like the old one.
+        // Keep enough members that the rebuilt set is still a skiplist. The caller removes the
+        // excess.
         let skiplist_min = ctx.ks.limits.zset_max_listpack_entries.saturating_add(1);
         span.start += skiplist_min
             .saturating_sub(len - span.len())
@@ -275,7 +279,7 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
     Ok(span.len())
 }
 
-fn take_out(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), CommandError> {
+fn remove_member(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), CommandError> {
     ctx.apply(Mutation::ZSetDel {
         db: ctx.db,
         key,
@@ -283,8 +287,8 @@ fn take_out(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), CommandE
     })
 }
 
-/// Notifications of members that were taken out, and of the key that went with the last one.
-fn tell(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, event: &'static str) {
+/// Raises `event` if members were removed, and `del` if the sorted set is now empty.
+fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, event: &'static str) {
     if removed == 0 {
         return;
     }

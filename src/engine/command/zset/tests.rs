@@ -1,11 +1,11 @@
-//! Tests of the sorted set commands; what is expected was seen at Redis 7.2.6.
+//! Tests of the sorted set commands against the replies of Redis 7.2.6.
 
 use expect_test::expect;
 
 use crate::command::testing::Shell;
 
 #[test]
-fn minus_zero_lives_in_large_sets_only() {
+fn only_skiplists_keep_negative_zero() {
     let mut shell = Shell::new();
     expect![[r#"
         > ZADD a -0 m
@@ -16,6 +16,7 @@ fn minus_zero_lives_in_large_sets_only() {
         0
     "#]]
     .assert_eq(&shell.transcript("ZADD a -0 m\nZSCORE a m\nZADD a 0 m"));
+
     shell.ks.limits.zset_max_listpack_entries = 0;
     let text = shell.transcript("ZADD b -0 m\nZSCORE b m\nZADD b CH 0 m\nZSCORE b m");
     expect![[r#"
@@ -32,7 +33,7 @@ fn minus_zero_lives_in_large_sets_only() {
 }
 
 #[test]
-fn members_by_chance() {
+fn random_members() {
     let mut shell = Shell::new();
     let text = shell.transcript(
         r#"
@@ -46,6 +47,7 @@ fn members_by_chance() {
         ZRANDMEMBER z 4611686018427387904 withscores
         "#,
     );
+
     expect![[r#"
         > ZADD z 1 a 2 b 3 c 4 d 5 e 6 f 7 g 8 h 9 i
         9
@@ -65,7 +67,8 @@ fn members_by_chance() {
         -ERR value is out of range
     "#]]
     .assert_eq(&text);
-    // Some of a small set are in its order.
+
+    // A sample of a small set is returned in ascending order.
     for _ in 0..20 {
         let reply = shell.run("ZRANDMEMBER z 5");
         let members: Vec<char> = reply.chars().filter(char::is_ascii_lowercase).collect();
@@ -73,7 +76,7 @@ fn members_by_chance() {
     }
 }
 
-/// As Valkey 9.1 replies.
+/// The expected replies are those of Valkey 9.1.
 #[test]
 fn zscan_can_leave_out_the_scores() {
     let mut shell = Shell::new();
@@ -86,7 +89,7 @@ fn zscan_can_leave_out_the_scores() {
     );
 }
 
-/// As Redis 8.8 replies.
+/// The expected replies are those of Redis 8.8.
 #[test]
 fn aggregate_count_adds_up_the_weights() {
     let mut shell = Shell::new();

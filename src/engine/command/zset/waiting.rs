@@ -9,8 +9,8 @@ use super::remove::{End, mpop_arguments, pop, pop_first};
 use crate::command::blocking::{Block, Kind, timeout_seconds};
 use crate::command::{Args, CommandError, Ctx};
 
-/// `timeout_at`: which argument the timeout is.
-fn wait(ctx: &mut Ctx<'_>, keys: Args<'_>, timeout_ms: u64, timeout_at: usize) {
+/// Blocks the client on `keys`. `timeout_at` is the index of the timeout argument.
+fn block_on(ctx: &mut Ctx<'_>, keys: Args<'_>, timeout_ms: u64, timeout_at: usize) {
     ctx.block(Block {
         keys: keys.iter().map(|key| Box::from(*key)).collect(),
         kind: Kind::ZSet,
@@ -31,6 +31,7 @@ pub(super) fn bzpop(
 ) -> Result<(), CommandError> {
     let timeout_ms = timeout_seconds(args[args.len() - 1])?;
     let keys = &args[1..args.len() - 1];
+
     for key in keys {
         if ctx.zset_write(key)?.is_some() {
             for (member, score) in pop(ctx, key, end, 1)? {
@@ -42,7 +43,8 @@ pub(super) fn bzpop(
             return Ok(());
         }
     }
-    wait(ctx, keys, timeout_ms, args.len() - 1);
+
+    block_on(ctx, keys, timeout_ms, args.len() - 1);
     Ok(())
 }
 
@@ -55,7 +57,7 @@ pub(super) fn bzmpop(
     let (keys, end, count) = mpop_arguments(args, 2)?;
     let timeout_ms = timeout_seconds(args[1])?;
     if !pop_first(ctx, keys, end, count, out)? {
-        wait(ctx, keys, timeout_ms, 1);
+        block_on(ctx, keys, timeout_ms, 1);
     }
     Ok(())
 }

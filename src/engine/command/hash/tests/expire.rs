@@ -4,7 +4,8 @@ use crate::command::settings::notify;
 use crate::command::testing::Shell;
 use crate::limits::EXPIRE_FIELDS_PER_LOOKUP_MAX;
 
-/// A shell whose hash `h` has the live fields `live` and `later`, and `due` expired ones: `f0`...
+/// Returns a shell whose hash `h` has the live fields `live` and `later`, and `due` expired fields
+/// named `f0`, `f1` and so on.
 fn with_expired(due: usize) -> Shell {
     let mut shell = Shell::new();
     shell.settings.notify = notify::KEYEVENT | notify::ALL;
@@ -25,7 +26,7 @@ fn stored(shell: &Shell) -> usize {
 
 #[test]
 fn replies_and_notifications_are_valkeys() {
-    assert_ne!(Shell::compare(include_str!("replies.txt")), 0);
+    assert_ne!(Shell::compare(include_str!("../replies.txt")), 0);
 }
 
 #[test]
@@ -35,6 +36,7 @@ fn no_read_sees_an_expired_field() {
         // A pause keeps the fields stored, as a standby does.
         shell.settings.paused_until = u64::MAX;
         shell.run("rpush names h");
+
         for (line, reply) in [
             ("hget h f0", "nil"),
             ("hmget h f0 live", "[nil, \"1\"]"),
@@ -48,6 +50,7 @@ fn no_read_sees_an_expired_field() {
         ] {
             assert_eq!(shell.run(line), reply, "{line} with {due}");
         }
+
         for (line, items) in [
             ("hgetall h", 4),
             ("hkeys h", 2),
@@ -89,7 +92,8 @@ fn a_write_treats_an_expired_field_as_missing() {
         ("hexpire h 100 fields 1 F", "[-2]", "[-2]"),
         ("hpersist h fields 1 F", "[-2]", "[-2]"),
     ] {
-        // The lookup cannot delete all of them, so the command meets one that is still stored.
+        // The lookup cannot delete all expired fields, so the command finds one that is still
+        // stored.
         let mut shell = with_expired(100);
         assert_eq!(shell.run(&line.replace('F', "f99")), reply, "{line}");
         assert_eq!(shell.run("httl h fields 1 f99"), after, "{line}");
@@ -174,6 +178,7 @@ fn expiry_times_are_refused_before_cluster_version_2() {
     let mut shell = Shell::at_version(1);
     shell.settings.known = vec![(1, 2), (2, 1)];
     shell.run("hset h a 1 b 2");
+
     for line in [
         "hexpire h 100 fields 1 a",
         "hpexpireat h 1 fields 1 a",
@@ -186,6 +191,7 @@ fn expiry_times_are_refused_before_cluster_version_2() {
         assert!(reply.starts_with(start), "{line}: {reply}");
         assert_eq!(shell.mutations, 0, "{line}");
     }
+
     for (line, reply) in [
         ("httl h fields 1 a", "[-1]"),
         ("hpersist h fields 1 a", "[-1]"),

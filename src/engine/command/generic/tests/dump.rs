@@ -1,4 +1,4 @@
-//! DUMP and RESTORE as commands: what Redis 7.2.6 replied to the same, and payloads that it made.
+//! Tests of DUMP and RESTORE against the replies and payloads of Redis 7.2.6.
 
 use pontoon_keyspace::rdb::payload;
 use pontoon_resp::Value;
@@ -6,14 +6,14 @@ use pontoon_resp::Value;
 use crate::command::settings::notify;
 use crate::command::testing::{Shell, render};
 
-/// Payloads made or taken by Redis (see `rdb/tests.rs`).
-const RECORDED: &str = include_str!("../../../keyspace/rdb/tests/recorded.txt");
+/// Payloads that Redis produced or accepted (see `keyspace/rdb/tests.rs`).
+const RECORDED: &str = include_str!("../../../../keyspace/rdb/tests/recorded.txt");
 
 fn recorded() -> impl Iterator<Item = (Vec<u8>, &'static str)> {
     let lines = RECORDED.lines().filter(|l| !l.starts_with('#'));
     lines.map(|line| {
-        let (payload, what) = line.split_once(' ').expect("a payload and what it holds");
-        (hex::decode(payload).expect("digits"), what)
+        let (payload, description) = line.split_once(' ').expect("a payload and what it holds");
+        (hex::decode(payload).expect("digits"), description)
     })
 }
 
@@ -25,23 +25,28 @@ fn dump(shell: &mut Shell, key: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_redis_dumped_is_restored_and_dumped_again() {
+fn redis_payloads_round_trip() {
     let mut shell = Shell::new();
     let mut count = 0;
-    for (payload, what) in recorded() {
+    for (payload, description) in recorded() {
         let reply = shell.call(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]);
-        assert_eq!(reply, "OK", "{what}");
+        assert_eq!(reply, "OK", "{description}");
         let kind = shell.run("TYPE k");
-        assert!(what.starts_with(&format!("{kind} ")), "{what}: {kind}");
+        assert!(
+            description.starts_with(&format!("{kind} ")),
+            "{description}: {kind}"
+        );
+
         let again = dump(&mut shell, b"k");
-        // Forms of older versions are written as newer ones; those of 7.2 keep their form.
+        // Older encodings are upgraded, but those of Redis 7.2 (RDB version 11) are preserved.
         if payload[payload.len() - 10] == 11 && payload[0] != 1 {
-            assert_eq!(again[0], payload[0], "{what}");
+            assert_eq!(again[0], payload[0], "{description}");
         }
         assert_eq!(
             shell.call(&[b"RESTORE", b"copy", b"0", &again, b"REPLACE"]),
             "OK"
         );
+
         let size = |shell: &mut Shell, key| match &kind[..] {
             "string" => shell.run(&format!("STRLEN {key}")),
             "list" => shell.run(&format!("LLEN {key}")),
@@ -52,8 +57,8 @@ fn what_redis_dumped_is_restored_and_dumped_again() {
         };
         assert_eq!(size(&mut shell, "copy"), size(&mut shell, "k"));
         if kind != "string" {
-            let parts = what.split(' ').nth(1).expect("a count");
-            assert_eq!(size(&mut shell, "k"), parts, "{what}");
+            let parts = description.split(' ').nth(1).expect("a count");
+            assert_eq!(size(&mut shell, "k"), parts, "{description}");
         }
         count += 1;
     }
@@ -66,8 +71,9 @@ fn options_and_errors() {
     shell.settings.notify = notify::KEYSPACE | notify::KEYEVENT | notify::ALL;
     shell.run("SET k value");
     let payload = dump(&mut shell, b"k");
-    let mut damaged = payload.clone();
-    damaged[1] ^= 1;
+
+    let mut corrupt = payload.clone();
+    corrupt[1] ^= 1;
     let bad = payload::seal(vec![0x01, 0x00]);
     let newer = {
         let mut body = payload[..payload.len() - 10].to_vec();
@@ -76,19 +82,21 @@ fn options_and_errors() {
         body.extend_from_slice(&sum.to_le_bytes());
         body
     };
+
     let mut restore = |key: &str, ttl: &str, payload: &[u8], options: &str| {
         let mut args = vec![&b"RESTORE"[..], key.as_bytes(), ttl.as_bytes(), payload];
         args.extend(options.split_whitespace().map(str::as_bytes));
         let reply = shell.call(&args);
-        let left = shell.run(&format!("PTTL {key}"));
-        (reply, left)
+        let pttl = shell.run(&format!("PTTL {key}"));
+        (reply, pttl)
     };
+
     let wrong = "-ERR DUMP payload version or checksum are wrong";
     let busy = "-BUSYKEY Target key name already exists.";
-    for (key, ttl, payload, options, reply, left) in [
+    for (key, ttl, payload, options, reply, pttl) in [
         ("new", "0", &payload, "", "OK", "-1"),
         ("new", "0", &payload, "", busy, "-1"),
-        ("new", "-1", &damaged, "", busy, "-1"),
+        ("new", "-1", &corrupt, "", busy, "-1"),
         ("new", "5000", &payload, "replace", "OK", "5000"),
         (
             "new",
@@ -102,7 +110,7 @@ fn options_and_errors() {
         (
             "a",
             "-1",
-            &damaged,
+            &corrupt,
             "",
             "-ERR Invalid TTL value, must be >= 0",
             "-2",
@@ -115,7 +123,7 @@ fn options_and_errors() {
             "-ERR value is not an integer or out of range",
             "-2",
         ),
-        ("a", "0", &damaged, "", wrong, "-2"),
+        ("a", "0", &corrupt, "", wrong, "-2"),
         ("a", "0", &newer, "", wrong, "-2"),
         ("a", "0", &b"short".to_vec(), "", wrong, "-2"),
         ("a", "0", &bad, "", "-ERR Bad data format", "-2"),
@@ -146,13 +154,14 @@ fn options_and_errors() {
             "-2",
         ),
     ] {
-        let expected = (reply.to_string(), left.to_string());
+        let expected = (reply.to_string(), pttl.to_string());
         assert_eq!(
             restore(key, ttl, payload, options),
             expected,
             "{key} {ttl} {options}"
         );
     }
+
     assert_eq!(shell.run("DUMP absent"), "nil");
     assert_eq!(
         shell.call(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]),
@@ -167,7 +176,7 @@ fn options_and_errors() {
 }
 
 #[test]
-fn a_checked_payload_is_counted_where_that_is_asked_for() {
+fn sanitized_payloads_are_counted_if_enabled() {
     let mut shell = Shell::new();
     shell.run("SADD s 1 2");
     let payload = dump(&mut shell, b"s");
@@ -190,10 +199,12 @@ fn field_times_are_restored_and_dumped_in_valkeys_form() {
     let mut shell = Shell::new();
     let at = shell.now + 5000;
     assert_eq!(shell.call(&[b"RESTORE", b"h", b"0", &redis_hash(at)]), "OK");
+
     let dumped = dump(&mut shell, b"h");
     assert_eq!(payload::open_any(&dumped).expect("intact").0, 80);
     assert_eq!(shell.call(&[b"RESTORE", b"copy", b"0", &dumped]), "OK");
     assert_eq!(shell.run("HPTTL copy FIELDS 2 a b"), "[-1, 5000]");
+
     shell.now = at + 1;
     let dumped = dump(&mut shell, b"h");
     assert_eq!(payload::open_any(&dumped).expect("intact").0, 11);
@@ -218,9 +229,11 @@ fn released_entries_are_restored_in_their_order() {
     }
     assert_eq!(shell.run("XNACK s g FATAL IDS 1 3-1"), "1");
     assert_eq!(shell.run("XNACK s g FAIL IDS 1 1-1"), "1");
+
     let dumped = dump(&mut shell, b"s");
     assert_eq!(shell.call(&[b"RESTORE", b"copy", b"0", &dumped]), "OK");
     assert_eq!(dump(&mut shell, b"copy"), dumped);
+
     let refused = Shell::at_version(1).call(&[b"RESTORE", b"s", b"0", &dumped]);
     assert!(refused.contains("newer cluster version"), "{refused}");
 }

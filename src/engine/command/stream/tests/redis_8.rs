@@ -4,13 +4,13 @@
 use crate::command::testing::Shell;
 
 /// A stream `s` with the entries 1 to `len`, of which group `g` has the first `read` pending.
-fn fill(s: &mut Shell, len: u32, read: u32) {
-    s.run("del s");
+fn fill(shell: &mut Shell, len: u32, read: u32) {
+    shell.run("del s");
     for id in 1..=len {
-        s.run(&format!("xadd s {id} a b"));
+        shell.run(&format!("xadd s {id} a b"));
     }
-    s.run("xgroup create s g 0");
-    s.run(&format!("xreadgroup group g c count {read} streams s >"));
+    shell.run("xgroup create s g 0");
+    shell.run(&format!("xreadgroup group g c count {read} streams s >"));
 }
 
 /// The reply of XREADGROUP CLAIM for these IDs, idle times and delivery counts.
@@ -23,50 +23,55 @@ fn deliveries(entries: &[(u32, u64, u64)]) -> String {
 
 #[test]
 fn replies_and_events_are_those_of_redis() {
-    let compared = Shell::compare(include_str!("replies_additions.txt"));
+    let compared = Shell::compare(include_str!("../replies_additions.txt"));
     assert!(compared > 100, "{compared}");
 }
 
 #[test]
 fn claim_takes_released_then_idle_then_new_entries() {
     const FATAL: u64 = i64::MAX as u64;
-    let mut s = Shell::new();
-    fill(&mut s, 8, 6);
-    s.run("xnack s g fail ids 2 4 2");
-    s.run("xnack s g silent ids 1 3");
-    s.run("xnack s g fatal ids 1 1");
-    s.run("xnack s g fail ids 1 4");
-    s.run("xdel s 6");
-    s.now += 50;
-    let now = s.now;
+    let mut shell = Shell::new();
+    fill(&mut shell, 8, 6);
+    shell.run("xnack s g fail ids 2 4 2");
+    shell.run("xnack s g silent ids 1 3");
+    shell.run("xnack s g fatal ids 1 1");
+    shell.run("xnack s g fail ids 1 4");
+    shell.run("xdel s 6");
+
+    shell.now += 50;
+    let now = shell.now;
     assert_eq!(
-        s.run("xreadgroup group g d count 1 claim 51 streams s >"),
+        shell.run("xreadgroup group g d count 1 claim 51 streams s >"),
         deliveries(&[(2, now, 1)])
     );
+
     let released = [(3, now, 0), (1, now, FATAL), (4, now, 1)];
     assert_eq!(
-        s.run("xreadgroup group g d count 5 claim 50 streams s >"),
+        shell.run("xreadgroup group g d count 5 claim 50 streams s >"),
         deliveries(&[&released[..], &[(5, 50, 1), (7, 0, 0)]].concat())
     );
-    // Within one millisecond the order is that of the deliveries. NOACK applies to new entries only.
-    s.now += 1;
+
+    // Within one millisecond the order is that of the deliveries. NOACK applies to new entries
+    // only.
+    shell.now += 1;
     let again = [(2, 1, 2), (3, 1, 1), (1, 1, FATAL), (4, 1, 2), (5, 1, 2)];
     assert_eq!(
-        s.run("xreadgroup group g e noack claim 1 streams s >"),
+        shell.run("xreadgroup group g e noack claim 1 streams s >"),
         deliveries(&[&again[..], &[(7, 1, 1), (8, 0, 0)]].concat())
     );
     assert_eq!(
-        s.run("xpending s g"),
+        shell.run("xpending s g"),
         r#"[7, "1-0", "7-0", [["c", "1"], ["e", "6"]]]"#
     );
+
     let line = "xreadgroup group g e block 5 claim 1 streams s >";
-    assert_eq!(s.run(line), "waits 5 ms");
+    assert_eq!(shell.run(line), "waits 5 ms");
 }
 
 #[test]
 fn the_limit_of_a_trim_with_a_policy_applies_chunk_by_chunk() {
-    let mut s = Shell::new();
-    s.ks.limits.stream_node_max_entries = 10;
+    let mut shell = Shell::new();
+    shell.ks.limits.stream_node_max_entries = 10;
     for (trim, delref, acked) in [
         ("maxlen ~ 22", 13, 13),
         ("maxlen ~ 33", 2, 2),
@@ -76,22 +81,22 @@ fn the_limit_of_a_trim_with_a_policy_applies_chunk_by_chunk() {
         ("maxlen ~ 0 limit 25", 20, 25),
         ("minid ~ 14", 13, 8),
         ("minid ~ 4", 3, 0),
-        // Redis stops after the first chunk here, with 5.
+        // With ACKED, Redis stops after the first chunk and deletes only 5.
         ("maxlen 28", 7, 7),
     ] {
         for (policy, deleted) in [("delref", delref), ("acked", acked)] {
-            fill(&mut s, 35, 5);
-            s.run("xgroup setid s g $");
+            fill(&mut shell, 35, 5);
+            shell.run("xgroup setid s g $");
             let line = format!("xtrim s {policy} {trim}");
-            assert_eq!(s.run(&line), deleted.to_string(), "{line}");
+            assert_eq!(shell.run(&line), deleted.to_string(), "{line}");
         }
     }
 }
 
 #[test]
 fn only_a_deleted_entry_is_a_change_for_watch() {
-    let mut s = Shell::new();
-    fill(&mut s, 4, 3);
+    let mut shell = Shell::new();
+    fill(&mut shell, 4, 3);
     for (line, changes) in [
         ("xnack s g fail ids 1 1", false),
         ("xreadgroup group g d count 1 claim 0 streams s >", false),
@@ -101,21 +106,26 @@ fn only_a_deleted_entry_is_a_change_for_watch() {
         ("xackdel s g ids 1 2", false),
         ("xackdel s g ids 1 3", true),
     ] {
-        assert_eq!(s.watched(b"s", |s| s.run(line)), changes, "{line}");
+        assert_eq!(
+            shell.watched(b"s", |shell| shell.run(line)),
+            changes,
+            "{line}"
+        );
     }
 }
 
 #[test]
 fn only_xnack_needs_cluster_version_2() {
-    let mut s = Shell::at_version(1);
-    fill(&mut s, 3, 3);
-    let refusal = s.run("xnack s g fail ids 1 1");
+    let mut shell = Shell::at_version(1);
+    fill(&mut shell, 3, 3);
+    let refusal = shell.run("xnack s g fail ids 1 1");
     assert!(refusal.contains("newer cluster version"), "{refusal}");
-    assert_eq!(s.mutations, 0);
+    assert_eq!(shell.mutations, 0);
+
     assert_eq!(
-        s.run("xreadgroup group g d count 1 claim 0 streams s >"),
+        shell.run("xreadgroup group g d count 1 claim 0 streams s >"),
         deliveries(&[(1, 0, 1)])
     );
-    assert_eq!(s.run("xackdel s g delref ids 1 1"), "[1]");
-    assert_eq!(s.run("xtrim s delref maxlen 0"), "2");
+    assert_eq!(shell.run("xackdel s g delref ids 1 1"), "[1]");
+    assert_eq!(shell.run("xtrim s delref maxlen 0"), "2");
 }

@@ -1,0 +1,127 @@
+//! Starts and ends epochs, the periods in which one leader executes commands.
+//!
+//! An epoch is recorded in the log. An era is its local counterpart: a counter that increases
+//! whenever this node's batch numbers restart.
+//!
+//! Invariant: after `end_epoch`, the data in memory equals the committed state.
+
+use bytes::Bytes;
+
+use pontoon_keyspace::mutation::entry::encode_open;
+
+use super::{EngineState, Role};
+use crate::clock::{ClockAnchor, ServiceClock};
+use crate::command::PendingBatch;
+use crate::limits::ERAS_REMEMBERED;
+
+impl EngineState {
+    /// Ends the current epoch and returns the entry that opens a new one. Raft must have elected
+    /// this node for `term`.
+    pub fn open_epoch(&mut self, term: u64) -> Bytes {
+        self.end_epoch();
+
+        let (paused_in, until, all) = self.saved_pause;
+        if paused_in == term && until > self.settings.paused_until {
+            self.settings.paused_until = until;
+            self.settings.pause_all = all;
+        }
+
+        self.epochs_opened += 1;
+        // The epoch is unique because a term has one leader, which numbers its attempts.
+        let epoch = (term << 16) | (self.epochs_opened & 0xffff);
+        self.role = Role::Opening { epoch };
+
+        let wall_us = self.time.wall_us();
+        let boot_us = self.time.boottime_us();
+        let last_ms = self.sequence.time_ms;
+        let time_ms = self
+            .clock_anchor
+            .lock()
+            .resume_ms(last_ms, wall_us, boot_us);
+        self.clock = ServiceClock::start(time_ms, boot_us);
+
+        if pontoon_common::fault_injection::is("early-execution") {
+            self.start_leading(epoch);
+        }
+        let seed: [u64; 2] = rand::random();
+        encode_open(epoch, time_ms, seed).into()
+    }
+
+    /// Stops executing commands, rolls back all uncommitted batches, and wakes the tasks that wait
+    /// for them.
+    pub fn end_epoch(&mut self) {
+        let (Role::Leading { epoch } | Role::Opening { epoch }) = self.role else {
+            return;
+        };
+
+        let skip_undo = pontoon_common::fault_injection::is("skip-undo");
+        if matches!(self.role, Role::Leading { .. }) && !skip_undo {
+            if let Some(undo) = self.pending.effects.undo.take() {
+                self.ks.undo(undo);
+            }
+            while let Some(mut batch) = self.in_flight.pop_back() {
+                self.undone += 1;
+                if let Some(undo) = batch.effects.undo.take() {
+                    self.ks.undo(undo);
+                }
+                self.pending_next_gen = batch.next_gen_before;
+            }
+            self.ks.set_next_gen(self.pending_next_gen);
+        }
+        self.in_flight.clear();
+
+        // Save CLIENT PAUSE, which resumes if this node opens another epoch in the same term.
+        let until = std::mem::take(&mut self.settings.paused_until);
+        let all = std::mem::take(&mut self.settings.pause_all);
+        self.saved_pause = (epoch >> 16, until, all);
+
+        self.role = Role::Standby;
+        self.next_era();
+    }
+
+    /// Starts a new era. The old era's last committed batch is kept to resolve its pending replies.
+    pub(super) fn next_era(&mut self) {
+        self.past_eras.push_back((self.era, self.committed));
+        if self.past_eras.len() > ERAS_REMEMBERED {
+            self.past_eras.pop_front();
+        }
+
+        self.era += 1;
+        let committed = std::mem::take(&mut self.committed);
+        self.gate.clear();
+        self.pending = PendingBatch::new(1);
+        self.pending_next_gen = self.ks.next_gen();
+        self.force_proposal = false;
+        self.group_commit.cancel_hold();
+        self.async_writes.end_era();
+        self.ready_events.clear();
+        self.published = 0;
+        self.evicted_to = 0;
+        self.upgrade_allowance = u64::MAX;
+
+        self.reset_tracking_and_stream();
+        self.release_blocked_for_retry(committed);
+        for (_, wakers) in std::mem::take(&mut self.waiters) {
+            self.wake.extend(wakers);
+        }
+    }
+
+    /// Starts executing commands, once the entry that opens this node's epoch has been applied.
+    pub(crate) fn start_leading(&mut self, epoch: u64) {
+        self.role = Role::Leading { epoch };
+        self.next_era();
+
+        // Continue the clock that `open_epoch` started, unless a later timestamp has committed
+        // since.
+        let wall_us = self.time.wall_us();
+        let boot_us = self.time.boottime_us();
+        let time_ms = self.clock.now_ms(wall_us, boot_us);
+        let time_ms = time_ms.max(self.sequence.time_ms);
+        self.clock = ServiceClock::start(time_ms, boot_us);
+        *self.clock_anchor.lock() = ClockAnchor::told(time_ms, boot_us);
+
+        self.now_ms = self.sequence.time_ms;
+        let now_ms = self.tick();
+        self.expired_before = self.ks.expired(now_ms);
+    }
+}

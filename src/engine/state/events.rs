@@ -1,0 +1,108 @@
+//! Schedules the delivery of events: messages, notifications and cache invalidations.
+//!
+//! Invariant: a leader delivers an event only after the writes before it have committed, and after
+//! the lease or a later commit has confirmed its leadership.
+
+use super::{EngineState, Role};
+use crate::command::batch::Event;
+
+impl EngineState {
+    /// Queues an event for delivery once everything executed so far has committed.
+    pub fn publish(&mut self, event: Event) {
+        if let Event::Publish {
+            channel, payload, ..
+        } = &event
+        {
+            self.published += size_of::<Event>() + channel.len() + payload.len();
+        }
+        self.pending.events.push(event);
+    }
+
+    /// Schedules the pending events, and returns the batch that their command's reply must wait for
+    /// (0 for none).
+    ///
+    /// Events without mutations need no log entry. They follow the last batch in flight, or are
+    /// delivered under the lease when the lock is released.
+    pub fn settle_events(&mut self) -> u64 {
+        self.flush_invalidations(self.pending.mutations.is_empty());
+        if self.pending.events.is_empty() {
+            return 0;
+        }
+        if !self.pending.mutations.is_empty() {
+            return self.pending.batch;
+        }
+
+        let events = std::mem::take(&mut self.pending.events);
+        match self.in_flight.back_mut() {
+            Some(last) => {
+                last.later_events.extend(events);
+                last.batch
+            }
+            None => {
+                self.ready_events.extend(events);
+                0
+            }
+        }
+    }
+
+    /// Turns pending cache invalidations into events. A leader adds them to the pending batch. A
+    /// standby has only committed data, so it delivers them at once.
+    pub(crate) fn flush_invalidations(&mut self, include_broadcasts: bool) {
+        if self.tracking.is_quiet() {
+            return;
+        }
+
+        let is_leading = matches!(self.role, Role::Leading { .. });
+        let events: Vec<Event> = self
+            .tracking
+            .drain(include_broadcasts || !is_leading)
+            .into_iter()
+            .map(Event::Invalidate)
+            .collect();
+
+        if is_leading {
+            self.pending.events.extend(events);
+        } else if let Some(sink) = &self.sink {
+            sink(events);
+        }
+    }
+
+    /// Invalidates all client caches and ends the replication stream, because neither can be kept
+    /// consistent across eras.
+    pub(super) fn reset_tracking_and_stream(&mut self) {
+        self.tracking.touch_all();
+        let events = self.tracking.drain(true);
+        if let Some(sink) = &self.sink {
+            let events = events.into_iter().map(Event::Invalidate);
+            sink(events.chain([Event::StreamEnds]).collect());
+        }
+        self.record.clear();
+    }
+
+    /// Queues events whose preceding writes have committed, for `release_ready`.
+    pub(crate) fn queue_ready_events(&mut self, events: Vec<Event>) {
+        self.ready_events.extend(events);
+    }
+
+    /// Delivers the ready events if the lease is valid. Otherwise they wait for the next commit,
+    /// which confirms leadership.
+    pub(crate) fn release_ready(&mut self, lease: impl Fn() -> bool) {
+        if self.ready_events.is_empty() {
+            return;
+        }
+
+        let events = std::mem::take(&mut self.ready_events);
+        if lease() {
+            self.published = 0;
+            if let Some(sink) = &self.sink {
+                sink(events);
+            }
+        } else if let Some(next) = self.in_flight.front_mut() {
+            // That batch was proposed after these events, so they go before its own.
+            next.events.splice(0..0, events);
+        } else {
+            self.pending.events.splice(0..0, events);
+            self.force_proposal = true;
+        }
+    }
+}
