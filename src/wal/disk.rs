@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// The operations whose failure or loss the log must survive, or stop at.
+/// The disk operations that can fail or be lost. The log either survives such a fault or stops.
 pub trait Disk: Send + Sync + 'static {
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes what was written to `file` durable (fdatasync).
     fn sync(&self, file: &File, path: &Path) -> io::Result<()>;
-    /// Takes `len` bytes of disk for `file` (fallocate).
+    /// Reserves `len` bytes of disk space for `file` (fallocate).
     fn allocate(&self, file: &File, path: &Path, len: u64) -> io::Result<()>;
     /// Free bytes of the file system that holds `dir`, for users other than root.
     fn free(&self, dir: &Path) -> io::Result<u64>;
@@ -42,7 +42,7 @@ static SYNC_DELAY: LazyLock<Option<Duration>> = LazyLock::new(|| {
     Some(Duration::from_micros(delay_us.into()))
 });
 
-/// The operating system's.
+/// The real disk, accessed through system calls.
 pub struct Os;
 
 impl Disk for Os {
@@ -60,7 +60,7 @@ impl Disk for Os {
     fn allocate(&self, file: &File, _: &Path, len: u64) -> io::Result<()> {
         use rustix::io::Errno;
         match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, len) {
-            // Only reserves; a file system without it lets the writes allocate.
+            // On a file system without fallocate, the writes allocate the space instead.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
             other => Ok(other?),
         }
@@ -78,28 +78,28 @@ pub fn capacity(dir: &Path) -> io::Result<u64> {
     Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
 }
 
-/// A part of a disk: no more of it than a plan has, whoever else is on it.
+/// A disk whose free space is also limited by a quota on one directory.
 pub struct Quota {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    most: u64,
+    limit: u64,
     /// The bytes in use at the last walk of `dir`, plus those logged since.
     used: AtomicU64,
 }
 
 impl Quota {
-    /// Of `disk` as much as makes the files below `dir` take `most` bytes.
-    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, most: u64) -> Quota {
+    /// Allows the files below `dir` to use at most `limit` bytes of `disk`.
+    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, limit: u64) -> Quota {
         Quota {
             disk,
             dir,
-            most,
+            limit,
             used: AtomicU64::new(0),
         }
     }
 
     fn free_estimate(&self, dir: &Path) -> io::Result<u64> {
-        let left = self.most.saturating_sub(self.used.load(Ordering::Relaxed));
+        let left = self.limit.saturating_sub(self.used.load(Ordering::Relaxed));
         Ok(self.disk.free(dir)?.min(left))
     }
 }
@@ -122,37 +122,39 @@ impl Disk for Quota {
     }
 
     fn free(&self, dir: &Path) -> io::Result<u64> {
-        self.used.store(used(&self.dir)?, Ordering::Relaxed);
+        self.used.store(disk_usage(&self.dir)?, Ordering::Relaxed);
         self.free_estimate(dir)
     }
 }
 
-/// Bytes of disk that the files below `dir` take; one with several names, as snapshots have them, counts once.
-fn used(dir: &Path) -> io::Result<u64> {
-    let mut waiting = vec![dir.to_path_buf()];
-    let mut linked = HashSet::new();
-    let mut sum = 0;
-    // Files come and go meanwhile.
-    let gone = |e: &io::Error| e.kind() == io::ErrorKind::NotFound;
-    while let Some(folder) = waiting.pop() {
-        let entries = match std::fs::read_dir(&folder) {
-            Err(e) if gone(&e) => continue,
+/// The disk space used by the files below `dir`, in bytes. A file with several hard links, as in a
+/// snapshot, counts once.
+fn disk_usage(dir: &Path) -> io::Result<u64> {
+    let mut pending_dirs = vec![dir.to_path_buf()];
+    let mut seen_inodes = HashSet::new();
+    let mut total = 0;
+    // Files may be deleted during the walk.
+    let is_missing = |e: &io::Error| e.kind() == io::ErrorKind::NotFound;
+
+    while let Some(current) = pending_dirs.pop() {
+        let entries = match std::fs::read_dir(&current) {
+            Err(e) if is_missing(&e) => continue,
             entries => entries?,
         };
         for entry in entries {
             let entry = entry?;
-            let about = match entry.metadata() {
-                Err(e) if gone(&e) => continue,
-                about => about?,
+            let metadata = match entry.metadata() {
+                Err(e) if is_missing(&e) => continue,
+                metadata => metadata?,
             };
-            if about.is_dir() {
-                waiting.push(entry.path());
-            } else if about.nlink() < 2 || linked.insert(about.ino()) {
-                sum += about.blocks() * 512;
+            if metadata.is_dir() {
+                pending_dirs.push(entry.path());
+            } else if metadata.nlink() < 2 || seen_inodes.insert(metadata.ino()) {
+                total += metadata.blocks() * 512;
             }
         }
     }
-    Ok(sum)
+    Ok(total)
 }
 
 #[cfg(test)]
@@ -176,19 +178,21 @@ mod tests {
     }
 
     #[test]
-    fn a_share_has_what_its_files_leave_of_it() {
+    fn free_space_is_the_quota_minus_its_files() {
         let dir = tempfile::tempdir().unwrap();
-        let share = |most| Quota::new(Arc::new(Os), dir.path().to_path_buf(), most);
-        assert_eq!(share(1 << 20).free(dir.path()).unwrap(), 1 << 20);
-        let own = dir.path().join("log");
-        std::fs::create_dir(&own).unwrap();
-        std::fs::write(own.join("a"), vec![1; 256 << 10]).unwrap();
-        std::fs::hard_link(own.join("a"), dir.path().join("b")).unwrap();
-        let free = share(1 << 20).free(&own).unwrap();
+        let quota = |limit| Quota::new(Arc::new(Os), dir.path().to_path_buf(), limit);
+        assert_eq!(quota(1 << 20).free(dir.path()).unwrap(), 1 << 20);
+
+        let log_dir = dir.path().join("log");
+        std::fs::create_dir(&log_dir).unwrap();
+        std::fs::write(log_dir.join("a"), vec![1; 256 << 10]).unwrap();
+        std::fs::hard_link(log_dir.join("a"), dir.path().join("b")).unwrap();
+        let free = quota(1 << 20).free(&log_dir).unwrap();
         assert!((700 << 10..=768 << 10).contains(&free), "{free}");
-        assert_eq!(share(100).free(&own).unwrap(), 0);
-        // And never more than there is.
-        let all = Os.free(&own).unwrap();
-        assert!(share(u64::MAX).free(&own).unwrap() <= all + (1 << 30));
+        assert_eq!(quota(100).free(&log_dir).unwrap(), 0);
+
+        // A quota never reports more free space than the disk has.
+        let disk_free = Os.free(&log_dir).unwrap();
+        assert!(quota(u64::MAX).free(&log_dir).unwrap() <= disk_free + (1 << 30));
     }
 }

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the log cannot do what was asked.
+/// An error of the log.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// What was once on disk is not what was written. The node must not start on it: it could have
+    /// Data that was once durable is corrupt. The node must not start, because it could have
     /// forgotten a vote or an acknowledged write.
     #[error(
         "{} is corrupt at byte {offset}: {what}. Replace this node with one that has a new id; \
@@ -16,56 +16,56 @@ pub enum Error {
     Damage {
         /// The segment.
         file: PathBuf,
-        /// Where in it, bytes.
+        /// The byte offset in the segment.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         what: String,
     },
-    /// Written by another version.
+    /// A segment has a format version that this binary cannot read.
     #[error("{} has format {found}; this version reads format {known}", file.display())]
     Version {
         /// The segment.
         file: PathBuf,
-        /// Its format.
+        /// The segment's format version.
         found: u32,
-        /// The format that can be read.
+        /// The format version that this binary reads.
         known: u32,
     },
     /// Another process has the log open.
     #[error("the log in {} is open in another process; stop that process first", .0.display())]
     Locked(PathBuf),
-    /// The options contradict themselves.
+    /// The options are invalid.
     #[error("invalid log options: {0}")]
     Options(String),
-    /// The operating system refused.
+    /// A system call failed.
     #[error("cannot {verb} {}: {source}", file.display())]
     Io {
-        /// What was tried.
+        /// The operation, such as "read".
         verb: &'static str,
-        /// On what.
+        /// The file or directory that the operation was applied to.
         file: PathBuf,
-        /// The answer.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// An entry or vote that cannot be stored.
+    /// An entry or vote is too large to store.
     #[error("{what} of {len} bytes exceeds the log's limit of {max} bytes")]
     TooLarge {
-        /// Entry or vote.
+        /// Either "an entry" or "a vote".
         what: &'static str,
-        /// Its length, bytes.
+        /// The length of the entry or vote, in bytes.
         len: usize,
-        /// The longest possible, bytes.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// An append that leaves a hole or overlaps.
+    /// An append would leave a gap or overlap existing entries.
     #[error("cannot append entry {index}: the next index must be {want}")]
     NotNext {
-        /// The index given.
+        /// The index of the rejected entry.
         index: u64,
-        /// The index that would have followed.
+        /// The expected index.
         want: u64,
     },
-    /// A write or sync failed earlier, and nothing is known of what the disk holds since.
+    /// The log is closed, or an earlier write or sync failed and left the disk in an unknown state.
     #[error("the log stopped when a write failed: {0}")]
     Stopped(String),
 }

@@ -36,7 +36,7 @@ impl Extent {
 #[derive(Default)]
 pub(super) struct Extents {
     extents: VecDeque<Extent>,
-    /// The bodies of all entries that were ever added, in bytes.
+    /// The total size of the bodies of all entries that were ever added, in bytes.
     body_bytes: u64,
 }
 

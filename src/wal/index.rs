@@ -11,35 +11,35 @@ use super::{Entry, Id};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Where an entry's record lies.
+/// The location of an entry's record on disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Slot {
     pub segment: u32,
     pub offset: u32,
-    /// The body's length, bytes.
+    /// The length of the body, in bytes.
     pub len: u32,
 }
 
-struct Recent {
-    /// Tells this entry from another that took its index after a truncation.
+struct CachedEntry {
+    /// Distinguishes this entry from one that reuses its index after a truncation.
     ticket: u64,
     entry: Entry,
     /// `None` until the entry is on disk.
     slot: Option<Slot>,
 }
 
-impl Recent {
-    /// Memory that it takes, about.
+impl CachedEntry {
+    /// The approximate memory used by the entry, in bytes.
     fn cost(&self) -> usize {
         self.entry.body.len() + ENTRY_COST
     }
 }
 
-/// Memory that an entry takes besides its body, about, bytes.
+/// The approximate memory used by an entry besides its body, in bytes.
 pub(super) const ENTRY_COST: usize = 80;
 
 /// A run of entries of one term.
-struct Run {
+struct TermRun {
     first: u64,
     term: u64,
 }
@@ -50,17 +50,18 @@ pub(super) struct Selection {
     pub in_memory: Vec<Entry>,
 }
 
-/// The entries, the state, and what follows from them.
+/// The index of all entries, and the log's other state.
 #[derive(Default)]
 pub(super) struct LogIndex {
     first: u64,
     len: u64,
     extents: Extents,
-    recent: VecDeque<Recent>,
+    recent: VecDeque<CachedEntry>,
     recent_cost: usize,
-    runs: VecDeque<Run>,
+    runs: VecDeque<TermRun>,
     next_ticket: u64,
-    /// The vote as last synced, hints as last given. `state.last` is unused: see [`LogIndex::last`].
+    /// Holds the last synced vote, and the last submitted commit and purge positions. `state.last`
+    /// is unused: see [`LogIndex::last`].
     pub state: State,
 }
 
@@ -70,7 +71,7 @@ impl LogIndex {
         (self.len > 0).then_some(self.first)
     }
 
-    /// One past the last entry; where there is none, one past what was purged.
+    /// The index after the last entry, or after the last purged entry if the log is empty.
     fn end(&self) -> u64 {
         match self.len {
             0 => self.state.purged.map_or(0, |p| p.index + 1),
@@ -78,7 +79,7 @@ impl LogIndex {
         }
     }
 
-    /// The last entry, or what was purged.
+    /// The id of the last entry, or of the last purged entry if the log is empty.
     pub fn last(&self) -> Option<Id> {
         match self.runs.back() {
             None => self.state.purged,
@@ -89,7 +90,7 @@ impl LogIndex {
         }
     }
 
-    /// The only index that may be appended, or none where any may: the log was never written.
+    /// The index that the next entry must have. A new log accepts any index, and returns `None`.
     pub fn next(&self) -> Option<u64> {
         if self.len == 0 && self.state.purged.is_none() {
             None
@@ -109,25 +110,25 @@ impl LogIndex {
         }
         self.len += 1;
         if self.runs.back().is_none_or(|r| r.term != id.term) {
-            self.runs.push_back(Run {
+            self.runs.push_back(TermRun {
                 first: id.index,
                 term: id.term,
             });
         }
     }
 
-    /// Adds an entry that is on disk. Only while nothing is in memory alone: when opening.
+    /// Adds an entry that is already on disk. Only recovery calls this, while `recent` is empty.
     pub fn push_stored(&mut self, id: Id, slot: Slot) {
         debug_assert!(self.recent.is_empty());
         self.push_id(id);
         self.extents.push(id.index, slot);
     }
 
-    /// Adds an entry that is on its way to disk, and returns its ticket.
+    /// Adds an entry that is not written yet, and returns its ticket.
     pub fn push(&mut self, entry: &Entry) -> u64 {
         self.push_id(entry.id);
         self.next_ticket += 1;
-        let recent = Recent {
+        let recent = CachedEntry {
             ticket: self.next_ticket,
             entry: entry.clone(),
             slot: None,
@@ -137,8 +138,9 @@ impl LogIndex {
         self.next_ticket
     }
 
-    /// Notes where the entry with this ticket lies on disk, unless it was truncated or purged since.
-    pub fn placed(&mut self, index: u64, ticket: u64, slot: Slot) {
+    /// Records where the entry with this ticket was written, unless it has been truncated or
+    /// purged.
+    pub fn set_slot(&mut self, index: u64, ticket: u64, slot: Slot) {
         if let Some(position) = index.checked_sub(self.recent_first())
             && let Some(recent) = self.recent.get_mut(position as usize)
             && recent.ticket == ticket
@@ -147,7 +149,7 @@ impl LogIndex {
         }
     }
 
-    /// Forgets the oldest bodies that are on disk while they cost more than `max`.
+    /// Evicts the oldest cached bodies until they use at most `max` bytes. Unwritten entries stay.
     pub fn evict(&mut self, max: usize) {
         while self.recent_cost > max
             && let Some(slot) = self.recent[0].slot
@@ -233,7 +235,7 @@ impl LogIndex {
         }
     }
 
-    /// About how many bytes the entries after `index` have.
+    /// The approximate size of the entries after `index`, in bytes.
     pub fn bytes_after(&self, index: u64) -> u64 {
         let start = index.saturating_add(1).max(self.first);
         let Some(position) = start.checked_sub(self.recent_first()) else {
@@ -248,6 +250,7 @@ impl LogIndex {
         let end = (self.first + self.len).min(range.end);
         let start = range.start.max(self.first);
         let mut out = Vec::new();
+
         for (i, run) in self.runs.iter().enumerate() {
             let run_end = self.runs.get(i + 1).map_or(end, |next| next.first.min(end));
             if run_end > start.max(run.first) {
@@ -260,7 +263,7 @@ impl LogIndex {
         out
     }
 
-    /// Memory that the bodies take, about, bytes.
+    /// The approximate memory used by the cached entries, in bytes.
     pub fn recent_cost(&self) -> usize {
         self.recent_cost
     }
@@ -278,11 +281,11 @@ mod tests {
         }
     }
 
-    fn filled(terms: &[u64]) -> LogIndex {
-        let mut m = LogIndex::default();
+    fn index_with_terms(terms: &[u64]) -> LogIndex {
+        let mut index = LogIndex::default();
         for (i, t) in terms.iter().enumerate() {
-            let ticket = m.push(&entry(*t, i as u64));
-            m.placed(
+            let ticket = index.push(&entry(*t, i as u64));
+            index.set_slot(
                 i as u64,
                 ticket,
                 Slot {
@@ -292,68 +295,74 @@ mod tests {
                 },
             );
         }
-        m
+        index
     }
 
-    fn ids(m: &LogIndex, range: Range<u64>) -> Vec<(u64, u64)> {
-        let entries = m.select(range, usize::MAX).in_memory;
+    fn ids(index: &LogIndex, range: Range<u64>) -> Vec<(u64, u64)> {
+        let entries = index.select(range, usize::MAX).in_memory;
         entries.iter().map(|e| (e.id.term, e.id.index)).collect()
     }
 
     #[test]
     fn terms_follow_truncation_and_purge() {
-        let mut m = filled(&[0, 1, 1, 2, 2, 3]);
-        let last = |m: &LogIndex, r| {
-            m.last_of_terms(r)
+        let mut index = index_with_terms(&[0, 1, 1, 2, 2, 3]);
+        let last = |index: &LogIndex, r| {
+            index
+                .last_of_terms(r)
                 .iter()
                 .map(|i| (i.term, i.index))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(last(&m, 0..6), [(0, 0), (1, 2), (2, 4), (3, 5)]);
-        assert_eq!(last(&m, 2..5), [(1, 2), (2, 4)]);
-        m.truncate(4);
-        assert_eq!(m.last(), Some(Id { term: 2, index: 3 }));
-        m.purge(Id { term: 1, index: 1 });
-        assert_eq!(ids(&m, 0..9), [(1, 2), (2, 3)]);
-        assert_eq!(last(&m, 0..9), [(1, 2), (2, 3)]);
-        m.truncate(0);
-        assert_eq!(m.last(), Some(Id { term: 1, index: 1 }));
-        assert_eq!(m.next(), Some(2));
-        m.purge(Id { term: 5, index: 9 });
+        assert_eq!(last(&index, 0..6), [(0, 0), (1, 2), (2, 4), (3, 5)]);
+        assert_eq!(last(&index, 2..5), [(1, 2), (2, 4)]);
+
+        index.truncate(4);
+        assert_eq!(index.last(), Some(Id { term: 2, index: 3 }));
+
+        index.purge(Id { term: 1, index: 1 });
+        assert_eq!(ids(&index, 0..9), [(1, 2), (2, 3)]);
+        assert_eq!(last(&index, 0..9), [(1, 2), (2, 3)]);
+
+        index.truncate(0);
+        assert_eq!(index.last(), Some(Id { term: 1, index: 1 }));
+        assert_eq!(index.next(), Some(2));
+
+        index.purge(Id { term: 5, index: 9 });
         assert_eq!(
-            (m.last(), m.next()),
+            (index.last(), index.next()),
             (Some(Id { term: 5, index: 9 }), Some(10))
         );
     }
 
     #[test]
-    fn the_memory_of_what_was_purged_is_given_back() {
-        let mut m = filled(&[1; 1000]);
-        m.purge(Id {
+    fn purging_releases_memory() {
+        let mut index = index_with_terms(&[1; 1000]);
+        index.purge(Id {
             term: 1,
             index: 989,
         });
-        assert_eq!(ids(&m, 0..2000).len(), 10);
-        m.evict(usize::MAX);
-        assert!(m.recent.capacity() < 100, "{}", m.recent.capacity());
+        assert_eq!(ids(&index, 0..2000).len(), 10);
+        index.evict(usize::MAX);
+        assert!(index.recent.capacity() < 100, "{}", index.recent.capacity());
     }
 
     #[test]
-    fn only_what_is_on_disk_is_evicted() {
-        let mut m = filled(&[1, 1, 1]);
-        m.push(&entry(1, 3));
-        m.evict(0);
-        assert_eq!(m.select(0..9, usize::MAX).on_disk[0].1, 0..3);
-        assert_eq!(m.recent_cost(), 20 + ENTRY_COST);
+    fn only_written_entries_are_evicted() {
+        let mut index = index_with_terms(&[1, 1, 1]);
+        index.push(&entry(1, 3));
+        index.evict(0);
+        assert_eq!(index.select(0..9, usize::MAX).on_disk[0].1, 0..3);
+        assert_eq!(index.recent_cost(), 20 + ENTRY_COST);
     }
 
     #[test]
-    fn a_place_does_not_outlive_its_entry() {
-        let mut m = filled(&[1]);
-        let old = m.push(&entry(1, 1));
-        m.truncate(1);
-        m.push(&entry(2, 1));
-        m.placed(
+    fn the_slot_of_a_truncated_entry_is_ignored() {
+        let mut index = index_with_terms(&[1]);
+        let old = index.push(&entry(1, 1));
+        index.truncate(1);
+        index.push(&entry(2, 1));
+
+        index.set_slot(
             1,
             old,
             Slot {
@@ -362,16 +371,17 @@ mod tests {
                 len: 20,
             },
         );
-        m.evict(0);
-        assert_eq!(m.select(1..2, 1).in_memory, [entry(2, 1)]);
+
+        index.evict(0);
+        assert_eq!(index.select(1..2, 1).in_memory, [entry(2, 1)]);
     }
 
     #[test]
-    fn a_selection_has_one_entry_and_then_a_bound() {
-        let m = filled(&[1; 10]);
-        assert_eq!(m.select(0..10, 0).in_memory.len(), 1);
-        assert_eq!(m.select(0..10, 59).in_memory.len(), 2);
-        assert_eq!(m.select(4..10, 60).in_memory.len(), 3);
-        assert_eq!(m.select(10..12, 60).in_memory.len(), 0);
+    fn a_selection_respects_the_size_limit_after_the_first_entry() {
+        let index = index_with_terms(&[1; 10]);
+        assert_eq!(index.select(0..10, 0).in_memory.len(), 1);
+        assert_eq!(index.select(0..10, 59).in_memory.len(), 2);
+        assert_eq!(index.select(4..10, 60).in_memory.len(), 3);
+        assert_eq!(index.select(10..12, 60).in_memory.len(), 0);
     }
 }

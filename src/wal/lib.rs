@@ -4,8 +4,9 @@
 //!
 //! Invariants:
 //!
-//! - Entries, votes, truncations, purges and hints pass through one queue to one thread, in
-//!   submission order. When an operation is reported as done, it and all earlier ones are on disk.
+//! - Entries, votes, truncations, purges and the committed id pass through one queue to one thread,
+//!   in submission order. When an operation is reported as done, it and all earlier ones are on
+//!   disk.
 //! - A failed write or sync stops the log permanently. It is never retried, because the contents of
 //!   the disk are unknown after a failed fdatasync.
 //! - Everything that is read is verified. Data that was once durable and has changed is reported as
@@ -64,40 +65,43 @@ pub const KIND_NORMAL: u8 = 1;
 /// [`Entry::kind`] of a membership change.
 pub const KIND_MEMBERSHIP: u8 = 2;
 
-/// One entry.
+/// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its id.
+    /// The entry's term and index.
     pub id: Id,
-    /// A tag of the caller's.
+    /// The entry's type, such as [`KIND_NORMAL`]. The log does not interpret it.
     pub kind: u8,
-    /// Its bytes, shared with whoever gave or reads it.
+    /// The payload.
     pub body: Bytes,
 }
 
-/// Called once, on the writer's thread: on disk, or never will be. Must not block.
+/// A completion callback. The writer thread calls it once, when the operation is durable or has
+/// failed. It must not block.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Called once with the error that stopped the log; the node should end itself.
+/// Called once with the error that stopped the log. The node should then exit.
 pub type Fatal = Box<dyn Fn(&io::Error) + Send + Sync>;
 
-/// How a log is kept.
+/// The settings of a log.
 pub struct Options {
-    /// Length of a segment, bytes; a multiple of 4096, from 64 KiB to 1 GiB.
+    /// The size of a segment in bytes: a multiple of 4096, from 64 KiB to 1 GiB.
     pub segment_len: u32,
-    /// Bodies kept in memory, bytes.
+    /// The size of the cache of recent entries, in bytes.
     pub cache_len: usize,
-    /// Free space below which [`Log::space`] is [`Space::Low`], bytes.
+    /// The low-space threshold: with fewer free bytes, [`Log::space`] returns [`Space::Low`].
     pub space_low: u64,
-    /// Space set aside for rolling on a full disk, bytes; 0 for none.
+    /// The size in bytes of the ballast file, which is deleted to make room on a full disk; 0 =
+    /// none.
     pub ballast_len: u64,
     /// The disk, or a simulated one.
     pub disk: Arc<dyn Disk>,
-    /// Where the space is written down.
+    /// The log publishes the state of its disk space here.
     pub space: Arc<DiskSpace>,
-    /// Told when the log stops.
+    /// Called when a failed write stops the log.
     pub on_fatal: Option<Fatal>,
-    /// In a simulation: tasks of the caller's runtime do what else threads do.
+    /// The simulated disk latency. If set, the log runs as tasks of the caller's runtime instead of
+    /// threads.
     pub pace: Option<SimulatedLatency>,
 }
 
@@ -120,11 +124,11 @@ impl Default for Options {
 #[derive(Debug, Clone, Copy)]
 struct Segment {
     header: segment::Header,
-    /// The highest index that it holds an entry of, truncated ones included.
+    /// The highest index of any entry in the segment, including truncated entries.
     last_index: Option<u64>,
 }
 
-/// What waits for the writer.
+/// An operation that is queued for the writer.
 enum Op {
     Entries {
         entries: Vec<Entry>,
@@ -135,17 +139,17 @@ enum Op {
         vote: Bytes,
         done: Done,
     },
-    /// Entries from `from` on go; `last` remains the last.
+    /// Removes the entries from index `from` on. `last` is the log's last id afterwards.
     Truncate {
         from: u64,
         last: Option<Id>,
     },
-    /// Entries up to `id` go; `last` is then the last.
+    /// Removes the entries up to and including `id`. `last` is the log's last id afterwards.
     Purge {
         id: Id,
         last: Option<Id>,
     },
-    /// Everything before it is to be on disk.
+    /// Completes when all earlier operations are on disk.
     Flush {
         done: Done,
     },
@@ -153,24 +157,24 @@ enum Op {
 
 #[derive(Default)]
 struct Inner {
-    memory: index::LogIndex,
+    index: index::LogIndex,
     segments: VecDeque<Segment>,
     queue: Vec<Op>,
-    /// Memory that the queue and the batch being written take, bytes.
-    queue_len: usize,
-    /// The newest committed id, not yet written.
-    hint: Option<Option<Id>>,
-    /// Something in the queue is waited for.
+    /// The memory used by the queue and by the batch being written, in bytes.
+    queued_bytes: usize,
+    /// A new committed id, which will be written with the next batch.
+    pending_committed: Option<Option<Id>>,
+    /// Whether the queue holds an operation that must be written now, not with a later batch.
     urgent: bool,
     closing: bool,
-    /// Why nothing is written any more.
+    /// The error that stopped the log.
     stopped: Option<(io::ErrorKind, String)>,
 }
 
 impl Inner {
-    fn check(&self) -> Result<(), Error> {
+    fn check_running(&self) -> Result<(), Error> {
         match &self.stopped {
-            Some((_, why)) => Err(Error::Stopped(why.clone())),
+            Some((_, reason)) => Err(Error::Stopped(reason.clone())),
             None if self.closing => Err(Error::Stopped("the log is closed".into())),
             None => Ok(()),
         }
@@ -181,13 +185,13 @@ struct Shared {
     dir: PathBuf,
     options: Options,
     inner: Mutex<Inner>,
-    /// The writer waits here.
-    work: Condvar,
-    /// The same, where it is a task.
-    bell: tokio::sync::Notify,
-    /// Those that wait for a shorter queue.
+    /// Wakes the writer thread.
+    wake_thread: Condvar,
+    /// Wakes the writer when it runs as a task.
+    wake_task: tokio::sync::Notify,
+    /// Notified when the queue shrinks or the log stops.
     room: tokio::sync::Notify,
-    keeper: segment_manager::SegmentManager,
+    segment_manager: segment_manager::SegmentManager,
     monitor: space::Monitor,
     free_estimate: FreeEstimate,
     counters: stats::Counters,
@@ -195,38 +199,40 @@ struct Shared {
     _lock: File,
 }
 
-/// Ends the threads with the last handle.
+/// Stops the background threads when the last [`Log`] handle is dropped.
 struct Threads {
     shared: Arc<Shared>,
-    /// The writer's and the keeper's, until they are joined.
+    /// The writer and segment manager threads, until they are joined.
     handles: Mutex<Option<[JoinHandle<()>; 2]>>,
 }
 
 impl Threads {
-    fn end(&self) {
+    fn stop(&self) {
         self.shared.inner.lock().closing = true;
-        self.shared.work.notify_all();
-        self.shared.bell.notify_one();
-        let Some([writer, keeper]) = self.handles.lock().take() else {
+        self.shared.wake_thread.notify_all();
+        self.shared.wake_task.notify_one();
+
+        let Some([writer, manager]) = self.handles.lock().take() else {
             return;
         };
-        // The writer first: to write out the queue it may need another segment of the keeper's. A
-        // callback may drop the last handle on the writer's own thread, which cannot join itself.
+        // Join the writer first, because it may need another segment to drain the queue. A callback
+        // may drop the last handle on the writer thread, which cannot join itself.
         if writer.thread().id() != std::thread::current().id() {
             let _ = writer.join();
         }
-        self.shared.keeper.close();
-        let _ = keeper.join();
+        self.shared.segment_manager.close();
+        let _ = manager.join();
     }
 }
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }
 
-/// A handle to an open log. Clones share it; the last one to go writes out the queue and closes it.
+/// A handle to an open log. Clones share the log. Dropping the last one drains the queue and closes
+/// the log.
 #[derive(Clone)]
 pub struct Log {
     shared: Arc<Shared>,
@@ -234,7 +240,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens the log in `dir`, making both if they are not there. Reads all of it.
+    /// Opens the log in `dir`, and creates it if necessary. Reads and verifies every segment.
     pub fn open(dir: impl Into<PathBuf>, options: Options) -> Result<Log, Error> {
         let estimate = disk::exact_estimate(options.disk.clone());
         Log::start(dir.into(), options, estimate)
@@ -249,12 +255,13 @@ impl Log {
                 "the segment size is {len} bytes; it must be a multiple of 4096 from {min} to {max}"
             )));
         }
+
         std::fs::create_dir_all(&dir).map_err(|e| Error::io("create", &dir, e))?;
-        let lock = lock(&dir)?;
+        let lock = lock_dir(&dir)?;
         let disk = options.disk.clone();
-        let found = recover::recover(&*disk, &dir, len)?;
-        let found = match found {
-            Some(found) => found,
+        let recovered = recover::recover(&*disk, &dir, len)?;
+        let recovered = match recovered {
+            Some(recovered) => recovered,
             None => {
                 let first_len = len.min(limits::LOG_FIRST_SEGMENT_LEN);
                 let (file, header) = segment::create(&*disk, &dir, 1, first_len, || ())
@@ -262,55 +269,65 @@ impl Log {
                 recover::Recovered::new(file, header)
             }
         };
-        if found.pos == segment::FIRST {
-            // Nothing was written yet: the directory itself may be new, and a process that was killed before this may have left it.
+
+        if recovered.pos == segment::FIRST_RECORD {
+            // The log is empty, so its directory may be new. Sync it even if it already existed:
+            // the process that created it may have been killed before this point.
             pontoon_common::fs::sync_dir_and_name(&dir).map_err(|e| Error::io("sync", &dir, e))?;
         }
-        if found.cut > 0 {
+        if recovered.truncated_bytes > 0 {
             tracing::warn!(
-                bytes = found.cut,
+                bytes = recovered.truncated_bytes,
                 "truncated an incomplete write at the end of the log"
             );
         }
-        let active = found
+
+        let active = recovered
             .segments
             .back()
             .copied()
-            .expect("the last segment is written on");
-        let keeper = segment_manager::SegmentManager::new(found.spare, active.header.seq + 1);
+            .expect("a recovered log has a segment");
+        let manager = segment_manager::SegmentManager::new(recovered.spare, active.header.seq + 1);
         let inner = Inner {
-            memory: found.memory,
-            segments: found.segments,
+            index: recovered.index,
+            segments: recovered.segments,
             ..Inner::default()
         };
         let shared = Arc::new(Shared {
             dir,
             options,
             inner: Mutex::new(inner),
-            work: Condvar::new(),
-            bell: tokio::sync::Notify::new(),
+            wake_thread: Condvar::new(),
+            wake_task: tokio::sync::Notify::new(),
             room: tokio::sync::Notify::new(),
-            keeper,
+            segment_manager: manager,
             monitor: space::Monitor::default(),
             free_estimate,
             counters: stats::Counters::default(),
             _lock: lock,
         });
         space::measure(&shared);
-        let writer =
-            writer::Writer::new(shared.clone(), found.file, active, found.pos, found.state);
-        let keeper = shared.clone();
+
+        let writer = writer::Writer::new(
+            shared.clone(),
+            recovered.file,
+            active,
+            recovered.pos,
+            recovered.state,
+        );
+        let manager = shared.clone();
         let handles = match shared.options.pace.clone() {
-            Some(pace) => {
-                tokio::spawn(tasks::write(writer, shared.clone(), pace));
-                tokio::spawn(tasks::keep(keeper));
+            Some(latency) => {
+                tokio::spawn(tasks::run_writer(writer, shared.clone(), latency));
+                tokio::spawn(tasks::run_segment_manager(manager));
                 None
             }
             None => Some([
                 spawn("log-writer", move || writer.run())?,
-                spawn("log-keeper", move || segment_manager::run(&keeper))?,
+                spawn("log-keeper", move || segment_manager::run(&manager))?,
             ]),
         };
+
         let threads = Threads {
             shared: shared.clone(),
             handles: Mutex::new(handles),
@@ -321,12 +338,12 @@ impl Log {
         })
     }
 
-    /// Appends `entries`, which can be read when this returns; `done` is called when they are on
-    /// disk. Does not wait; see [`Log::room`].
+    /// Appends `entries` without blocking. They can be read at once, and `done` is called when they
+    /// are on disk. Use [`Log::room`] for backpressure.
     ///
     /// # Errors
-    /// Entries that do not follow the last one, or do not fit a segment. Then none is appended, and
-    /// `done` is dropped.
+    /// Fails if the entries do not follow the last entry, or if one does not fit in a segment.
+    /// Nothing is appended then, and `done` is dropped.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
         let max = self.entry_len();
         let mut cost = 0;
@@ -341,23 +358,30 @@ impl Log {
             }
             cost += len + index::ENTRY_COST;
         }
+
         let mut inner = self.shared.inner.lock();
-        inner.check()?;
-        let mut want = inner.memory.next();
+        inner.check_running()?;
+        let mut expected = inner.index.next();
         for entry in &entries {
             let index = entry.id.index;
-            match want {
-                Some(want) if want != index => return Err(Error::NotNext { index, want }),
-                _ => want = Some(index + 1),
+            match expected {
+                Some(expected) if expected != index => {
+                    return Err(Error::NotNext {
+                        index,
+                        want: expected,
+                    });
+                }
+                _ => expected = Some(index + 1),
             }
         }
+
         let mut ticket = 0;
         for entry in &entries {
-            ticket = inner.memory.push(entry);
+            ticket = inner.index.push(entry);
         }
-        // The ticket of the first: they were given in order.
+        // Tickets are consecutive, so the writer needs only the first entry's.
         let ticket = (ticket + 1).saturating_sub(entries.len() as u64);
-        inner.queue_len += cost;
+        inner.queued_bytes += cost;
         self.enqueue(
             inner,
             Op::Entries {
@@ -370,18 +394,18 @@ impl Log {
         Ok(())
     }
 
-    /// The bytes that an entry may have.
+    /// The maximum size of an entry's body, in bytes.
     pub fn entry_len(&self) -> usize {
         record::body_max(self.shared.options.segment_len) as usize
     }
 
-    /// Waits until less than the bound waits for the writer, or the log has stopped.
+    /// Waits until the writer's queue is below its limit, or the log has stopped.
     pub async fn room(&self) {
         loop {
             let notified = self.shared.room.notified();
             {
                 let inner = self.shared.inner.lock();
-                if inner.queue_len < limits::LOG_QUEUE_LEN || inner.check().is_err() {
+                if inner.queued_bytes < limits::LOG_QUEUE_LEN || inner.check_running().is_err() {
                     return;
                 }
             }
@@ -389,7 +413,7 @@ impl Log {
         }
     }
 
-    /// Saves the vote; [`Log::vote`] tells it from when `done` is called.
+    /// Saves the vote. [`Log::vote`] returns it once it is on disk, which is when `done` is called.
     pub fn save_vote(&self, vote: Bytes, done: Done) -> Result<(), Error> {
         let len = vote.len();
         let max = limits::LOG_VOTE_LEN;
@@ -400,75 +424,89 @@ impl Log {
                 max,
             });
         }
+
         let mut inner = self.shared.inner.lock();
-        inner.check()?;
+        inner.check_running()?;
         if fault_injection::vote_not_synced() {
-            inner.memory.state.vote = Some(vote.clone());
-            let late: Done = Box::new(|_| ());
-            self.enqueue(inner, Op::Vote { vote, done: late }, false);
+            inner.index.state.vote = Some(vote.clone());
+            let ignore_result: Done = Box::new(|_| ());
+            self.enqueue(
+                inner,
+                Op::Vote {
+                    vote,
+                    done: ignore_result,
+                },
+                false,
+            );
             done(Ok(()));
             return Ok(());
         }
+
         self.enqueue(inner, Op::Vote { vote, done }, true);
         Ok(())
     }
 
-    /// Notes what is committed. A hint: it is written with the next sync, and asks for none.
+    /// Saves the committed id. It is only a hint, so it is written with the next batch and causes
+    /// no sync.
     pub fn save_committed(&self, id: Option<Id>) -> Result<(), Error> {
         let mut inner = self.shared.inner.lock();
-        inner.check()?;
-        inner.memory.state.committed = id;
-        inner.hint = Some(id);
+        inner.check_running()?;
+        inner.index.state.committed = id;
+        inner.pending_committed = Some(id);
         Ok(())
     }
 
-    /// Removes entries from `index` on. On disk with what is appended next.
+    /// Removes the entries from `index` on. The truncation becomes durable with the next batch.
     pub fn truncate(&self, index: u64) -> Result<(), Error> {
         let mut inner = self.shared.inner.lock();
-        inner.check()?;
-        inner.memory.truncate(index);
-        let last = inner.memory.last();
+        inner.check_running()?;
+        inner.index.truncate(index);
+        let last = inner.index.last();
         self.enqueue(inner, Op::Truncate { from: index, last }, false);
         Ok(())
     }
 
-    /// Removes what is not of the history that `committed` belongs to: where the log has an entry of another term in its place,
-    /// that one and all behind it. Says whether there was something.
+    /// Truncates the log at `committed.index` if the entry there has another term. Returns whether
+    /// it did.
     ///
-    /// A node applies what a majority has before its own disk has it. Where it loses its power in between, its store knows
-    /// more than its log, which may still end as a leader left it that was one no more.
+    /// A node may apply a committed entry before its own log has synced it. After a power failure
+    /// the store is then ahead of the log, which may still end with a deposed leader's entries.
     ///
     /// # Errors
-    /// `Damage`, where the log has nothing at all: whoever applied something had voted, or followed a leader.
+    /// [`Error::Damage`] if the log has neither entries nor a vote. A node that has applied an
+    /// entry must have saved a vote.
     pub fn supersede(&self, committed: Id) -> Result<bool, Error> {
         if self.last().is_none() && self.vote().is_none() {
             let what = "the log is empty, but the store contains applied entries";
             return Err(Error::damage(&self.shared.dir, 0u64, what));
         }
+
         let index = committed.index;
-        let there = self.last_of_terms(index..index + 1);
-        let other = there.first().is_some_and(|id| id.term != committed.term);
-        if other {
+        let ids_at_index = self.last_of_terms(index..index + 1);
+        let conflicts = ids_at_index
+            .first()
+            .is_some_and(|id| id.term != committed.term);
+        if conflicts {
             self.truncate(index)?;
         }
-        Ok(other)
+        Ok(conflicts)
     }
 
-    /// Removes entries up to `id`, which may lie beyond the last one; the next one to append is
-    /// then the one after it. Segments that hold no others are deleted once that is on disk.
+    /// Removes the entries up to and including `id`. If `id` is beyond the last entry, appends
+    /// continue after `id`. Fully purged segments are deleted once the purge is on disk.
     pub fn purge(&self, id: Id) -> Result<(), Error> {
         let mut inner = self.shared.inner.lock();
-        inner.check()?;
-        inner.memory.purge(id);
-        let last = inner.memory.last();
+        inner.check_running()?;
+        inner.index.purge(id);
+        let last = inner.index.last();
         self.enqueue(inner, Op::Purge { id, last }, true);
         Ok(())
     }
 
-    /// Calls `done` when everything given before is on disk.
+    /// Calls `done` when all earlier operations are on disk.
     pub fn flush(&self, done: Done) -> Result<(), Error> {
         let inner = self.shared.inner.lock();
-        inner.check()?;
+        inner.check_running()?;
         self.enqueue(inner, Op::Flush { done }, true);
         Ok(())
     }
@@ -478,96 +516,97 @@ impl Log {
         inner.urgent |= urgent;
         drop(inner);
         if urgent {
-            self.shared.work.notify_one();
+            self.shared.wake_thread.notify_one();
             if self.shared.options.pace.is_some() {
-                self.shared.bell.notify_one();
+                self.shared.wake_task.notify_one();
             }
         }
     }
 
     /// The last vote that was saved.
     pub fn vote(&self) -> Option<Bytes> {
-        self.shared.inner.lock().memory.state.vote.clone()
+        self.shared.inner.lock().index.state.vote.clone()
     }
 
-    /// The last committed id that was hinted at; after a restart, one that was.
+    /// The last id passed to [`Log::save_committed`]. After a restart, it may be an earlier one.
     pub fn committed(&self) -> Option<Id> {
-        self.shared.inner.lock().memory.state.committed
+        self.shared.inner.lock().index.state.committed
     }
 
-    /// Entries up to this one were purged.
+    /// The id of the last purged entry.
     pub fn purged(&self) -> Option<Id> {
-        self.shared.inner.lock().memory.state.purged
+        self.shared.inner.lock().index.state.purged
     }
 
-    /// The last entry, or what was purged where there is none.
+    /// The id of the last entry, or of the last purged entry if the log is empty.
     pub fn last(&self) -> Option<Id> {
-        self.shared.inner.lock().memory.last()
+        self.shared.inner.lock().index.last()
     }
 
     /// The index of the first entry, if there is one.
     pub fn first_index(&self) -> Option<u64> {
-        self.shared.inner.lock().memory.first()
+        self.shared.inner.lock().index.first()
     }
 
-    /// What was purged and what is last, at one moment.
+    /// Reads [`Log::purged`] and [`Log::last`] atomically.
     pub fn bounds(&self) -> (Option<Id>, Option<Id>) {
         let inner = self.shared.inner.lock();
-        (inner.memory.state.purged, inner.memory.last())
+        (inner.index.state.purged, inner.index.last())
     }
 
     /// The last entry of each term within `range`, ascending.
     pub fn last_of_terms(&self, range: Range<u64>) -> Vec<Id> {
-        self.shared.inner.lock().memory.last_of_terms(range)
+        self.shared.inner.lock().index.last_of_terms(range)
     }
 
-    /// The entries of `range` that exist, from the first on: one at least, then as many as have
-    /// bodies of `max` bytes in all. Reads the disk for older ones.
+    /// Returns the existing entries of `range` in order, up to a total of `max` bytes of bodies.
+    /// The first entry is returned whatever its size. Entries that are not cached are read from
+    /// disk.
     pub fn read(&self, range: Range<u64>, max: usize) -> Result<Vec<Entry>, Error> {
         read::read(&self.shared, range, max)
     }
 
-    /// As [`Log::read`], but none where that would read the disk.
+    /// Like [`Log::read`], but returns `None` instead of reading from disk.
     pub fn read_memory(&self, range: Range<u64>, max: usize) -> Option<Vec<Entry>> {
         read::read_memory(&self.shared, range, max)
     }
 
-    /// Reads all that is on the disk, as a start does, while the log goes on. How many bytes that were.
+    /// Verifies every segment on disk while the log stays in use. Returns the number of bytes read.
     ///
     /// # Errors
-    /// `Damage`, where a record is not what was written.
+    /// [`Error::Damage`] if a record is corrupt.
     pub fn scrub(&self) -> Result<u64, Error> {
         scrub::scrub(&self.shared)
     }
 
-    /// Whether the disk has room, as of the last look.
+    /// The state of the disk space at the last check.
     pub fn space(&self) -> Space {
         self.shared.options.space.get()
     }
 
-    /// Notes the room that the leader's followers have, as far as a majority needs them.
+    /// On the leader, records the state of the disk space of the followers that a majority needs.
     pub fn note_others_space(&self, space: Space) {
         self.shared.options.space.set_others(space);
     }
 
-    /// Free bytes of the disk that others may take for a while: with less left than the rest, deletes would be refused.
+    /// The free bytes that a compaction may use temporarily without causing deletes to be refused.
     pub fn spare(&self) -> u64 {
         space::spare(&self.shared)
     }
 
-    /// Free bytes of the disk above the mark below which data may not grow.
+    /// The free bytes above the low-space threshold, below which writes that add data are refused.
     pub fn free_above_mark(&self) -> u64 {
         self.shared.options.space.room()
     }
 
-    /// What the log did and has.
+    /// The log's current statistics.
     pub fn stats(&self) -> Stats {
         Stats::of(&self.shared)
     }
 
-    /// Writes out the queue and ends the threads. What is given afterwards is refused.
+    /// Drains the queue and stops the threads. Later operations are refused.
     pub fn close(&self) {
-        self.threads.end();
+        self.threads.stop();
     }
 }
 
@@ -580,9 +619,9 @@ pub fn open_with_estimate(
     Log::start(dir, options, estimate)
 }
 
-/// About how many bytes the entries of `log` after `index` have.
+/// The approximate size of the entries of `log` after `index`, in bytes.
 pub fn bytes_after(log: &Log, index: u64) -> u64 {
-    log.shared.inner.lock().memory.bytes_after(index)
+    log.shared.inner.lock().index.bytes_after(index)
 }
 
 fn spawn(name: &str, f: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {
@@ -592,8 +631,8 @@ fn spawn(name: &str, f: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>
         .map_err(|e| Error::io("start a thread for", Path::new(name), e))
 }
 
-/// Takes the directory for this process.
-fn lock(dir: &Path) -> Result<File, Error> {
+/// Locks the directory against other processes until the returned file is closed.
+fn lock_dir(dir: &Path) -> Result<File, Error> {
     let path = dir.join("lock");
     let file = std::fs::OpenOptions::new()
         .write(true)
@@ -601,6 +640,7 @@ fn lock(dir: &Path) -> Result<File, Error> {
         .truncate(false)
         .open(&path)
         .map_err(|e| Error::io("open", &path, e))?;
+
     match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(Error::Locked(dir.into())),

@@ -54,7 +54,7 @@ struct DiskRead {
 
 /// See [`super::Log::read_memory`].
 pub(super) fn read_memory(shared: &Shared, range: Range<u64>, max: usize) -> Option<Vec<Entry>> {
-    let selection = shared.inner.lock().memory.select(range, max);
+    let selection = shared.inner.lock().index.select(range, max);
     selection.on_disk.is_empty().then_some(selection.in_memory)
 }
 
@@ -71,7 +71,7 @@ pub(super) fn read(shared: &Shared, range: Range<u64>, max: usize) -> Result<Vec
 
             let path = segment::path(&shared.dir, read.extent.segment);
             let Some(bytes) = read.load(&path)? else {
-                let first = shared.inner.lock().memory.first();
+                let first = shared.inner.lock().index.first();
                 if first.is_some_and(|first| first <= read.indexes.start) {
                     let what = "the segment was deleted or truncated";
                     return Err(Error::damage(&path, 0u64, what));
@@ -91,7 +91,7 @@ pub(super) fn read(shared: &Shared, range: Range<u64>, max: usize) -> Result<Vec
 
 fn select(shared: &Shared, range: Range<u64>, max: usize) -> (Vec<DiskRead>, Vec<Entry>) {
     let inner = shared.inner.lock();
-    let selection = inner.memory.select(range, max);
+    let selection = inner.index.select(range, max);
     let first_segment = inner.segments[0].header.seq;
 
     let on_disk = selection.on_disk.into_iter().map(|(extent, indexes)| {
@@ -99,7 +99,7 @@ fn select(shared: &Shared, range: Range<u64>, max: usize) -> (Vec<DiskRead>, Vec
         DiskRead {
             extent,
             salt: segment.header.salt,
-            terms: inner.memory.last_of_terms(indexes.clone()),
+            terms: inner.index.last_of_terms(indexes.clone()),
             indexes,
         }
     });

@@ -15,33 +15,33 @@
 
 use crate::limits;
 
-/// The unit that a disk writes whole or not at all, bytes. 4 KiB disks satisfy it too.
+/// The unit that a disk writes atomically, in bytes. This also holds for disks with 4 KiB sectors.
 pub const SECTOR: u32 = 512;
-/// A record's head, bytes.
+/// The size of a record header, in bytes.
 pub const HEAD: u32 = 40;
-/// Records begin at multiples of this, bytes; bodies are padded to it with zeros.
+/// The alignment of records, in bytes. Bodies are padded to it with zeros.
 pub const ALIGN: u32 = 8;
 
-/// What a record holds.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// A log entry: its id in the head, its kind in `sub`, its body.
+    /// A log entry. The header holds its id, and its kind in `sub`.
     Entry = 1,
     /// The vote, in the body.
     Vote = 2,
-    /// The committed id, in the head; `sub` is 0 for none.
+    /// The committed id, in the header. `sub` is 0 if there is no committed id.
     Committed = 3,
-    /// Entries from `index` on are gone.
+    /// Removes the entries from `index` on.
     Truncate = 4,
-    /// Entries up to the id in the head are gone.
+    /// Removes the entries up to and including the id in the header.
     Purge = 5,
-    /// The first record of a segment: everything but entries, as it was there.
+    /// The first record of a segment: the log's state, other than entries, at that point.
     State = 6,
 }
 
 impl Kind {
-    fn of(byte: u8) -> Option<Kind> {
+    fn from_byte(byte: u8) -> Option<Kind> {
         Some(match byte {
             1 => Kind::Entry,
             2 => Kind::Vote,
@@ -54,45 +54,45 @@ impl Kind {
     }
 }
 
-/// A record's head.
+/// A record header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// What the record holds.
+    /// The type of the record.
     pub kind: Kind,
-    /// A tag of the kind's own.
+    /// A subtype, whose meaning depends on `kind`.
     pub sub: u8,
-    /// The body's length without padding, bytes.
+    /// The length of the body without padding, in bytes.
     pub len: u32,
     /// CRC-32 of the padded body as stored.
     pub crc: u32,
-    /// The id's term, where there is one.
+    /// The term of the record's log id, or 0 if it has none.
     pub term: u64,
-    /// The id's index, where there is one.
+    /// The index of the record's log id, or 0 if it has none.
     pub index: u64,
-    /// Where this record's batch began in the segment.
+    /// The offset in the segment at which this record's batch starts.
     pub batch: u32,
-    /// Which mask the body is stored under; 0: none.
+    /// The number of the mask that the stored body is XORed with; 0 = unmasked.
     pub mask: u32,
 }
 
-/// What stands where a head may stand.
+/// The result of decoding a record header.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Zeros: nothing was written, or it did not arrive.
+    /// All zeros: no header was written, or it did not reach the disk.
     Nothing,
-    /// A head.
+    /// A valid header.
     Head(Head),
-    /// Neither.
+    /// A corrupt header.
     Damage,
 }
 
-/// Where a record goes that is to be put at `pos` or after: a head does not cross a sector.
+/// The first offset from `pos` on at which a header does not cross a sector boundary.
 pub fn place(pos: u32) -> u32 {
     let left = SECTOR - pos % SECTOR;
     if left < HEAD { pos + left } else { pos }
 }
 
-/// The bytes that a record with a body of `len` takes.
+/// The size on disk of a record whose body has `len` bytes.
 pub fn total(len: u32) -> u32 {
     HEAD + len.next_multiple_of(ALIGN)
 }
@@ -113,18 +113,19 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// Reads the head at offset `at` of the segment with `salt`; `bytes` begins there.
+/// Decodes the header at the start of `bytes`, which were read from offset `at` of a segment.
 pub fn head(bytes: &[u8], salt: u64, at: u32) -> Found {
     let bytes = &bytes[..HEAD as usize];
     if is_zero(bytes) {
         return Found::Nothing;
     }
-    let Some(kind) = Kind::of(bytes[12]) else {
+    let Some(kind) = Kind::from_byte(bytes[12]) else {
         return Found::Damage;
     };
     if u32_at(bytes, 0) != head_crc(salt, at, bytes) {
         return Found::Damage;
     }
+
     Found::Head(Head {
         kind,
         sub: bytes[13],
@@ -147,6 +148,7 @@ pub fn encode(buf: &mut Vec<u8>, salt: u64, at: u32, mut head: Head, body: &[u8]
     buf.extend_from_slice(body);
     head.len = body.len() as u32;
     buf.resize(start + total(head.len) as usize, 0);
+
     let stored = &mut buf[body_start..];
     head.mask = pick_mask(at, stored);
     apply_mask(stored, head.mask);
@@ -165,29 +167,30 @@ pub fn encode(buf: &mut Vec<u8>, salt: u64, at: u32, mut head: Head, body: &[u8]
     bytes[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The parts of a stored body that lie in sectors other than the head's, for a record at `at`.
+/// Splits the body of the record at offset `at` by sector, omitting the part in the header's
+/// sector.
 fn sectors(at: u32, stored: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let own = (SECTOR - (at + HEAD) % SECTOR) % SECTOR;
-    // A head that ends with its sector leaves the body to begin in the next.
-    let rest = stored.get(own as usize..).unwrap_or_default();
+    let in_header_sector = (SECTOR - (at + HEAD) % SECTOR) % SECTOR;
+    // If the header ends at a sector boundary, no part of the body is omitted.
+    let rest = stored.get(in_header_sector as usize..).unwrap_or_default();
     rest.chunks(SECTOR as usize)
 }
 
-/// Whether a part of the body of the record at `at` never arrived: a whole sector's share is zeros.
+/// Whether the record at offset `at` was only partly written: its body is all zeros in some sector.
 pub fn is_torn(at: u32, stored: &[u8]) -> bool {
     sectors(at, stored).any(is_zero)
 }
 
 /// Whether all bytes are zero.
 pub fn is_zero(bytes: &[u8]) -> bool {
-    // The usual buffer is not zero at its first byte; the rest compiles to vector code.
+    // Most buffers differ from zero in their first byte. The full scan compiles to vector code.
     bytes.first().is_none_or(|b| *b == 0)
         && bytes
             .chunks(64)
             .all(|c| c.iter().fold(0, |or, b| or | b) == 0)
 }
 
-/// The mask's eight bytes. SplitMix64: different masks differ in every byte, near enough.
+/// Expands a mask number to eight bytes with SplitMix64. Different numbers give different words.
 fn mask_word(mask: u32) -> [u8; 8] {
     let mut z = u64::from(mask).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -195,8 +198,8 @@ fn mask_word(mask: u32) -> [u8; 8] {
     (z ^ (z >> 31)).to_le_bytes()
 }
 
-/// The first mask under which no sector's part of the body is zeros. There is one: each part rules
-/// out at most one mask, and there are more masks than parts.
+/// The first mask that leaves the body nonzero in every sector. One always exists, because each
+/// sector rules out at most one mask and there are more masks than sectors.
 fn pick_mask(at: u32, body: &[u8]) -> u32 {
     let fits = |mask: u32| {
         let word = mask_word(mask);
@@ -219,7 +222,7 @@ pub fn apply_mask(stored: &mut [u8], mask: u32) {
     }
 }
 
-/// Whether the padded body is what was written.
+/// Whether the padded body matches the checksum in its header.
 pub fn is_whole(head: &Head, stored: &[u8]) -> bool {
     crc32fast::hash(stored) == head.crc
 }
@@ -227,7 +230,7 @@ pub fn is_whole(head: &Head, stored: &[u8]) -> bool {
 /// The largest body that fits a segment of `segment_len` bytes beside its own header and state.
 pub fn body_max(segment_len: u32) -> u32 {
     let state = total(super::state::State::LEN_MAX as u32);
-    let rest = segment_len.saturating_sub(super::segment::FIRST + state + 2 * SECTOR);
+    let rest = segment_len.saturating_sub(super::segment::FIRST_RECORD + state + 2 * SECTOR);
     rest.saturating_sub(HEAD).min(limits::BATCH_LEN_MAX as u32)
 }
 
@@ -235,7 +238,7 @@ pub fn body_max(segment_len: u32) -> u32 {
 mod tests {
     use super::*;
 
-    const HEAD0: Head = Head {
+    const SAMPLE_HEADER: Head = Head {
         kind: Kind::Entry,
         sub: 1,
         len: 0,
@@ -246,28 +249,31 @@ mod tests {
         mask: 0,
     };
 
-    fn written(at: u32, body: &[u8]) -> (Head, Vec<u8>) {
+    fn encode_record(at: u32, body: &[u8]) -> (Head, Vec<u8>) {
         let mut buf = Vec::new();
-        encode(&mut buf, 42, at, HEAD0, body);
+        encode(&mut buf, 42, at, SAMPLE_HEADER, body);
         assert_eq!(buf.len() as u32, total(body.len() as u32));
-        let Found::Head(h) = head(&buf, 42, at) else {
+        let Found::Head(header) = head(&buf, 42, at) else {
             panic!("no head")
         };
-        (h, buf)
+        (header, buf)
     }
 
     #[test]
-    fn a_record_comes_back_masked_or_not() {
+    fn masked_and_unmasked_records_round_trip() {
         for (len, fill) in [(0, 0), (1, 0), (511, 1), (2000, 0), (2000, 5), (100_000, 0)] {
             for at in [4096, 4096 + 472, 4096 + 8] {
                 let body = vec![fill; len];
-                let (h, mut buf) = written(at, &body);
+                let (header, mut buf) = encode_record(at, &body);
                 let stored = &mut buf[HEAD as usize..];
-                assert!(is_whole(&h, stored));
+                assert!(is_whole(&header, stored));
                 assert!(!is_torn(at, stored), "len {len} fill {fill} at {at}");
-                apply_mask(stored, h.mask);
+                apply_mask(stored, header.mask);
                 assert_eq!(&stored[..len], &body[..]);
-                assert_eq!((h.term, h.index, h.len as usize), (7, 9, len));
+                assert_eq!(
+                    (header.term, header.index, header.len as usize),
+                    (7, 9, len)
+                );
             }
         }
     }
@@ -275,31 +281,37 @@ mod tests {
     #[test]
     fn a_mask_is_found_for_a_body_made_of_masks() {
         let body: Vec<u8> = (0..64u32).flat_map(|m| mask_word(m).repeat(64)).collect();
-        let (h, buf) = written(4096 + 472, &body);
-        assert!(h.mask >= 64, "mask {} leaves a sector of zeros", h.mask);
+        let (header, buf) = encode_record(4096 + 472, &body);
+        assert!(
+            header.mask >= 64,
+            "mask {} leaves a sector of zeros",
+            header.mask
+        );
         assert!(!is_torn(4096 + 472, &buf[HEAD as usize..]));
     }
 
     #[test]
     fn a_missing_sector_is_torn_and_a_wrong_byte_is_not() {
         let at = 4096 + 200;
-        let (h, buf) = written(at, &[9; 1500]);
+        let (header, buf) = encode_record(at, &[9; 1500]);
         let stored = &buf[HEAD as usize..];
+
         for lost in 0..3 {
             let mut torn = stored.to_vec();
             let from = (512 - 240) + lost * 512;
             let to = (from + 512).min(torn.len());
             torn[from..to].fill(0);
-            assert!(is_torn(at, &torn) && !is_whole(&h, &torn));
+            assert!(is_torn(at, &torn) && !is_whole(&header, &torn));
         }
+
         let mut wrong = stored.to_vec();
         wrong[700] ^= 1;
-        assert!(!is_torn(at, &wrong) && !is_whole(&h, &wrong));
+        assert!(!is_torn(at, &wrong) && !is_whole(&header, &wrong));
     }
 
     #[test]
-    fn a_head_is_valid_at_its_own_place_alone() {
-        let (_, buf) = written(4096, b"body");
+    fn a_header_is_valid_only_at_its_offset_and_salt() {
+        let (_, buf) = encode_record(4096, b"body");
         assert_eq!(head(&buf, 42, 4104), Found::Damage);
         assert_eq!(head(&buf, 43, 4096), Found::Damage);
         assert_eq!(head(&[0; 40], 42, 4096), Found::Nothing);
@@ -311,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_do_not_cross_sectors() {
+    fn headers_do_not_cross_sectors() {
         assert_eq!(place(4096 + 472), 4096 + 472);
         assert_eq!(place(4096 + 480), 4096 + 512);
         assert_eq!(place(4096), 4096);

@@ -16,48 +16,48 @@ use super::disk::Disk;
 use super::error::Error;
 use super::index::{LogIndex, Slot};
 use super::record::{self, Found, HEAD, Head, Kind, SECTOR};
-use super::segment::{self, FIRST, Header};
+use super::segment::{self, FIRST_RECORD, Header};
 use super::state::State;
 use super::{Id, Segment};
 
-/// What was found.
+/// The result of recovery.
 pub(super) struct Recovered {
-    pub memory: LogIndex,
+    pub index: LogIndex,
     pub state: State,
-    /// Segments that hold records, ascending; the last one is written on.
+    /// The segments that hold records, oldest first. The last one is the active segment.
     pub segments: VecDeque<Segment>,
-    /// The file of the last one.
+    /// The active segment's file.
     pub file: File,
-    /// Where its next record goes.
+    /// The offset of the next record in the active segment.
     pub pos: u32,
-    /// A segment that was made and not used yet.
+    /// A preallocated segment that is still unused.
     pub spare: Option<(File, Header)>,
-    /// Bytes of a torn tail that were cut, 0 for none.
-    pub cut: u64,
+    /// The size of the torn tail that was erased, or 0.
+    pub truncated_bytes: u64,
 }
 
 impl Recovered {
-    /// An empty log, with the segment that was just made for it.
+    /// An empty log with a newly created first segment.
     pub fn new(file: File, header: Header) -> Recovered {
         let segments = VecDeque::from([Segment {
             header,
             last_index: None,
         }]);
-        let memory = LogIndex::default();
+        let index = LogIndex::default();
         let state = State::default();
         Recovered {
-            memory,
+            index,
             state,
             segments,
             file,
-            pos: FIRST,
+            pos: FIRST_RECORD,
             spare: None,
-            cut: 0,
+            truncated_bytes: 0,
         }
     }
 }
 
-/// The log in `dir`, or none where there is no segment at all.
+/// Recovers the log in `dir`. Returns `None` if the directory has no segment.
 pub(super) fn recover(
     disk: &dyn Disk,
     dir: &Path,
@@ -73,28 +73,31 @@ pub(super) fn recover(
             return Err(Error::damage(&segment::path(dir, pair[0] + 1), 0u64, what));
         }
     }
-    // From the end: spares have no records. The first segment with one is the last of the log.
-    let mut blank = Vec::new();
-    let mut live = None;
+
+    // Search backwards for the active segment, skipping spare segments, which have no records.
+    let mut unused = Vec::new();
+    let mut active = None;
     let mut data = Vec::new();
     for seq in seqs.iter().rev() {
         let (file, header) = segment::load_into(dir, *seq, &mut data)?;
-        // Where a segment's state stands, a spare has zeros; what is neither is damage, which is found below.
-        let begun = record::head(&data[FIRST as usize..], header.salt, FIRST) != Found::Nothing;
-        if begun || has_head_after(&data, &header, FIRST, |_| true) || *seq == seqs[0] {
-            live = Some((file, header));
+        // A spare segment has zeros in place of its state record. A corrupt record counts as used,
+        // so that the replay below reports it.
+        let is_used = record::head(&data[FIRST_RECORD as usize..], header.salt, FIRST_RECORD)
+            != Found::Nothing;
+        if is_used || has_head_after(&data, &header, FIRST_RECORD, |_| true) || *seq == seqs[0] {
+            active = Some((file, header));
             break;
         }
-        blank.push((file, header, written_len(&data[FIRST as usize..])));
+        unused.push((file, header, written_len(&data[FIRST_RECORD as usize..])));
     }
-    let (file, header) = live.expect("the first segment ends the search");
+    let (file, header) = active.expect("the first segment ends the search");
 
     let mut replay = Replay::default();
     let mut segments = VecDeque::new();
     for seq in seqs[0]..header.seq {
         let (_, header) = segment::load_into(dir, seq, &mut data)?;
         let path = segment::path(dir, seq);
-        let end = replay.segment(&path, &header, &data)?;
+        let end = replay.replay_segment(&path, &header, &data)?;
         if !record::is_zero(&data[end.pos as usize..]) || end.torn {
             let what = "a record is incomplete, and later segments prove that it was synced";
             return Err(Error::damage(&path, end.pos, what));
@@ -104,15 +107,16 @@ pub(super) fn recover(
             last_index: replay.last_index,
         });
     }
+
     if !segments.is_empty() {
         segment::load_into(dir, header.seq, &mut data)?;
     }
     let path = segment::path(dir, header.seq);
-    let end = replay.segment(&path, &header, &data)?;
-    if !replay.begun && header.seq != 1 {
+    let end = replay.replay_segment(&path, &header, &data)?;
+    if !replay.has_state && header.seq != 1 {
         return Err(Error::damage(
             &path,
-            FIRST,
+            FIRST_RECORD,
             "the only segment has lost its initial state record",
         ));
     }
@@ -120,7 +124,8 @@ pub(super) fn recover(
         let what = "a record is missing or incomplete, and later ones prove that it was synced";
         return Err(Error::damage(&path, end.pos, what));
     }
-    let cut = wipe(
+
+    let truncated_bytes = zero_range(
         disk,
         &path,
         &file,
@@ -131,67 +136,70 @@ pub(super) fn recover(
         header,
         last_index: replay.last_index,
     });
-    replay.check_whole(&segment::path(dir, seqs[0]))?;
-    // What a killed process wrote is in the page cache; before it counts, it must be on disk. Where its last sync failed, the
-    // kernel takes those pages for written, and a sync alone would do nothing: so that batch, the only one that may be
-    // concerned, is written again.
-    let last = &data[replay.batch as usize..end.pos as usize];
-    disk.write_at(&file, &path, last, replay.batch.into())
+    replay.check_complete(&segment::path(dir, seqs[0]))?;
+
+    // A killed process's last batch may be only in the page cache, so it must be synced before it
+    // counts. It is also rewritten: after a failed sync the kernel marks the pages as clean, and
+    // another sync alone would do nothing. All earlier batches are known to be on disk.
+    let last_batch = &data[replay.batch as usize..end.pos as usize];
+    disk.write_at(&file, &path, last_batch, replay.batch.into())
         .and_then(|()| disk.sync(&file, &path))
         .map_err(|e| Error::io("sync", &path, e))?;
 
-    let spare = keep_spare(disk, dir, blank, spare_len)?;
+    let spare = keep_spare(disk, dir, unused, spare_len)?;
     let state = State {
-        last: replay.memory.last(),
-        ..replay.memory.state.clone()
+        last: replay.index.last(),
+        ..replay.index.state.clone()
     };
-    let memory = replay.memory;
+    let index = replay.index;
     let pos = end.pos;
     Ok(Some(Recovered {
-        memory,
+        index,
         state,
         segments,
         file,
         pos,
         spare,
-        cut,
+        truncated_bytes,
     }))
 }
 
-/// The lowest of the unused segments, wiped if need be, where its length is still the one wanted;
-/// the others are deleted.
+/// Returns the first unused segment, with any torn write erased, if it has the configured length.
+/// Deletes the later unused segments.
 fn keep_spare(
     disk: &dyn Disk,
     dir: &Path,
-    mut blank: Vec<(File, Header, usize)>,
+    mut unused: Vec<(File, Header, usize)>,
     len: u32,
 ) -> Result<Option<(File, Header)>, Error> {
-    let keep = blank.pop().filter(|(_, header, _)| header.len == len);
+    let keep = unused.pop().filter(|(_, header, _)| header.len == len);
     let first = keep.as_ref().map(|(_, h, _)| h.seq);
-    // Highest first, so that no gap is left where this is interrupted.
+
+    // Delete the highest first, so that a crash leaves no gap in the numbers.
     for seq in segment::list(dir)
         .map_err(|e| Error::io("read", dir, e))?
         .into_iter()
         .rev()
     {
-        let blank_seq = blank.iter().any(|(_, h, _)| h.seq == seq);
-        if blank_seq && Some(seq) != first {
+        let is_unused = unused.iter().any(|(_, h, _)| h.seq == seq);
+        if is_unused && Some(seq) != first {
             remove(dir, seq)?;
         }
     }
+
     let Some((file, header, written)) = keep else {
         return Ok(None);
     };
     let path = segment::path(dir, header.seq);
-    wipe(disk, &path, &file, FIRST, written)?;
+    zero_range(disk, &path, &file, FIRST_RECORD, written)?;
     Ok(Some((file, header)))
 }
 
-/// Deletes a segment for good.
+/// Deletes a segment and syncs the directory.
 pub(super) fn remove(dir: &Path, seq: u32) -> Result<(), Error> {
     let path = segment::path(dir, seq);
     match delete_scheduler::remove_file(&path) {
-        // An earlier try removed it, and could not sync the directory.
+        // An earlier attempt deleted the file, but failed to sync the directory.
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
         removed => removed.map_err(|e| Error::io("delete", &path, e))?,
     }
@@ -200,7 +208,7 @@ pub(super) fn remove(dir: &Path, seq: u32) -> Result<(), Error> {
 
 /// The length of `tail` without the zeros at its end.
 fn written_len(tail: &[u8]) -> usize {
-    // By pieces: nearly all of a segment is zeros as a rule.
+    // The tail is usually almost all zeros, so skip whole sectors first.
     let pieces = tail.rchunks(SECTOR as usize);
     let Some((after, piece)) = pieces.enumerate().find(|(_, p)| !record::is_zero(p)) else {
         return 0;
@@ -210,7 +218,13 @@ fn written_len(tail: &[u8]) -> usize {
 }
 
 /// Overwrites `len` bytes at `pos` with zeros, and returns that length.
-fn wipe(disk: &dyn Disk, path: &Path, file: &File, pos: u32, len: usize) -> Result<u64, Error> {
+fn zero_range(
+    disk: &dyn Disk,
+    path: &Path,
+    file: &File,
+    pos: u32,
+    len: usize,
+) -> Result<u64, Error> {
     if len > 0 {
         disk.write_at(file, path, &vec![0; len], u64::from(pos))
             .and_then(|()| disk.sync(file, path))
@@ -219,7 +233,7 @@ fn wipe(disk: &dyn Disk, path: &Path, file: &File, pos: u32, len: usize) -> Resu
     Ok(len as u64)
 }
 
-/// Whether a valid head that satisfies `pred` stands at `from` or later.
+/// Whether there is a valid record header at or after offset `from` that satisfies `pred`.
 pub(super) fn has_head_after(
     data: &[u8],
     header: &Header,
@@ -246,32 +260,39 @@ pub(super) fn has_head_after(
     false
 }
 
-/// Where a segment's records end.
-pub(super) struct End {
+/// The end of a segment's complete records.
+pub(super) struct RecordsEnd {
     pub pos: u32,
-    /// An incomplete record stands there.
+    /// Whether an incomplete record starts at `pos`.
     pub torn: bool,
 }
 
-/// The log as far as it was read.
+/// Rebuilds the log's index and state from its records.
 #[derive(Default)]
 pub(super) struct Replay {
-    memory: LogIndex,
-    /// The highest index that the segment being read holds an entry of, truncated ones included.
+    index: LogIndex,
+    /// The highest index of any entry in the current segment, including truncated entries.
     last_index: Option<u64>,
-    /// Entries, first and last index, that were in deleted segments. A purge must follow.
+    /// The first and last index of the entries that were in deleted segments. Later purge or
+    /// truncate records must remove them all.
     missing: Option<(u64, u64)>,
-    /// Where the batch of the last complete record began.
+    /// The start offset of the batch that holds the last complete record.
     batch: u32,
-    begun: bool,
+    has_state: bool,
 }
 
 impl Replay {
-    /// Reads a segment up to where no complete record follows.
-    pub fn segment(&mut self, path: &Path, header: &Header, data: &[u8]) -> Result<End, Error> {
+    /// Replays a segment up to its last complete record.
+    pub fn replay_segment(
+        &mut self,
+        path: &Path,
+        header: &Header,
+        data: &[u8],
+    ) -> Result<RecordsEnd, Error> {
         self.last_index = None;
-        self.batch = FIRST;
-        let mut pos = FIRST;
+        self.batch = FIRST_RECORD;
+        let mut pos = FIRST_RECORD;
+
         loop {
             let at = record::place(pos);
             if !record::is_zero(&data[pos as usize..(at as usize).min(data.len())]) {
@@ -283,13 +304,14 @@ impl Replay {
             }
             pos = at;
             if pos + HEAD > header.len {
-                return Ok(End {
+                return Ok(RecordsEnd {
                     pos: pos.min(header.len),
                     torn: false,
                 });
             }
+
             let head = match record::head(&data[pos as usize..], header.salt, pos) {
-                Found::Nothing => return Ok(End { pos, torn: false }),
+                Found::Nothing => return Ok(RecordsEnd { pos, torn: false }),
                 Found::Damage => {
                     return Err(Error::damage(
                         path,
@@ -299,6 +321,7 @@ impl Replay {
                 }
                 Found::Head(head) => head,
             };
+
             let end = u64::from(pos) + u64::from(HEAD) + u64::from(head.len);
             if end.next_multiple_of(record::ALIGN.into()) > u64::from(header.len) {
                 return Err(Error::damage(
@@ -307,11 +330,12 @@ impl Replay {
                     "a record is longer than its segment",
                 ));
             }
+
             let end = pos + record::total(head.len);
             let stored = &data[(pos + HEAD) as usize..end as usize];
             if !record::is_whole(&head, stored) {
                 if record::is_torn(pos, stored) {
-                    return Ok(End { pos, torn: true });
+                    return Ok(RecordsEnd { pos, torn: true });
                 }
                 return Err(Error::damage(
                     path,
@@ -319,21 +343,23 @@ impl Replay {
                     "a complete record has a wrong checksum",
                 ));
             }
+
             let mut body = std::borrow::Cow::Borrowed(stored);
             if head.mask != 0 {
                 record::apply_mask(body.to_mut(), head.mask);
             }
-            self.record(header.seq, pos, &head, &body[..head.len as usize])
+            self.apply_record(header.seq, pos, &head, &body[..head.len as usize])
                 .map_err(|what| Error::damage(path, pos, what))?;
             self.batch = head.batch;
             pos = end;
         }
     }
 
-    fn record(&mut self, seq: u32, pos: u32, head: &Head, body: &[u8]) -> Result<(), String> {
-        if (head.kind == Kind::State) != (pos == FIRST) {
+    fn apply_record(&mut self, seq: u32, pos: u32, head: &Head, body: &[u8]) -> Result<(), String> {
+        if (head.kind == Kind::State) != (pos == FIRST_RECORD) {
             return Err("a segment must have exactly one state record, at its start".into());
         }
+
         let id = Id {
             term: head.term,
             index: head.index,
@@ -341,9 +367,9 @@ impl Replay {
         match head.kind {
             Kind::State => {
                 let state = State::decode(body).ok_or("the segment's state record is invalid")?;
-                self.state(state)?;
+                self.apply_state(state)?;
             }
-            Kind::Entry => self.entry(
+            Kind::Entry => self.apply_entry(
                 id,
                 Slot {
                     segment: seq,
@@ -351,55 +377,57 @@ impl Replay {
                     len: head.len,
                 },
             )?,
-            Kind::Vote => self.memory.state.vote = Some(Bytes::copy_from_slice(body)),
-            Kind::Committed => self.memory.state.committed = (head.sub != 0).then_some(id),
+            Kind::Vote => self.index.state.vote = Some(Bytes::copy_from_slice(body)),
+            Kind::Committed => self.index.state.committed = (head.sub != 0).then_some(id),
             Kind::Truncate => {
-                self.memory.truncate(id.index);
+                self.index.truncate(id.index);
                 self.shrink_missing(|lo, hi| (lo, hi.min(id.index.checked_sub(1)?)).into());
             }
             Kind::Purge => {
-                self.memory.purge(id);
+                self.index.purge(id);
                 self.shrink_missing(|lo, hi| Some((lo.max(id.index + 1), hi)));
             }
         }
         Ok(())
     }
 
-    fn state(&mut self, state: State) -> Result<(), String> {
-        if !self.begun {
-            self.begun = true;
+    fn apply_state(&mut self, state: State) -> Result<(), String> {
+        if !self.has_state {
+            self.has_state = true;
             let lo = state.purged.map_or(0, |p| p.index + 1);
             self.missing = state
                 .last
                 .map(|l| (lo, l.index))
                 .filter(|(lo, hi)| lo <= hi);
-            self.memory.state = State {
+            self.index.state = State {
                 last: None,
                 ..state
             };
             return Ok(());
         }
-        let mut here = State {
-            last: self.memory.last(),
-            ..self.memory.state.clone()
+
+        let mut replayed = State {
+            last: self.index.last(),
+            ..self.index.state.clone()
         };
         if self.missing.is_some() {
-            // The term of the last one is not known where it was deleted.
-            here.last = state.last;
+            // The last entry may have been in a deleted segment, so its id cannot be checked.
+            replayed.last = state.last;
         }
-        if here == state {
+
+        if replayed == state {
             Ok(())
         } else {
             Err(format!(
-                "the segment starts from {state:?}, but the previous segments end with {here:?}"
+                "the segment starts from {state:?}, but the previous segments end with {replayed:?}"
             ))
         }
     }
 
-    fn entry(&mut self, id: Id, slot: Slot) -> Result<(), String> {
-        let next = match (self.memory.first(), self.missing) {
+    fn apply_entry(&mut self, id: Id, slot: Slot) -> Result<(), String> {
+        let next = match (self.index.first(), self.missing) {
             (None, Some((_, hi))) => Some(hi + 1),
-            _ => self.memory.next(),
+            _ => self.index.next(),
         };
         if next.is_some_and(|n| n != id.index) {
             return Err(format!(
@@ -408,7 +436,8 @@ impl Replay {
                 next.unwrap()
             ));
         }
-        self.memory.push_stored(id, slot);
+
+        self.index.push_stored(id, slot);
         self.last_index = self.last_index.max(Some(id.index));
         Ok(())
     }
@@ -420,13 +449,13 @@ impl Replay {
             .filter(|(lo, hi)| lo <= hi);
     }
 
-    /// Every entry that was not purged must be there.
-    fn check_whole(&self, first: &Path) -> Result<(), Error> {
+    /// Fails if entries that were not purged are missing.
+    fn check_complete(&self, first: &Path) -> Result<(), Error> {
         match self.missing {
             None => Ok(()),
             Some((lo, hi)) => {
                 let what = format!("entries {lo} to {hi} were in segments that are missing");
-                Err(Error::damage(first, FIRST, what))
+                Err(Error::damage(first, FIRST_RECORD, what))
             }
         }
     }

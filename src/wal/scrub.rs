@@ -15,12 +15,12 @@ use super::Shared;
 use super::error::Error;
 use super::record::{self, Found, HEAD};
 use super::recover::{Replay, has_head_after};
-use super::segment::{self, FIRST, Header};
+use super::segment::{self, FIRST_RECORD, Header};
 use crate::limits::LOG_READ_LEN;
 
-/// Between two segments: others use the disk too.
+/// The pause after each segment, which leaves the disk to other work.
 const SEGMENT_DELAY: Duration = Duration::from_millis(100);
-/// Between two looks at what is being written.
+/// The pause between two reads of the active segment, in which a write in progress completes.
 const REREAD_DELAY: Duration = Duration::from_secs(1);
 
 /// See [`super::Log::scrub`].
@@ -32,17 +32,18 @@ pub(super) fn scrub(shared: &Shared) -> Result<u64, Error> {
     let Some(newest) = segments.last().copied() else {
         return Ok(0);
     };
+
     let mut bytes = 0;
     for seq in segments {
-        let looked = if seq == newest {
-            twice(shared, seq)
+        let result = if seq == newest {
+            verify_active_segment(shared, seq)
         } else {
-            look(&shared.dir, seq, false)
+            verify_segment(&shared.dir, seq, false)
         };
-        match looked {
+        match result {
             Ok(len) => bytes += len,
-            // It was purged meanwhile.
-            Err(_) if is_gone(shared, seq) => {}
+            // A purge deleted the segment during the scrub.
+            Err(_) if is_purged(shared, seq) => {}
             Err(e) => return Err(e),
         }
         sleep(SEGMENT_DELAY);
@@ -50,36 +51,38 @@ pub(super) fn scrub(shared: &Shared) -> Result<u64, Error> {
     Ok(bytes)
 }
 
-fn is_gone(shared: &Shared, seq: u32) -> bool {
+fn is_purged(shared: &Shared, seq: u32) -> bool {
     let inner = shared.inner.lock();
     inner.segments.front().is_none_or(|s| s.header.seq > seq)
 }
 
-/// The segment that was the last one: it may be written to, or be followed by another by now.
-fn twice(shared: &Shared, seq: u32) -> Result<u64, Error> {
+/// Verifies the segment that was active when the scrub started. It may be written concurrently, so
+/// corruption is reported only when it is seen twice at one offset.
+fn verify_active_segment(shared: &Shared, seq: u32) -> Result<u64, Error> {
     let is_last = || {
         let inner = shared.inner.lock();
         inner.segments.back().is_some_and(|s| s.header.seq == seq)
     };
-    let mut seen = BTreeSet::new();
+
+    let mut failed_offsets = BTreeSet::new();
     loop {
-        let last = is_last();
-        let looked = look(&shared.dir, seq, last);
-        let place = match &looked {
+        let is_active = is_last();
+        let result = verify_segment(&shared.dir, seq, is_active);
+        let offset = match &result {
             Err(Error::Damage { offset, .. }) => *offset,
-            _ => return looked,
+            _ => return result,
         };
-        if !seen.insert(place) {
-            return looked;
+        if !failed_offsets.insert(offset) {
+            return result;
         }
         sleep(REREAD_DELAY);
     }
 }
 
-/// Reads a segment from the disk. `last`: it may end anywhere.
-fn look(dir: &Path, seq: u32, last: bool) -> Result<u64, Error> {
+/// Verifies a segment and returns its length. The active segment may end with an incomplete batch.
+fn verify_segment(dir: &Path, seq: u32, is_active: bool) -> Result<u64, Error> {
     let path = segment::path(dir, seq);
-    // Not what memory has of it: that is right for as long as the machine runs.
+    // Drop the file from the page cache, whose intact copy would hide corruption on the disk.
     if let Ok(file) = File::open(&path) {
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         if let Ok(Some(len)) = intact_len(file, &path, seq) {
@@ -89,13 +92,13 @@ fn look(dir: &Path, seq: u32, last: bool) -> Result<u64, Error> {
 
     // Only a diagnosis needs the whole segment in memory, for which a full node has little room.
     let (_, header, data) = segment::load(dir, seq)?;
-    let end = Replay::default().segment(&path, &header, &data)?;
-    let wrong = if last {
+    let end = Replay::default().replay_segment(&path, &header, &data)?;
+    let is_corrupt = if is_active {
         has_head_after(&data, &header, end.pos, |h| h.batch > end.pos)
     } else {
         end.torn || !record::is_zero(&data[end.pos as usize..])
     };
-    if wrong {
+    if is_corrupt {
         let what = "a record is missing or incomplete, and later ones prove that it was synced";
         return Err(Error::damage(&path, end.pos, what));
     }
@@ -106,14 +109,14 @@ fn look(dir: &Path, seq: u32, last: bool) -> Result<u64, Error> {
 fn intact_len(file: File, path: &Path, seq: u32) -> io::Result<Option<u64>> {
     let len = file.metadata()?.len();
     let mut reader = BufReader::with_capacity(LOG_READ_LEN as usize, file);
-    let mut bytes = vec![0; FIRST as usize];
+    let mut bytes = vec![0; FIRST_RECORD as usize];
     reader.read_exact(&mut bytes)?;
     let header = match Header::decode(&bytes, path) {
         Ok(header) if header.seq == seq && u64::from(header.len) == len => header,
         _ => return Ok(None),
     };
 
-    let mut end = FIRST;
+    let mut end = FIRST_RECORD;
     while record::place(end) + HEAD <= header.len {
         let offset = record::place(end);
         bytes.resize((offset + HEAD - end) as usize, 0);

@@ -12,34 +12,35 @@ use pontoon_common::fs::sync_dir;
 use super::disk::Disk;
 use super::error::Error;
 
-/// Where records begin: the header has a page of its own.
-pub const FIRST: u32 = 4096;
-/// The shortest segment that may be configured, bytes.
+/// The offset of the first record. The segment header has a page of its own.
+pub const FIRST_RECORD: u32 = 4096;
+/// The smallest segment size that may be configured, in bytes.
 pub const LEN_MIN: u32 = 64 * 1024;
-/// The longest, bytes: offsets have 32 bits and a margin.
+/// The largest segment size, in bytes. Sums of 32-bit offsets and lengths must not overflow.
 pub const LEN_MAX: u32 = 1 << 30;
 
 const MAGIC: &[u8; 8] = b"PONTLOG\n";
 /// The version of the format that this code writes, and the only one so far that it reads.
 const VERSION: u32 = 1;
 const ZEROS: &[u8] = &[0; 256 * 1024];
-/// Dirty zeros are synced in steps of this many bytes, so that a sync of the log beside them has not long to wait.
-pub(super) const STEP: u32 = 1024 * 1024;
+/// A new segment is synced after every this many bytes, so that the log's own syncs never wait long
+/// behind it.
+pub(super) const SYNC_STEP: u32 = 1024 * 1024;
 
-/// What a segment's header says.
+/// A segment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     /// The segment's number, from 1, without gaps.
     pub seq: u32,
-    /// The length with which the file was made, bytes.
+    /// The length with which the file was created, in bytes.
     pub len: u32,
-    /// A random number that goes into the checksum of each head.
+    /// A random number that is included in the checksum of each record header.
     pub salt: u64,
 }
 
 impl Header {
     fn encode(&self) -> Vec<u8> {
-        let mut page = vec![0; FIRST as usize];
+        let mut page = vec![0; FIRST_RECORD as usize];
         page[..8].copy_from_slice(MAGIC);
         page[8..12].copy_from_slice(&VERSION.to_le_bytes());
         page[16..20].copy_from_slice(&self.seq.to_le_bytes());
@@ -52,27 +53,29 @@ impl Header {
 
     pub fn decode(page: &[u8], path: &Path) -> Result<Header, Error> {
         let damage = |offset, what: &str| Err(Error::damage(path, offset, what));
-        if page.len() < FIRST as usize {
+        if page.len() < FIRST_RECORD as usize {
             return damage(page.len() as u64, "the file ends within its header");
         }
         let u32_at = |at: usize| u32::from_le_bytes(page[at..at + 4].try_into().expect("4 bytes"));
         if &page[..8] != MAGIC {
             return damage(0u64, "the file does not start with a log segment header");
         }
-        let mut zeroed = page[..FIRST as usize].to_vec();
+
+        let mut zeroed = page[..FIRST_RECORD as usize].to_vec();
         zeroed[12..16].fill(0);
-        let sound = u32_at(12) == crc32fast::hash(&zeroed);
-        // The version is told first: another one may keep its checksum elsewhere.
-        if u32_at(8) != VERSION && sound {
+        let checksum_matches = u32_at(12) == crc32fast::hash(&zeroed);
+        // With a wrong checksum, an unknown version is more likely corruption than a newer format.
+        if u32_at(8) != VERSION && checksum_matches {
             return Err(Error::Version {
                 file: path.into(),
                 found: u32_at(8),
                 known: VERSION,
             });
         }
-        if !sound {
+        if !checksum_matches {
             return damage(0u64, "the header's checksum is wrong");
         }
+
         let salt = u64::from_le_bytes(page[24..32].try_into().expect("8 bytes"));
         Ok(Header {
             seq: u32_at(16),
@@ -82,13 +85,13 @@ impl Header {
     }
 }
 
-/// The name of segment `seq` in `dir`.
+/// The path of segment `seq` in `dir`.
 pub(super) fn path(dir: &Path, seq: u32) -> PathBuf {
     dir.join(format!("{seq:010}.log"))
 }
 
-/// The numbers of the segments in `dir`, ascending. What was being made when the power went is
-/// deleted.
+/// The numbers of the segments in `dir`, ascending. Deletes any segment whose creation was
+/// interrupted.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<u32>> {
     let mut seqs = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -105,7 +108,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(seqs)
 }
 
-/// Makes segment `seq`, of zeros that are on disk. `pause` is called after each [`STEP`].
+/// Creates segment `seq`, filled with zeros and synced. Calls `pause` after each [`SYNC_STEP`].
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
@@ -119,17 +122,19 @@ pub(super) fn create(
         salt: rand::random(),
     };
     let path = path(dir, seq);
-    let new = path.with_extension("log.new");
-    let made = fill(disk, &new, header, pause);
-    let file = match made {
+    let temp_path = path.with_extension("log.new");
+
+    let filled = fill(disk, &temp_path, header, pause);
+    let file = match filled {
         Ok(file) => file,
         Err(e) => {
-            // Gives back the space that a full disk has none of; the error told is the first.
-            let _ = fs::remove_file(&new);
+            // Free the space of the partial file, and report the original error.
+            let _ = fs::remove_file(&temp_path);
             return Err(e);
         }
     };
-    fs::rename(&new, &path)?;
+
+    fs::rename(&temp_path, &path)?;
     sync_dir(dir)?;
     Ok((file, header))
 }
@@ -143,21 +148,23 @@ fn fill(disk: &dyn Disk, path: &Path, header: Header, mut pause: impl FnMut()) -
         .open(path)?;
     let len = u64::from(header.len);
     disk.allocate(&file, path, len)?;
-    // Written, not only allocated: the first write to an allocated extent changes metadata, which
-    // the sync of a reply would then have to wait for.
+
+    // Write zeros instead of only allocating. The first write to an allocated extent changes
+    // metadata, which would slow a sync that clients wait for.
     disk.write_at(&file, path, &header.encode(), 0)?;
-    let mut at = u64::from(FIRST);
+    let mut at = u64::from(FIRST_RECORD);
     let mut synced = at;
     while at < len {
         let n = (len - at).min(ZEROS.len() as u64);
         disk.write_at(&file, path, &ZEROS[..n as usize], at)?;
         at += n;
-        if at - synced >= u64::from(STEP) {
+        if at - synced >= u64::from(SYNC_STEP) {
             disk.sync(&file, path)?;
             synced = at;
             pause();
         }
     }
+
     disk.sync(&file, path)?;
     Ok(file)
 }
@@ -181,6 +188,7 @@ pub(super) fn load_into(dir: &Path, seq: u32, data: &mut Vec<u8>) -> Result<(Fil
     data.clear();
     data.reserve_exact(file.metadata().map_err(io)?.len() as usize);
     file.read_to_end(data).map_err(io)?;
+
     let header = Header::decode(data, &path)?;
     if header.seq != seq {
         let what = format!("the header belongs to segment {}", header.seq);
@@ -202,14 +210,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_made_segment_loads_and_every_header_bit_counts() {
+    fn a_new_segment_loads_and_any_flipped_header_bit_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let (_, header) = create(&super::super::disk::Os, dir.path(), 3, LEN_MIN, || ()).unwrap();
         let (_, loaded, data) = load(dir.path(), 3).unwrap();
         assert_eq!(loaded, header);
-        assert!(super::super::record::is_zero(&data[FIRST as usize..]));
+        assert!(super::super::record::is_zero(
+            &data[FIRST_RECORD as usize..]
+        ));
         assert_eq!(list(dir.path()).unwrap(), [3]);
-        for bit in (0..64 * 8).chain([FIRST as usize * 8 - 1]) {
+
+        for bit in (0..64 * 8).chain([FIRST_RECORD as usize * 8 - 1]) {
             let mut page = data.clone();
             page[bit / 8] ^= 1 << (bit % 8);
             assert!(Header::decode(&page, Path::new("f")).is_err(), "bit {bit}");
@@ -217,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn an_unknown_version_is_reported() {
         let mut page = Header {
             seq: 1,
             len: LEN_MIN,
@@ -228,6 +239,7 @@ mod tests {
         page[12..16].fill(0);
         let crc = crc32fast::hash(&page);
         page[12..16].copy_from_slice(&crc.to_le_bytes());
+
         let e = Header::decode(&page, Path::new("f")).unwrap_err();
         assert!(
             matches!(
@@ -243,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_being_made_is_deleted() {
+    fn a_partly_created_segment_is_deleted() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("0000000002.log.new"), b"x").unwrap();
         assert!(list(dir.path()).unwrap().is_empty());

@@ -16,191 +16,198 @@ use super::segment::{self, Header};
 use super::space::{self, SpaceFloors};
 use super::{Shared, recover};
 
-/// How often what failed is tried again.
+/// The delay before a failed creation or deletion is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often the space is looked at, besides the looks of the writer (`limits::LOG_LOOK_LEN`) and after each segment.
+/// How often free space is checked. It is also checked after each new segment, and by the writer
+/// (`limits::LOG_LOOK_LEN`).
 pub(super) const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the writer waits for a segment on a full disk before it gives up.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The longest pause between two steps of making a segment: one of 64 MiB takes 6 s. Without pauses a segment's zeros took the disk
-/// for a tenth of a second, and the replies waited, of all nodes on it at the same log index; with 25 ms at most, three nodes
-/// wrote 80 MB/s for two and a half seconds, in which each made half as many syncs.
+/// The longest pause between two steps of preallocation; a 64 MiB segment then takes 6 s. Without
+/// pauses, the zeros block syncs for about 100 ms, on all nodes at the same log index. Pauses of 25
+/// ms still halve the rate of syncs when three nodes share a disk.
 const STEP_DELAY_MAX: Duration = SPACE_POLL_INTERVAL;
-/// A segment is made in this part of the time that the one before it lasted.
+/// Preallocation aims to be this many times faster than the writer filled the previous segment.
 const PREALLOCATION_SPEEDUP: u32 = 4;
 
-/// What the keeper and the writer share.
+/// The state that the segment manager's thread shares with the writer.
 pub(super) struct SegmentManager {
-    desk: Mutex<State>,
-    /// The keeper waits here.
+    state: Mutex<State>,
+    /// Wakes the segment manager's thread.
     wake: Condvar,
-    /// The writer waits here.
+    /// Wakes the writer when an attempt to create a segment has finished.
     ready: Condvar,
 }
 
 struct State {
     spare: Option<(File, Header)>,
-    /// An earlier process made it, and may have been killed before its name was synced.
-    found: bool,
-    /// The number of the segment that is made next.
-    next: u32,
+    /// Whether `spare` was created by an earlier process, which may not have synced the directory.
+    spare_needs_dir_sync: bool,
+    /// The number of the next segment to create.
+    next_seq: u32,
     /// Segments to delete, oldest first.
-    doomed: VecDeque<u32>,
-    /// Why there is no spare.
+    obsolete: VecDeque<u32>,
+    /// The error of the last attempt to create a segment, if it failed.
     error: Option<(io::ErrorKind, String)>,
-    /// When the writer took the last one, and how long the one before had lasted.
-    taken: Instant,
-    lasted: Duration,
-    /// The writer waits.
-    awaited: bool,
+    /// When the writer last took a segment.
+    taken_at: Instant,
+    /// How long the writer used the previous segment.
+    fill_time: Duration,
+    /// Whether the writer is blocked until a segment is ready.
+    writer_waiting: bool,
     closing: bool,
 }
 
 impl State {
-    fn starved(&self) -> bool {
+    fn is_out_of_space(&self) -> bool {
         matches!(self.error, Some((io::ErrorKind::StorageFull, _)))
     }
 
-    /// Whether a segment is to be deleted before another can be made.
-    fn frees(&self) -> bool {
-        self.starved() && !self.doomed.is_empty()
+    /// Whether obsolete segments must be deleted to make room for a new one.
+    fn must_delete_first(&self) -> bool {
+        self.is_out_of_space() && !self.obsolete.is_empty()
     }
 
-    /// How long to pause between two of the `steps` of making a segment: short where the writer will soon need it.
-    fn pause(&self, steps: u32, hurry: bool) -> Duration {
+    /// The pause after each of the `steps` of preallocation. The faster the writer, the shorter it
+    /// is.
+    fn step_delay(&self, steps: u32, hurry: bool) -> Duration {
         if hurry {
             Duration::ZERO
         } else {
-            (self.lasted / PREALLOCATION_SPEEDUP / steps.max(1)).min(STEP_DELAY_MAX)
+            (self.fill_time / PREALLOCATION_SPEEDUP / steps.max(1)).min(STEP_DELAY_MAX)
         }
     }
 }
 
 impl SegmentManager {
-    pub fn new(spare: Option<(File, Header)>, next: u32) -> SegmentManager {
-        let next = spare.as_ref().map_or(next, |(_, h)| h.seq + 1);
-        let doomed = VecDeque::new();
-        let desk = State {
-            found: spare.is_some(),
+    pub fn new(spare: Option<(File, Header)>, next_seq: u32) -> SegmentManager {
+        let next_seq = spare.as_ref().map_or(next_seq, |(_, h)| h.seq + 1);
+        let obsolete = VecDeque::new();
+        let state = State {
+            spare_needs_dir_sync: spare.is_some(),
             spare,
-            next,
-            doomed,
+            next_seq,
+            obsolete,
             error: None,
-            taken: Instant::now(),
+            taken_at: Instant::now(),
             // At full speed, the first segment would delay the syncs of the first election.
-            lasted: Duration::MAX,
-            awaited: false,
+            fill_time: Duration::MAX,
+            writer_waiting: false,
             closing: false,
         };
         SegmentManager {
-            desk: Mutex::new(desk),
+            state: Mutex::new(state),
             wake: Condvar::new(),
             ready: Condvar::new(),
         }
     }
 
-    /// The next segment. Waits where it is not made yet, which counts as a stall.
+    /// Returns the next segment. If it is not ready, waits for it and counts a stall.
     pub fn take(&self, shared: &Shared) -> io::Result<(File, Header)> {
-        let mut desk = self.desk.lock();
-        if desk.spare.is_none() {
+        let mut state = self.state.lock();
+        if state.spare.is_none() {
             shared.counters.stalls.fetch_add(1, Ordering::Relaxed);
             if shared.options.pace.is_some() {
-                // The keeper is a task, and cannot work while this waits.
-                let seq = desk.next;
-                drop(desk);
-                make(shared, seq, true)?;
-                desk = self.desk.lock();
+                // In the simulation the manager is a task, which cannot run while this call blocks.
+                let seq = state.next_seq;
+                drop(state);
+                create_spare(shared, seq, true)?;
+                state = self.state.lock();
             }
         }
-        let until = Instant::now() + SEGMENT_TIMEOUT;
+
+        let deadline = Instant::now() + SEGMENT_TIMEOUT;
         loop {
-            if desk.spare.is_some() && desk.found {
-                // What is acknowledged in it would go with its name. Not at the start, which that would hold up.
+            if state.spare.is_some() && state.spare_needs_dir_sync {
+                // Otherwise a power failure could lose the file with its acknowledged entries. The
+                // sync is done here so that it does not delay startup.
                 sync_dir(&shared.dir)?;
-                desk.found = false;
+                state.spare_needs_dir_sync = false;
             }
-            if let Some(spare) = desk.spare.take() {
+            if let Some(spare) = state.spare.take() {
                 shared.counters.half_used.store(false, Ordering::Relaxed);
                 shared.counters.quarter_used.store(false, Ordering::Relaxed);
-                desk.awaited = false;
-                desk.lasted = desk.taken.elapsed();
-                desk.taken = Instant::now();
+                state.writer_waiting = false;
+                state.fill_time = state.taken_at.elapsed();
+                state.taken_at = Instant::now();
                 self.wake.notify_one();
                 return Ok(spare);
             }
-            desk.awaited = true;
+
+            state.writer_waiting = true;
             self.wake.notify_one();
-            let late = self.ready.wait_until(&mut desk, until).timed_out();
-            if late || desk.closing {
-                let (kind, why) = desk
+            let timed_out = self.ready.wait_until(&mut state, deadline).timed_out();
+            if timed_out || state.closing {
+                let (kind, reason) = state
                     .error
                     .clone()
                     .unwrap_or((io::ErrorKind::TimedOut, "timed out".into()));
-                let why = format!("cannot create the next log segment: {why}");
-                return Err(io::Error::new(kind, why));
+                let reason = format!("cannot create the next log segment: {reason}");
+                return Err(io::Error::new(kind, reason));
             }
         }
     }
 
-    /// Pauses between two of the `steps` of making a segment, but not where the writer waits for it.
+    /// Pauses between two of the `steps` of preallocation, unless the writer is waiting.
     fn pause(&self, steps: u32, hurry: bool) {
-        let mut desk = self.desk.lock();
-        let until = Instant::now() + desk.pause(steps, hurry);
-        while !desk.awaited && !desk.closing {
-            if self.wake.wait_until(&mut desk, until).timed_out() {
+        let mut state = self.state.lock();
+        let deadline = Instant::now() + state.step_delay(steps, hurry);
+        while !state.writer_waiting && !state.closing {
+            if self.wake.wait_until(&mut state, deadline).timed_out() {
                 return;
             }
         }
     }
 
-    /// Has these segments deleted.
+    /// Schedules these segments for deletion.
     pub fn delete(&self, seqs: Vec<u32>) {
         if !seqs.is_empty() {
-            self.desk.lock().doomed.extend(seqs);
+            self.state.lock().obsolete.extend(seqs);
             self.wake.notify_one();
         }
     }
 
-    /// Whether no segment can be made for lack of space, whatever the disk says is free.
-    pub fn starved(&self) -> bool {
-        self.desk.lock().starved()
+    /// Whether the last attempt to create a segment failed for lack of disk space.
+    pub fn is_out_of_space(&self) -> bool {
+        self.state.lock().is_out_of_space()
     }
 
     pub fn close(&self) {
-        self.desk.lock().closing = true;
+        self.state.lock().closing = true;
         self.wake.notify_all();
         self.ready.notify_all();
     }
 }
 
-/// What is next to do.
+/// The segment manager's next step.
 enum Task {
-    /// A segment; the writer waits for it, or not yet.
-    Make(u32, bool),
+    /// Create the segment with this number. The flag says whether the writer is waiting for it.
+    Create(u32, bool),
     Delete(u32),
-    Look,
-    End,
+    CheckSpace,
+    Stop,
 }
 
-/// Does what waits, and what has to be done regularly; for a keeper that is a task.
-pub(super) fn once(shared: &Shared) -> io::Result<()> {
+/// Does all pending work and checks the free space. The simulation calls this instead of [`run`].
+pub(super) fn run_once(shared: &Shared) -> io::Result<()> {
     loop {
         let task = {
-            let desk = shared.keeper.desk.lock();
-            match (&desk.spare, desk.doomed.front()) {
-                _ if desk.closing => Task::End,
-                (None, Some(seq)) if desk.frees() => Task::Delete(*seq),
-                (None, _) => Task::Make(desk.next, desk.awaited),
+            let state = shared.segment_manager.state.lock();
+            match (&state.spare, state.obsolete.front()) {
+                _ if state.closing => Task::Stop,
+                (None, Some(seq)) if state.must_delete_first() => Task::Delete(*seq),
+                (None, _) => Task::Create(state.next_seq, state.writer_waiting),
                 (Some(_), Some(seq)) => Task::Delete(*seq),
-                (Some(_), None) => Task::Look,
+                (Some(_), None) => Task::CheckSpace,
             }
         };
+
         match task {
-            Task::End => return Ok(()),
-            Task::Make(seq, awaited) => make(shared, seq, awaited)?,
+            Task::Stop => return Ok(()),
+            Task::Create(seq, writer_waiting) => create_spare(shared, seq, writer_waiting)?,
             Task::Delete(seq) => delete(shared, seq)?,
-            Task::Look => {
+            Task::CheckSpace => {
                 space::measure(shared);
                 space::create_ballast(shared);
                 return Ok(());
@@ -209,40 +216,43 @@ pub(super) fn once(shared: &Shared) -> io::Result<()> {
     }
 }
 
-/// The keeper's thread.
+/// The main loop of the segment manager's thread.
 pub(super) fn run(shared: &Shared) {
-    let keeper = &shared.keeper;
-    let mut looked = Instant::now();
+    let manager = &shared.segment_manager;
+    let mut checked_at = Instant::now();
     let mut failed_at: Option<Instant> = None;
+
     loop {
         let task = {
-            let mut desk = keeper.desk.lock();
+            let mut state = manager.state.lock();
             loop {
                 let may_try = failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY);
-                if desk.closing {
-                    break Task::End;
-                } else if desk.spare.is_none() && may_try && !desk.frees() {
-                    break Task::Make(desk.next, desk.awaited);
-                } else if let Some(seq) = desk.doomed.front().filter(|_| may_try) {
+                if state.closing {
+                    break Task::Stop;
+                } else if state.spare.is_none() && may_try && !state.must_delete_first() {
+                    break Task::Create(state.next_seq, state.writer_waiting);
+                } else if let Some(seq) = state.obsolete.front().filter(|_| may_try) {
                     break Task::Delete(*seq);
-                } else if looked.elapsed() >= SPACE_POLL_INTERVAL {
-                    break Task::Look;
+                } else if checked_at.elapsed() >= SPACE_POLL_INTERVAL {
+                    break Task::CheckSpace;
                 }
-                keeper.wake.wait_for(&mut desk, SPACE_POLL_INTERVAL);
+                manager.wake.wait_for(&mut state, SPACE_POLL_INTERVAL);
             }
         };
-        let done = match task {
-            Task::End => return,
-            Task::Make(seq, awaited) => make(shared, seq, awaited),
+
+        let result = match task {
+            Task::Stop => return,
+            Task::Create(seq, writer_waiting) => create_spare(shared, seq, writer_waiting),
             Task::Delete(seq) => delete(shared, seq),
-            Task::Look => {
-                looked = Instant::now();
+            Task::CheckSpace => {
+                checked_at = Instant::now();
                 space::measure(shared);
                 space::create_ballast(shared);
                 continue;
             }
         };
-        failed_at = match done {
+
+        failed_at = match result {
             Ok(()) => None,
             Err(error) => {
                 if failed_at.is_none() {
@@ -254,68 +264,76 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
+fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<()> {
     let disk = &*shared.options.disk;
     let len = shared.options.segment_len;
     let create = || {
-        // Deletes need room in the store too, so the log takes theirs only when it will soon run out.
+        // The store needs disk space to apply deletes, so a new segment may use that reserve only
+        // when the active segment starts to fill.
         let floors = SpaceFloors::of(&shared.options);
         let floor = if shared.counters.quarter_used.load(Ordering::Relaxed) {
             floors.reclaim
         } else {
             floors.background
         };
-        if !awaited && disk.free(&shared.dir)?.saturating_sub(len.into()) < floor {
+        if !writer_waiting && disk.free(&shared.dir)?.saturating_sub(len.into()) < floor {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut looked = Instant::now();
+
+        let mut checked_at = Instant::now();
         segment::create(disk, &shared.dir, seq, len, || {
             if shared.options.pace.is_some() {
                 return;
             }
-            // The writer may have become quicker than it was; and where room is short, what is to be deleted waits for this thread.
+            // Skip the pause if the writer has sped up, or if space is low: obsolete segments
+            // cannot be deleted until this thread is free.
             let hurry = shared.counters.half_used.load(Ordering::Relaxed)
                 || shared.options.space.get() != Space::Ok;
-            shared.keeper.pause(len / segment::STEP, hurry);
-            if looked.elapsed() >= SPACE_POLL_INTERVAL {
-                looked = Instant::now();
+            shared
+                .segment_manager
+                .pause(len / segment::SYNC_STEP, hurry);
+            if checked_at.elapsed() >= SPACE_POLL_INTERVAL {
+                checked_at = Instant::now();
                 space::measure(shared);
-                // A new node must not be without its reserve for as long as this segment takes.
+                // Preallocation is slow, and a new node should not lack its ballast for that long.
                 space::create_ballast(shared);
             }
         })
     };
-    let mut made = create();
-    if made
+
+    let mut created = create();
+    if created
         .as_ref()
         .is_err_and(|e| e.kind() == io::ErrorKind::StorageFull)
     {
-        // Another thread may have released it since the attempt, so retry in any case.
+        // Another thread may have released the ballast since the attempt, so always retry.
         space::release_ballast(shared);
-        made = create();
+        created = create();
     }
-    let mut desk = shared.keeper.desk.lock();
-    let result = match made {
+
+    let mut state = shared.segment_manager.state.lock();
+    let result = match created {
         Ok(spare) => {
-            desk.spare = Some(spare);
-            desk.next = seq + 1;
-            desk.error = None;
+            state.spare = Some(spare);
+            state.next_seq = seq + 1;
+            state.error = None;
             Ok(())
         }
         Err(e) => {
-            desk.error = Some((e.kind(), e.to_string()));
+            state.error = Some((e.kind(), e.to_string()));
             Err(e)
         }
     };
-    drop(desk);
-    shared.keeper.ready.notify_all();
+    drop(state);
+
+    shared.segment_manager.ready.notify_all();
     space::measure(shared);
     result
 }
 
 fn delete(shared: &Shared, seq: u32) -> io::Result<()> {
     recover::remove(&shared.dir, seq)?;
-    shared.keeper.desk.lock().doomed.pop_front();
+    shared.segment_manager.state.lock().obsolete.pop_front();
     Ok(())
 }
 
@@ -324,16 +342,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_is_made_as_slowly_as_there_is_time() {
-        let keeper = SegmentManager::new(None, 1);
-        let making = |lasted, hurry| {
-            let mut desk = keeper.desk.lock();
-            desk.lasted = Duration::from_secs(lasted);
-            desk.pause(64, hurry) * 64
+    fn preallocation_is_paced_by_the_fill_time() {
+        let manager = SegmentManager::new(None, 1);
+        let total_pause = |fill_time, hurry| {
+            let mut state = manager.state.lock();
+            state.fill_time = Duration::from_secs(fill_time);
+            state.step_delay(64, hurry) * 64
         };
-        assert_eq!(making(4, false), Duration::from_secs(1));
-        assert_eq!(making(20, false), Duration::from_secs(5));
-        assert_eq!(making(3600, false), STEP_DELAY_MAX * 64);
-        assert_eq!(making(3600, true), Duration::ZERO);
+        assert_eq!(total_pause(4, false), Duration::from_secs(1));
+        assert_eq!(total_pause(20, false), Duration::from_secs(5));
+        assert_eq!(total_pause(3600, false), STEP_DELAY_MAX * 64);
+        assert_eq!(total_pause(3600, true), Duration::ZERO);
     }
 }

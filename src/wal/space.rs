@@ -13,20 +13,22 @@ use pontoon_common::disk_space::Space;
 
 use super::{Options, Shared};
 
-/// The pause after a measurement, as a multiple of its duration: with ample space, and with less
-/// than twice the low mark.
+/// The pause after a measurement, as a multiple of the measurement's duration.
 const PAUSE_FACTOR: u32 = 100;
+/// Replaces [`PAUSE_FACTOR`] when free space is below twice the low-space threshold.
 const PAUSE_FACTOR_NEAR_MARK: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The free bytes that each kind of writer must leave, in descending order.
 #[derive(Debug, Clone, Copy)]
 pub struct SpaceFloors {
-    /// Background work that can wait. It leaves all the room that the ballast frees.
+    /// For background work that can wait. It must not use the space that deleting the ballast
+    /// frees.
     pub background: u64,
-    /// The compaction that frees the space of deleted keys.
+    /// For the compaction that frees the space of deleted keys.
     pub reclaim: u64,
-    /// Deletes. The rest is for votes and for writes that are already accepted.
+    /// For deletes. The space below this floor is for votes and for writes that are already
+    /// accepted.
     pub deletes: u64,
 }
 
@@ -62,7 +64,8 @@ pub(super) fn spare(shared: &Shared) -> u64 {
     free.saturating_sub(SpaceFloors::of(&shared.options).reclaim)
 }
 
-/// Like [`check`], but first renews the estimate if that is due. Not for the log writer.
+/// Like [`check`], but first refreshes the estimate if that is due. This is too slow for the writer
+/// thread.
 pub(super) fn measure(shared: &Shared) {
     let started = Instant::now();
     let mut next = shared.monitor.next_measurement.lock();
@@ -105,7 +108,7 @@ fn publish(shared: &Shared, free: u64) {
 
     let before = space.get();
     let is_below = |mark, was_below| free < if was_below { with_margin(mark) } else { mark };
-    let lacks_segment = shared.keeper.starved();
+    let lacks_segment = shared.segment_manager.is_out_of_space();
     // The second half of the last segment is for votes and for writes that are already accepted.
     let log_is_full = lacks_segment && shared.counters.half_used.load(Ordering::Relaxed);
     let floor = SpaceFloors::of(&shared.options).deletes;
@@ -135,16 +138,16 @@ fn publish(shared: &Shared, free: u64) {
 pub(super) fn create_ballast(shared: &Shared) {
     let len = shared.options.ballast_len;
     let path = shared.dir.join("ballast");
-    // Another length comes from another setting or from a power failure.
+    // The length differs if the setting has changed or a power failure interrupted the creation.
     let exists = || fs::metadata(&path).is_ok_and(|metadata| metadata.len() == len);
-    // The ballast itself must not make the disk low, or keep it so.
+    // The ballast itself must not push free space below the threshold, or keep it there.
     if len == 0 || shared.options.space.room() <= len + len / 8 || exists() {
         return;
     }
 
     let created = File::create(&path).and_then(|file| {
         shared.options.disk.allocate(&file, &path, len)?;
-        // A file system without fallocate would otherwise be asked again and again.
+        // Without fallocate the file would stay empty, and would be recreated at every check.
         file.set_len(len)
     });
     if let Err(error) = created {
@@ -161,7 +164,7 @@ pub(super) fn release_ballast(shared: &Shared) {
     delete_ballast(shared);
 }
 
-/// Returns whether the file existed.
+/// Deletes the ballast file, and returns whether it existed.
 fn delete_ballast(shared: &Shared) -> bool {
     let deleted = fs::remove_file(shared.dir.join("ballast")).is_ok();
     if deleted {

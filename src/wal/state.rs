@@ -5,21 +5,21 @@ use super::Id;
 use crate::limits;
 use bytes::{Buf, BufMut, Bytes};
 
-/// Vote, hints and bounds at one point of the log.
+/// The vote and the log's positions at one point in its history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct State {
-    /// The vote, as given.
+    /// The vote, in the caller's encoding.
     pub vote: Option<Bytes>,
-    /// The last committed id that was hinted at.
+    /// The last saved committed id.
     pub committed: Option<Id>,
-    /// Entries up to this one are gone.
+    /// The id of the last purged entry.
     pub purged: Option<Id>,
-    /// The last entry, or `purged` where there is none.
+    /// The id of the last entry, or `purged` if the log is empty.
     pub last: Option<Id>,
 }
 
 impl State {
-    /// The longest encoding, bytes.
+    /// The maximum encoded size, in bytes.
     pub const LEN_MAX: usize = 3 + limits::LOG_VOTE_LEN + 3 * 17;
 
     pub fn encode(&self) -> Vec<u8> {
@@ -28,6 +28,7 @@ impl State {
         let vote = self.vote.as_deref().unwrap_or_default();
         out.put_u16_le(vote.len() as u16);
         out.put_slice(vote);
+
         for id in [self.committed, self.purged, self.last] {
             out.put_u8(id.is_some() as u8);
             let id = id.unwrap_or_default();
@@ -37,21 +38,23 @@ impl State {
         out
     }
 
-    /// None where the bytes are not an encoded state.
+    /// Returns `None` if `buf` is not a valid encoding.
     pub fn decode(mut buf: &[u8]) -> Option<State> {
         let has_vote = buf.try_get_u8().ok()? == 1;
         let len = buf.try_get_u16_le().ok()? as usize;
         let vote = buf.get(..len)?;
         buf.advance(len);
+
         let mut ids = [None; 3];
         for slot in &mut ids {
-            let has = buf.try_get_u8().ok()? == 1;
+            let is_present = buf.try_get_u8().ok()? == 1;
             let id = Id {
                 term: buf.try_get_u64_le().ok()?,
                 index: buf.try_get_u64_le().ok()?,
             };
-            *slot = has.then_some(id);
+            *slot = is_present.then_some(id);
         }
+
         let vote = has_vote.then(|| Bytes::copy_from_slice(vote));
         buf.is_empty().then_some(State {
             vote,
@@ -67,13 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_come_back() {
+    fn states_round_trip() {
         let id = Some(Id {
             term: 1,
             index: u64::MAX,
         });
         let vote = Some(Bytes::from(vec![7; limits::LOG_VOTE_LEN]));
-        for s in [
+
+        for state in [
             State::default(),
             State {
                 vote,
@@ -82,9 +86,9 @@ mod tests {
                 last: id,
             },
         ] {
-            let bytes = s.encode();
+            let bytes = state.encode();
             assert!(bytes.len() <= State::LEN_MAX);
-            assert_eq!(State::decode(&bytes), Some(s));
+            assert_eq!(State::decode(&bytes), Some(state));
             assert_eq!(State::decode(&bytes[..bytes.len() - 1]), None);
         }
     }

@@ -6,23 +6,23 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Counted since the log was opened.
+/// Counters and gauges, which start at zero when the log is opened.
 pub(super) struct Counters {
     pub syncs: AtomicU64,
     pub bytes_written: AtomicU64,
     pub stalls: AtomicU64,
     pub free: AtomicU64,
-    /// More than half of the segment that is written to is used.
+    /// Whether more than half of the active segment is used.
     pub half_used: AtomicBool,
-    /// The same for a quarter.
+    /// Whether more than a quarter of the active segment is used.
     pub quarter_used: AtomicBool,
     sync_us: Mutex<Histogram<u64>>,
-    worst: Mutex<Worst>,
+    slowest_sync: Mutex<WindowedMax>,
 }
 
 impl Default for Counters {
     fn default() -> Self {
-        // One microsecond to one minute, to 1 %.
+        // Covers one microsecond to one minute, with a precision of 1%.
         let sync_us = Histogram::new_with_bounds(1, 60_000_000, 2).expect("sound bounds");
         Counters {
             syncs: AtomicU64::new(0),
@@ -32,113 +32,115 @@ impl Default for Counters {
             half_used: AtomicBool::new(false),
             quarter_used: AtomicBool::new(false),
             sync_us: Mutex::new(sync_us),
-            worst: Mutex::default(),
+            slowest_sync: Mutex::default(),
         }
     }
 }
 
 impl Counters {
-    pub fn synced(&self, took: Duration) {
+    pub fn record_sync(&self, duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        self.worst
+        self.slowest_sync
             .lock()
-            .record(Instant::now(), took.as_micros() as u64);
+            .record(Instant::now(), duration.as_micros() as u64);
         self.sync_us
             .lock()
-            .saturating_record(took.as_micros() as u64);
+            .saturating_record(duration.as_micros() as u64);
     }
 }
 
-/// How long [`Worst`] gathers before it begins anew.
-const WORST_OF: Duration = Duration::from_secs(30);
+/// The length of one window of [`WindowedMax`].
+const WINDOW: Duration = Duration::from_secs(30);
 
-/// The longest sync of this half minute, and of the one before.
+/// The slowest sync in the current window and in the previous one, in microseconds.
 #[derive(Debug, Default)]
-struct Worst {
-    since: Option<Instant>,
-    this: u64,
-    before: u64,
+struct WindowedMax {
+    window_start: Option<Instant>,
+    current: u64,
+    previous: u64,
 }
 
-impl Worst {
-    fn turn(&mut self, now: Instant) {
-        let since = *self.since.get_or_insert(now);
-        let age = now.saturating_duration_since(since);
-        if age >= WORST_OF {
-            let this = std::mem::take(&mut self.this);
-            self.before = if age < WORST_OF * 2 { this } else { 0 };
-            self.since = Some(now);
+impl WindowedMax {
+    fn rotate(&mut self, now: Instant) {
+        let window_start = *self.window_start.get_or_insert(now);
+        let age = now.saturating_duration_since(window_start);
+        if age >= WINDOW {
+            let current = std::mem::take(&mut self.current);
+            self.previous = if age < WINDOW * 2 { current } else { 0 };
+            self.window_start = Some(now);
         }
     }
 
     fn record(&mut self, now: Instant, us: u64) {
-        self.turn(now);
-        self.this = self.this.max(us);
+        self.rotate(now);
+        self.current = self.current.max(us);
     }
 
-    fn now(&mut self, now: Instant) -> u64 {
-        self.turn(now);
-        self.this.max(self.before)
+    fn max(&mut self, now: Instant) -> u64 {
+        self.rotate(now);
+        self.current.max(self.previous)
     }
 }
 
-/// The log at one moment.
+/// A snapshot of the log's statistics.
 #[derive(Debug, Clone)]
 pub struct Stats {
-    /// Segments that hold records.
+    /// The number of segments that hold records.
     pub segments: usize,
-    /// Their length, bytes.
+    /// The total size of those segments, in bytes.
     pub bytes: u64,
     /// The first entry's index.
     pub first: Option<u64>,
-    /// The last entry, or what was purged.
+    /// The id of the last entry, or of the last purged entry if the log is empty.
     pub last: Option<Id>,
-    /// The index up to which segments are complete, if one is.
+    /// The last index in a completed segment, if there is one.
     pub complete: Option<u64>,
-    /// Entries up to this one are gone.
+    /// The id of the last purged entry.
     pub purged: Option<Id>,
-    /// Bodies kept in memory, about, bytes.
+    /// The approximate memory used by cached entries, in bytes.
     pub memory: usize,
-    /// Waiting for the writer, bytes.
+    /// The bytes queued for the writer.
     pub queued: usize,
-    /// Free space of the disk, bytes, as of the last look.
+    /// The free bytes of the disk at the last check.
     pub free: u64,
-    /// fdatasyncs of the log since it was opened.
+    /// The number of syncs since the log was opened.
     pub syncs: u64,
-    /// Bytes written since then.
+    /// The bytes written since the log was opened.
     pub bytes_written: u64,
     /// Times that the writer had to wait for a new segment.
     pub stalls: u64,
-    /// How long the syncs took, microseconds.
+    /// The durations of the syncs, in microseconds.
     pub sync_us: Histogram<u64>,
-    /// The longest in the last half minute or more, at most a minute, microseconds.
+    /// The slowest sync in the last 30 to 60 seconds, in microseconds.
     pub sync_worst_us: u64,
 }
 
 impl Stats {
     pub(super) fn of(shared: &Shared) -> Stats {
-        let c = &shared.counters;
-        // 20 KiB, copied before the lock is taken that appends wait for.
-        let sync_us = c.sync_us.lock().clone();
+        let counters = &shared.counters;
+        // The histogram has 20 KiB, so copy it before taking the lock that blocks appends.
+        let sync_us = counters.sync_us.lock().clone();
+
         let inner = shared.inner.lock();
-        // The newest is written to still.
-        let mut before = inner.segments.iter().rev().skip(1);
-        let complete = before.find_map(|s| s.last_index);
+        // Skip the active segment.
+        let mut completed = inner.segments.iter().rev().skip(1);
+        let complete = completed.find_map(|s| s.last_index);
+
         Stats {
             segments: inner.segments.len(),
             bytes: inner.segments.iter().map(|s| u64::from(s.header.len)).sum(),
-            first: inner.memory.first(),
-            last: inner.memory.last(),
+            first: inner.index.first(),
+            last: inner.index.last(),
             complete,
-            purged: inner.memory.state.purged,
-            memory: inner.memory.recent_cost(),
-            queued: inner.queue_len,
-            free: c.free.load(Ordering::Relaxed),
-            syncs: c.syncs.load(Ordering::Relaxed),
-            bytes_written: c.bytes_written.load(Ordering::Relaxed),
-            stalls: c.stalls.load(Ordering::Relaxed),
+            purged: inner.index.state.purged,
+            memory: inner.index.recent_cost(),
+            queued: inner.queued_bytes,
+            free: counters.free.load(Ordering::Relaxed),
+            syncs: counters.syncs.load(Ordering::Relaxed),
+            bytes_written: counters.bytes_written.load(Ordering::Relaxed),
+            stalls: counters.stalls.load(Ordering::Relaxed),
             sync_us,
-            sync_worst_us: c.worst.lock().now(Instant::now()),
+            sync_worst_us: counters.slowest_sync.lock().max(Instant::now()),
         }
     }
 }

@@ -8,34 +8,36 @@ use std::sync::Arc;
 
 use pontoon_common::background::SimulatedLatency;
 
-use super::writer::{Writer, stop, take_now};
+use super::writer::{Writer, stop, take_batch};
 use super::{Shared, segment_manager};
 
-/// The writer's task, until the log is closed or a write fails.
-pub(super) async fn write(mut writer: Writer, shared: Arc<Shared>, pace: SimulatedLatency) {
+/// Runs the writer until the log is closed or a write fails.
+pub(super) async fn run_writer(mut writer: Writer, shared: Arc<Shared>, latency: SimulatedLatency) {
     loop {
-        shared.bell.notified().await;
-        tokio::time::sleep(pace()).await;
+        shared.wake_task.notified().await;
+        tokio::time::sleep(latency()).await;
+
         let (batch, closing) = {
             let mut inner = shared.inner.lock();
-            (take_now(&mut inner), inner.closing)
+            (take_batch(&mut inner), inner.closing)
         };
         if let Some(batch) = batch
-            && let Err(error) = writer.turn(batch)
+            && let Err(error) = writer.process_batch(batch)
         {
             stop(&shared, error);
             return;
         }
+
         if closing {
             return;
         }
     }
 }
 
-/// The keeper's task.
-pub(super) async fn keep(shared: Arc<Shared>) {
+/// Runs the segment manager until the log is closed.
+pub(super) async fn run_segment_manager(shared: Arc<Shared>) {
     loop {
-        if let Err(error) = segment_manager::once(&shared) {
+        if let Err(error) = segment_manager::run_once(&shared) {
             tracing::error!(%error, "cannot create or delete a log segment; retrying");
         }
         tokio::time::sleep(segment_manager::SPACE_POLL_INTERVAL).await;

@@ -11,29 +11,29 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 
-/// A real disk, seen through: it knows what was synced and what was only written.
+/// Wraps the real disk, tracks which writes have been synced, and injects faults.
 #[derive(Default)]
-struct Seen {
-    files: Mutex<HashMap<PathBuf, Image>>,
+struct TestDisk {
+    files: Mutex<HashMap<PathBuf, FileImage>>,
     /// Called before each write and sync of a segment, with the number of such calls so far.
-    before: Mutex<Option<Before>>,
+    before: Mutex<Option<IoHook>>,
     calls: AtomicU64,
-    /// Syncs of finished segments fail.
+    /// Makes syncs fail, except those that create a segment.
     sync_fails: AtomicBool,
-    /// Making a file fails for want of space.
+    /// Makes file allocation fail for lack of space.
     full: AtomicBool,
-    /// Free bytes reported; 0 stands for plenty.
+    /// The free bytes to report; 0 = 1 TiB.
     free: AtomicU64,
-    /// Exact measurements of the free space on the writer's thread.
+    /// The number of times that the writer thread has measured the free space exactly.
     writer_measurements: AtomicU64,
 }
 
-type Before = Box<dyn FnMut(u64, &HashMap<PathBuf, Image>) + Send>;
+type IoHook = Box<dyn FnMut(u64, &HashMap<PathBuf, FileImage>) + Send>;
 
 #[derive(Default, Clone)]
-struct Image {
+struct FileImage {
     durable: Vec<u8>,
-    /// Written since the last sync: offset and bytes.
+    /// The offset and bytes of each write since the last sync.
     pending: Vec<(u64, Vec<u8>)>,
 }
 
@@ -44,8 +44,8 @@ fn apply(data: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     data[from..to].copy_from_slice(bytes);
 }
 
-/// The name that a segment has once it is made.
-fn made(path: &Path) -> PathBuf {
+/// The path that a segment has once its creation is complete.
+fn final_path(path: &Path) -> PathBuf {
     if path.extension().is_some_and(|e| e == "new") {
         path.with_extension("")
     } else {
@@ -53,8 +53,8 @@ fn made(path: &Path) -> PathBuf {
     }
 }
 
-impl Seen {
-    fn call(&self, path: &Path) {
+impl TestDisk {
+    fn run_hook(&self, path: &Path) {
         if path.extension().is_some_and(|e| e == "log") {
             let n = self.calls.fetch_add(1, Ordering::SeqCst);
             if let Some(before) = &mut *self.before.lock() {
@@ -71,13 +71,13 @@ impl Seen {
     }
 }
 
-impl Disk for Seen {
+impl Disk for TestDisk {
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.call(path);
+        self.run_hook(path);
         Os.write_at(file, path, bytes, offset)?;
         self.files
             .lock()
-            .entry(made(path))
+            .entry(final_path(path))
             .or_default()
             .pending
             .push((offset, bytes.to_vec()));
@@ -85,12 +85,12 @@ impl Disk for Seen {
     }
 
     fn sync(&self, _: &File, path: &Path) -> io::Result<()> {
-        self.call(path);
+        self.run_hook(path);
         if self.sync_fails.load(Ordering::SeqCst) && path.extension().is_some_and(|e| e == "log") {
             return Err(io::Error::other("the disk is broken"));
         }
         let mut files = self.files.lock();
-        let image = files.entry(made(path)).or_default();
+        let image = files.entry(final_path(path)).or_default();
         for (offset, bytes) in std::mem::take(&mut image.pending) {
             apply(&mut image.durable, offset, &bytes);
         }
@@ -113,7 +113,7 @@ impl Disk for Seen {
     }
 }
 
-fn options(disk: &Arc<Seen>) -> Options {
+fn options(disk: &Arc<TestDisk>) -> Options {
     Options {
         segment_len: segment::LEN_MIN,
         cache_len: 8 * 1024,
@@ -137,13 +137,13 @@ fn entry(term: u64, index: u64, len: usize) -> Entry {
     }
 }
 
-/// A callback, and where its result arrives.
+/// A completion callback, and the channel that receives its result.
 fn done() -> (Done, mpsc::Receiver<io::Result<()>>) {
     let (tx, rx) = mpsc::channel();
     (Box::new(move |result| drop(tx.send(result))), rx)
 }
 
-/// Appends and waits until it is on disk.
+/// Appends `entries` and waits until they are on disk.
 fn append(log: &Log, entries: Vec<Entry>) {
     let (tx, rx) = done();
     log.append(entries, tx).unwrap();
@@ -166,7 +166,8 @@ fn all(log: &Log) -> Vec<Entry> {
     log.read(0..u64::MAX, usize::MAX).unwrap()
 }
 
-/// The numbers of the segments that are there. Not by `segment::list`, which takes away the one that is being made.
+/// The numbers of the segments in `dir`. Unlike `segment::list`, this does not delete a segment
+/// that is being created.
 fn segments(dir: &Path) -> Vec<u32> {
     let names = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
     let logs = names.filter(|p| p.extension().is_some_and(|e| e == "log"));
@@ -177,26 +178,30 @@ fn segments(dir: &Path) -> Vec<u32> {
     seqs
 }
 
-/// Waits until `f` holds. For what the keeper does on its own thread, which reports to nobody.
-fn until(what: &str, f: impl Fn() -> bool) {
+/// Polls until `f` returns true. The segment manager works in the background and has no callbacks.
+fn wait_until(what: &str, f: impl Fn() -> bool) {
     let start = std::time::Instant::now();
     while !f() {
-        assert!(start.elapsed().as_secs() < 20, "{what} did not come about");
+        assert!(
+            start.elapsed().as_secs() < 20,
+            "timed out waiting for {what}"
+        );
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
 }
 
-fn fresh() -> (tempfile::TempDir, Arc<Seen>) {
+fn setup() -> (tempfile::TempDir, Arc<TestDisk>) {
     (tempfile::tempdir().unwrap(), Arc::default())
 }
 
 #[test]
-fn everything_is_there_after_reopening() {
-    let (dir, disk) = fresh();
+fn entries_and_state_survive_reopening() {
+    let (dir, disk) = setup();
     let id = |term, index| Some(Id { term, index });
     let entries: Vec<_> = (5..300)
         .map(|i| entry(1 + i / 100, i, (i * 13 % 900) as usize))
         .collect();
+
     {
         let log = Log::open(dir.path(), options(&disk)).unwrap();
         assert_eq!(
@@ -212,6 +217,7 @@ fn everything_is_there_after_reopening() {
         assert_eq!(all(&log), entries);
         assert!(log.stats().segments > 2, "{:?}", log.stats());
     }
+
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     assert_eq!(all(&log), entries);
     assert_eq!(log.vote().as_deref(), Some(&b"second"[..]));
@@ -224,26 +230,28 @@ fn everything_is_there_after_reopening() {
 
 #[test]
 fn entries_are_read_before_they_are_synced() {
-    let (dir, disk) = fresh();
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
-    let (go, gate) = mpsc::channel::<()>();
+    let (resume, gate) = mpsc::channel::<()>();
     *disk.before.lock() = Some(Box::new(move |_, _| _ = gate.recv()));
+
     let (tx, rx) = done();
     log.append(vec![entry(1, 0, 10)], tx).unwrap();
     assert_eq!(all(&log), [entry(1, 0, 10)]);
     assert!(rx.try_recv().is_err(), "nothing is on disk yet");
-    drop(go);
+    drop(resume);
     rx.recv().unwrap().unwrap();
 }
 
 #[test]
-fn what_waits_is_synced_once() {
-    let (dir, disk) = fresh();
+fn queued_appends_share_one_sync() {
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     append(&log, vec![entry(1, 0, 10)]);
-    let (go, gate) = mpsc::channel::<()>();
+    let (resume, gate) = mpsc::channel::<()>();
     *disk.before.lock() = Some(Box::new(move |_, _| _ = gate.recv()));
     let before = log.stats().syncs;
+
     let waits: Vec<_> = (1..=100)
         .map(|i| {
             let (tx, rx) = done();
@@ -251,11 +259,12 @@ fn what_waits_is_synced_once() {
             rx
         })
         .collect();
-    drop(go);
+    drop(resume);
     for rx in waits {
         rx.recv().unwrap().unwrap();
     }
-    // The first is perhaps taken alone; the others wait and go together.
+
+    // The first append may get a sync of its own. The others queue behind it and share one.
     assert!(
         log.stats().syncs - before <= 2,
         "{} syncs",
@@ -264,18 +273,20 @@ fn what_waits_is_synced_once() {
 }
 
 #[test]
-fn a_committed_hint_asks_for_no_sync() {
-    let (dir, disk) = fresh();
+fn saving_the_committed_id_causes_no_sync() {
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     append(&log, vec![entry(1, 0, 10)]);
     let before = disk.calls.load(Ordering::SeqCst);
+
     let hint = Some(Id { term: 1, index: 0 });
     log.save_committed(hint).unwrap();
     log.truncate(9).unwrap();
     assert_eq!(log.committed(), hint);
     append(&log, vec![]);
-    // One write and one sync: of the hint and the truncation, when something else was waited for.
+    // The append caused one write and one sync, which carry the committed id and the truncation.
     assert_eq!(disk.calls.load(Ordering::SeqCst) - before, 2);
+
     log.close();
     drop(log);
     let log = Log::open(dir.path(), options(&disk)).unwrap();
@@ -284,20 +295,23 @@ fn a_committed_hint_asks_for_no_sync() {
 
 #[test]
 fn truncated_entries_are_replaced() {
-    let (dir, disk) = fresh();
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     append(&log, (0..10).map(|i| entry(1, i, 50)).collect());
+
     log.truncate(6).unwrap();
     assert_eq!(log.last(), Some(Id { term: 1, index: 5 }));
     append(&log, vec![entry(2, 6, 20), entry(2, 7, 20)]);
-    let want = (0..6)
+    let expected = (0..6)
         .map(|i| entry(1, i, 50))
         .chain([entry(2, 6, 20), entry(2, 7, 20)]);
-    let want: Vec<_> = want.collect();
-    assert_eq!(all(&log), want);
+    let expected: Vec<_> = expected.collect();
+    assert_eq!(all(&log), expected);
+
     drop(log);
     let log = Log::open(dir.path(), options(&disk)).unwrap();
-    assert_eq!(all(&log), want);
+    assert_eq!(all(&log), expected);
+
     log.truncate(0).unwrap();
     assert_eq!((log.last(), all(&log).len()), (None, 0));
     append(&log, vec![entry(3, 0, 1)]);
@@ -310,33 +324,36 @@ fn truncated_entries_are_replaced() {
 
 #[test]
 fn purging_deletes_whole_segments_and_loses_no_state() {
-    let (dir, disk) = fresh();
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     save_vote(&log, b"kept");
     append(&log, (0..400).map(|i| entry(1, i, 1000)).collect());
-    let segments_of = |i: u64| {
+
+    let segment_of = |i: u64| {
         let inner = log.shared.inner.lock();
         let holds = |s: &&Segment| s.last_index.is_none_or(|l| l >= i);
         inner.segments.iter().find(holds).unwrap().header.seq
     };
-    let keep = segments_of(200);
+    let keep = segment_of(200);
     assert!(keep > 2, "200 entries of 1000 bytes take several segments");
     let complete = log.stats().complete.unwrap();
-    assert_eq!(segments_of(complete) + 1, segments_of(complete + 1));
-    assert_eq!(segments_of(complete + 1), segments_of(399), "the newest");
+    assert_eq!(segment_of(complete) + 1, segment_of(complete + 1));
+    assert_eq!(segment_of(complete + 1), segment_of(399), "the newest");
+
     log.purge(Id {
         term: 1,
         index: 199,
     })
     .unwrap();
     flush(&log);
-    assert_eq!(log.stats().segments as u32, segments_of(399) - keep + 1);
-    until("the deletion", || segments(dir.path())[0] == keep);
-    let want: Vec<_> = (200..400).map(|i| entry(1, i, 1000)).collect();
-    assert_eq!(all(&log), want);
+    assert_eq!(log.stats().segments as u32, segment_of(399) - keep + 1);
+    wait_until("the deletion", || segments(dir.path())[0] == keep);
+    let expected: Vec<_> = (200..400).map(|i| entry(1, i, 1000)).collect();
+    assert_eq!(all(&log), expected);
+
     drop(log);
     let log = Log::open(dir.path(), options(&disk)).unwrap();
-    assert_eq!(all(&log), want);
+    assert_eq!(all(&log), expected);
     assert_eq!(log.vote().as_deref(), Some(&b"kept"[..]));
     assert_eq!(
         log.purged(),
@@ -346,7 +363,7 @@ fn purging_deletes_whole_segments_and_loses_no_state() {
         })
     );
 
-    // Beyond the last: a snapshot came instead.
+    // Purge beyond the last entry, as after installing a snapshot.
     log.purge(Id {
         term: 9,
         index: 5000,
@@ -362,6 +379,7 @@ fn purging_deletes_whole_segments_and_loses_no_state() {
             })
         )
     );
+
     append(&log, vec![entry(9, 5001, 10)]);
     drop(log);
     let log = Log::open(dir.path(), options(&disk)).unwrap();
@@ -376,10 +394,11 @@ fn purging_deletes_whole_segments_and_loses_no_state() {
 }
 
 #[test]
-fn appends_that_do_not_follow_are_refused() {
-    let (dir, disk) = fresh();
+fn noncontiguous_and_oversized_writes_are_refused() {
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     append(&log, vec![entry(1, 7, 1)]);
+
     for (index, entries) in [(9, vec![entry(1, 9, 1)]), (7, vec![entry(1, 7, 1)])] {
         let e = log.append(entries, done().0).unwrap_err();
         assert!(
@@ -391,6 +410,7 @@ fn appends_that_do_not_follow_are_refused() {
         .append(vec![entry(1, 8, 1), entry(1, 10, 1)], done().0)
         .unwrap_err();
     assert!(matches!(e, Error::NotNext { index: 10, want: 9 }), "{e}");
+
     let e = log.append(vec![entry(1, 8, 70_000)], done().0).unwrap_err();
     assert!(matches!(e, Error::TooLarge { len: 70_000, .. }), "{e}");
     let e = log.save_vote(vec![1; 300].into(), done().0).unwrap_err();
@@ -400,13 +420,14 @@ fn appends_that_do_not_follow_are_refused() {
 
 #[test]
 fn the_largest_entry_fits() {
-    let (dir, disk) = fresh();
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     let max = record::body_max(segment::LEN_MIN) as usize;
     save_vote(&log, &[3; crate::limits::LOG_VOTE_LEN]);
     for i in 0..3 {
         append(&log, vec![entry(1, i, max)]);
     }
+
     drop(log);
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     assert_eq!(
@@ -416,45 +437,53 @@ fn the_largest_entry_fits() {
 }
 
 #[test]
-fn a_closed_log_refuses_and_one_process_has_it() {
-    let (dir, disk) = fresh();
+fn a_locked_closed_or_misconfigured_log_returns_errors() {
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     let Err(e) = Log::open(dir.path(), options(&disk)) else {
         panic!("opened twice")
     };
     assert!(matches!(e, Error::Locked(_)), "{e}");
+
     log.close();
     let e = log.append(vec![entry(1, 0, 1)], done().0).unwrap_err();
     assert!(matches!(e, Error::Stopped(_)), "{e}");
     drop(log);
     Log::open(dir.path(), options(&disk)).unwrap();
-    let odd = Options {
+
+    let unaligned = Options {
         segment_len: 100_000,
         ..options(&disk)
     };
-    assert!(matches!(Log::open(dir.path(), odd), Err(Error::Options(_))));
+    assert!(matches!(
+        Log::open(dir.path(), unaligned),
+        Err(Error::Options(_))
+    ));
 }
 
 #[test]
 fn writes_end_at_a_page_boundary_and_entries_survive_the_padding() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = Arc::<Seen>::default();
+    let disk = Arc::<TestDisk>::default();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
-    let (tell, ends) = mpsc::channel();
+    let (end_sender, ends) = mpsc::channel();
     *disk.before.lock() = Some(Box::new(move |_, files| {
         for (offset, bytes) in files.values().flat_map(|image| &image.pending) {
-            let _ = tell.send(offset + bytes.len() as u64);
+            let _ = end_sender.send(offset + bytes.len() as u64);
         }
     }));
+
     let entries: Vec<_> = (1..40).map(|i| entry(1, i, i as usize * 211)).collect();
     for entry in &entries {
         append(&log, vec![entry.clone()]);
     }
     drop(log);
+
     let ends: Vec<u64> = ends.try_iter().collect();
     assert!(ends.len() >= entries.len());
     let is_aligned = |end: &u64| end.is_multiple_of(writer::PAGE.into());
     assert!(ends.iter().all(is_aligned), "{ends:?}");
+
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     assert_eq!(all(&log), entries);
 }

@@ -4,7 +4,7 @@
 use super::error::Error;
 use super::index::Slot;
 use super::record::{self, Head, Kind};
-use super::segment::{self, FIRST, Header};
+use super::segment::{self, FIRST_RECORD, Header};
 use super::state::State;
 use super::{Done, Id, Inner, Op, Segment, Shared, fault_injection, space};
 use crate::limits;
@@ -24,135 +24,145 @@ const IDLE_DELAY: Duration = Duration::from_secs(2);
 /// The bytes that an idle log keeps of its cache, and of its write buffer.
 const IDLE_BUFFER_LEN: usize = 256 * 1024;
 
-/// The one that writes.
+/// Appends records to the active segment.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     file: File,
     path: PathBuf,
     header: Header,
-    /// The highest index that the segment holds an entry of.
+    /// The highest index of any entry in the active segment.
     last_index: Option<u64>,
-    /// Where the next record goes.
+    /// The offset of the next record.
     pos: u32,
-    /// Where the batch began in this segment.
-    batch: Option<u32>,
-    /// Encoded and not written yet; its first byte goes to `buf_at`.
+    /// The offset at which the current batch starts in this segment.
+    batch_start: Option<u32>,
+    /// Encoded records that are not written yet. They start at offset `buf_offset`.
     buf: Vec<u8>,
-    buf_at: u32,
-    /// Written and not synced yet.
+    buf_offset: u32,
+    /// Whether anything has been written since the last sync.
     dirty: bool,
     synced_at: Instant,
     /// When a batch last exceeded a page.
     busy_at: Instant,
-    /// Written since the space was last looked at here, bytes.
-    unlooked: u64,
-    /// As of the last record.
+    /// The bytes written since the writer last checked the free space.
+    unchecked_bytes: u64,
+    /// The log's state after the last encoded record.
     state: State,
-    /// Entries of this batch: index, ticket, place.
-    placed: Vec<(u64, u64, Slot)>,
-    /// The vote of this batch.
+    /// The index, ticket and location of each entry of the current batch.
+    written_entries: Vec<(u64, u64, Slot)>,
+    /// The last vote in the current batch.
     vote: Option<Bytes>,
 }
 
-/// What one turn writes.
+/// The operations that are written together and share one sync.
 pub(super) struct Batch {
     ops: Vec<Op>,
-    hint: Option<Option<Id>>,
-    /// What it counts for in the queue, bytes.
+    pending_committed: Option<Option<Id>>,
+    /// The batch's share of `Inner::queued_bytes`.
     len: usize,
 }
 
 impl Writer {
-    pub fn new(shared: Arc<Shared>, file: File, at: Segment, pos: u32, state: State) -> Writer {
-        let path = segment::path(&shared.dir, at.header.seq);
+    pub fn new(shared: Arc<Shared>, file: File, active: Segment, pos: u32, state: State) -> Writer {
+        let path = segment::path(&shared.dir, active.header.seq);
         Writer {
             shared,
             file,
             path,
-            header: at.header,
-            last_index: at.last_index,
+            header: active.header,
+            last_index: active.last_index,
             pos,
-            batch: None,
+            batch_start: None,
             buf: Vec::new(),
-            buf_at: 0,
+            buf_offset: 0,
             dirty: false,
             synced_at: Instant::now(),
             busy_at: Instant::now(),
-            unlooked: 0,
+            unchecked_bytes: 0,
             state,
-            placed: Vec::new(),
+            written_entries: Vec::new(),
             vote: None,
         }
     }
 
-    /// Works until the log is closed or a write fails.
+    /// Writes batches until the log is closed or a write fails.
     pub fn run(mut self) {
-        let worked = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            while let Some(batch) = take(&self.shared) {
-                self.turn(batch)?;
+        let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            while let Some(batch) = wait_for_batch(&self.shared) {
+                self.process_batch(batch)?;
             }
             Ok(())
         }));
-        match worked {
+        match result {
             Ok(Ok(())) => {}
             Ok(Err(e)) => stop(&self.shared, e),
             Err(_) => stop(&self.shared, io::Error::other("the writer panicked")),
         }
     }
 
-    pub fn turn(&mut self, batch: Batch) -> io::Result<()> {
-        let Batch { mut ops, hint, len } = batch;
+    pub fn process_batch(&mut self, batch: Batch) -> io::Result<()> {
+        let Batch {
+            mut ops,
+            pending_committed,
+            len,
+        } = batch;
         if fault_injection::reply_before_sync() {
-            report(dones(&mut ops), &Ok(()));
+            complete(take_callbacks(&mut ops), &Ok(()));
         }
-        let result = self.store(&ops, hint);
+
+        let result = self.write_and_sync(&ops, pending_committed);
         if result.is_ok() {
             self.publish(len);
             self.shrink_if_idle(len);
         }
-        report(dones(&mut ops), &result);
+        complete(take_callbacks(&mut ops), &result);
         result
     }
 
-    /// An idle primary still writes the cluster time, so this needs no timer.
+    /// Releases memory when the log is idle. This needs no timer, because an idle primary still
+    /// logs the cluster time.
     fn shrink_if_idle(&mut self, batch_len: usize) {
         // The simulation's checks read entries from the cache.
         if batch_len > PAGE as usize || self.shared.options.pace.is_some() {
             self.busy_at = self.synced_at;
         } else if self.synced_at.saturating_duration_since(self.busy_at) >= IDLE_DELAY {
             self.buf.shrink_to(IDLE_BUFFER_LEN);
-            self.shared.inner.lock().memory.evict(IDLE_BUFFER_LEN);
+            self.shared.inner.lock().index.evict(IDLE_BUFFER_LEN);
         }
     }
 
-    /// Writes and syncs.
-    fn store(&mut self, ops: &[Op], hint: Option<Option<Id>>) -> io::Result<()> {
-        self.batch = None;
+    fn write_and_sync(
+        &mut self,
+        ops: &[Op],
+        pending_committed: Option<Option<Id>>,
+    ) -> io::Result<()> {
+        self.batch_start = None;
         for op in ops {
             match op {
                 Op::Entries {
                     entries, ticket, ..
                 } => {
                     for (entry, ticket) in entries.iter().zip(*ticket..) {
-                        let offset = self.put(Kind::Entry, entry.kind, entry.id, &entry.body)?;
+                        let offset =
+                            self.append_record(Kind::Entry, entry.kind, entry.id, &entry.body)?;
                         let len = entry.body.len() as u32;
                         let slot = Slot {
                             segment: self.header.seq,
                             offset,
                             len,
                         };
-                        self.placed.push((entry.id.index, ticket, slot));
+                        self.written_entries.push((entry.id.index, ticket, slot));
                         self.state.last = Some(entry.id);
                         self.last_index = self.last_index.max(Some(entry.id.index));
                     }
                 }
                 Op::Vote { vote, .. } => {
-                    self.put(Kind::Vote, 0, Id::default(), vote)?;
+                    self.append_record(Kind::Vote, 0, Id::default(), vote)?;
                     self.state.vote = Some(vote.clone());
                     self.vote = Some(vote.clone());
                 }
                 Op::Truncate { from, last } => {
-                    self.put(
+                    self.append_record(
                         Kind::Truncate,
                         0,
                         Id {
@@ -164,7 +174,7 @@ impl Writer {
                     self.state.last = *last;
                 }
                 Op::Purge { id, last } => {
-                    self.put(Kind::Purge, 0, *id, &[])?;
+                    self.append_record(Kind::Purge, 0, *id, &[])?;
                     if self.state.purged.is_none_or(|p| p.index < id.index) {
                         self.state.purged = Some(*id);
                     }
@@ -173,8 +183,9 @@ impl Writer {
                 Op::Flush { .. } => {}
             }
         }
-        if let Some(id) = hint.filter(|id| *id != self.state.committed) {
-            self.put(
+
+        if let Some(id) = pending_committed.filter(|id| *id != self.state.committed) {
+            self.append_record(
                 Kind::Committed,
                 id.is_some() as u8,
                 id.unwrap_or_default(),
@@ -182,21 +193,25 @@ impl Writer {
             )?;
             self.state.committed = id;
         }
+
         self.write()?;
         self.sync()
     }
 
-    /// Encodes a record, and returns its offset. Goes on to the next segment where it does not fit.
-    fn put(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> io::Result<u32> {
+    /// Encodes a record and returns its offset. Switches to the next segment if the record does not
+    /// fit.
+    fn append_record(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> io::Result<u32> {
         let len = record::total(body.len() as u32);
         let at = record::place(self.pos);
         if u64::from(at) + u64::from(len) > u64::from(self.header.len) {
-            // Synced before the next one is begun: only the last segment can be torn.
+            // Sync this segment before starting the next, so that only the last segment can be
+            // torn.
             self.write()?;
             self.sync()?;
-            self.roll()?;
+            self.switch_segment()?;
         }
-        if self.pos == FIRST {
+
+        if self.pos == FIRST_RECORD {
             let state = self.state.encode();
             self.encode(Kind::State, 0, Id::default(), &state);
         }
@@ -210,25 +225,24 @@ impl Writer {
     fn encode(&mut self, kind: Kind, sub: u8, id: Id, body: &[u8]) -> u32 {
         let at = record::place(self.pos);
         if self.buf.is_empty() {
-            self.buf_at = at;
+            self.buf_offset = at;
         } else {
-            self.buf.resize((at - self.buf_at) as usize, 0);
+            self.buf.resize((at - self.buf_offset) as usize, 0);
         }
-        let batch = *self.batch.get_or_insert(at);
-        let term = id.term;
-        let index = id.index;
+
+        let batch = *self.batch_start.get_or_insert(at);
         let head = Head {
             kind,
             sub,
             len: 0,
             crc: 0,
-            term,
-            index,
+            term: id.term,
+            index: id.index,
             batch,
             mask: 0,
         };
         record::encode(&mut self.buf, self.header.salt, at, head, body);
-        self.pos = self.buf_at + self.buf.len() as u32;
+        self.pos = self.buf_offset + self.buf.len() as u32;
         at
     }
 
@@ -236,22 +250,33 @@ impl Writer {
         if self.buf.is_empty() {
             return Ok(());
         }
-        // Before it changes part of a page that is not cached, the kernel reads that page from disk.
-        // The rest of the segment is zeros, so filling the last page with zeros changes nothing.
+
+        // Before it changes part of a page that is not cached, the kernel reads that page from
+        // disk. The rest of the segment is zeros, so filling the last page with zeros changes
+        // nothing.
         let len = self.buf.len() as u64;
         let end = self.pos.next_multiple_of(PAGE).min(self.header.len);
-        self.buf.resize((end - self.buf_at) as usize, 0);
+        self.buf.resize((end - self.buf_offset) as usize, 0);
         let disk = &self.shared.options.disk;
-        disk.write_at(&self.file, &self.path, &self.buf, u64::from(self.buf_at))?;
+        disk.write_at(
+            &self.file,
+            &self.path,
+            &self.buf,
+            u64::from(self.buf_offset),
+        )?;
+
         let written = &self.shared.counters.bytes_written;
         written.fetch_add(len, Ordering::Relaxed);
         self.publish_fill(self.pos);
-        // What is written here is soon written to the store once more, however busy the keeper is.
-        self.unlooked += len;
-        if self.unlooked >= limits::LOG_LOOK_LEN {
-            self.unlooked = 0;
+
+        // The store will soon write as much again, and the segment manager may be too busy to check
+        // the free space in time.
+        self.unchecked_bytes += len;
+        if self.unchecked_bytes >= limits::LOG_LOOK_LEN {
+            self.unchecked_bytes = 0;
             space::check(&self.shared);
         }
+
         self.buf.clear();
         self.buf.shrink_to(2 * limits::LOG_WRITE_LEN);
         self.dirty = true;
@@ -273,20 +298,22 @@ impl Writer {
             return Ok(());
         }
         if fault_injection::reply_before_sync()
-            && self.synced_at.elapsed() < fault_injection::SYNC_EVERY
+            && self.synced_at.elapsed() < fault_injection::LATE_SYNC_INTERVAL
         {
             return Ok(());
         }
+
         self.dirty = false;
         self.synced_at = Instant::now();
         let start = Instant::now();
         self.shared.options.disk.sync(&self.file, &self.path)?;
-        self.shared.counters.synced(start.elapsed());
+        self.shared.counters.record_sync(start.elapsed());
         Ok(())
     }
 
-    fn roll(&mut self) -> io::Result<()> {
-        let (file, header) = self.shared.keeper.take(&self.shared)?;
+    fn switch_segment(&mut self) -> io::Result<()> {
+        let (file, header) = self.shared.segment_manager.take(&self.shared)?;
+
         let mut inner = self.shared.inner.lock();
         if let Some(full) = inner.segments.back_mut() {
             full.last_index = self.last_index;
@@ -296,74 +323,88 @@ impl Writer {
             last_index: None,
         });
         drop(inner);
+
         self.file = file;
         self.path = segment::path(&self.shared.dir, header.seq);
         self.header = header;
         self.last_index = None;
-        self.pos = FIRST;
-        self.batch = Some(FIRST);
+        self.pos = FIRST_RECORD;
+        self.batch_start = Some(FIRST_RECORD);
         Ok(())
     }
 
-    /// Tells the readers what is on disk now, and the keeper what can go.
+    /// Publishes the synced batch to readers, and schedules fully purged segments for deletion.
     fn publish(&mut self, len: usize) {
         let mut inner = self.shared.inner.lock();
-        for (index, ticket, slot) in self.placed.drain(..) {
-            inner.memory.placed(index, ticket, slot);
+        for (index, ticket, slot) in self.written_entries.drain(..) {
+            inner.index.set_slot(index, ticket, slot);
         }
-        inner.memory.evict(self.shared.options.cache_len);
+        inner.index.evict(self.shared.options.cache_len);
         if let Some(vote) = self.vote.take() {
-            inner.memory.state.vote = Some(vote);
+            inner.index.state.vote = Some(vote);
         }
-        inner.queue_len -= len;
+        inner.queued_bytes -= len;
         if let Some(active) = inner.segments.back_mut() {
             active.last_index = self.last_index;
         }
-        // By what is purged on disk, not in memory. The state in later segments stands for the rest.
+
+        // Use the purge position that is on disk, not the one in memory. The next segment's state
+        // record preserves the vote and positions of a deleted segment.
         let purged = self.state.purged.map(|p| p.index);
-        let mut doomed = Vec::new();
+        let mut obsolete = Vec::new();
         while inner.segments.len() > 1
             && inner.segments[0]
                 .last_index
                 .is_none_or(|i| purged.is_some_and(|p| i <= p))
         {
-            doomed.extend(inner.segments.pop_front().map(|s| s.header.seq));
+            obsolete.extend(inner.segments.pop_front().map(|s| s.header.seq));
         }
         drop(inner);
-        self.placed.shrink_to(4096);
+
+        self.written_entries.shrink_to(4096);
         self.shared.room.notify_waiters();
-        self.shared.keeper.delete(doomed);
+        self.shared.segment_manager.delete(obsolete);
     }
 }
 
-/// Waits for work. None: the log is closed, and all is written.
-fn take(shared: &Shared) -> Option<Batch> {
+/// Waits for the next batch. Returns `None` when the log is closed and the queue is empty.
+fn wait_for_batch(shared: &Shared) -> Option<Batch> {
     let mut inner = shared.inner.lock();
     while !inner.urgent && !inner.closing {
-        shared.work.wait(&mut inner);
+        shared.wake_thread.wait(&mut inner);
     }
-    take_now(&mut inner)
+    take_batch(&mut inner)
 }
 
-/// What waits, without waiting for more.
-pub(super) fn take_now(inner: &mut Inner) -> Option<Batch> {
+/// Takes all queued operations without waiting. Returns `None` if there are none and the log is
+/// closed.
+pub(super) fn take_batch(inner: &mut Inner) -> Option<Batch> {
     inner.urgent = false;
     let ops = std::mem::take(&mut inner.queue);
-    let hint = inner.hint.take();
-    if ops.is_empty() && hint.is_none() {
+    let pending_committed = inner.pending_committed.take();
+    if ops.is_empty() && pending_committed.is_none() {
         return if inner.closing {
             None
         } else {
-            Some(Batch { ops, hint, len: 0 })
+            Some(Batch {
+                ops,
+                pending_committed,
+                len: 0,
+            })
         };
     }
-    // Entries and their overhead are all that counts; later appends add to the queue's part.
-    let len = inner.queue_len;
-    Some(Batch { ops, hint, len })
+
+    // The previous batch has been subtracted, so all queued bytes belong to this one.
+    let len = inner.queued_bytes;
+    Some(Batch {
+        ops,
+        pending_committed,
+        len,
+    })
 }
 
-/// The callbacks of `ops`, in order.
-fn dones(ops: &mut [Op]) -> Vec<Done> {
+/// Takes the completion callbacks out of `ops`, in order.
+fn take_callbacks(ops: &mut [Op]) -> Vec<Done> {
     let take = |done: &mut Done| std::mem::replace(done, Box::new(|_| ()));
     ops.iter_mut()
         .filter_map(|op| match op {
@@ -375,20 +416,20 @@ fn dones(ops: &mut [Op]) -> Vec<Done> {
         .collect()
 }
 
-fn report(dones: Vec<Done>, result: &io::Result<()>) {
-    for done in dones {
+fn complete(callbacks: Vec<Done>, result: &io::Result<()>) {
+    for done in callbacks {
         done(match result {
             Ok(()) => Ok(()),
-            Err(e) => Err(again(e.kind(), &e.to_string())),
+            Err(e) => Err(stopped_error(e.kind(), &e.to_string())),
         });
     }
 }
 
-fn again(kind: io::ErrorKind, why: &str) -> io::Error {
-    io::Error::new(kind, Error::Stopped(why.into()))
+fn stopped_error(kind: io::ErrorKind, reason: &str) -> io::Error {
+    io::Error::new(kind, Error::Stopped(reason.into()))
 }
 
-/// Stops the log for good: refuses all that waits and all that comes.
+/// Stops the log permanently, and fails all queued and future operations.
 pub(super) fn stop(shared: &Shared, error: io::Error) {
     tracing::error!(%error, dir = %shared.dir.display(), "cannot write the log; stopping");
     let mut ops = {
@@ -396,8 +437,9 @@ pub(super) fn stop(shared: &Shared, error: io::Error) {
         inner.stopped = Some((error.kind(), error.to_string()));
         std::mem::take(&mut inner.queue)
     };
-    let refused = Err(again(error.kind(), &error.to_string()));
-    report(dones(&mut ops), &refused);
+
+    let refused = Err(stopped_error(error.kind(), &error.to_string()));
+    complete(take_callbacks(&mut ops), &refused);
     shared.room.notify_waiters();
     if let Some(fatal) = &shared.options.on_fatal {
         fatal(&error);

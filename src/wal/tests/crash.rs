@@ -5,7 +5,7 @@ use super::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// What the log should hold.
+/// The expected contents of the log.
 #[derive(Clone, Default, PartialEq)]
 struct Model {
     entries: Vec<Entry>,
@@ -18,8 +18,8 @@ impl Model {
         self.entries.last().map(|e| e.id).or(self.purged)
     }
 
-    /// What can be printed of it.
-    fn brief(&self) -> String {
+    /// A short description for failure messages.
+    fn summary(&self) -> String {
         let first = self.entries.first().map(|e| e.id);
         let last = self.last();
         let purged = self.purged;
@@ -39,35 +39,38 @@ impl Model {
     }
 }
 
-fn check(log: &Log, want: &Model, what: &str) {
+fn assert_matches_model(log: &Log, expected: &Model, what: &str) {
     let found = Model::of(log);
     assert!(
-        found == *want,
+        found == *expected,
         "{what}: {}; wanted {}",
-        found.brief(),
-        want.brief()
+        found.summary(),
+        expected.summary()
     );
 }
 
-/// The disk as it would be found.
-struct Cut {
+/// The contents of the disk after a power failure.
+struct CrashImage {
     files: HashMap<PathBuf, Vec<u8>>,
-    /// Steps that were reported done when the power went.
+    /// The number of steps that had been reported as durable.
     done: usize,
 }
 
-/// Each sector that was written and not synced is as after some of the writes to it.
-fn cut_power(files: &HashMap<PathBuf, Image>, rng: &mut StdRng) -> HashMap<PathBuf, Vec<u8>> {
-    let kept = rng.random_range(0..=100);
+/// Simulates a power failure: each sector keeps a random prefix of its unsynced writes.
+fn cut_power(files: &HashMap<PathBuf, FileImage>, rng: &mut StdRng) -> HashMap<PathBuf, Vec<u8>> {
+    let survival_percent = rng.random_range(0..=100);
     let mut out = HashMap::new();
-    // The newest first: the keeper deletes the oldest first, meanwhile, and what is looked at in that order has no gap.
+
+    // The segment manager concurrently deletes the oldest segments. Visiting the newest first
+    // ensures that the copy has no gap.
     let mut newest_first: Vec<_> = files.iter().collect();
     newest_first.sort_by_key(|(path, _)| std::cmp::Reverse(path.as_path()));
     for (path, image) in newest_first {
-        // What is still being made has another name, and is not there yet.
+        // Skip segments that are deleted or are still being created under a temporary name.
         if !path.exists() {
             continue;
         }
+
         let mut data = image.durable.clone();
         let mut frozen = std::collections::HashSet::new();
         for (offset, bytes) in &image.pending {
@@ -76,7 +79,7 @@ fn cut_power(files: &HashMap<PathBuf, Image>, rng: &mut StdRng) -> HashMap<PathB
                 let sector = at / record::SECTOR as usize;
                 if (i == 0 || at.is_multiple_of(record::SECTOR as usize))
                     && !frozen.contains(&sector)
-                    && rng.random_range(0..100) >= kept
+                    && rng.random_range(0..100) >= survival_percent
                 {
                     frozen.insert(sector);
                 }
@@ -104,26 +107,32 @@ fn body(rng: &mut StdRng) -> Bytes {
     }
 }
 
-/// One life of the log: opens it, does random things, loses power at some point, and returns what
-/// may be found, from the last step that was reported done on.
-fn life(dir: &Path, mut model: Model, rng: &mut StdRng) -> (Cut, Vec<Model>) {
-    let disk = Arc::<Seen>::default();
+/// Opens the log, performs random operations and simulates a power failure at a random point.
+/// Returns the disk's contents at that point, and the model after each step.
+fn run_until_power_failure(
+    dir: &Path,
+    mut model: Model,
+    rng: &mut StdRng,
+) -> (CrashImage, Vec<Model>) {
+    let disk = Arc::<TestDisk>::default();
     for seq in segments(dir) {
         let path = segment::path(dir, seq);
         let durable = std::fs::read(&path).unwrap();
         disk.files.lock().insert(
             path,
-            Image {
+            FileImage {
                 durable,
                 pending: Vec::new(),
             },
         );
     }
+
     let log = Log::open(dir, options(&disk)).unwrap();
-    check(&log, &model, "what was opened is not what was found before");
+    assert_matches_model(&log, &model, "wrong contents after reopening");
+
     let steps = rng.random_range(1..60);
     let reported = Arc::<AtomicU64>::default();
-    let cut = Arc::<Mutex<Option<Cut>>>::default();
+    let cut = Arc::<Mutex<Option<CrashImage>>>::default();
     {
         let reported = reported.clone();
         let cut = cut.clone();
@@ -131,15 +140,16 @@ fn life(dir: &Path, mut model: Model, rng: &mut StdRng) -> (Cut, Vec<Model>) {
         let mut rng = StdRng::seed_from_u64(rng.random());
         *disk.before.lock() = Some(Box::new(move |n, files| {
             if n == at {
-                // Reports come from this very thread, so the number is exact.
+                // Completion callbacks run on this same thread, so the count is exact.
                 let done = reported.load(Ordering::SeqCst) as usize;
-                *cut.lock() = Some(Cut {
+                *cut.lock() = Some(CrashImage {
                     files: cut_power(files, &mut rng),
                     done,
                 });
             }
         }));
     }
+
     let mut models = vec![model.clone()];
     let mut last = None;
     for step in 1..=steps {
@@ -151,6 +161,7 @@ fn life(dir: &Path, mut model: Model, rng: &mut StdRng) -> (Cut, Vec<Model>) {
         });
         let term = model.last().map_or(1, |l| l.term);
         let next = model.last().map_or(0, |l| l.index + 1);
+
         match rng.random_range(0..20) {
             0 => {
                 let vote = Bytes::from(vec![rng.random(); rng.random_range(1..40)]);
@@ -199,6 +210,7 @@ fn life(dir: &Path, mut model: Model, rng: &mut StdRng) -> (Cut, Vec<Model>) {
                 last = Some(rx);
             }
         }
+
         models.push(model.clone());
         if rng.random_range(0..4) == 0
             && let Some(rx) = last.take()
@@ -206,15 +218,17 @@ fn life(dir: &Path, mut model: Model, rng: &mut StdRng) -> (Cut, Vec<Model>) {
             rx.recv().unwrap().unwrap();
         }
     }
-    // A vote is told once it is on disk.
+
+    // `Log::vote` returns a vote only once it is on disk.
     flush(&log);
-    check(&log, &model, "what is read is not what was written");
+    assert_matches_model(&log, &model, "wrong contents after writing");
     drop(log);
     disk.before.lock().take();
+
     let last_cut = cut.lock().take().unwrap_or_else(|| {
-        // It outlived its steps: all is on disk.
+        // All steps finished before the power failure was due, so everything is on disk.
         let files = disk.files.lock();
-        Cut {
+        CrashImage {
             files: cut_power(&files, rng),
             done: models.len() - 1,
         }
@@ -222,24 +236,27 @@ fn life(dir: &Path, mut model: Model, rng: &mut StdRng) -> (Cut, Vec<Model>) {
     (last_cut, models)
 }
 
-fn history(seed: u64) {
+fn check_history(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let top = tempfile::tempdir().unwrap();
-    let mut dir = top.path().join("0");
+    let root = tempfile::tempdir().unwrap();
+    let mut dir = root.path().join("0");
     std::fs::create_dir(&dir).unwrap();
     let mut model = Model::default();
+
     for n in 1..=6 {
-        let (cut, models) = life(&dir, model, &mut rng);
-        dir = top.path().join(n.to_string());
+        let (cut, models) = run_until_power_failure(&dir, model, &mut rng);
+        dir = root.path().join(n.to_string());
         std::fs::create_dir(&dir).unwrap();
         for (path, data) in &cut.files {
             std::fs::write(dir.join(path.file_name().unwrap()), data).unwrap();
         }
+
         let log = Log::open(&dir, options(&Arc::default())).unwrap();
         let found = Model::of(&log);
         let possible = &models[cut.done..];
-        // Of an append that was not reported, any first part may have survived.
-        let part_of_a_step = possible.windows(2).any(|w| {
+
+        // Any prefix of an unacknowledged append may have survived.
+        let is_partial_append = possible.windows(2).any(|w| {
             let same = |m: &Model| (&m.purged, &m.vote) == (&found.purged, &found.vote);
             same(&w[0])
                 && same(&w[1])
@@ -247,11 +264,11 @@ fn history(seed: u64) {
                 && w[1].entries.starts_with(&found.entries)
         });
         assert!(
-            possible.contains(&found) || part_of_a_step,
+            possible.contains(&found) || is_partial_append,
             "seed {seed}, life {n}: found {}; {} steps were reported done, and left {}",
-            found.brief(),
+            found.summary(),
             cut.done,
-            possible[0].brief(),
+            possible[0].summary(),
         );
         model = found;
     }
@@ -260,28 +277,30 @@ fn history(seed: u64) {
 #[test]
 fn power_cuts_lose_nothing_that_was_reported() {
     if let Ok(seed) = std::env::var("PONTOON_SEED") {
-        return history(seed.parse().expect("PONTOON_SEED is a number"));
+        return check_history(seed.parse().expect("PONTOON_SEED is a number"));
     }
-    let base: u64 = rand::random();
-    for seed in (0..40).map(|i| base.wrapping_add(i)) {
+    let first_seed: u64 = rand::random();
+    for seed in (0..40).map(|i| first_seed.wrapping_add(i)) {
         eprintln!("seed {seed}");
-        history(seed);
+        check_history(seed);
     }
 }
 
 #[test]
 fn the_harness_finds_replies_before_the_sync() {
-    // The same check on a disk that says synced and is not: it must fail within these lives.
+    // Run the check on a disk that loses synced data. It must fail for at least one seed.
     let lost = (0..40).any(|seed| {
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().unwrap();
-        let (mut cut, models) = life(dir.path(), Model::default(), &mut rng);
-        // The last sector that was written is gone, although its sync was reported.
+        let (mut cut, models) = run_until_power_failure(dir.path(), Model::default(), &mut rng);
+
+        // Erase the last written sector, although it was reported as synced.
         for data in cut.files.values_mut() {
             if let Some(last) = data.iter().rposition(|b| *b != 0).filter(|l| *l > 4096) {
                 data[last - last % 512..].fill(0);
             }
         }
+
         let after = tempfile::tempdir().unwrap();
         for (path, data) in &cut.files {
             std::fs::write(after.path().join(path.file_name().unwrap()), data).unwrap();

@@ -5,8 +5,8 @@ use rand::prelude::*;
 use super::*;
 
 #[test]
-fn a_failed_sync_stops_the_log_for_good() {
-    let (dir, disk) = fresh();
+fn a_failed_sync_stops_the_log_permanently() {
+    let (dir, disk) = setup();
     let (tx, fatal) = mpsc::channel();
     let on_fatal: Fatal = Box::new(move |e| drop(tx.send(e.to_string())));
     let log = Log::open(
@@ -18,13 +18,14 @@ fn a_failed_sync_stops_the_log_for_good() {
     )
     .unwrap();
     append(&log, vec![entry(1, 0, 10)]);
+
     disk.sync_fails.store(true, Ordering::SeqCst);
     let (first, first_result) = done();
     log.append(vec![entry(1, 1, 10)], first).unwrap();
     assert!(first_result.recv().unwrap().is_err());
     assert_eq!(fatal.recv().unwrap(), "the disk is broken");
 
-    // A disk that works again changes nothing.
+    // The log stays stopped even if the disk recovers.
     disk.sync_fails.store(false, Ordering::SeqCst);
     let calls = disk.calls.load(Ordering::SeqCst);
     let e = log.append(vec![entry(1, 2, 10)], done().0).unwrap_err();
@@ -42,9 +43,9 @@ fn a_failed_sync_stops_the_log_for_good() {
         calls,
         "a failed sync must not be tried again"
     );
-    assert!(fatal.try_recv().is_err(), "told once");
+    assert!(fatal.try_recv().is_err(), "the fatal hook ran twice");
 
-    // The kernel takes what it could not write for written; the log that is opened on it must not.
+    // After a failed sync the kernel marks the pages as clean, so recovery must write them again.
     drop(log);
     for image in disk.files.lock().values_mut() {
         image.pending.clear();
@@ -52,17 +53,19 @@ fn a_failed_sync_stops_the_log_for_good() {
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     assert_eq!(all(&log).len(), 2);
     log.close();
-    let (path, files) = (segment::path(dir.path(), 1), disk.files.lock());
+    let path = segment::path(dir.path(), 1);
+    let files = disk.files.lock();
     assert!(files[&path].durable == std::fs::read(&path).unwrap());
 }
 
 #[test]
-fn what_waits_behind_a_failed_sync_is_refused_too() {
-    let (dir, disk) = fresh();
+fn appends_queued_behind_a_failed_sync_fail() {
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
-    let (go, gate) = mpsc::channel::<()>();
+    let (resume, gate) = mpsc::channel::<()>();
     *disk.before.lock() = Some(Box::new(move |_, _| _ = gate.recv()));
     disk.sync_fails.store(true, Ordering::SeqCst);
+
     let results: Vec<_> = (0..20)
         .map(|i| {
             let (tx, rx) = done();
@@ -70,7 +73,8 @@ fn what_waits_behind_a_failed_sync_is_refused_too() {
             rx
         })
         .collect();
-    drop(go);
+
+    drop(resume);
     for result in results {
         assert!(result.recv().unwrap().is_err());
     }
@@ -78,12 +82,13 @@ fn what_waits_behind_a_failed_sync_is_refused_too() {
 
 #[test]
 fn memory_is_bounded_and_the_rest_is_read_from_disk() {
-    let (dir, disk) = fresh();
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     let entries: Vec<_> = (0..200).map(|i| entry(1, i, 700)).collect();
     for chunk in entries.chunks(10) {
         append(&log, chunk.to_vec());
     }
+
     assert!(log.stats().memory <= 8 * 1024, "{}", log.stats().memory);
     assert!(log.read_memory(0..10, usize::MAX).is_none());
     assert_eq!(
@@ -97,8 +102,8 @@ fn memory_is_bounded_and_the_rest_is_read_from_disk() {
 }
 
 #[test]
-fn bodies_of_zeros_come_back_from_disk() {
-    let (dir, disk) = fresh();
+fn bodies_of_zeros_round_trip() {
+    let (dir, disk) = setup();
     let log = Log::open(
         dir.path(),
         Options {
@@ -107,6 +112,7 @@ fn bodies_of_zeros_come_back_from_disk() {
         },
     )
     .unwrap();
+
     let zeros = Entry {
         id: Id { term: 1, index: 0 },
         kind: 1,
@@ -117,11 +123,12 @@ fn bodies_of_zeros_come_back_from_disk() {
 }
 
 #[test]
-fn low_space_is_told_and_lifted_with_a_margin() {
-    let (dir, disk) = fresh();
+fn low_space_is_reported_with_hysteresis() {
+    let (dir, disk) = setup();
     disk.free.store((1 << 20) - 1, Ordering::SeqCst);
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     assert_eq!(log.space(), Space::Low);
+
     disk.free.store((1 << 20) + 1, Ordering::SeqCst);
     space::check(&log.shared);
     assert_eq!(
@@ -129,27 +136,31 @@ fn low_space_is_told_and_lifted_with_a_margin() {
         Space::Low,
         "just above the mark is not room enough"
     );
+
     disk.free.store(2 << 20, Ordering::SeqCst);
-    until("room", || log.space() == Space::Ok);
+    wait_until("room", || log.space() == Space::Ok);
     disk.free.store((1 << 17) - 1, Ordering::SeqCst);
-    until("the second mark", || log.space() == Space::Full);
+    wait_until("a full disk", || log.space() == Space::Full);
     disk.free.store(1 << 19, Ordering::SeqCst);
-    until("some room", || log.space() == Space::Low);
+    wait_until("some room", || log.space() == Space::Low);
 }
 
 #[test]
-fn what_is_written_is_followed_by_a_look_at_the_space() {
-    let (dir, disk) = fresh();
+fn the_writer_checks_free_space_after_writing() {
+    let (dir, disk) = setup();
     let mut large = options(&disk);
     large.segment_len = 4 << 20;
     let estimated = disk.clone();
     let estimate: FreeEstimate = Arc::new(move |dir| estimated.free_estimate(dir));
     let log = open_with_estimate(dir.path().into(), large, estimate).unwrap();
-    // Made before the space goes: no segment is made below, and the keeper is too slow to be what is seen.
+
+    // Let the spare segment be created first. After that the segment manager only polls, which is
+    // too slow to explain the immediate change of state below.
     append(&log, (0..9).map(|i| entry(1, i, 100_000)).collect());
-    until("the next segment", || segments(dir.path()) == [1, 2]);
+    wait_until("the next segment", || segments(dir.path()) == [1, 2]);
     append(&log, (9..18).map(|i| entry(1, i, 100_000)).collect());
-    until("room", || log.space() == Space::Ok);
+    wait_until("room", || log.space() == Space::Ok);
+
     disk.free.store(1 << 19, Ordering::SeqCst);
     append(&log, (18..30).map(|i| entry(1, i, 100_000)).collect());
     assert_eq!(log.space(), Space::Low, "once the write has returned");
@@ -157,32 +168,35 @@ fn what_is_written_is_followed_by_a_look_at_the_space() {
 }
 
 #[test]
-fn a_full_disk_takes_the_ballast_and_the_log_goes_on() {
-    let (dir, disk) = fresh();
+fn a_full_disk_releases_the_ballast_and_the_log_continues() {
+    let (dir, disk) = setup();
     let ballast = dir.path().join("ballast");
     let mut with_ballast = options(&disk);
     with_ballast.ballast_len = 128 * 1024;
-    // What a power cut left of one is no ballast.
+    // A ballast file that a power failure left empty must be recreated.
     std::fs::write(&ballast, b"").unwrap();
     let log = Log::open(dir.path(), with_ballast).unwrap();
-    until("the ballast", || {
+    wait_until("the ballast", || {
         ballast.metadata().is_ok_and(|b| b.len() == 128 * 1024)
     });
-    until("the first spare", || segments(dir.path()) == [1, 2]);
+    wait_until("the first spare", || segments(dir.path()) == [1, 2]);
+
     disk.full.store(true, Ordering::SeqCst);
-    // The second segment is there; the third cannot be made.
+    // The second segment exists, but the third cannot be created.
     append(&log, (0..60).map(|i| entry(1, i, 1000)).collect());
     append(&log, (60..70).map(|i| entry(1, i, 1000)).collect());
-    until("the alarm", || !ballast.exists());
+    wait_until("the alarm", || !ballast.exists());
     assert_ne!(log.space(), Space::Ok);
     save_vote(&log, b"still works");
-    // The writer waits for the third segment, and goes on once there is room for it.
+
+    // The writer waits for the third segment, and continues once there is space for it.
     let (tx, rx) = done();
     log.append((70..130).map(|i| entry(1, i, 1000)).collect(), tx)
         .unwrap();
-    until("the stall", || log.stats().stalls > 0);
+    wait_until("the stall", || log.stats().stalls > 0);
     disk.full.store(false, Ordering::SeqCst);
     rx.recv().unwrap().unwrap();
+
     drop(log);
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     assert_eq!(all(&log).len(), 130);
@@ -190,33 +204,33 @@ fn a_full_disk_takes_the_ballast_and_the_log_goes_on() {
 }
 
 #[test]
-fn the_room_of_a_ballast_is_for_deletes() {
-    let (dir, disk) = fresh();
+fn deletes_may_use_the_space_of_the_ballast() {
+    let (dir, disk) = setup();
     disk.free.store((1 << 17) - 1, Ordering::SeqCst);
     let mut with_ballast = options(&disk);
     with_ballast.ballast_len = 128 * 1024;
     let log = Log::open(dir.path(), with_ballast).unwrap();
     assert_eq!(log.space(), Space::Low);
     disk.free.store((1 << 15) - 1, Ordering::SeqCst);
-    until("its end", || log.space() == Space::Full);
+    wait_until("a full disk", || log.space() == Space::Full);
 }
 
 #[test]
-fn a_full_disk_gets_back_what_was_purged() {
-    let (dir, disk) = fresh();
+fn purged_segments_are_deleted_on_a_full_disk() {
+    let (dir, disk) = setup();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
-    until("the first spare", || segments(dir.path()) == [1, 2]);
+    wait_until("the first spare", || segments(dir.path()) == [1, 2]);
     disk.full.store(true, Ordering::SeqCst);
     append(&log, (0..70).map(|i| entry(1, i, 1000)).collect());
-    until("the alarm", || log.space() != Space::Ok);
+    wait_until("the alarm", || log.space() != Space::Ok);
     log.purge(Id { term: 1, index: 65 }).unwrap();
     flush(&log);
-    until("the deletion", || segments(dir.path()) == [2]);
+    wait_until("the deletion", || segments(dir.path()) == [2]);
 }
 
 #[test]
-fn the_queue_has_a_bound_that_waits() {
-    let (dir, disk) = fresh();
+fn a_full_queue_applies_backpressure() {
+    let (dir, disk) = setup();
     let segment_len = 16 << 20;
     let log = Log::open(
         dir.path(),
@@ -226,11 +240,12 @@ fn the_queue_has_a_bound_that_waits() {
         },
     )
     .unwrap();
-    let (go, gate) = mpsc::channel::<()>();
+    let (resume, gate) = mpsc::channel::<()>();
     *disk.before.lock() = Some(Box::new(move |_, _| _ = gate.recv()));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
+
     let body = Bytes::from(vec![1; 50_000]);
     let mut last = None;
     runtime.block_on(async {
@@ -238,7 +253,7 @@ fn the_queue_has_a_bound_that_waits() {
             let mut room = std::pin::pin!(log.room());
             if futures_util::poll!(&mut room).is_pending() {
                 assert!(log.stats().queued >= crate::limits::LOG_QUEUE_LEN);
-                drop(go);
+                drop(resume);
                 return room.await;
             }
             assert!(log.stats().queued < crate::limits::LOG_QUEUE_LEN);
@@ -256,28 +271,31 @@ fn the_queue_has_a_bound_that_waits() {
             last = Some(rx);
         }
     });
+
     last.unwrap().recv().unwrap().unwrap();
     assert_eq!(log.stats().queued, 0);
 }
 
 #[test]
 fn the_next_segment_takes_the_room_for_deletes_only_when_they_need_it() {
-    let (dir, disk) = fresh();
+    let (dir, disk) = setup();
     let mut options = options(&disk);
     options.ballast_len = 128 * 1024;
     disk.free.store(options.ballast_len, Ordering::SeqCst);
     let log = Log::open(dir.path(), options).unwrap();
-    until("the refusal", || log.shared.keeper.starved());
+    wait_until("the refusal", || {
+        log.shared.segment_manager.is_out_of_space()
+    });
     assert_eq!(segments(dir.path()), [1]);
 
     append(&log, (0..20).map(|i| entry(1, i, 1000)).collect());
-    until("the next segment", || segments(dir.path()) == [1, 2]);
+    wait_until("the next segment", || segments(dir.path()) == [1, 2]);
     assert_eq!(log.space(), Space::Low);
 }
 
 #[test]
 fn reads_match_a_model_across_truncations_purges_and_restarts() {
-    let (dir, disk) = fresh();
+    let (dir, disk) = setup();
     let open = || {
         let mut options = options(&disk);
         options.segment_len = 2 << 20;
