@@ -10,50 +10,58 @@ use std::sync::Arc;
 use super::write_buffer::WriteBuffer;
 use super::{Error, Position};
 
-/// Opens directories.
+/// Creates, opens and verifies the directories of a store.
 pub trait Backend: Send + Sync + 'static {
-    /// Fills the empty directory `dir` with a store without rows, durably.
+    /// Durably creates an empty store in the empty directory `dir`.
     fn create(&self, dir: &Path) -> Result<(), Error>;
-    /// Opens `dir` for writing. Also the position that it holds, none if no window was ever written.
+    /// Opens `dir` for writing. Also returns its position, which is `None` if nothing was ever
+    /// written.
     fn open(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error>;
-    /// The position of `dir` by its own word, soon: what lies in its files is not read, nothing is changed.
+    /// Reads only the position of `dir`, without verifying or changing its data.
     fn position(&self, dir: &Path) -> Result<Position, Error>;
-    /// Reads the whole of `dir`, checks it, and changes nothing.
+    /// Reads and verifies all of `dir` without changing it, and returns its position.
     fn verify(&self, dir: &Path) -> Result<Position, Error>;
 }
 
-/// Takes a row while all are read: false ends it.
+/// Receives each row of a scan as key and value. Returning `false` stops the scan.
 pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, String> + 'a;
 
-/// An open directory.
+/// An open store directory. In the method names, "merge" means compaction.
 pub trait Directory: Send + Sync {
-    /// The directory.
+    /// The path of the directory.
     fn dir(&self) -> &Path;
-    /// Writes all changes of `window` and the position after them, in one step. After each part that it puts on the disk before that
-    /// it calls `rest`, which may take a moment.
-    fn write(&self, window: &WriteBuffer, at: &Position, rest: &dyn Fn()) -> Result<(), Error>;
-    /// A consistent copy in the new directory `to`, on disk on return.
+    /// Atomically writes the changes in `buffer` and the position after them. Calls `throttle`,
+    /// which may sleep, after each incremental sync.
+    fn write(
+        &self,
+        buffer: &WriteBuffer,
+        position: &Position,
+        throttle: &dyn Fn(),
+    ) -> Result<(), Error>;
+    /// Durably creates a consistent copy in the new directory `to`.
     fn checkpoint(&self, to: &Path) -> Result<(), Error>;
-    /// Gives the rows from `from` on and before `to` in ascending order.
+    /// Visits the rows from `from` up to but excluding `to`, in ascending order.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error>;
     /// Keys that divide the rows into parts of about the same size.
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error>;
-    /// Runs that wait to be merged.
+    /// The number of sorted runs that await compaction.
     fn runs(&self) -> u64;
-    /// Size of all files, bytes.
+    /// The total size of the live files, in bytes.
     fn disk_bytes(&self) -> u64;
-    /// Whether merging would free much; `data` is what the rows stand for, bytes.
-    fn worth_merging(&self, data: u64) -> bool;
-    /// Merges all runs. Blocks.
+    /// Whether a compaction would free much space. `data_bytes` is the size of the data set, in
+    /// bytes.
+    fn worth_merging(&self, data_bytes: u64) -> bool;
+    /// Compacts all runs into one. Blocks.
     fn merge_all(&self);
-    /// Begins no merge of its own accord while `held`: on a disk that is nearly full it could take all that is left.
+    /// Pauses or resumes automatic compactions, which could use up a nearly full disk.
     fn hold_merges(&self, _held: bool) {}
-    /// Whether a merge failed for want of room: until it is opened anew it may refuse those that have room now.
+    /// Whether a compaction has failed for lack of disk space. Further compactions may then be
+    /// refused until the directory is reopened.
     fn lacked_room(&self) -> bool {
         false
     }
-    /// Fails if merging in the background has failed, but for want of room.
+    /// Fails if a background compaction has failed for a reason other than disk space.
     fn health(&self) -> Result<(), Error>;
-    /// Ends background work.
+    /// Cancels background work.
     fn cancel(&self);
 }

@@ -27,8 +27,8 @@ const POINTER_NEXT: &str = "live.next";
 const NEW: &str = "new";
 const PREFIX: &str = "data-";
 
-/// The live directory under `root`, after finishing or clearing what a crash left half done; none where
-/// no store was ever made.
+/// Returns the current directory under `root`, or `None` if no store was ever created. Completes or
+/// cleans up any step that a crash interrupted.
 pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
     fs::create_dir_all(root).map_err(|e| Error::io(root, "create the directory", &e))?;
     let pointer = match fs::read_to_string(root.join(POINTER)) {
@@ -36,11 +36,13 @@ pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
         Err(e) if e.kind() == ErrorKind::NotFound => None,
         Err(e) => return Err(Error::io(root, "read the file \"live\"", &e)),
     };
+
     let found = match pointer {
         None => {
-            // The root may be new: the log is purged of what will be here.
+            // The root may be new. It must be durable before the log purges entries that are stored
+            // here.
             sync_dir_and_name(root).map_err(|e| Error::io(root, "sync the directory", &e))?;
-            if let Some(other) = directories(root)?.first() {
+            if let Some(other) = list_data_dirs(root)?.first() {
                 return Err(Error::damage(
                     root,
                     format!(
@@ -54,13 +56,14 @@ pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
         Some(text) => {
             let name = text
                 .strip_suffix('\n')
-                .filter(|name| number(name).is_some());
+                .filter(|name| parse_dir_number(name).is_some());
             let Some(name) = name else {
                 return Err(Error::damage(
                     root,
                     format!("the file \"live\" contains an invalid directory name: {text:?}"),
                 ));
             };
+
             let dir = root.join(name);
             if !dir.is_dir() {
                 let new = root.join(NEW);
@@ -75,10 +78,12 @@ pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
             Some(dir)
         }
     };
-    let mut leftovers = directories(root)?;
+
+    let mut leftovers = list_data_dirs(root)?;
     leftovers.retain(|dir| Some(dir) != found.as_ref());
     if !leftovers.is_empty() {
-        // A process that was killed may have replaced the pointer without a sync: it must not go back to what is removed here.
+        // A killed process may have replaced the pointer without a sync. A power failure must not
+        // revert it to a directory that is deleted below.
         sync_dir(root).map_err(|e| Error::io(root, "sync the directory", &e))?;
     }
     for leftover in leftovers
@@ -90,37 +95,38 @@ pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
     Ok(found)
 }
 
-/// Makes the first directory: `make` fills it completely and durably.
+/// Creates the first directory. `initialize` must fill it completely and durably.
 pub fn create(
     root: &Path,
-    make: impl FnOnce(&Path) -> Result<(), Error>,
+    initialize: impl FnOnce(&Path) -> Result<(), Error>,
 ) -> Result<PathBuf, Error> {
-    create_in_steps(root, make, |_| Ok(()))
+    create_in_steps(root, initialize, |_| Ok(()))
 }
 
-/// Begins a replacement: syncs all of `received` and gives it the next name. Returns that directory,
-/// which is not live yet.
+/// Starts a replacement: syncs `received` and renames it to the next `data-N`. Returns the new
+/// path, which is not current yet.
 pub fn adopt(root: &Path, received: &Path, live: &Path) -> Result<PathBuf, Error> {
     sync_tree(received)?;
     let next = live
         .file_name()
         .and_then(|name| name.to_str())
-        .and_then(number)
+        .and_then(parse_dir_number)
         .unwrap_or(0)
         + 1;
     let dir = root.join(format!("{PREFIX}{next}"));
-    // Left by an earlier attempt of this process that failed before pointing to it.
+    // An earlier attempt may have left this directory, if it failed before updating the pointer.
     remove(root, &dir)?;
     rename(root, received, &dir)?;
     Ok(dir)
 }
 
-/// Makes `dir`, a directory directly under `root`, the live one.
-pub fn point(root: &Path, dir: &Path) -> Result<(), Error> {
+/// Makes `dir`, which is directly under `root`, the current directory.
+pub fn set_pointer(root: &Path, dir: &Path) -> Result<(), Error> {
     let name = dir
         .file_name()
         .and_then(|name| name.to_str())
         .ok_or_else(|| Error::damage(root, format!("{} has no name", dir.display())))?;
+
     let next = root.join(POINTER_NEXT);
     let write = || -> std::io::Result<()> {
         let mut file = File::create(&next)?;
@@ -131,7 +137,7 @@ pub fn point(root: &Path, dir: &Path) -> Result<(), Error> {
     rename(root, &next, &root.join(POINTER))
 }
 
-/// Removes a file or a directory with all that is in it; that it is missing is fine.
+/// Removes a file or a directory tree, if it exists.
 pub fn remove(root: &Path, path: &Path) -> Result<(), Error> {
     let result = if path.is_dir() {
         delete_scheduler::remove_dir_all(path)
@@ -177,23 +183,23 @@ fn sync_files(dir: &Path, needs_sync: impl Fn(&fs::Metadata) -> bool) -> Result<
 
 fn create_in_steps(
     root: &Path,
-    make: impl FnOnce(&Path) -> Result<(), Error>,
+    initialize: impl FnOnce(&Path) -> Result<(), Error>,
     mut step: impl FnMut(u32) -> Result<(), Error>,
 ) -> Result<PathBuf, Error> {
     let new = root.join(NEW);
     let dir = root.join(format!("{PREFIX}1"));
     fs::create_dir(&new).map_err(|e| Error::io(root, "create the directory \"new\"", &e))?;
     step(1)?;
-    make(&new)?;
+    initialize(&new)?;
     sync_tree(&new)?;
     step(2)?;
-    point(root, &dir)?;
+    set_pointer(root, &dir)?;
     step(3)?;
     rename(root, &new, &dir)?;
     Ok(dir)
 }
 
-/// Renames within `root` and syncs `root`, so that the new name is there after a power cut.
+/// Renames within `root` and syncs `root`, so that the new name survives a power failure.
 fn rename(root: &Path, from: &Path, to: &Path) -> Result<(), Error> {
     fs::rename(from, to)
         .and_then(|()| sync_dir(root))
@@ -206,16 +212,21 @@ fn rename(root: &Path, from: &Path, to: &Path) -> Result<(), Error> {
         })
 }
 
-fn number(name: &str) -> Option<u64> {
+fn parse_dir_number(name: &str) -> Option<u64> {
     name.strip_prefix(PREFIX)?.parse().ok()
 }
 
-fn directories(root: &Path) -> Result<Vec<PathBuf>, Error> {
+fn list_data_dirs(root: &Path) -> Result<Vec<PathBuf>, Error> {
     let read = || -> std::io::Result<Vec<PathBuf>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(root)? {
             let entry = entry?;
-            if entry.file_name().to_str().and_then(number).is_some() {
+            if entry
+                .file_name()
+                .to_str()
+                .and_then(parse_dir_number)
+                .is_some()
+            {
                 found.push(entry.path());
             }
         }
@@ -242,12 +253,13 @@ mod tests {
     }
 
     #[test]
-    fn making_the_first_survives_a_crash_at_each_step() {
+    fn creation_survives_a_crash_at_each_step() {
         for crash_at in 1..=4 {
             let temp = tempfile::tempdir().unwrap();
             let root = temp.path();
             assert_eq!(find(root).unwrap(), None);
-            let made = create_in_steps(
+
+            let created = create_in_steps(
                 root,
                 |dir| fill(dir, "first"),
                 |step| {
@@ -258,9 +270,10 @@ mod tests {
                     }
                 },
             );
-            assert_eq!(made.is_ok(), crash_at == 4);
+            assert_eq!(created.is_ok(), crash_at == 4);
+
             match find(root).unwrap() {
-                // The pointer was written: what it names is complete.
+                // The pointer was written, so its directory is complete.
                 Some(dir) => {
                     assert!(crash_at >= 3);
                     assert_eq!(content(&dir), "first");
@@ -284,33 +297,37 @@ mod tests {
             let received = root.join("received");
             fs::create_dir(&received).unwrap();
             fill(&received, "new").unwrap();
+
             let replace = || -> Result<(), Error> {
                 let step = |at: u32| if at == crash_at { Err(crash()) } else { Ok(()) };
                 step(1)?;
                 let dir = adopt(root, &received, &old)?;
                 step(2)?;
-                point(root, &dir)?;
+                set_pointer(root, &dir)?;
                 step(3)?;
                 remove(root, &old)
             };
             assert_eq!(replace().is_ok(), crash_at == 4);
+
             let live = find(root).unwrap().unwrap();
             assert_eq!(content(&live), if crash_at < 3 { "old" } else { "new" });
-            assert_eq!(directories(root).unwrap(), [live], "crash at {crash_at}");
+            assert_eq!(list_data_dirs(root).unwrap(), [live], "crash at {crash_at}");
         }
     }
 
     #[test]
-    fn a_lost_or_senseless_pointer_is_damage() {
+    fn a_missing_or_invalid_pointer_is_corruption() {
         let temp = tempfile::tempdir().unwrap();
         let root = temp.path();
         let dir = create(root, |dir| fill(dir, "first")).unwrap();
+
         fs::remove_file(root.join(POINTER)).unwrap();
         assert!(find(root).unwrap_err().is_damage());
         fs::write(root.join(POINTER), "../elsewhere\n").unwrap();
         assert!(find(root).unwrap_err().is_damage());
         fs::write(root.join(POINTER), "data-").unwrap();
         assert!(find(root).unwrap_err().is_damage());
+
         fs::write(root.join(POINTER), "data-1\n").unwrap();
         assert_eq!(find(root).unwrap(), Some(dir.clone()));
         fs::remove_dir_all(dir).unwrap();

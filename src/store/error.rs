@@ -2,24 +2,25 @@
 
 use std::path::{Path, PathBuf};
 
-/// What RocksDB says where the system said ENOSPC.
+/// The text of ENOSPC in RocksDB's error messages.
 pub(super) const NO_SPACE: &str = "No space left on device";
 
-/// An error of the store. Damage calls for another copy of the data; the rest for an operator.
+/// An error of the store. Corruption requires another copy of the data; other errors require an
+/// operator.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// Files are missing, cut or changed: the store must be fetched anew from a peer or a backup.
+    /// Files are missing, truncated or corrupt. The data must be restored from a peer or a backup.
     #[error(
         "the store in {} is corrupt: {what}; replace the node or restore a backup",
         dir.display()
     )]
     Damage {
-        /// The directory that holds the damaged files.
+        /// The directory that holds the corrupt files.
         dir: PathBuf,
-        /// What was found.
+        /// A description of the corruption.
         what: String,
     },
-    /// Written by another version of the program.
+    /// The store has a format version that this binary cannot read.
     #[error(
         "the store in {} has format {found}, but this binary reads format {expected}; start the \
          version that wrote it",
@@ -30,7 +31,7 @@ pub enum Error {
         dir: PathBuf,
         /// The version byte found.
         found: u8,
-        /// The version byte that this program writes.
+        /// The version byte that this binary writes.
         expected: u8,
     },
     /// Another process, or another `Store` of this one, has the directory open.
@@ -41,46 +42,46 @@ pub enum Error {
     InUse {
         /// The directory.
         dir: PathBuf,
-        /// RocksDB's own text.
+        /// RocksDB's error message.
         what: String,
     },
-    /// The disk has no room for it. What was there before is whole, and the same may be tried again.
+    /// The disk is full. The existing data is intact, and the operation may be retried.
     #[error("the store in {} is out of disk space: {what}", dir.display())]
     Full {
         /// The directory.
         dir: PathBuf,
-        /// What was tried and what the system said.
+        /// The operation and the system's error message.
         what: String,
     },
-    /// The system refused: no permission, an input or output error.
+    /// Any other system error, such as a denied permission or a failed read.
     #[error("the store in {} failed: {what}", dir.display())]
     Io {
         /// The directory.
         dir: PathBuf,
-        /// What was tried and what the system said.
+        /// The operation and the system's error message.
         what: String,
     },
-    /// The store has stopped after an earlier error, which this repeats, or was closed.
+    /// The store was closed or has stopped after an error. The text gives the reason.
     #[error("the store has stopped: {0}")]
     Stopped(String),
-    /// The caller's own function refused a row while loading.
+    /// The caller's callback rejected a row during a scan.
     #[error("a row could not be loaded: {0}")]
     Row(String),
 }
 
 impl Error {
-    /// Sorts an error that RocksDB reported on `dir`.
+    /// Classifies an error that RocksDB reported for `dir`.
     pub(super) fn rocks(dir: &Path, error: &rocksdb::Error) -> Self {
         let what = error.to_string();
         let dir = dir.to_path_buf();
         match error.kind() {
             rocksdb::ErrorKind::Corruption => Self::Damage { dir, what },
-            // First: the folder's own name may have the words below.
+            // Check this first, because the path in the message may contain the words below.
             rocksdb::ErrorKind::IOError if what.contains(NO_SPACE) => Self::Full { dir, what },
             rocksdb::ErrorKind::IOError if what.contains("lock ") || what.contains("LOCK") => {
                 Self::InUse { dir, what }
             }
-            // A file that the manifest names is not there, or ends early.
+            // A file that the manifest lists is missing or truncated.
             rocksdb::ErrorKind::IOError
                 if what.contains("No such file") || what.contains("truncated") =>
             {
@@ -90,17 +91,17 @@ impl Error {
         }
     }
 
-    /// An error of the file system: `doing` names what was tried.
-    pub(super) fn io(dir: &Path, doing: &str, error: &std::io::Error) -> Self {
+    /// Classifies a file system error. `action` completes the phrase "could not".
+    pub(super) fn io(dir: &Path, action: &str, error: &std::io::Error) -> Self {
         let dir = dir.to_path_buf();
-        let what = format!("could not {doing}: {error}");
+        let what = format!("could not {action}: {error}");
         match error.kind() {
             std::io::ErrorKind::StorageFull => Self::Full { dir, what },
             _ => Self::Io { dir, what },
         }
     }
 
-    /// Damage found on `dir`.
+    /// Reports corruption in `dir`.
     pub(super) fn damage(dir: &Path, what: impl Into<String>) -> Self {
         Self::Damage {
             dir: dir.to_path_buf(),
@@ -108,7 +109,7 @@ impl Error {
         }
     }
 
-    /// Whether the files themselves are bad, so that a new copy of them would help.
+    /// Whether the files are corrupt, so that a new copy of them would help.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damage { .. })
     }

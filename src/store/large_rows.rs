@@ -1,16 +1,16 @@
 //! Bounds the memory that RocksDB needs for large rows.
 //!
-//! A collection's element is one row, however large, and a merge or a load holds one block of every
-//! run in memory at once. Twelve runs that each have a 20 MiB row would exceed a small plan.
+//! A collection's element is one row, however large, and a compaction or a load holds one block of
+//! every run in memory at once. Twelve runs that each have a 20 MiB row would exceed a small plan.
 //!
-//! Invariant: the largest rows of the unmerged runs add up to less than the limit plus one row.
+//! Invariant: the largest rows of the uncompacted runs add up to less than the limit plus one row.
 
 use pontoon_common::memory::{self, StoreReservation};
 
 use super::backend::Directory;
 use super::{RowOp, WriteBatch};
 
-/// How often a row is in memory while RocksDB writes it: as read, in a block, and compressed.
+/// The copies of a row in memory while RocksDB writes it: as read, in a block, and compressed.
 const WRITE_COPIES: usize = 3;
 
 /// Rows below this size, in bytes, need no special care.
@@ -19,12 +19,12 @@ const LARGE_ROW: usize = memory::STEP;
 /// The large rows that wait to be written. From the moment they are queued they hold a reservation,
 /// so that no request is admitted to the memory that RocksDB is about to need.
 #[derive(Debug, Default)]
-pub(super) struct Queued {
+pub(super) struct QueuedLargeRows {
     largest_row: usize,
     reservation: StoreReservation,
 }
 
-impl Queued {
+impl QueuedLargeRows {
     pub(super) fn add(&mut self, rows: &WriteBatch) {
         if rows.len() < LARGE_ROW {
             return;
@@ -40,33 +40,36 @@ impl Queued {
     }
 }
 
-/// The large rows that were written since the last merge.
+/// The large rows that were written since the last compaction.
 #[derive(Default)]
 pub(super) struct LargeRows {
     /// The sum of each run's largest row, in bytes.
     bytes: usize,
-    /// The number of unmerged runs after the last write.
+    /// The number of uncompacted runs after the last write.
     runs: u64,
 }
 
 impl LargeRows {
-    /// Notes a run that was just written, and merges all runs if its largest row makes that due.
-    pub(super) fn wrote(
+    /// Records a new run, and compacts all runs if their largest rows now exceed the limit.
+    pub(super) fn record_run(
         &mut self,
         db: &dyn Directory,
-        mut written: Queued,
-        can_merge: impl FnOnce() -> bool,
+        mut written: QueuedLargeRows,
+        can_compact: impl FnOnce() -> bool,
     ) {
         let largest_row = written.largest_row;
         if memory::quarter_of_plan().is_none() || largest_row == 0 && self.bytes == 0 {
             return;
         }
+
         let runs = db.runs();
         if runs < self.runs {
             self.bytes = 0;
         }
-        (self.bytes, self.runs) = (self.bytes + largest_row, runs);
-        if self.bytes > 2 * memory::turn_len_max() && can_merge() {
+        self.bytes += largest_row;
+        self.runs = runs;
+
+        if self.bytes > 2 * memory::turn_len_max() && can_compact() {
             written
                 .reservation
                 .resize(self.bytes + WRITE_COPIES * largest_row);

@@ -54,30 +54,34 @@ use pontoon_common::background::SimulatedLatency;
 
 use writer::{Reply, Request, Shared};
 
-/// Called once, from the store's thread, when the store has failed and takes nothing more. The node is to stop.
+/// Called once, on the store's thread, when the store has failed permanently. The node should then
+/// exit.
 pub type FatalHook = Box<dyn Fn(&Error) + Send + Sync>;
 
-/// How a store is opened.
+/// The settings of a store.
 #[derive(Clone)]
 pub struct Options {
-    /// The root directory, created where it is missing. What is to be installed must be on its file system.
+    /// The root directory, which is created if necessary. Checkpoints to install must be on the
+    /// same file system.
     pub dir: PathBuf,
-    /// Submitted rows from which a run is written, bytes. More coalesces better, and costs memory twice.
+    /// The size in bytes at which the write buffer is flushed. A larger buffer coalesces more
+    /// changes, but two buffers may be in memory at once.
     pub window_bytes: usize,
-    /// Submitted rows not yet written above which [`Store::over_limit`] says so, bytes.
+    /// The unwritten bytes above which [`Store::over_limit`] returns true.
     pub backlog_bytes: usize,
     /// The longest that a row waits to be written. Positions without rows wait six times as long.
     pub flush_interval: Duration,
-    /// What keeps the rows.
+    /// The storage backend.
     pub base: Arc<dyn Backend>,
-    /// In a simulation: a task of the caller's runtime does what else a thread does.
+    /// The simulated disk latency. If set, the writer runs as a task of the caller's runtime
+    /// instead of a thread.
     pub pace: Option<SimulatedLatency>,
-    /// Free bytes of the disk that merges may take; 0: it is nearly full.
+    /// Returns the free bytes that compactions may use; 0 means that the disk is nearly full.
     pub disk_room: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
 impl Options {
-    /// The usual values for a store in `dir`.
+    /// The default settings for a store in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -91,7 +95,7 @@ impl Options {
     }
 }
 
-/// An open store. Shared by reference; its own thread does the work.
+/// An open store, which writes on its own thread.
 ///
 /// Dropping it writes nothing more, as a crash would; [`Store::close`] writes what was submitted.
 pub struct Store {
@@ -100,22 +104,23 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the store in `options.dir`, or makes an empty one there. Also its position: none if nothing
-    /// was ever written. Blocks while files are opened (milliseconds).
+    /// Opens the store in `options.dir`, or creates an empty one. Also returns its position, which
+    /// is `None` if nothing was ever written. Blocks for some milliseconds.
     ///
     /// # Errors
     /// [`Error::Damage`], [`Error::Format`], [`Error::InUse`], [`Error::Io`].
     pub fn open(options: Options, fatal: FatalHook) -> Result<(Self, Option<Position>), Error> {
         let shared = Arc::new(Shared::new(&options, fatal));
-        if let Some(pace) = options.pace {
-            let position = shared.begin()?;
-            tokio::spawn(tasks::write(shared.clone(), pace));
+        if let Some(latency) = options.pace {
+            let position = shared.start()?;
+            tokio::spawn(tasks::run_writer(shared.clone(), latency));
             let store = Self {
                 shared,
                 thread: Mutex::default(),
             };
             return Ok((store, position));
         }
+
         let (opened, result) = mpsc::sync_channel(1);
         let thread = std::thread::Builder::new()
             .name("store".into())
@@ -132,18 +137,20 @@ impl Store {
             shared,
             thread: Mutex::new(Some(thread)),
         };
+
         let position = result
             .recv()
             .map_err(|_| Error::Stopped("its thread panicked while opening".into()))??;
         Ok((store, position))
     }
 
-    /// Queues what one committed entry changed, in order, and the position after it. It never blocks or
-    /// fails: after a failure, which the fatal hook was told, it does nothing.
+    /// Queues the changes of one committed entry and the position after it. Never blocks or fails.
+    /// Once the store has stopped, the changes are discarded.
     ///
-    /// Entries come in the order of their index. Parts of a split batch are submitted together at the last.
-    pub fn submit(&self, rows: WriteBatch, at: Position) {
-        self.shared.submit(rows, at);
+    /// Entries must be submitted in index order. A batch that is split over several entries is
+    /// submitted as a whole with its last entry.
+    pub fn submit(&self, rows: WriteBatch, position: Position) {
+        self.shared.submit(rows, position);
     }
 
     /// Bytes submitted and not yet written.
@@ -151,12 +158,12 @@ impl Store {
         self.shared.backlog()
     }
 
-    /// Whether the backlog has reached its bound: propose nothing until [`Store::room`] returns.
+    /// Whether the backlog exceeds its limit. If so, propose nothing until [`Store::room`] returns.
     pub fn over_limit(&self) -> bool {
         self.shared.over_limit()
     }
 
-    /// Returns once the backlog is below its bound, or the store has stopped.
+    /// Waits until the backlog is within its limit, or the store has stopped.
     pub async fn room(&self) {
         loop {
             let changed = self.shared.room.notified();
@@ -172,24 +179,28 @@ impl Store {
         self.shared.is_crowded()
     }
 
-    /// Whether a merge may need more disk than there is. It is for [`Store::reclaim`] then to find one that does not.
+    /// Whether a full compaction might not fit on the disk. Automatic compactions are then paused,
+    /// and [`Store::reclaim`] starts one when it fits.
     pub fn lacks_room(&self) -> bool {
         self.shared
             .db()
             .is_ok_and(|db| self.shared.lacks_room(&*db))
     }
 
-    /// Whether so much was removed that [`Store::reclaim`] is worth it; `data` as there.
-    pub fn is_worth_reclaiming(&self, data: u64) -> bool {
-        self.shared.db().is_ok_and(|db| db.worth_merging(data))
+    /// Whether enough rows were deleted to justify [`Store::reclaim`], which also describes
+    /// `data_bytes`.
+    pub fn is_worth_reclaiming(&self, data_bytes: u64) -> bool {
+        self.shared
+            .db()
+            .is_ok_and(|db| db.worth_merging(data_bytes))
     }
 
-    /// The position whose effect is on disk; none if nothing was ever written.
+    /// The position of the data on disk, or `None` if nothing was ever written.
     pub fn durable(&self) -> Option<Position> {
         self.shared.durable.borrow().clone()
     }
 
-    /// Follows [`Store::durable`].
+    /// Subscribes to changes of [`Store::durable`].
     pub fn watch_durable(&self) -> watch::Receiver<Option<Position>> {
         self.shared.durable.subscribe()
     }
@@ -197,32 +208,31 @@ impl Store {
     /// Writes all that was submitted before the call, and returns the durable position.
     ///
     /// # Errors
-    /// [`Error::Stopped`], or the error that stopped it just now.
+    /// [`Error::Stopped`], or the write error that has just stopped the store.
     pub async fn flush(&self) -> Result<Option<Position>, Error> {
-        self.ask(Request::Flush).await
+        self.call(Request::Flush).await
     }
 
-    /// [`Store::flush`], blocking this thread.
+    /// The blocking form of [`Store::flush`].
     pub fn flush_blocking(&self) -> Result<Option<Position>, Error> {
-        self.ask_blocking(Request::Flush)
+        self.call_blocking(Request::Flush)
     }
 
-    /// Makes a consistent copy in the directory `to`, which must not exist while its parent does. It shares files by
-    /// hard links if `to` is on the store's file system. Writing goes on meanwhile, but for a moment. The copy
-    /// holds exactly what the returned position says, all that was submitted before the call included, and
-    /// is on disk on return.
+    /// Durably creates a consistent copy in the new directory `to`, whose parent must exist, and
+    /// returns the copy's position. The copy includes everything submitted before the call. It uses
+    /// hard links if `to` is on the store's file system, so writes pause only briefly.
     ///
     /// # Errors
-    /// [`Error::Io`] where `to` cannot be made; the store goes on.
+    /// [`Error::Io`] if `to` cannot be created. The store keeps running.
     pub async fn checkpoint(&self, to: &Path) -> Result<Position, Error> {
         let to = to.to_path_buf();
-        self.ask(|reply| Request::Checkpoint(to, reply)).await
+        self.call(|reply| Request::Checkpoint(to, reply)).await
     }
 
-    /// [`Store::checkpoint`], blocking this thread.
+    /// The blocking form of [`Store::checkpoint`].
     pub fn checkpoint_blocking(&self, to: &Path) -> Result<Position, Error> {
         let to = to.to_path_buf();
-        self.ask_blocking(|reply| Request::Checkpoint(to, reply))
+        self.call_blocking(|reply| Request::Checkpoint(to, reply))
     }
 
     /// Starts a checkpoint of exactly what was submitted before the call, and returns at once.
@@ -237,35 +247,37 @@ impl Store {
         self.shared.request(request);
     }
 
-    /// What opens this store's directories, and checks one that was received.
+    /// The storage backend, which can also verify a received checkpoint.
     pub fn base(&self) -> Arc<dyn Backend> {
-        self.shared.base.clone()
+        self.shared.backend.clone()
     }
 
-    /// Replaces all that the store holds by the checkpoint in `from`, which must be on the store's file system
-    /// and have been verified; it is moved. What was submitted and not yet written is dropped, so submit
-    /// nothing until this returns. After a crash at any moment the store is the old or the new one as a whole.
+    /// Atomically replaces the store's contents with the checkpoint in `from`, which is moved. The
+    /// checkpoint must be verified and on the store's file system. Unwritten changes are discarded,
+    /// so submit nothing until this returns.
     ///
     /// # Errors
-    /// Any error ends the store.
+    /// Any error stops the store.
     pub async fn install(&self, from: &Path) -> Result<Position, Error> {
         let from = from.to_path_buf();
-        self.ask(|reply| Request::Install(from, reply)).await
+        self.call(|reply| Request::Install(from, reply)).await
     }
 
-    /// [`Store::install`], blocking this thread.
+    /// The blocking form of [`Store::install`].
     pub fn install_blocking(&self, from: &Path) -> Result<Position, Error> {
         let from = from.to_path_buf();
-        self.ask_blocking(|reply| Request::Install(from, reply))
+        self.call_blocking(|reply| Request::Install(from, reply))
     }
 
-    /// Gives every row that is on disk to `on_row` once, from `threads` threads, with the number of its part.
-    /// `cuts`, ascending, divide the keys into parts: part 0 holds those before the first cut, part `i`
-    /// those from cut `i - 1` on. The rows of a part come in ascending order from one thread. A few times more
-    /// parts than threads keep all threads busy. Blocks; returns how many rows there were.
+    /// Passes every row on disk to `on_row` with the number of its part, using `threads` threads.
+    /// Blocks, and returns the number of rows.
+    ///
+    /// The ascending keys in `cuts` divide the rows into parts: part 0 ends before the first cut,
+    /// and part `i` starts at cut `i - 1`. One thread delivers each part, in key order. Use several
+    /// parts per thread to keep all threads busy.
     ///
     /// # Errors
-    /// [`Error::Damage`] for a wrong checksum or a missing file; [`Error::Row`] with what `on_row` said.
+    /// [`Error::Damage`] for a wrong checksum or a missing file; [`Error::Row`] if `on_row` fails.
     pub fn load<F>(&self, threads: usize, cuts: &[Vec<u8>], on_row: F) -> Result<u64, Error>
     where
         F: Fn(usize, &[u8], &[u8]) -> Result<(), String> + Sync,
@@ -298,8 +310,8 @@ impl Store {
         Ok(found)
     }
 
-    /// Cuts for [`Store::load`] that divide what is on disk into parts of some tens of MiB. They may fall
-    /// anywhere between two rows; where rows belong together, the caller moves or drops cuts.
+    /// Keys that divide the rows on disk into parts of similar size, for [`Store::load`]. They may
+    /// fall between any two rows, so the caller must adjust those that separate related rows.
     ///
     /// # Errors
     /// [`Error::Stopped`], [`Error::Io`].
@@ -307,60 +319,63 @@ impl Store {
         self.shared.db()?.cuts()
     }
 
-    /// Size of the files that hold the rows, bytes; 0 once stopped.
+    /// The total size of the live files in bytes, or 0 if the store has stopped.
     pub fn disk_bytes(&self) -> u64 {
         self.shared.db().map_or(0, |db| db.disk_bytes())
     }
 
-    /// Frees disk that removed rows still take, where that is worth it and `free` bytes of disk suffice: the merge may take all of
-    /// them for a while. `data` is what all rows that were written stand for, bytes. Blocks while it merges; true where it did.
-    pub fn reclaim(&self, data: u64, free: u64) -> bool {
+    /// Compacts the store to free the space of deleted rows, if that is worthwhile and needs less
+    /// than `free` bytes of temporary space. `data_bytes` is the size of the data set, in bytes.
+    /// Blocks, and returns whether it compacted.
+    pub fn reclaim(&self, data_bytes: u64, free: u64) -> bool {
         let Ok(mut db) = self.shared.db() else {
             return false;
         };
-        // The merge leaves about as much as the data, and at most what there is.
-        let need = db
+
+        // The output is about as large as the data set, and no larger than the input.
+        let needed_bytes = db
             .disk_bytes()
-            .min((data + data / 2).saturating_add(self.shared.window_bytes as u64));
-        let merge = db.worth_merging(data) && free > need;
-        if merge && db.lacked_room() {
+            .min((data_bytes + data_bytes / 2).saturating_add(self.shared.window_bytes as u64));
+        let should_compact = db.worth_merging(data_bytes) && free > needed_bytes;
+        if should_compact && db.lacked_room() {
             drop(db);
-            let _ = self.ask_blocking(Request::Reopen);
-            let Ok(anew) = self.shared.db() else {
+            let _ = self.call_blocking(Request::Reopen);
+            let Ok(reopened) = self.shared.db() else {
                 return false;
             };
-            db = anew;
+            db = reopened;
         }
-        if merge {
+
+        if should_compact {
             tracing::info!(
                 free,
-                data,
+                data = data_bytes,
                 bytes = db.disk_bytes(),
                 "compacting the store to free disk space"
             );
             db.merge_all();
         }
-        merge
+        should_compact
     }
 
     /// Writes what was submitted, and closes the files. Blocks.
     ///
     /// # Errors
-    /// The error that kept it from writing.
+    /// The error that prevented the final write.
     pub fn close(&self) -> Result<(), Error> {
         self.shared.closing.store(true, Ordering::Relaxed);
         let threaded = self.thread.lock().is_some();
         let result = if threaded {
             self.flush_blocking().map(|_| ())
         } else {
-            // Its task cannot work while this waits.
+            // In the simulation the writer is a task, which cannot run while this call blocks.
             self.shared.write_now()
         };
-        self.end();
+        self.shut_down();
         result
     }
 
-    fn end(&self) {
+    fn shut_down(&self) {
         self.shared.closing.store(true, Ordering::Relaxed);
         self.shared.request(Request::Close);
         if let Some(thread) = self.thread.lock().take() {
@@ -368,28 +383,28 @@ impl Store {
         }
     }
 
-    async fn ask<T: Send + 'static>(
+    async fn call<T: Send + 'static>(
         &self,
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, Error> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         self.shared.request(request(Box::new(move |result| {
             let _ = reply.send(result);
         })));
-        answer
+        receiver
             .await
             .unwrap_or_else(|_| Err(Error::Stopped("its thread panicked".into())))
     }
 
-    fn ask_blocking<T: Send + 'static>(
+    fn call_blocking<T: Send + 'static>(
         &self,
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, Error> {
-        let (reply, answer) = mpsc::sync_channel(1);
+        let (reply, receiver) = mpsc::sync_channel(1);
         self.shared.request(request(Box::new(move |result| {
             let _ = reply.send(result);
         })));
-        answer
+        receiver
             .recv()
             .unwrap_or_else(|_| Err(Error::Stopped("its thread panicked".into())))
     }
@@ -397,6 +412,6 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }

@@ -11,8 +11,7 @@ use super::backend::{Directory, OnRow};
 use super::rocks::FIRST_ROW;
 use super::{Error, Store};
 
-/// Gives every row to `on_row` with the number of its part. `cuts`, ascending, divide the keys: part 0 holds
-/// those before the first cut, part `i` those from cut `i - 1` on. Returns how many rows there were.
+/// See [`Store::load`].
 pub fn load<F>(
     db: &dyn Directory,
     threads: usize,
@@ -26,12 +25,13 @@ where
         cuts.windows(2).all(|pair| pair[0] < pair[1]),
         "the cuts of a load are ascending and differ"
     );
-    let next = AtomicUsize::new(0);
+
+    let next_part = AtomicUsize::new(0);
     let stop = AtomicBool::new(false);
     let rows = AtomicU64::new(0);
     let work = || -> Result<(), Error> {
         loop {
-            let part = next.fetch_add(1, Ordering::Relaxed);
+            let part = next_part.fetch_add(1, Ordering::Relaxed);
             if part > cuts.len() {
                 return Ok(());
             }
@@ -42,19 +42,23 @@ where
             rows.fetch_add(count, Ordering::Relaxed);
         }
     };
+
     std::thread::scope(|scope| {
-        let lower = || {
-            // A node that loads may share its cores with one that serves.
+        let work_at_low_priority = || {
+            // A loading node may share its cores with a node that serves clients.
             lower_priority(NICENESS);
             work()
         };
-        let workers: Vec<_> = (0..threads.max(1)).map(|_| scope.spawn(lower)).collect();
+        let workers: Vec<_> = (0..threads.max(1))
+            .map(|_| scope.spawn(work_at_low_priority))
+            .collect();
+
         let mut result = Ok(());
         for worker in workers {
-            let other = worker
+            let worker_result = worker
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            result = result.and(other);
+            result = result.and(worker_result);
         }
         result
     })?;

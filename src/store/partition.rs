@@ -5,7 +5,7 @@
 //!
 //! Invariant: cuts ascend strictly. A poor estimate only makes the parts uneven.
 
-/// A smaller part is not worth its iterators, in bytes.
+/// The smallest part, in bytes. A smaller one does not repay the cost of opening its iterators.
 const PART_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const PARTS_MAX: u64 = 32;
 /// Keys that share a longer prefix stay in one part.

@@ -8,34 +8,35 @@ use bytes::Bytes;
 
 /// The version byte of the encoding below.
 const VERSION: u8 = 1;
-/// Version byte, five numbers, digest.
-const FIXED: usize = 1 + 5 * 8 + 16;
+/// The size of the fixed fields: the version byte, five numbers and the digest.
+const FIXED_LEN: usize = 1 + 5 * 8 + 16;
 
-/// The last applied entry, and the replicated state that is no row.
+/// The last applied entry, and the replicated state that is not stored in rows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Position {
     /// Raft index of the last applied entry.
     pub index: u64,
     /// Raft term of that entry.
     pub term: u64,
-    /// Epoch that was current after it.
+    /// The current epoch after that entry.
     pub epoch: u64,
     /// Sequence number of the last batch applied in that epoch.
     pub sequence: u64,
-    /// Service time after it, Unix milliseconds.
+    /// The cluster time after that entry, in Unix milliseconds.
     pub service_time_ms: u64,
-    /// Digest of the data set after it.
+    /// The digest of the data set after that entry.
     pub digest: u128,
     /// The last membership and its log id, encoded by the caller.
     pub membership: Bytes,
-    /// Whatever else the caller replicates that is no row (hash seed, version switch), encoded by it.
+    /// Other replicated state, such as the hash seed and the cluster version, encoded by the
+    /// caller.
     pub extra: Bytes,
 }
 
 impl Position {
-    /// The bytes that are stored.
+    /// Encodes the position for storage.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(FIXED + 8 + self.membership.len() + self.extra.len());
+        let mut out = Vec::with_capacity(FIXED_LEN + 8 + self.membership.len() + self.extra.len());
         out.push(VERSION);
         for number in [
             self.index,
@@ -47,6 +48,7 @@ impl Position {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.extend_from_slice(&self.digest.to_le_bytes());
+
         for part in [&self.membership, &self.extra] {
             let length = u32::try_from(part.len()).expect("a membership is shorter than 4 GiB");
             out.extend_from_slice(&length.to_le_bytes());
@@ -67,6 +69,7 @@ impl Position {
             }
             None => return Err("the position record is empty".into()),
         }
+
         let mut rest = &bytes[1..];
         let mut take = |count: usize| -> Result<&[u8], String> {
             let (head, tail) = rest.split_at_checked(count).ok_or_else(|| {
@@ -75,6 +78,7 @@ impl Position {
             rest = tail;
             Ok(head)
         };
+
         let mut numbers = [0u64; 5];
         for number in &mut numbers {
             *number = u64::from_le_bytes(array(take(8)?));
@@ -91,6 +95,7 @@ impl Position {
                 rest.len()
             ));
         }
+
         let [index, term, epoch, sequence, service_time_ms] = numbers;
         let [membership, extra] = parts;
         Ok(Self {
@@ -117,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_it_wrote_and_refuses_the_rest() {
+    fn positions_round_trip_and_invalid_encodings_are_rejected() {
         let position = Position {
             index: 7,
             term: u64::MAX,
@@ -130,12 +135,15 @@ mod tests {
         };
         let bytes = position.encode();
         assert_eq!(Position::decode(&bytes), Ok(position));
+
         for cut in 0..bytes.len() {
             assert!(Position::decode(&bytes[..cut]).is_err(), "cut at {cut}");
         }
+
         let mut long = bytes.clone();
         long.push(0);
         assert!(Position::decode(&long).is_err());
+
         let mut newer = bytes;
         newer[0] = 2;
         assert!(Position::decode(&newer).unwrap_err().contains("version 2"));

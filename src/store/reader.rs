@@ -1,4 +1,4 @@
-//! Reads the rows of a checkpoint in key order, while the store itself goes on.
+//! Reads the rows of a checkpoint in key order, while the store keeps running.
 //!
 //! Invariant: a reader shares nothing with the live store but the linked files. It neither uses
 //! the store's block cache nor delays its writes, compactions or replacement.
@@ -30,7 +30,7 @@ impl Reader {
         })
     }
 
-    /// A cursor, which is at no row until it seeks one.
+    /// Returns a cursor, which has no current row until [`Cursor::seek`] is called.
     pub fn cursor(&self) -> Cursor<'_> {
         let mut read = ReadOptions::default();
         read.set_verify_checksums(true);
@@ -44,7 +44,7 @@ impl Reader {
     }
 }
 
-/// A place among the rows of a checkpoint.
+/// A cursor over the rows of a checkpoint.
 pub struct Cursor<'a> {
     rows: DBRawIterator<'a>,
     dir: &'a Path,
@@ -74,7 +74,7 @@ impl Cursor<'_> {
         self.check()
     }
 
-    /// A read that failed looks like the end of the rows.
+    /// Distinguishes a failed read from the end of the rows. Both invalidate the iterator.
     fn check(&self) -> Result<(), Error> {
         if self.rows.valid() {
             return Ok(());

@@ -64,8 +64,8 @@ impl CompactionGuard {
         }
     }
 
-    /// Covers compactions of tombstones, for which RocksDB calls nobody, and deletes the output of
-    /// cancelled compactions.
+    /// Checks the reserve during compactions of tombstones, which never call [`Self::before_row`].
+    /// Also deletes the output of cancelled compactions.
     pub fn poll(&self, db: &DB) {
         if db.property_int_value("rocksdb.num-running-compactions") != Ok(Some(0)) {
             self.check(0);

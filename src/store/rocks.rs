@@ -44,27 +44,28 @@ const SST_FORMAT_VERSION: i32 = 7;
 pub const FORMAT_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'f'];
 /// The row that holds the position.
 pub const POSITION_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'p'];
-/// The first key that can be a caller's.
+/// The lowest key that callers may use.
 pub const FIRST_ROW: [u8; 1] = [pontoon_common::write_batch::RESERVED + 1];
 
-/// Runs that may gather before they are merged. More make writing cheaper, and loading and disk use dearer.
-const RUNS_TO_MERGE: i32 = 12;
-/// The data that newer runs may hold in percent of the oldest before all are merged into one.
+/// The number of runs that triggers a compaction. More runs make writes cheaper, but slow loading
+/// and use more disk space.
+const COMPACTION_TRIGGER: i32 = 12;
+/// All runs are compacted into one when the newer ones reach this percentage of the oldest's size.
 const AMPLIFICATION_PERCENT: i32 = 150;
-/// A merged run is split into files of this size, bytes.
+/// A compacted run is split into files of this many bytes.
 const FILE_BYTES: u64 = 32 * 1024 * 1024;
-/// What is read at once, bytes. Rows are only ever scanned.
+/// The size of a data block, in bytes. Large blocks suit rows that are only ever scanned.
 const BLOCK_BYTES: usize = 16 * 1024;
 /// How fast LZ4 skips data without matches. At the default of 1, values that do not compress cost a
 /// fifth of the store's CPU time.
 const LZ4_ACCELERATION: i32 = 12;
-/// How long after it counted an error RocksDB has said which, at the latest.
+/// The longest expected delay between RocksDB counting a background error and logging its cause.
 const ERROR_REPORT_DELAY: Duration = Duration::from_millis(200);
-/// What a file that is written leaves unsynced, bytes.
+/// A file that is being written is synced after every this many bytes.
 const SYNC_BYTES: u64 = 1024 * 1024;
-/// Read ahead of each run while merging, bytes.
-const MERGE_READAHEAD: usize = 256 * 1024;
-/// Read ahead of each run while loading, bytes.
+/// The readahead for each run during a compaction, in bytes.
+const COMPACTION_READAHEAD: usize = 256 * 1024;
+/// The readahead for each run during a load, in bytes.
 pub const LOAD_READAHEAD: usize = 512 * 1024;
 
 /// The size of an index as a fraction of its file, for keys of up to about 50 bytes.
@@ -73,9 +74,9 @@ const INDEX_SIZE_DIVISOR: u64 = 256;
 /// The state that a database shares with its options and callbacks.
 struct Context {
     /// The number of compactions that failed for lack of disk space.
-    crowded_out: AtomicU64,
+    out_of_space_errors: AtomicU64,
     /// The corruption that a compaction found.
-    damage: OnceLock<String>,
+    corruption: OnceLock<String>,
     guard: CompactionGuard,
     cache: Cache,
 }
@@ -88,8 +89,8 @@ impl Default for Context {
         cache.set_num_shard_bits(0);
 
         Context {
-            crowded_out: AtomicU64::new(0),
-            damage: OnceLock::new(),
+            out_of_space_errors: AtomicU64::new(0),
+            corruption: OnceLock::new(),
             guard: CompactionGuard::default(),
             cache: Cache::new_lru_cache_opts(&cache),
         }
@@ -102,15 +103,16 @@ pub struct Db {
     dir: PathBuf,
     options: rocksdb::Options,
     scratch: PathBuf,
-    /// Its large files, by name: RocksDB removes those of a merge all at once.
-    held: Mutex<HashMap<OsString, File>>,
+    /// Open handles of the large SST files, by name. RocksDB deletes all inputs of a compaction at
+    /// once; the handles let the delete scheduler free their space gradually.
+    open_files: Mutex<HashMap<OsString, File>>,
     context: Arc<Context>,
-    /// RocksDB begins no merge of its own accord.
-    merges_held: AtomicBool,
+    /// Whether automatic compactions are paused.
+    compactions_paused: AtomicBool,
 }
 
 impl Db {
-    /// Fills the empty directory `dir` with a store without rows, durably.
+    /// See [`Backend::create`].
     pub fn create(dir: &Path) -> Result<(), Error> {
         let mut options = options(Arc::default());
         options.create_if_missing(true);
@@ -123,13 +125,13 @@ impl Db {
             .map_err(|e| Error::rocks(dir, &e))
     }
 
-    /// Opens `dir` for writing. Also the position that it holds, none if no window was ever written.
+    /// See [`Backend::open`].
     pub fn open(dir: &Path) -> Result<(Self, Option<Position>), Error> {
         let context: Arc<Context> = Arc::default();
         let options = options(Arc::clone(&context));
         check_present(dir)?;
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
-        Self::checked(db, dir, options, context)
+        Self::from_opened(db, dir, options, context)
     }
 
     /// Like [`Self::open`], but compactions wait for `hold_merges(false)` and leave `reserve` free.
@@ -140,13 +142,14 @@ impl Db {
         check_present(dir)?;
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
 
-        let (db, position) = Self::checked(db, dir, options, context)?;
-        db.merges_held.store(true, Ordering::Relaxed);
+        let (db, position) = Self::from_opened(db, dir, options, context)?;
+        db.compactions_paused.store(true, Ordering::Relaxed);
         db.context.guard.enforce(&db.db, reserve);
         Ok((db, position))
     }
 
-    /// Opens `dir` without changing anything in it, and checks that no file is missing or truncated.
+    /// Opens `dir` without changing anything in it, and checks that no file is missing or
+    /// truncated.
     fn open_read_only(dir: &Path) -> Result<(Self, Option<Position>), Error> {
         let db = open_checkpoint(dir)?;
 
@@ -163,10 +166,11 @@ impl Db {
                 }
             }
         }
-        Self::checked(db, dir, rocksdb::Options::default(), Arc::default())
+        Self::from_opened(db, dir, rocksdb::Options::default(), Arc::default())
     }
 
-    fn checked(
+    /// Checks the format of a newly opened database, and reads its position.
+    fn from_opened(
         db: DB,
         dir: &Path,
         options: rocksdb::Options,
@@ -184,19 +188,21 @@ impl Db {
             }
             _ => return Err(Error::damage(dir, "the format record is missing")),
         }
+
         let position = match get(POSITION_ROW)? {
             None => None,
             Some(bytes) => Some(Position::decode(&bytes).map_err(|what| Error::damage(dir, what))?),
         };
+
         let db = Self {
             db: Arc::new(db),
             dir: dir.to_path_buf(),
             options,
-            // RocksDB ignores files that are not named as its own; the next window overwrites it.
+            // RocksDB ignores a file with this name. The next write replaces any leftover.
             scratch: dir.join("window.next"),
-            held: Mutex::default(),
+            open_files: Mutex::default(),
             context,
-            merges_held: AtomicBool::new(false),
+            compactions_paused: AtomicBool::new(false),
         };
         Ok((db, position))
     }
@@ -209,14 +215,16 @@ impl Db {
         Ok((db, position))
     }
 
-    /// Reads the whole of `dir` and checks every checksum of every file, also of rows that a newer one hides.
+    /// Verifies every checksum of every file in `dir`, including those of overwritten and deleted
+    /// rows.
     pub fn verify(dir: &Path) -> Result<Position, Error> {
         let (db, position) = Self::open_complete(dir)?;
-        let mut read = db.scan_options();
-        // Deprecated since it no longer saves time; that it shows removed rows is what is wanted here.
+        let mut read_options = db.scan_options();
+        // The option is deprecated as an optimization, but is needed here to read the deleted rows.
         #[allow(deprecated)]
-        read.set_ignore_range_deletions(true);
-        let mut rows = db.db.raw_iterator_opt(read);
+        read_options.set_ignore_range_deletions(true);
+
+        let mut rows = db.db.raw_iterator_opt(read_options);
         rows.seek_to_first();
         while rows.valid() {
             background::step();
@@ -228,38 +236,41 @@ impl Db {
 
     fn write_rows(
         &self,
-        window: &WriteBuffer,
-        at: &Position,
-        rest: &dyn Fn(),
+        buffer: &WriteBuffer,
+        position: &Position,
+        throttle: &dyn Fn(),
     ) -> Result<(), rocksdb::Error> {
-        // RocksDB takes a run by a second link to it, and removes this name once it is in the manifest. A process that was killed
-        // in between left both: to write over this name would write over the run.
+        // RocksDB ingests a file by linking it and then removing this name. A process that was
+        // killed in between left both links, and writing to this one would corrupt the live run.
         let _ = std::fs::remove_file(&self.scratch);
         let mut run = SstFileWriter::create(&self.options);
         run.open(&self.scratch)?;
-        // RocksDB would leave the whole run to one sync, and the log's would wait behind it.
+        // RocksDB would sync the whole run at once, and the log's syncs would wait behind it.
         let mut file = File::open(&self.scratch)
             .ok()
             .map(|f| IncrementalSyncWriter::new(f, SYNC_BYTES));
-        run.put(POSITION_ROW, at.encode())?;
-        window.drain(|op| match op {
+
+        run.put(POSITION_ROW, position.encode())?;
+        buffer.drain(|op| match op {
             RowOp::Put { key, value } => {
-                // An error is told to RocksDB as well, when it syncs by its own descriptor.
+                // A sync error can be ignored here, because RocksDB also gets it on its own
+                // descriptor.
                 let synced = file.as_mut().map(|f| f.wrote(key.len() + value.len()));
                 if let Some(Ok(true)) = synced {
-                    rest();
+                    throttle();
                 }
                 run.put(key, value)
             }
             RowOp::Delete { key } => run.delete(key),
-            // In a run this removes only what is in older runs, and may come in any order.
+            // Range deletions affect only older runs, and may be added in any order.
             RowOp::DeleteRange { from, to } => run.delete_range(from, to),
         })?;
         run.finish()?;
         drop(run);
+
         let mut ingest = IngestExternalFileOptions::default();
         ingest.set_move_files(true);
-        // Memtables are always empty; if one were not, its rows would not be where the position says.
+        // Memtables are always empty. Fail rather than flush rows that no position accounts for.
         ingest.set_allow_blocking_flush(false);
         self.db
             .ingest_external_file_opts(&ingest, vec![&self.scratch])
@@ -267,38 +278,39 @@ impl Db {
 
     /// Holds new files open, and hands those that RocksDB removed to the delete scheduler. A file
     /// that is created and removed between two calls is freed at once.
-    fn look_at_files(&self) {
-        let held = &mut *self.held.lock();
-        for (_, file) in held.extract_if(|_, file| delete_scheduler::is_nameless(file)) {
+    fn track_files(&self) {
+        let open_files = &mut *self.open_files.lock();
+        for (_, file) in open_files.extract_if(|_, file| delete_scheduler::is_nameless(file)) {
             delete_scheduler::give_back(file);
         }
+
         let Ok(entries) = std::fs::read_dir(&self.dir) else {
             return;
         };
         for entry in entries.flatten() {
-            if held.len() >= limits::REMAINS_MAX {
+            if open_files.len() >= limits::REMAINS_MAX {
                 return;
             }
             let name = entry.file_name();
             if Path::new(&name).extension().is_some_and(|e| e == "sst")
-                && !held.contains_key(&name)
+                && !open_files.contains_key(&name)
                 && let Some(file) = delete_scheduler::hold(&entry.path())
             {
-                held.insert(name, file);
+                open_files.insert(name, file);
             }
         }
     }
 
-    /// How to read all rows: in long strides, past the cache, with checksums.
+    /// Options for a full scan: verify checksums, bypass the cache and read far ahead.
     fn scan_options(&self) -> ReadOptions {
-        let mut read = ReadOptions::default();
-        read.set_verify_checksums(true);
-        read.fill_cache(false);
-        read.set_readahead_size(LOAD_READAHEAD);
-        read
+        let mut read_options = ReadOptions::default();
+        read_options.set_verify_checksums(true);
+        read_options.fill_cache(false);
+        read_options.set_readahead_size(LOAD_READAHEAD);
+        read_options
     }
 
-    fn number(&self, property: &str) -> u64 {
+    fn int_property(&self, property: &str) -> u64 {
         self.db
             .property_int_value(property)
             .ok()
@@ -314,7 +326,7 @@ impl Drop for Db {
     }
 }
 
-/// RocksDB.
+/// The RocksDB backend.
 pub struct Rocks;
 
 impl Backend for Rocks {
@@ -359,24 +371,31 @@ impl Backend for RocksWithReserve {
 }
 
 impl Directory for Db {
-    fn write(&self, window: &WriteBuffer, at: &Position, rest: &dyn Fn()) -> Result<(), Error> {
-        let written = self.write_rows(window, at, rest);
+    fn write(
+        &self,
+        buffer: &WriteBuffer,
+        position: &Position,
+        throttle: &dyn Fn(),
+    ) -> Result<(), Error> {
+        let written = self.write_rows(buffer, position, throttle);
         if written.is_err() {
-            // Where the disk is full, what there is of the run takes the room of the deletes that are to make some.
+            // On a full disk, the partial run would occupy the space that deletes need.
             let _ = std::fs::remove_file(&self.scratch);
         }
-        // Then above all: what a merge removed takes its room for as long as it is held here.
-        self.look_at_files();
+        // This matters most after a failure: deleted files occupy space for as long as they are
+        // open.
+        self.track_files();
         written.map_err(|e| Error::rocks(&self.dir, &e))
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error> {
-        let mut read = self.scan_options();
-        read.set_iterate_lower_bound(from);
+        let mut read_options = self.scan_options();
+        read_options.set_iterate_lower_bound(from);
         if let Some(to) = to {
-            read.set_iterate_upper_bound(to);
+            read_options.set_iterate_upper_bound(to);
         }
-        let mut rows = self.db.raw_iterator_opt(read);
+
+        let mut rows = self.db.raw_iterator_opt(read_options);
         rows.seek(from);
         while let Some((key, value)) = rows.item() {
             if !on_row(key, value).map_err(Error::Row)? {
@@ -388,8 +407,7 @@ impl Directory for Db {
         rows.status().map_err(|e| Error::rocks(&self.dir, &e))
     }
 
-    /// A consistent copy in the new directory `to`, by hard links where `to` is on the same file system;
-    /// on disk on return.
+    /// Uses hard links if `to` is on the same file system.
     fn checkpoint(&self, to: &Path) -> Result<(), Error> {
         // Memtables are always empty, and a flush would fail once compactions are cancelled.
         Checkpoint::new(&*self.db)
@@ -399,7 +417,8 @@ impl Directory for Db {
     }
 
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error> {
-        // Each estimate reads an index of every run. No data is loaded yet, so they all have room.
+        // Each estimate reads an index of every run. No data is loaded yet, so there is enough
+        // memory to cache them all.
         let mut cache = self.context.cache.clone();
         let indexes = (self.disk_bytes() / INDEX_SIZE_DIVISOR) as usize;
         cache.set_capacity(indexes.max(limits::STORE_CACHE_BYTES));
@@ -415,41 +434,39 @@ impl Directory for Db {
         Ok(cuts)
     }
 
-    /// The directory.
     fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Runs that wait to be merged.
     fn runs(&self) -> u64 {
-        self.number("rocksdb.num-files-at-level0")
+        self.int_property("rocksdb.num-files-at-level0")
     }
 
-    /// Size of all live files, bytes.
     fn disk_bytes(&self) -> u64 {
-        self.number("rocksdb.live-sst-files-size")
+        self.int_property("rocksdb.live-sst-files-size")
     }
 
-    /// Whether so much of what the files hold was removed since that merging all of it frees room. `data` is what the
-    /// rows stand for, bytes. Merges of their own come by what is added, so that after a great removal none may come.
-    fn worth_merging(&self, data: u64) -> bool {
+    /// Estimates the share of deleted rows. Automatic compactions are triggered by new data, so
+    /// none may follow a mass deletion.
+    fn worth_merging(&self, data_bytes: u64) -> bool {
         let files = self.db.live_files().unwrap_or_default();
         let removed: u64 = files.iter().map(|file| file.num_deletions).sum();
         let rows: u64 = files.iter().map(|file| file.num_entries).sum();
-        // One removal of a range can stand for any number of rows.
-        removed * 4 > rows || (removed > 0 && self.disk_bytes() > 2 * data + FILE_BYTES)
+        // A single range deletion can cover any number of rows, so compare the sizes too.
+        removed * 4 > rows || (removed > 0 && self.disk_bytes() > 2 * data_bytes + FILE_BYTES)
     }
 
-    /// Merges all runs into one without what was removed. Takes as much disk as it leaves until it is done. Blocks.
+    /// Needs temporary disk space as large as its output.
     fn merge_all(&self) {
         let compact = || self.db.compact_range::<&[u8], &[u8]>(None, None);
         self.context.guard.run_requested(compact);
     }
 
     fn hold_merges(&self, held: bool) {
-        if self.merges_held.swap(held, Ordering::Relaxed) != held {
+        if self.compactions_paused.swap(held, Ordering::Relaxed) != held {
             let value = held.to_string();
-            // It holds at once; what may fail on a full disk is that RocksDB writes it down, for people.
+            // The setting takes effect even if a full disk prevents RocksDB from saving its OPTIONS
+            // file, which is only informational.
             let options = [("disable_auto_compactions", value.as_str())];
             if let Err(error) = self.db.set_options(&options) {
                 tracing::debug!(%error, "cannot save the RocksDB options");
@@ -458,25 +475,29 @@ impl Directory for Db {
     }
 
     fn lacked_room(&self) -> bool {
-        self.context.crowded_out.load(Ordering::Relaxed) > 0 || self.context.guard.has_cancelled()
+        self.context.out_of_space_errors.load(Ordering::Relaxed) > 0
+            || self.context.guard.has_cancelled()
     }
 
-    /// Fails if merging in the background has failed: RocksDB then takes nothing more, and says so here only. A merge that found no
-    /// room has changed nothing, and RocksDB goes on.
+    /// RocksDB accepts no more writes after a failed compaction, and only this check reveals the
+    /// failure. A compaction that ran out of space is harmless, because it changed nothing.
     fn health(&self) -> Result<(), Error> {
         self.context.guard.poll(&self.db);
-        self.look_at_files();
+        self.track_files();
+
         let failed = || {
-            let all = self.number("rocksdb.background-errors");
-            all.saturating_sub(self.context.crowded_out.load(Ordering::Relaxed))
+            let all = self.int_property("rocksdb.background-errors");
+            all.saturating_sub(self.context.out_of_space_errors.load(Ordering::Relaxed))
         };
         if failed() > 0 {
-            // It counts an error a moment before it says which.
+            // RocksDB counts an error shortly before it logs the cause.
             std::thread::sleep(ERROR_REPORT_DELAY);
         }
-        match (failed(), self.context.damage.get()) {
+
+        match (failed(), self.context.corruption.get()) {
             (0, _) => Ok(()),
-            // A load need not find it: it passes over what was removed, and a merge reads that.
+            // A restart might miss this corruption: a load skips deleted rows, which a compaction
+            // reads.
             (_, Some(what)) => Err(Error::damage(&self.dir, what.clone())),
             (count, None) => Err(Error::Io {
                 dir: self.dir.clone(),
@@ -488,7 +509,7 @@ impl Directory for Db {
         }
     }
 
-    /// Ends background work, so that closing does not wait for a long merge.
+    /// Keeps closing from waiting for a long compaction.
     fn cancel(&self) {
         self.db.cancel_all_background_work(true);
     }
@@ -503,7 +524,7 @@ pub(super) fn open_checkpoint(dir: &Path) -> Result<DB, Error> {
     DB::open_for_read_only(&options, dir, false).map_err(|e| Error::rocks(dir, &e))
 }
 
-/// RocksDB would take an empty directory for a new database.
+/// Fails if `dir` holds no database. RocksDB would treat an empty directory as a new one.
 fn check_present(dir: &Path) -> Result<(), Error> {
     if dir.join("CURRENT").is_file() {
         Ok(())
@@ -524,13 +545,13 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     options.set_info_logger(InfoLogger::new_callback_logger(
         LogLevel::Warn,
         move |level, text| {
-            if lacks_room(text) {
-                context.crowded_out.fetch_add(1, Ordering::Relaxed);
+            if reports_no_space(text) {
+                context.out_of_space_errors.fetch_add(1, Ordering::Relaxed);
             }
-            if let Some(what) = damage_in(text) {
-                let _ = context.damage.set(what.to_owned());
+            if let Some(what) = reported_corruption(text) {
+                let _ = context.corruption.set(what.to_owned());
             }
-            report(level, text);
+            forward_log_line(level, text);
         },
     ));
 
@@ -538,26 +559,27 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     let mut universal = UniversalCompactOptions::default();
     universal.set_max_size_amplification_percent(AMPLIFICATION_PERCENT);
     options.set_universal_compaction_options(&universal);
-    options.set_level_zero_file_num_compaction_trigger(RUNS_TO_MERGE);
-    // The writer itself waits for merges (`limits::STORE_RUNS_MAX`); RocksDB has nothing to slow down.
+    options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER);
+    // The writer applies its own backpressure (`limits::STORE_RUNS_MAX`), so disable RocksDB's.
     options.set_level_zero_slowdown_writes_trigger(i32::MAX);
     options.set_level_zero_stop_writes_trigger(i32::MAX);
     options.set_soft_pending_compaction_bytes_limit(0);
     options.set_hard_pending_compaction_bytes_limit(0);
     options.set_target_file_size_base(FILE_BYTES);
-    options.set_compaction_readahead_size(MERGE_READAHEAD);
+    options.set_compaction_readahead_size(COMPACTION_READAHEAD);
     // One flush and two compactions. A compaction of all data takes longer the more there is, so a
     // second one must merge the new runs meanwhile, or writes would stop at `STORE_RUNS_MAX`.
     options.set_max_background_jobs(3);
     options.set_max_subcompactions(1);
-    // The one place at which a merge calls us between its rows.
+    // The filter keeps every row. It is the only hook that a compaction calls between rows.
     options.set_compaction_filter("gives-way", move |_: u32, key: &[u8], value: &[u8]| {
         filter_context.guard.before_row(key.len() + value.len());
         background::step();
         CompactionDecision::Keep
     });
 
-    // Intermediate runs are soon rewritten. RocksDB also applies the bottommost setting to new runs.
+    // Intermediate runs are soon rewritten. RocksDB also applies the bottommost setting to new
+    // runs.
     options.set_compression_type(DBCompressionType::None);
     options.set_bottommost_compression_type(DBCompressionType::Lz4);
     options.set_bottommost_compression_options(0, -LZ4_ACCELERATION, 0, 0, true);
@@ -572,45 +594,46 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
 
     // Memtables hold the format row once and then nothing.
     options.set_write_buffer_size(256 * 1024);
-    // A few more are open for a moment while a run is written or merged.
+    // Leave a margin for the files that are open briefly while a run is written or compacted.
     options.set_max_open_files(limits::STORE_OPEN_FILES_MAX as i32 - 128);
     // Each shard would round its share of that limit up.
     options.set_table_cache_num_shard_bits(0);
-    // A checkpoint copies the manifest, which else would only ever grow.
+    // Every checkpoint copies the manifest, which would otherwise grow without limit.
     options.set_max_manifest_file_size(4 * 1024 * 1024);
-    // Writes once in a while anyway; a merge should not leave a second's worth of dirty pages to one sync.
+    // Sync incrementally, so that a compaction does not leave many dirty pages to its final sync.
     options.set_bytes_per_sync(SYNC_BYTES);
     options.set_writable_file_max_buffer_size(256 * 1024);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
-    // Hidden versions are read one after the other, never skipped by seeking: `verify` is to see them.
+    // Never skip overwritten versions by seeking, because `verify` must read them.
     options.set_max_sequential_skip_in_iterations(u64::MAX);
     options
 }
 
-/// Whether RocksDB says that a merge ended for want of room: it found none, or did not begin since it needs more than there is. Said
-/// once for each that `rocksdb.background-errors` counts.
-fn lacks_room(text: &str) -> bool {
+/// Whether this RocksDB log line reports a compaction that ran out of disk space or was too large
+/// to start. Each such line matches one count of `rocksdb.background-errors`.
+fn reports_no_space(text: &str) -> bool {
     text.contains("background compaction error")
         && (text.contains(error::NO_SPACE) || text.contains("Compaction too large"))
 }
 
-/// What RocksDB says of a merge that ended since a file is damaged or missing.
-fn damage_in(text: &str) -> Option<&str> {
+/// If this RocksDB log line reports that a compaction found a corrupt or missing file, returns the
+/// cause.
+fn reported_corruption(text: &str) -> Option<&str> {
     let (_, what) = text.split_once("background compaction error: ")?;
     let (what, _) = what.split_once(", Accumulated").unwrap_or((what, ""));
     (what.starts_with("Corruption") || what.contains("No such file")).then_some(what)
 }
 
-/// What RocksDB warns of for files that it takes in, which all of ours are: nothing is wrong, and nothing to be done.
+/// Warnings that RocksDB logs for every ingested file. They require no action.
 const HARMLESS_WARNINGS: [&str; 2] = ["Tail prefetch size", "opened without unique ID"];
 
-fn report(level: LogLevel, text: &str) {
+fn forward_log_line(level: LogLevel, text: &str) {
     let text = text.trim_end();
-    let usual = HARMLESS_WARNINGS.iter().any(|note| text.contains(note));
+    let is_harmless = HARMLESS_WARNINGS.iter().any(|note| text.contains(note));
     match level {
         LogLevel::Error | LogLevel::Fatal => tracing::error!(target: "rocksdb", "{text}"),
-        LogLevel::Warn if !usual => tracing::warn!(target: "rocksdb", "{text}"),
+        LogLevel::Warn if !is_harmless => tracing::warn!(target: "rocksdb", "{text}"),
         _ => tracing::debug!(target: "rocksdb", "{text}"),
     }
 }
@@ -640,12 +663,17 @@ mod tests {
             }
             CompactionDecision::Keep
         });
+
         let db = DB::open(&options, temp.path()).unwrap();
-        let (db, _) = Db::checked(db, temp.path(), options, Arc::default()).unwrap();
+        let (db, _) = Db::from_opened(db, temp.path(), options, Arc::default()).unwrap();
         // Dropped before the database, which waits for its compactions.
         let _closed = gate.lock();
+
         // The format record is a run too.
-        for (key, runs) in [(b"old", RUNS_TO_MERGE - 1), (b"new", RUNS_TO_MERGE + 4)] {
+        for (key, runs) in [
+            (b"old", COMPACTION_TRIGGER - 1),
+            (b"new", COMPACTION_TRIGGER + 4),
+        ] {
             for _ in 0..runs {
                 let mut rows = WriteBatch::new();
                 let mut buffer = WriteBuffer::default();
@@ -658,17 +686,17 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_that_met_damage_says_where() {
-        let said = |why: &str| {
+    fn compaction_errors_are_classified_from_log_lines() {
+        let log_line = |why: &str| {
             format!(
                 "[/db_impl.cc:1] Waiting after background compaction error: {why}, Accumulated \
                  background error counts: 1"
             )
         };
-        let bit = "Corruption: block checksum mismatch in /d/000012.sst offset 0 size 9";
-        assert_eq!(damage_in(&said(bit)), Some(bit));
-        let full = said("IO error: No space left on device: While appending to /d/000013.sst");
-        assert!(lacks_room(&full) && damage_in(&full).is_none());
-        assert_eq!(damage_in("Corruption of another kind"), None);
+        let cause = "Corruption: block checksum mismatch in /d/000012.sst offset 0 size 9";
+        assert_eq!(reported_corruption(&log_line(cause)), Some(cause));
+        let full = log_line("IO error: No space left on device: While appending to /d/000013.sst");
+        assert!(reports_no_space(&full) && reported_corruption(&full).is_none());
+        assert_eq!(reported_corruption("Corruption of another kind"), None);
     }
 }

@@ -66,7 +66,8 @@ impl<'a> Checkpoint<'a> {
         Ok(rows.row().map(|(_, value)| value.to_vec()))
     }
 
-    /// A cursor over the rows from `from` up to but excluding `to`, without the store's own.
+    /// A cursor over the rows from `from` up to but excluding `to`. It omits the format and
+    /// position rows.
     pub fn rows(&self, from: &[u8], to: Option<&[u8]>) -> io::Result<Rows<'_>> {
         Rows::open(self.files, &self.runs, from.max(&FIRST_ROW), to)
     }

@@ -10,24 +10,25 @@ use pontoon_common::background::SimulatedLatency;
 
 use super::writer::Shared;
 
-/// How often is looked whether rows have waited long enough.
+/// How often the task checks whether a flush is due.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The writer's task, until it is told to close or has failed.
-pub(super) async fn write(shared: Arc<Shared>, pace: SimulatedLatency) {
+/// Runs the writer until the store is closed or fails.
+pub(super) async fn run_writer(shared: Arc<Shared>, latency: SimulatedLatency) {
     loop {
-        let _ = tokio::time::timeout(FLUSH_POLL_INTERVAL, shared.bell.notified()).await;
-        if !shared.due() {
+        let _ = tokio::time::timeout(FLUSH_POLL_INTERVAL, shared.wake_task.notified()).await;
+        if !shared.has_work() {
             continue;
         }
-        tokio::time::sleep(pace()).await;
-        while shared.due() {
-            let ended = match shared.turn() {
+
+        tokio::time::sleep(latency()).await;
+        while shared.has_work() {
+            let result = match shared.process_queue() {
                 Ok(true) => continue,
                 Ok(false) => Ok(()),
                 Err(error) => Err(error),
             };
-            return shared.end(ended);
+            return shared.finish(result);
         }
     }
 }

@@ -19,7 +19,7 @@ use super::*;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Small windows, and no writing by the clock unless a test asks for it.
+/// Options with a small write buffer and, in effect, no timed flushes.
 fn options(dir: &Path) -> Options {
     Options {
         dir: dir.to_path_buf(),
@@ -49,7 +49,8 @@ fn at(index: u64) -> Position {
     }
 }
 
-/// What entry `index` changes: made from its number alone, so that the state after it can be worked out.
+/// The changes of entry `index`. They depend only on the index, so the expected state can be
+/// computed.
 fn entry(index: u64) -> WriteBatch {
     let mut rows = WriteBatch::new();
     let key = |n: u64| format!("key:{:04}", n % 2000).into_bytes();
@@ -59,6 +60,7 @@ fn entry(index: u64) -> WriteBatch {
         format!("value {index} {}", "x".repeat(100)).as_bytes(),
     );
     rows.put(&key(mixed / 7), &index.to_le_bytes());
+
     if index.is_multiple_of(5) {
         rows.delete(&key(mixed / 11));
     }
@@ -134,27 +136,30 @@ fn rows_in(dir: &Path) -> Model {
 }
 
 #[test]
-fn what_was_removed_gives_its_disk_back() {
+fn reclaim_frees_the_space_of_deleted_rows() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     let key = |n: u64| format!("key:{n:04}").into_bytes();
     let mut put = WriteBatch::new();
     let mut delete = WriteBatch::new();
     for n in 0..2000 {
-        // What compression makes nothing of.
+        // Random values do not compress.
         let value: Vec<u8> = (0..64).flat_map(|_| rand::random::<[u8; 16]>()).collect();
         put.put(&key(n), &value);
         delete.delete(&key(n));
     }
+
     store.submit(put, at(1));
     store.flush_blocking().unwrap();
     let full = store.disk_bytes();
     assert!(full > 2_000_000, "{full}");
     assert!(!store.reclaim(2_000_000, u64::MAX), "nothing was removed");
+
     store.submit(delete, at(2));
     store.flush_blocking().unwrap();
     assert!(store.disk_bytes() >= full, "removing alone frees nothing");
-    assert!(!store.reclaim(0, 1000), "a merge needs room itself");
+
+    assert!(!store.reclaim(0, 1000), "a compaction needs space");
     assert!(store.reclaim(0, u64::MAX));
     assert!(store.disk_bytes() < full / 10, "{}", store.disk_bytes());
     assert_eq!(rows_of(&store), Model::new());
@@ -162,7 +167,7 @@ fn what_was_removed_gives_its_disk_back() {
 }
 
 #[test]
-fn a_run_leaves_the_disk_to_others_after_each_part() {
+fn a_write_is_throttled_after_each_incremental_sync() {
     let temp = tempfile::tempdir().unwrap();
     Db::create(temp.path()).unwrap();
     let (db, _) = Db::open(temp.path()).unwrap();
@@ -170,16 +175,17 @@ fn a_run_leaves_the_disk_to_others_after_each_part() {
     for n in 0..4500 {
         rows.put(format!("key:{n:04}").as_bytes(), &[1; 1000]);
     }
-    let mut window = WriteBuffer::default();
-    window.push(rows);
-    let rests = std::cell::Cell::new(0);
-    let rest = || rests.set(rests.get() + 1);
-    backend::Directory::write(&db, &window, &at(1), &rest).unwrap();
-    assert_eq!(rests.get(), 4, "of 4.3 MiB");
+    let mut buffer = WriteBuffer::default();
+    buffer.push(rows);
+
+    let pauses = std::cell::Cell::new(0);
+    let throttle = || pauses.set(pauses.get() + 1);
+    backend::Directory::write(&db, &buffer, &at(1), &throttle).unwrap();
+    assert_eq!(pauses.get(), 4, "of 4.3 MiB");
 }
 
 #[test]
-fn what_was_flushed_is_there_again() {
+fn flushed_rows_survive_reopening() {
     let temp = tempfile::tempdir().unwrap();
     let (store, position) = open(temp.path());
     assert_eq!(position, None);
@@ -204,13 +210,13 @@ fn what_was_flushed_is_there_again() {
 }
 
 #[test]
-fn what_was_not_written_is_gone_and_nothing_else() {
+fn dropping_the_store_loses_only_unflushed_rows() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     submit(&store, 1..=100);
     store.flush_blocking().unwrap();
     submit(&store, 101..=150);
-    // Below a window's size: nothing has written these.
+    // These entries do not fill the write buffer, so they have not been flushed.
     drop(store);
     let (store, position) = open(temp.path());
     assert_eq!(position, Some(at(100)));
@@ -218,7 +224,7 @@ fn what_was_not_written_is_gone_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn windows_are_written_by_size_and_by_time() {
+async fn buffers_are_flushed_by_size_and_by_time() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     let mut durable = store.watch_durable();
@@ -237,7 +243,7 @@ async fn windows_are_written_by_size_and_by_time() {
         .wait_for(|at| at.as_ref().is_some_and(|at| at.index == 1))
         .await
         .unwrap();
-    // A position without rows, too.
+    // A position without rows is also flushed by the timer.
     store.submit(WriteBatch::new(), at(2));
     durable
         .wait_for(|at| at.as_ref().is_some_and(|at| at.index == 2))
@@ -247,19 +253,21 @@ async fn windows_are_written_by_size_and_by_time() {
 }
 
 #[tokio::test]
-async fn the_backlog_is_bounded_and_room_is_told() {
+async fn a_full_backlog_applies_backpressure() {
     let temp = tempfile::tempdir().unwrap();
     let mut options = options(temp.path());
     options.window_bytes = usize::MAX;
     options.backlog_bytes = 10_000;
     let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
     store.room().await;
+
     let mut index = 0;
     while !store.over_limit() {
         index += 1;
         submit(&store, index..=index);
     }
     assert!(store.backlog() > 10_000 && index > 50);
+
     let (_, flushed) = tokio::join!(store.room(), store.flush());
     assert_eq!(flushed.unwrap(), Some(at(index)));
     assert_eq!(store.backlog(), 0);
@@ -276,6 +284,7 @@ fn child_that_writes_until_killed() {
         .build()
         .unwrap();
     let mut durable = store.watch_durable();
+
     for index in position.map_or(0, |at| at.index) + 1.. {
         submit(&store, index..=index);
         runtime.block_on(store.room());
@@ -301,19 +310,19 @@ fn kill_9_leaves_exactly_the_position() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        // Enough windows that merges run as well; a different number each time.
-        let told = BufReader::new(child.stdout.take().unwrap())
+        // Wait for enough flushes to trigger compactions, a different number in each round.
+        let reported = BufReader::new(child.stdout.take().unwrap())
             .lines()
             .map_while(Result::ok)
             .filter_map(|line| line.split("durable ").nth(1)?.parse::<u64>().ok())
             .nth(11 + round * 3)
-            .expect("the child tells how far it is");
+            .expect("the child reports its position");
         child.kill().unwrap();
         child.wait().unwrap();
 
         let (store, position) = open(temp.path());
         let position = position.unwrap();
-        assert!(position.index >= told && told > reached);
+        assert!(position.index >= reported && reported > reached);
         assert_eq!(position, at(position.index));
         assert_eq!(rows_of(&store), model_at(position.index), "round {round}");
         reached = position.index;
@@ -321,7 +330,7 @@ fn kill_9_leaves_exactly_the_position() {
 }
 
 #[test]
-fn a_checkpoint_is_consistent_while_writing_goes_on() {
+fn a_checkpoint_is_consistent_during_writes() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(&temp.path().join("store"));
     let stop = AtomicBool::new(false);
@@ -338,6 +347,7 @@ fn a_checkpoint_is_consistent_while_writing_goes_on() {
                 runtime.block_on(store.room());
             }
         });
+
         let mut last = 0;
         for number in 0..5 {
             while store.durable().is_none_or(|at| at.index < last + 500) {
@@ -350,7 +360,7 @@ fn a_checkpoint_is_consistent_while_writing_goes_on() {
             assert_eq!(Rocks.position(&dir).unwrap(), position);
             assert_eq!(Rocks.verify(&dir).unwrap(), position);
             assert_eq!(rows_in(&dir), model_at(position.index));
-            // It may be taken only once, into a new directory.
+            // A checkpoint into an existing directory fails.
             assert!(store.checkpoint_blocking(&dir).is_err());
         }
         stop.store(true, Ordering::Relaxed);
@@ -393,15 +403,18 @@ fn installing_replaces_everything() {
     );
     store.flush_blocking().unwrap();
     submit(&store, 21..=30);
+
     assert_eq!(store.install_blocking(&received).unwrap(), at(900));
     assert_eq!(store.durable(), Some(at(900)));
     assert_eq!(store.backlog(), 0);
     assert!(!received.exists());
     assert_eq!(rows_of(&store), model_at(900));
-    // It goes on from there.
+
+    // Writes continue from the installed position.
     submit(&store, 901..=950);
     store.flush_blocking().unwrap();
     assert_eq!(rows_of(&store), model_at(950));
+
     drop(store);
     let (store, position) = open(&root);
     assert_eq!(position, Some(at(950)));
@@ -411,31 +424,34 @@ fn installing_replaces_everything() {
         .map(|e| e.unwrap().file_name())
         .collect();
     assert_eq!(left.len(), 2, "{left:?}");
+
     // The source was not disturbed.
     source.flush_blocking().unwrap();
     assert_eq!(rows_of(&source), model_at(1000));
 }
 
 #[test]
-fn installing_what_is_no_store_stops_it_and_keeps_the_old() {
+fn an_invalid_install_stops_the_store_and_keeps_its_data() {
     let temp = tempfile::tempdir().unwrap();
-    let told = std::sync::Arc::new(AtomicUsize::new(0));
+    let fatal_calls = std::sync::Arc::new(AtomicUsize::new(0));
     let root = temp.path().join("target");
     let (store, _) = Store::open(options(&root), {
-        let told = told.clone();
+        let fatal_calls = fatal_calls.clone();
         Box::new(move |error| {
             assert!(error.is_damage(), "{error}");
-            told.fetch_add(1, Ordering::SeqCst);
+            fatal_calls.fetch_add(1, Ordering::SeqCst);
         })
     })
     .unwrap();
     submit(&store, 1..=10);
     store.flush_blocking().unwrap();
+
     let received = temp.path().join("received");
     fs::create_dir(&received).unwrap();
     assert!(store.install_blocking(&received).unwrap_err().is_damage());
     drop(store);
-    assert_eq!(told.load(Ordering::SeqCst), 1);
+    assert_eq!(fatal_calls.load(Ordering::SeqCst), 1);
+
     let (store, position) = open(&root);
     assert_eq!(position, Some(at(10)));
     assert_eq!(rows_of(&store), model_at(10));
@@ -455,6 +471,7 @@ fn tables(dir: &Path) -> Vec<PathBuf> {
 fn verify_finds_a_changed_byte_anywhere() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(&temp.path().join("store"));
+
     // The first two runs are hidden by the third: overwritten, and removed by a range.
     for index in 1..=3 {
         let mut rows = WriteBatch::new();
@@ -465,58 +482,64 @@ fn verify_finds_a_changed_byte_anywhere() {
         store.submit(rows, at(index));
         store.flush_blocking().unwrap();
     }
+
     let dir = temp.path().join("copy");
     store.checkpoint_blocking(&dir).unwrap();
     assert_eq!(Rocks.verify(&dir).unwrap(), at(3));
     let tables = tables(&dir);
     assert!(tables.len() >= 4);
+
     for table in &tables {
-        // The checkpoint shares its files with the store: damage a copy.
-        let sound = fs::read(table).unwrap();
+        // The checkpoint shares its files with the store, so corrupt a copy.
+        let intact = fs::read(table).unwrap();
         fs::remove_file(table).unwrap();
-        let places = (0..sound.len()).step_by((sound.len() / 37).max(1));
-        let mut harmless = Vec::new();
-        for place in places {
-            let mut bytes = sound.clone();
-            bytes[place] ^= 0x10;
+        let offsets = (0..intact.len()).step_by((intact.len() / 37).max(1));
+        let mut undetected = Vec::new();
+        for offset in offsets {
+            let mut bytes = intact.clone();
+            bytes[offset] ^= 0x10;
             fs::write(table, bytes).unwrap();
             match Rocks.verify(&dir) {
-                Ok(_) => harmless.push(place),
+                Ok(_) => undetected.push(offset),
                 Err(error) => assert!(error.is_damage(), "{error}"),
             }
         }
         assert_eq!(
-            harmless,
+            undetected,
             [] as [usize; 0],
             "undetected in {} of {} bytes",
             table.display(),
-            sound.len()
+            intact.len()
         );
-        fs::write(table, &sound[..sound.len() - 1]).unwrap();
+
+        fs::write(table, &intact[..intact.len() - 1]).unwrap();
         assert!(Rocks.verify(&dir).unwrap_err().is_damage());
         fs::remove_file(table).unwrap();
         assert!(Rocks.verify(&dir).unwrap_err().is_damage());
-        fs::write(table, sound).unwrap();
+        fs::write(table, intact).unwrap();
         Rocks.verify(&dir).unwrap();
     }
+
     fs::remove_file(dir.join("CURRENT")).unwrap();
     assert!(Rocks.verify(&dir).unwrap_err().is_damage());
     assert!(Rocks.verify(temp.path()).unwrap_err().is_damage());
 }
 
 #[test]
-fn a_damaged_run_is_told_when_it_is_loaded() {
+fn loading_a_corrupt_run_fails() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     submit(&store, 1..=200);
     store.close().unwrap();
     drop(store);
+
     let live = current::find(temp.path()).unwrap().unwrap();
     let table = tables(&live).pop().unwrap();
     let mut bytes = fs::read(&table).unwrap();
     let middle = bytes.len() / 3;
     bytes[middle] ^= 1;
     fs::write(&table, bytes).unwrap();
+
     let damage = match Store::open(options(temp.path()), Box::new(|_| {})) {
         Ok((store, _)) => store.load(2, &[], |_, _, _| Ok(())).unwrap_err(),
         Err(error) => error,
@@ -525,7 +548,7 @@ fn a_damaged_run_is_told_when_it_is_loaded() {
 }
 
 #[test]
-fn a_load_gives_each_row_once_and_to_its_part() {
+fn a_load_delivers_each_row_once_with_its_part() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     for index in 1..=20_000u32 {
@@ -537,6 +560,7 @@ fn a_load_gives_each_row_once_and_to_its_part() {
         store.submit(rows, at(u64::from(index)));
     }
     store.flush_blocking().unwrap();
+
     let cuts: Vec<Vec<u8>> = [1, 64, 65, 130, 200, 255]
         .iter()
         .map(|&b| vec![1, b])
@@ -553,13 +577,14 @@ fn a_load_gives_each_row_once_and_to_its_part() {
             .unwrap();
         assert_eq!(rows, 20_000);
         assert_eq!(seen.lock().len(), 20_000);
-        let given = AtomicUsize::new(0);
+
+        let calls = AtomicUsize::new(0);
         let refused = store.load(threads, &cuts, |_, _, _| {
-            given.fetch_add(1, Ordering::Relaxed);
+            calls.fetch_add(1, Ordering::Relaxed);
             Err("no".into())
         });
         assert!(matches!(refused, Err(Error::Row(why)) if why == "no"));
-        assert!(given.into_inner() <= threads);
+        assert!(calls.into_inner() <= threads);
     }
 }
 
@@ -574,10 +599,12 @@ fn another_format_and_a_second_owner_are_refused() {
         second.err()
     );
     drop(store);
+
     let live = current::find(temp.path()).unwrap().unwrap();
     let raw = rocksdb::DB::open_default(&live).unwrap();
     raw.put([RESERVED, b'f'], [9]).unwrap();
     drop(raw);
+
     let newer = Store::open(options(temp.path()), Box::new(|_| {}))
         .err()
         .unwrap();
@@ -589,15 +616,16 @@ fn another_format_and_a_second_owner_are_refused() {
     );
 }
 
-/// A process that is killed after RocksDB took a run and before it removed the name that the run was written under leaves
-/// two links to one file.
+/// A process that is killed while RocksDB ingests a run can leave the scratch file as a second link
+/// to that run.
 #[test]
-fn a_run_is_not_written_over_by_the_next_after_a_kill() {
+fn a_leftover_scratch_link_does_not_corrupt_a_run() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     submit(&store, 1..=200);
     store.flush_blocking().unwrap();
     drop(store);
+
     let data = current::find(temp.path()).unwrap().unwrap();
     let runs = fs::read_dir(&data).unwrap().map(|e| e.unwrap().path());
     let newest = runs
@@ -605,11 +633,13 @@ fn a_run_is_not_written_over_by_the_next_after_a_kill() {
         .max()
         .unwrap();
     fs::hard_link(newest, data.join("window.next")).unwrap();
+
     let (store, position) = open(temp.path());
     assert_eq!(position, Some(at(200)));
     submit(&store, 201..=210);
     store.flush_blocking().unwrap();
     drop(store);
+
     Rocks.verify(&data).unwrap();
     let (_, position) = open(temp.path());
     assert_eq!(position, Some(at(210)));
@@ -618,25 +648,27 @@ fn a_run_is_not_written_over_by_the_next_after_a_kill() {
 #[test]
 fn a_failed_write_is_fatal_once_and_nobody_hangs() {
     let temp = tempfile::tempdir().unwrap();
-    let (told, fatal) = mpsc::channel();
+    let (fatal_sender, fatal) = mpsc::channel();
     let (store, _) = Store::open(
         options(temp.path()),
-        Box::new(move |error| told.send(error.to_string()).unwrap()),
+        Box::new(move |error| fatal_sender.send(error.to_string()).unwrap()),
     )
     .unwrap();
     submit(&store, 1..=10);
     store.flush_blocking().unwrap();
+
     // The next run has no directory to be written to.
     fs::remove_dir_all(current::find(temp.path()).unwrap().unwrap()).unwrap();
     submit(&store, 11..=20);
     assert!(store.flush_blocking().is_err());
     assert!(fatal.recv().unwrap().contains("window.next"));
     assert_eq!(store.durable(), Some(at(10)));
+
     submit(&store, 21..=30);
     assert_eq!(store.backlog(), 0);
     assert!(matches!(store.flush_blocking(), Err(Error::Stopped(_))));
     drop(store);
-    assert!(fatal.recv().is_err(), "told twice");
+    assert!(fatal.recv().is_err(), "the fatal hook ran twice");
 }
 
 #[derive(Debug, Clone)]
@@ -658,12 +690,13 @@ fn change() -> impl Strategy<Value = Change> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
-    /// Through real runs and merges: ranges act on older runs and not on their own.
+    /// Uses real runs and compactions, where a range deletion affects older runs but not its own.
     #[test]
-    fn rows_are_what_a_model_says(changes in prop::collection::vec(change(), 1..200)) {
+    fn rows_match_a_model(changes in prop::collection::vec(change(), 1..200)) {
         let temp = tempfile::tempdir().unwrap();
         let (store, _) = open(temp.path());
         let mut model = Model::new();
+
         for (index, change) in changes.iter().enumerate() {
             let mut rows = WriteBatch::new();
             match *change {
@@ -678,6 +711,7 @@ proptest! {
             apply(&mut model, &rows);
             store.submit(rows, at(index as u64 + 1));
         }
+
         store.close().unwrap();
         drop(store);
         let (store, _) = open(temp.path());

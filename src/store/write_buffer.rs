@@ -12,12 +12,13 @@ use std::collections::BinaryHeap;
 use pontoon_common::background;
 use pontoon_common::write_batch::{RowOp, WriteBatch};
 
-use super::large_rows::Queued;
+use super::large_rows::QueuedLargeRows;
 
-/// Batches up to this size are copied behind one another instead of being kept one by one, bytes.
-const SMALL: usize = 4096;
-/// A buffer of copied batches is complete at this size, bytes.
-const BUFFER: usize = 1024 * 1024;
+/// Batches of up to this many bytes are copied into a shared buffer instead of being kept
+/// separately.
+const SMALL_BATCH_LEN: usize = 4096;
+/// The maximum size of such a shared buffer, in bytes.
+const SHARED_BUFFER_LEN: usize = 1024 * 1024;
 
 /// How many rows ahead memory is prefetched: in key order, the rows are scattered.
 const PREFETCH_DISTANCE: usize = 8;
@@ -27,118 +28,124 @@ const PREFETCH_DISTANCE: usize = 8;
 pub struct WriteBuffer {
     buffers: Vec<WriteBatch>,
     /// Whether the last buffer may be appended to.
-    open: bool,
+    last_is_shared: bool,
     bytes: usize,
-    large_rows: Queued,
+    large_rows: QueuedLargeRows,
 }
 
-/// How often rows whose keys begin alike are told apart by what follows in them. Then their whole keys are compared.
+/// How many times rows with equal prefixes are sorted by the next bytes of their keys, before
+/// falling back to comparing whole keys.
 const PREFIX_PASSES: u32 = 4;
 
-/// Where a change stands. Ordered by a part of its key, then by when it happened.
+/// A reference to one change. Slots are ordered by a part of the key, then by submission order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Slot {
-    /// Of its key, from a place on that all have in common; see [`prefix`].
+    /// The first bytes of the key after those that all compared keys share; see [`prefix`].
     prefix: u64,
     /// The buffer's number and, in the lower [`OFFSET_BITS`], the offset in it.
-    place: u64,
+    location: u64,
 }
 
-/// One batch may have more than 4 GiB of rows: a copy of a large value has.
+/// An offset needs more than 32 bits, because copying a large value can make a batch exceed 4 GiB.
 const OFFSET_BITS: u32 = 40;
 
 impl Slot {
-    /// Whether the prefix has all that follows in its key.
-    fn is_whole(&self) -> bool {
-        self.prefix.to_be_bytes()[PREFIX] <= PREFIX as u8
+    /// Whether the prefix reaches the end of the key.
+    fn covers_whole_key(&self) -> bool {
+        self.prefix.to_be_bytes()[PREFIX_LEN] <= PREFIX_LEN as u8
     }
 
-    /// Places are in the order of what happened.
-    fn when(&self) -> u64 {
-        self.place
+    /// A number that increases in submission order.
+    fn sequence(&self) -> u64 {
+        self.location
     }
 
     fn buffer(&self) -> usize {
-        (self.place >> OFFSET_BITS) as usize
+        (self.location >> OFFSET_BITS) as usize
     }
 
     fn offset(&self) -> usize {
-        (self.place & ((1 << OFFSET_BITS) - 1)) as usize
+        (self.location & ((1 << OFFSET_BITS) - 1)) as usize
     }
 }
 
-/// Bytes of a key in a [`prefix`].
-const PREFIX: usize = 7;
+/// The number of key bytes in a [`prefix`].
+const PREFIX_LEN: usize = 7;
 
-/// What follows the first `from` bytes of a key, as a number of the same order: some bytes, and how many there are. One more than
-/// fit stands for any that are more.
+/// Packs `key[from..]` into a number that sorts in the same order: its first [`PREFIX_LEN`] bytes,
+/// followed by its length. All longer tails get the length `PREFIX_LEN + 1`.
 fn prefix(key: &[u8], from: usize) -> u64 {
     let tail = key.get(from..).unwrap_or_default();
-    let mut prefix = [0; PREFIX + 1];
-    let length = tail.len().min(PREFIX);
+    let mut prefix = [0; PREFIX_LEN + 1];
+    let length = tail.len().min(PREFIX_LEN);
     prefix[..length].copy_from_slice(&tail[..length]);
-    prefix[PREFIX] = tail.len().min(PREFIX + 1) as u8;
+    prefix[PREFIX_LEN] = tail.len().min(PREFIX_LEN + 1) as u8;
     u64::from_be_bytes(prefix)
 }
 
-/// How many bytes at their beginning all keys have in common.
-fn shared<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
+/// The length of the longest prefix that all keys share.
+fn common_prefix_len<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
     let Some(first) = keys.next() else {
         return 0;
     };
-    keys.fold(first.len(), |shared, key| {
-        if key.starts_with(&first[..shared]) {
-            return shared;
+    keys.fold(first.len(), |len, key| {
+        if key.starts_with(&first[..len]) {
+            return len;
         }
         first.iter().zip(key).take_while(|(a, b)| a == b).count()
     })
 }
 
 impl WriteBuffer {
-    /// Adds a batch after all that are here.
+    /// Appends a batch.
     pub fn push(&mut self, rows: WriteBatch) {
         if rows.is_empty() {
             return;
         }
         self.bytes += rows.weight();
         self.large_rows.add(&rows);
-        if rows.weight() > SMALL {
+
+        if rows.weight() > SMALL_BATCH_LEN {
             self.buffers.push(rows);
-            self.open = false;
+            self.last_is_shared = false;
             return;
         }
         match self.buffers.last_mut() {
-            Some(last) if self.open && last.len() + rows.len() <= BUFFER => last.append(&rows),
+            Some(last) if self.last_is_shared && last.len() + rows.len() <= SHARED_BUFFER_LEN => {
+                last.append(&rows)
+            }
             _ => {
                 self.buffers.push(rows);
-                self.open = true;
+                self.last_is_shared = true;
             }
         }
     }
 
-    /// The encoded size of all batches, bytes.
+    /// The encoded size of all batches, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Takes the reservation for the large rows among the batches.
-    pub(super) fn take_large_rows(&mut self) -> Queued {
+    pub(super) fn take_large_rows(&mut self) -> QueuedLargeRows {
         std::mem::take(&mut self.large_rows)
     }
 
-    /// Gives the effect of all batches to `each`: first the removed ranges, then each changed row once
-    /// and in ascending order.
-    pub fn drain<E>(&self, mut each: impl FnMut(RowOp<'_>) -> Result<(), E>) -> Result<(), E> {
+    /// Passes the net effect of all batches to `visit`: first the range deletions, then the last
+    /// change of each row in key order.
+    pub fn drain<E>(&self, mut visit: impl FnMut(RowOp<'_>) -> Result<(), E>) -> Result<(), E> {
         let (mut points, mut ranges) = self.slots();
         self.sort(&mut points, PREFIX_PASSES);
         ranges.sort_unstable_by(|a, b| self.key(a).cmp(self.key(b)));
+
         for slot in &ranges {
-            each(self.at(slot))?;
+            visit(self.at(slot))?;
         }
+
         let mut ranges = ranges.into_iter().peekable();
-        // Ranges that begin at or before the row at hand, the newest on top. One that ends before the
-        // row is dropped once it is on top; below the top it does no harm.
-        let mut begun: BinaryHeap<(u64, Slot)> = BinaryHeap::new();
+        // The ranges that start at or before the current row, with the newest on top. Only the top
+        // one matters, so a range that has ended is dropped when it reaches the top.
+        let mut open_ranges: BinaryHeap<(u64, Slot)> = BinaryHeap::new();
         let all = &points[..];
         let mut points = all.iter().enumerate().peekable();
         while let Some((at, slot)) = points.next() {
@@ -146,59 +153,70 @@ impl WriteBuffer {
             if let Some(later) = all.get(at + PREFETCH_DISTANCE) {
                 self.buffers[later.buffer()].prefetch(later.offset());
             }
+
             let key = self.key(slot);
             let next = points.peek();
             if next.is_some_and(|(_, next)| next.prefix == slot.prefix && self.key(next) == key) {
                 continue;
             }
+
             while let Some(range) = ranges.next_if(|range| self.key(range) <= key) {
-                begun.push((range.when(), range));
+                open_ranges.push((range.sequence(), range));
             }
-            while begun
+            while open_ranges
                 .peek()
-                .is_some_and(|(_, range)| self.end(range) <= key)
+                .is_some_and(|(_, range)| self.range_end(range) <= key)
             {
-                begun.pop();
+                open_ranges.pop();
             }
-            if begun.peek().is_none_or(|(when, _)| *when < slot.when()) {
-                each(self.at(slot))?;
+
+            if open_ranges
+                .peek()
+                .is_none_or(|(sequence, _)| *sequence < slot.sequence())
+            {
+                visit(self.at(slot))?;
             }
         }
         Ok(())
     }
 
-    /// Puts points in order whose prefixes begin at one place. The keys of a collection's elements have more in common than a prefix
-    /// holds, and each comparison of whole keys would look for both in memory.
-    fn sort(&self, points: &mut [Slot], looks: u32) {
+    /// Sorts point changes whose prefixes start at the same key offset. The keys of a collection's
+    /// elements often have equal prefixes. These are sorted again by later bytes, because comparing
+    /// whole keys causes cache misses.
+    fn sort(&self, points: &mut [Slot], passes_left: u32) {
         // As one number, two slots are compared without a branch.
-        points.sort_unstable_by_key(|slot| u128::from(slot.prefix) << 64 | u128::from(slot.place));
-        for alike in points.chunk_by_mut(|a, b| a.prefix == b.prefix) {
-            // Changes of one row are in the order in which they happened.
-            if alike.len() == 1 || alike[0].is_whole() {
+        points
+            .sort_unstable_by_key(|slot| u128::from(slot.prefix) << 64 | u128::from(slot.location));
+
+        for group in points.chunk_by_mut(|a, b| a.prefix == b.prefix) {
+            // Equal whole keys are changes of one row, and are already in submission order.
+            if group.len() == 1 || group[0].covers_whole_key() {
                 continue;
             }
-            if looks == 0 {
-                alike.sort_unstable_by(|a, b| {
+            if passes_left == 0 {
+                group.sort_unstable_by(|a, b| {
                     let by_key = self.key(a).cmp(self.key(b));
-                    by_key.then_with(|| a.when().cmp(&b.when()))
+                    by_key.then_with(|| a.sequence().cmp(&b.sequence()))
                 });
                 continue;
             }
-            let common = shared(alike.iter().map(|slot| self.key(slot)));
-            for slot in &mut *alike {
+
+            let common = common_prefix_len(group.iter().map(|slot| self.key(slot)));
+            for slot in &mut *group {
                 slot.prefix = prefix(self.key(slot), common);
             }
-            self.sort(alike, looks - 1);
+            self.sort(group, passes_left - 1);
         }
     }
 
-    /// All changes, points apart from ranges, unsorted.
+    /// The unsorted point changes and range deletions.
     fn slots(&self) -> (Vec<Slot>, Vec<Slot>) {
         let rows = self.buffers.iter().flat_map(WriteBatch::iter);
-        let common = shared(rows.filter_map(|op| match op {
+        let common = common_prefix_len(rows.filter_map(|op| match op {
             RowOp::Put { key, .. } | RowOp::Delete { key } => Some(key),
             RowOp::DeleteRange { .. } => None,
         }));
+
         let mut points = Vec::new();
         let mut ranges = Vec::new();
         for (buffer, rows) in self.buffers.iter().enumerate() {
@@ -210,7 +228,7 @@ impl WriteBuffer {
                 };
                 to.push(Slot {
                     prefix: prefix(key, common),
-                    place: (buffer as u64) << OFFSET_BITS | offset as u64,
+                    location: (buffer as u64) << OFFSET_BITS | offset as u64,
                 });
             }
         }
@@ -228,8 +246,8 @@ impl WriteBuffer {
         }
     }
 
-    /// Where the range at `slot` ends.
-    fn end(&self, slot: &Slot) -> &[u8] {
+    /// The exclusive end of the range deletion at `slot`.
+    fn range_end(&self, slot: &Slot) -> &[u8] {
         match self.at(slot) {
             RowOp::DeleteRange { to, .. } => to,
             RowOp::Put { key, .. } | RowOp::Delete { key } => key,
@@ -249,10 +267,10 @@ mod tests {
 
     type Drained = (Vec<(Vec<u8>, Vec<u8>)>, Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
-    fn drain(window: &WriteBuffer) -> Drained {
+    fn drain(buffer: &WriteBuffer) -> Drained {
         let mut ranges = Vec::new();
         let mut points = Vec::new();
-        window
+        buffer
             .drain(|op| {
                 match op {
                     RowOp::DeleteRange { from, to } => ranges.push((from.to_vec(), to.to_vec())),
@@ -267,18 +285,19 @@ mod tests {
 
     #[test]
     fn the_last_change_wins_and_ranges_keep_their_place() {
-        let mut window = WriteBuffer::default();
+        let mut buffer = WriteBuffer::default();
         let mut rows = WriteBatch::new();
         rows.put(b"a", b"1");
         rows.put(b"b", b"1");
-        window.push(rows);
+        buffer.push(rows);
         let mut rows = WriteBatch::new();
         rows.delete_range(b"a", b"c");
         rows.put(b"b", b"2");
         rows.put(b"c", b"1");
         rows.delete(b"c");
-        window.push(rows);
-        let (ranges, points) = drain(&window);
+        buffer.push(rows);
+
+        let (ranges, points) = drain(&buffer);
         assert_eq!(ranges, [(b"a".to_vec(), b"c".to_vec())]);
         assert_eq!(
             points,
@@ -288,27 +307,29 @@ mod tests {
 
     #[test]
     fn small_batches_share_a_buffer_and_order_survives_large_ones() {
-        let mut window = WriteBuffer::default();
+        let mut buffer = WriteBuffer::default();
         for value in 0..100u8 {
             let mut rows = WriteBatch::new();
             rows.put(b"k", &[value]);
-            window.push(rows);
+            buffer.push(rows);
         }
-        assert_eq!(window.buffers.len(), 1);
+        assert_eq!(buffer.buffers.len(), 1);
+
         let mut rows = WriteBatch::new();
-        rows.put(b"k", &[1; SMALL]);
-        window.push(rows);
+        rows.put(b"k", &[1; SMALL_BATCH_LEN]);
+        buffer.push(rows);
         let mut rows = WriteBatch::new();
         rows.put(b"k", b"last");
-        window.push(rows);
-        assert_eq!(window.buffers.len(), 3);
-        assert_eq!(drain(&window).1, [(b"k".to_vec(), Some(b"last".to_vec()))]);
+        buffer.push(rows);
+        assert_eq!(buffer.buffers.len(), 3);
+        assert_eq!(drain(&buffer).1, [(b"k".to_vec(), Some(b"last".to_vec()))]);
     }
 
-    /// Some differ only behind all that is looked at before whole keys are compared, some by a zero byte at the end.
+    /// Some keys differ only after the bytes that the prefix passes cover, and some only by a
+    /// trailing zero byte.
     #[test]
     fn rows_are_in_order_however_late_their_keys_differ() {
-        let mut window = WriteBuffer::default();
+        let mut buffer = WriteBuffer::default();
         let mut model = Points::new();
         for value in 0..3u8 {
             let mut rows = WriteBatch::new();
@@ -320,10 +341,11 @@ mod tests {
                 rows.put(&key, &[value]);
                 model.insert(key, Some(vec![value]));
             }
-            window.push(rows);
+            buffer.push(rows);
         }
+
         let expected: Vec<_> = model.into_iter().collect();
-        assert_eq!(drain(&window).1, expected);
+        assert_eq!(drain(&buffer).1, expected);
     }
 
     #[derive(Debug, Clone)]
@@ -334,7 +356,8 @@ mod tests {
     }
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        // Few and partly long keys, so that they meet, share prefixes, and are prefixes of each other.
+        // Use few distinct keys, some of them long, so that they collide, share prefixes and are
+        // prefixes of each other.
         prop::collection::vec(1..4u8, 1..4).prop_flat_map(|short| {
             prop::bool::ANY.prop_map(move |long| {
                 let mut key = if long { vec![9; 11] } else { Vec::new() };
@@ -353,12 +376,12 @@ mod tests {
     }
 
     proptest! {
-        /// Against a model that takes one change after the other.
+        /// Compares the buffer with a model that applies the changes one by one.
         #[test]
         fn has_the_effect_of_the_changes_in_order(
             batches in prop::collection::vec(prop::collection::vec(change(), 0..6), 0..12),
         ) {
-            let mut window = WriteBuffer::default();
+            let mut buffer = WriteBuffer::default();
             let mut model = Points::new();
             let mut removed = BTreeSet::new();
             for batch in batches {
@@ -382,9 +405,10 @@ mod tests {
                         }
                     }
                 }
-                window.push(rows);
+                buffer.push(rows);
             }
-            let (ranges, points) = drain(&window);
+
+            let (ranges, points) = drain(&buffer);
             prop_assert_eq!(ranges.into_iter().collect::<BTreeSet<_>>(), removed);
             prop_assert!(points.windows(2).all(|pair| pair[0].0 < pair[1].0));
             prop_assert_eq!(points.into_iter().collect::<Points>(), model);

@@ -21,67 +21,70 @@ use super::write_buffer::WriteBuffer;
 use super::{Error, FatalHook, Position, WriteBatch, current, heap};
 use crate::limits;
 
-/// How often a failed merge in the background is looked for.
+/// How often the writer checks for failed background compactions.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
-/// How often is looked whether merging has caught up, while the writer waits for that.
-const RUNS_INTERVAL: Duration = Duration::from_millis(10);
-/// How often a full disk is tried again.
-const FULL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the disk is left to others after each MiB of a run: one of 16 MiB takes 0.8 s more. Without it, syncs of the log would
-/// meet one of the run's each time, until it is written.
+/// How often a stalled writer checks whether compaction has caught up.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The delay before a write to a full disk is retried.
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The pause after each MiB of a run, which adds 0.8 s to a run of 16 MiB. Without it, every sync
+/// of the log would wait for a sync of the run until the run is complete.
 const WRITE_DELAY: Duration = Duration::from_millis(50);
-/// A run rests while no more than a window and this part of one waits, itself included. Without pipelining hardly more comes at
-/// peak. Beyond, the writer would fall behind, and those who write wait for it.
+/// A write is throttled only while the backlog, including that write, exceeds one write buffer by
+/// at most this fraction. Clients without pipelining rarely produce more. With a larger backlog,
+/// throttling would make clients wait.
 const DELAY_BACKLOG_DIVISOR: usize = 8;
-/// Positions without rows (marks of the service time) are written this many times less often than rows.
+/// Positions without rows, which only advance the cluster time, are flushed this many times less
+/// often than rows.
 const IDLE_FACTOR: u32 = 6;
-/// How much lower than clients' threads the writer's and RocksDB's rank: they yield where both want a core.
+/// The nice value of the writer's and RocksDB's threads, so that they yield to those that serve
+/// clients.
 const NICENESS: i32 = 5;
 /// The store is idle when fewer bytes than this wait after [`HEALTH_INTERVAL`].
 const IDLE_BYTES: usize = 256 * 1024;
 /// How often compaction is retried while the disk may still be too small for it.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Tells whoever asked.
+/// A callback that receives the result of a request.
 pub type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
 /// Submitted changes, and the position after them.
 type Unwritten = (WriteBuffer, Option<Position>);
 
-/// What is asked of the writer, besides writing.
+/// A request to the writer.
 pub enum Request {
     /// Write all that was submitted before.
     Flush(Reply<Option<Position>>),
-    /// The same, then a checkpoint in that new directory.
+    /// Flush, then create a checkpoint in this new directory.
     Checkpoint(PathBuf, Reply<Position>),
     /// Write these changes and no later ones, then make a checkpoint in that new directory.
     ExactCheckpoint(Box<Unwritten>, PathBuf, Reply<Position>),
-    /// Drop what was submitted, and go on with that directory instead.
+    /// Discard unwritten changes, and replace the store with this directory.
     Install(PathBuf, Reply<Position>),
-    /// Open the same directory anew, unless somebody reads from it.
+    /// Reopen the current directory, unless a reader is using it.
     Reopen(Reply<()>),
-    /// End, and drop what was submitted.
+    /// Discard unwritten changes, and stop.
     Close,
 }
 
 #[derive(Default)]
 struct Queue {
-    window: WriteBuffer,
+    buffer: WriteBuffer,
     last: Option<Position>,
-    /// When the first thing that is not written yet was submitted.
-    since: Option<Instant>,
+    /// When the oldest unwritten change was submitted.
+    oldest_at: Option<Instant>,
     requests: Vec<Request>,
     stopped: Option<String>,
 }
 
 impl Queue {
     fn take_unwritten(&mut self) -> Unwritten {
-        self.since = None;
-        (std::mem::take(&mut self.window), self.last.take())
+        self.oldest_at = None;
+        (std::mem::take(&mut self.buffer), self.last.take())
     }
 }
 
-/// What the store's handle and its thread share.
+/// The state that the store's handle shares with its thread.
 pub struct Shared {
     pub root: PathBuf,
     pub window_bytes: usize,
@@ -89,15 +92,15 @@ pub struct Shared {
     backlog_limit: usize,
     queue: Mutex<Queue>,
     wake: Condvar,
-    /// The same, where the writer is a task.
-    pub bell: Notify,
-    pub base: Arc<dyn Backend>,
+    /// Wakes the writer when it runs as a task.
+    pub wake_task: Notify,
+    pub backend: Arc<dyn Backend>,
     backlog: AtomicUsize,
     pub room: Notify,
     pub durable: watch::Sender<Option<Position>>,
     db: RwLock<Option<Arc<dyn Directory>>>,
     disk_room: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Nobody waits for room any more.
+    /// Set at shutdown, so that a write to a full disk fails instead of waiting for space.
     pub closing: AtomicBool,
     fatal: FatalHook,
     large_rows: Mutex<LargeRows>,
@@ -115,8 +118,8 @@ impl Shared {
             backlog_limit: options.backlog_bytes,
             queue: Mutex::default(),
             wake: Condvar::new(),
-            bell: Notify::new(),
-            base: options.base.clone(),
+            wake_task: Notify::new(),
+            backend: options.base.clone(),
             backlog: AtomicUsize::new(0),
             room: Notify::new(),
             durable: watch::Sender::new(None),
@@ -130,8 +133,8 @@ impl Shared {
         }
     }
 
-    /// Queues the rows of one entry. Dropped once the store has stopped.
-    pub fn submit(&self, rows: WriteBatch, at: Position) {
+    /// Queues the rows of one entry, or discards them if the store has stopped.
+    pub fn submit(&self, rows: WriteBatch, position: Position) {
         let mut queue = self.queue.lock();
         if queue.stopped.is_some() {
             return;
@@ -140,20 +143,23 @@ impl Shared {
             queue
                 .last
                 .as_ref()
-                .is_none_or(|last| last.index <= at.index),
+                .is_none_or(|last| last.index <= position.index),
             "entries are submitted in order"
         );
-        let before = queue.window.bytes();
+
+        let before = queue.buffer.bytes();
         self.backlog.fetch_add(rows.weight(), Ordering::Relaxed);
-        queue.window.push(rows);
-        queue.last = Some(at);
-        let first = queue.since.is_none();
+        queue.buffer.push(rows);
+        queue.last = Some(position);
+        let first = queue.oldest_at.is_none();
         if first {
-            queue.since = Some(Instant::now());
+            queue.oldest_at = Some(Instant::now());
         }
-        let full = before < self.window_bytes && queue.window.bytes() >= self.window_bytes;
-        // The first row after marks without rows brings the time to write forward.
-        let dirty = before == 0 && queue.window.bytes() > 0;
+
+        let full = before < self.window_bytes && queue.buffer.bytes() >= self.window_bytes;
+        // Rows have a shorter flush interval than bare positions, so the first row moves the
+        // deadline.
+        let dirty = before == 0 && queue.buffer.bytes() > 0;
         drop(queue);
         if first || full || dirty {
             self.wake.notify_one();
@@ -164,10 +170,10 @@ impl Shared {
     pub fn request(&self, mut request: Request) {
         let mut queue = self.queue.lock();
         match &queue.stopped {
-            Some(why) => {
-                let why = why.clone();
+            Some(reason) => {
+                let reason = reason.clone();
                 drop(queue);
-                request.refuse(&Error::Stopped(why));
+                request.fail(&Error::Stopped(reason));
             }
             None => {
                 if let Request::ExactCheckpoint(before, ..) = &mut request {
@@ -176,7 +182,7 @@ impl Shared {
                 queue.requests.push(request);
                 drop(queue);
                 self.wake.notify_one();
-                self.bell.notify_one();
+                self.wake_task.notify_one();
             }
         }
     }
@@ -196,37 +202,39 @@ impl Shared {
         (self.disk_room)() == 0
     }
 
-    /// Whether a merge of all that there is would leave the disk nearly full.
+    /// Whether a full compaction would leave the disk nearly full.
     pub fn lacks_room(&self, db: &dyn Directory) -> bool {
         (self.disk_room)() <= db.disk_bytes()
     }
 
-    /// The open directory, or why there is none.
+    /// Returns the open directory, or the reason why the store has stopped.
     pub fn db(&self) -> Result<Arc<dyn Directory>, Error> {
         self.db.read().clone().ok_or_else(|| {
-            let why = self.queue.lock().stopped.clone();
-            Error::Stopped(why.unwrap_or_else(|| "it was closed".into()))
+            let reason = self.queue.lock().stopped.clone();
+            Error::Stopped(reason.unwrap_or_else(|| "it was closed".into()))
         })
     }
 
-    /// The thread: opens the store, says how that went, writes until it is told to close.
+    /// The writer thread: opens the store, passes the result to `opened`, and writes until it is
+    /// closed.
     pub fn run(&self, opened: impl FnOnce(Result<Option<Position>, Error>)) {
         // Threads that RocksDB starts while opening inherit this.
         background::lower_priority(NICENESS);
-        let begun = self.begin();
-        let failed = begun.is_err();
-        opened(begun);
+        let result = self.start();
+        let failed = result.is_err();
+        opened(result);
         if failed {
             return;
         }
-        // A panic is a mistake in this module; whoever waits must hear of it all the same.
-        let served = catch_unwind(AssertUnwindSafe(|| self.serve()))
+
+        // Catch a panic, so that waiters receive an error instead of hanging.
+        let result = catch_unwind(AssertUnwindSafe(|| self.serve()))
             .unwrap_or_else(|_| Err(Error::Stopped("its thread panicked".into())));
-        self.end(served);
+        self.finish(result);
     }
 
-    /// Opens the store, or stops it.
-    pub fn begin(&self) -> Result<Option<Position>, Error> {
+    /// Opens the store and publishes its position. On failure, marks the store as stopped.
+    pub fn start(&self) -> Result<Option<Position>, Error> {
         let opened = self.open();
         match &opened {
             Ok(position) => drop(self.durable.send_replace(position.clone())),
@@ -235,9 +243,9 @@ impl Shared {
         opened
     }
 
-    /// Lets go of what is open, and tells why if it failed.
-    pub fn end(&self, served: Result<(), Error>) {
-        if let Err(error) = served {
+    /// Stops the store and closes its directory. An error is passed to the fatal hook.
+    pub fn finish(&self, result: Result<(), Error>) {
+        if let Err(error) = result {
             tracing::error!("{error}");
             self.stop(&error.to_string());
             (self.fatal)(&error);
@@ -252,50 +260,59 @@ impl Shared {
     fn open(&self) -> Result<Option<Position>, Error> {
         let dir = match current::find(&self.root)? {
             Some(dir) => dir,
-            None => current::create(&self.root, |dir| self.base.create(dir))?,
+            None => current::create(&self.root, |dir| self.backend.create(dir))?,
         };
-        let (db, position) = self.base.open(&dir)?;
+        let (db, position) = self.backend.open(&dir)?;
         *self.db.write() = Some(db);
         Ok(position)
     }
 
-    /// Until closed (`Ok`) or broken.
+    /// Processes the queue until the store is closed or fails.
     fn serve(&self) -> Result<(), Error> {
         loop {
             self.wait()?;
-            if !self.turn()? {
+            if !self.process_queue()? {
                 return Ok(());
             }
         }
     }
 
-    /// Does what waits; false: it is closed.
-    pub fn turn(&self) -> Result<bool, Error> {
-        let (mut window, last, requests) = self.next();
-        let dropped = matches!(
+    /// Writes the queued changes and handles the next requests. Returns `false` once the store is
+    /// closed.
+    pub fn process_queue(&self) -> Result<bool, Error> {
+        let (mut buffer, last, requests) = self.take_work();
+        let discarded = matches!(
             requests.first(),
             Some(Request::Install(..) | Request::Close)
         );
         let written = match last {
-            Some(last) if !dropped => self.write(&window, last, !requests.is_empty()),
+            Some(last) if !discarded => self.write(&buffer, last, !requests.is_empty()),
             _ => Ok(()),
         };
-        let bytes = window.bytes();
-        let large = window.take_large_rows();
-        drop(window);
-        // Before the backlog shrinks, so that less is queued while a merge needs the memory.
-        if let (Ok(()), false, Ok(db)) = (&written, dropped || bytes == 0, self.db()) {
+
+        let bytes = buffer.bytes();
+        let large = buffer.take_large_rows();
+        drop(buffer);
+        // Compact before reducing the backlog, so that fewer changes are queued while the
+        // compaction needs the memory.
+        if let Ok(db) = self.db()
+            && written.is_ok()
+            && !discarded
+            && bytes > 0
+        {
             let has_room = || !self.lacks_room(&*db) && !self.closing.load(Ordering::Relaxed);
-            self.large_rows.lock().wrote(&*db, large, has_room);
+            self.large_rows.lock().record_run(&*db, large, has_room);
         }
+
         self.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.room.notify_waiters();
+
         let mut result = written;
         for request in requests {
             match (&result, request) {
-                (Err(error), request) => request.refuse(error),
+                (Err(error), request) => request.fail(error),
                 (Ok(()), Request::Close) => return Ok(false),
-                (Ok(()), request) => result = self.answer(request),
+                (Ok(()), request) => result = self.handle_request(request),
             }
         }
         result.map(|()| true)
@@ -303,38 +320,38 @@ impl Shared {
 
     /// Writes all that was submitted, on this thread.
     pub fn write_now(&self) -> Result<(), Error> {
-        if let Some(why) = &self.queue.lock().stopped {
-            return Err(Error::Stopped(why.clone()));
+        if let Some(reason) = &self.queue.lock().stopped {
+            return Err(Error::Stopped(reason.clone()));
         }
-        self.turn().map(drop)
+        self.process_queue().map(drop)
     }
 
-    /// Whether there is something to do now.
-    pub fn due(&self) -> bool {
-        self.patience(&self.queue.lock()).is_none()
+    /// Whether a request is queued or a flush is due.
+    pub fn has_work(&self) -> bool {
+        self.time_until_work(&self.queue.lock()).is_none()
     }
 
-    /// How long there is nothing to do, if nobody asks for anything; none: there is.
-    fn patience(&self, queue: &Queue) -> Option<Duration> {
-        if !queue.requests.is_empty() || queue.window.bytes() >= self.window_bytes {
+    /// How long the writer may sleep unless it is woken, or `None` if it has work now.
+    fn time_until_work(&self, queue: &Queue) -> Option<Duration> {
+        if !queue.requests.is_empty() || queue.buffer.bytes() >= self.window_bytes {
             return None;
         }
-        let Some(since) = queue.since else {
+        let Some(oldest_at) = queue.oldest_at else {
             return Some(HEALTH_INTERVAL);
         };
-        let interval = match queue.window.bytes() {
+        let interval = match queue.buffer.bytes() {
             0 => self.interval * IDLE_FACTOR,
             _ => self.interval,
         };
-        let left = interval.saturating_sub(since.elapsed());
+        let left = interval.saturating_sub(oldest_at.elapsed());
         (!left.is_zero()).then(|| left.min(HEALTH_INTERVAL))
     }
 
-    /// Waits for something to do.
+    /// Waits for work, and does periodic maintenance meanwhile.
     fn wait(&self) -> Result<(), Error> {
         let mut queue = self.queue.lock();
-        while let Some(patience) = self.patience(&queue) {
-            if self.wake.wait_for(&mut queue, patience).timed_out() {
+        while let Some(timeout) = self.time_until_work(&queue) {
+            if self.wake.wait_for(&mut queue, timeout).timed_out() {
                 parking_lot::MutexGuard::unlocked(&mut queue, || self.maintain())?;
             }
         }
@@ -372,47 +389,51 @@ impl Shared {
         Ok(())
     }
 
-    /// What is to be done now. Requests that come after one that changes what a window means wait for the next turn.
-    fn next(&self) -> (WriteBuffer, Option<Position>, Vec<Request>) {
+    /// Takes the changes to write, and the requests to handle after that write: either consecutive
+    /// flushes or one other request.
+    fn take_work(&self) -> (WriteBuffer, Option<Position>, Vec<Request>) {
         let mut queue = self.queue.lock();
-        let single = |request: &Request| !matches!(request, Request::Flush(_));
-        let count = match queue.requests.iter().position(single) {
-            // An install stands alone: flushes before it still mean the rows before it.
+        let is_exclusive = |request: &Request| !matches!(request, Request::Flush(_));
+        let count = match queue.requests.iter().position(is_exclusive) {
+            // An install or close discards the buffer, so earlier flushes must be handled
+            // separately.
             Some(0) => 1,
             Some(at) => at,
             None => queue.requests.len(),
         };
-        // What was submitted after an exact checkpoint was requested is written after it is made.
+
+        // Changes submitted after a request for an exact checkpoint must wait until it is created.
         let before = queue.requests.iter_mut().find_map(|request| match request {
             Request::ExactCheckpoint(before, ..) => Some(std::mem::take(&mut **before)),
             _ => None,
         });
-        let (window, last) = before.unwrap_or_else(|| queue.take_unwritten());
-        (window, last, queue.requests.drain(..count).collect())
+        let (buffer, last) = before.unwrap_or_else(|| queue.take_unwritten());
+        (buffer, last, queue.requests.drain(..count).collect())
     }
 
-    /// Whether the run that is being written may take its time: nobody waits for it, and little came behind it. Not on a disk that is
-    /// nearly full: until the run is complete it frees nothing there, and takes room itself.
-    fn may_rest(&self, queue: &Queue) -> bool {
-        let more = self.window_bytes / DELAY_BACKLOG_DIVISOR;
+    /// Whether the current write may be slowed down: no request waits and the backlog is small. On
+    /// a nearly full disk it may not, because an incomplete run uses space and frees none.
+    fn may_throttle(&self, queue: &Queue) -> bool {
+        let slack = self.window_bytes / DELAY_BACKLOG_DIVISOR;
         queue.requests.is_empty()
-            && self.backlog() <= self.window_bytes.saturating_add(more)
+            && self.backlog() <= self.window_bytes.saturating_add(slack)
             && !self.is_crowded()
     }
 
-    /// Leaves the disk to others for [`WRITE_DELAY`], or for as long as that may be.
-    fn rest(&self) {
+    /// Sleeps for up to [`WRITE_DELAY`] to leave the disk to the log, as long as throttling is
+    /// allowed.
+    fn throttle(&self) {
         let mut queue = self.queue.lock();
         let until = Instant::now() + WRITE_DELAY;
-        while self.may_rest(&queue) {
+        while self.may_throttle(&queue) {
             if self.wake.wait_until(&mut queue, until).timed_out() {
                 return;
             }
         }
     }
 
-    /// `awaited`: somebody asked for it.
-    fn write(&self, window: &WriteBuffer, last: Position, awaited: bool) -> Result<(), Error> {
+    /// Writes one run. It is not throttled if a request is waiting for it (`awaited`).
+    fn write(&self, buffer: &WriteBuffer, last: Position, awaited: bool) -> Result<(), Error> {
         self.db()?.health()?;
         self.resume_compactions()?;
 
@@ -420,35 +441,36 @@ impl Shared {
         // A compaction that does not fit would be wasted. `Store::reclaim` starts one that does.
         db.hold_merges(self.lacks_room(&*db) && db.runs() < limits::STORE_RUNS_MAX);
         while db.runs() >= limits::STORE_RUNS_MAX && !self.is_crowded() && !db.lacked_room() {
-            std::thread::sleep(RUNS_INTERVAL);
+            std::thread::sleep(STALL_POLL_INTERVAL);
             db.health()?;
         }
-        let rest = || {
+
+        let throttle = || {
             if !awaited {
-                self.rest();
+                self.throttle();
             }
         };
-        let mut said = false;
-        while let Err(error) = db.write(window, &last, &rest) {
-            // Nothing was changed, and the log has it all: it is written when there is room.
+        let mut logged = false;
+        while let Err(error) = db.write(buffer, &last, &throttle) {
+            // On a full disk the store is unchanged and the log still has the entries, so retry.
             if !matches!(error, Error::Full { .. }) || self.closing.load(Ordering::Relaxed) {
                 return Err(error);
             }
-            // A merge may have taken it: that one ends for want of room, and another would begin at once.
+            // A compaction may have filled the disk. When it fails, another must not start at once.
             db.hold_merges(true);
             db.health()?;
-            if !said {
+            if !logged {
                 tracing::error!("{error}; retrying until space is available");
-                said = true;
+                logged = true;
             }
-            std::thread::sleep(FULL_INTERVAL);
+            std::thread::sleep(DISK_FULL_RETRY_DELAY);
         }
         self.durable.send_replace(Some(last));
         Ok(())
     }
 
-    /// Does what was asked. An error here is one that ends the store.
-    fn answer(&self, request: Request) -> Result<(), Error> {
+    /// Handles a request and sends its reply. An error returned from here stops the store.
+    fn handle_request(&self, request: Request) -> Result<(), Error> {
         match request {
             Request::Flush(reply) => reply(Ok(self.durable.borrow().clone())),
             Request::Checkpoint(to, reply) | Request::ExactCheckpoint(_, to, reply) => {
@@ -471,12 +493,12 @@ impl Shared {
     }
 
     fn reopen(&self) -> Result<(), Error> {
-        // Whoever wants to read waits meanwhile.
+        // The write lock blocks new readers until the directory is open again.
         let mut slot = self.db.write();
         if let Some(old) = slot.take_if(|db| Arc::strong_count(db) == 1) {
             let dir = old.dir().to_path_buf();
             drop(old);
-            *slot = Some(self.base.open(&dir)?.0);
+            *slot = Some(self.backend.open(&dir)?.0);
             *self.reopened_at.lock() = Some(Instant::now());
         }
         Ok(())
@@ -495,37 +517,39 @@ impl Shared {
     fn install(&self, from: &Path) -> Result<Position, Error> {
         let old = self.db()?;
         let dir = current::adopt(&self.root, from, old.dir())?;
-        let (db, position) = self.base.open(&dir)?;
+        let (db, position) = self.backend.open(&dir)?;
         let position =
             position.ok_or_else(|| Error::damage(&dir, "the position record is missing"))?;
-        current::point(&self.root, &dir)?;
+
+        current::set_pointer(&self.root, &dir)?;
         *self.db.write() = Some(db);
         self.durable.send_replace(Some(position.clone()));
+
         old.cancel();
         let old_dir = old.dir().to_path_buf();
         drop(old);
-        // A load that still reads from it keeps its files open; their names go now.
+        // A load that is still reading the old files keeps them open, so they can be unlinked now.
         current::remove(&self.root, &old_dir)?;
         Ok(position)
     }
 
-    fn stop(&self, why: &str) {
+    fn stop(&self, reason: &str) {
         let mut queue = self.queue.lock();
-        queue.stopped = Some(why.to_string());
+        queue.stopped = Some(reason.to_string());
         let requests = std::mem::take(&mut queue.requests);
-        queue.window = WriteBuffer::default();
+        queue.buffer = WriteBuffer::default();
         queue.last = None;
         drop(queue);
         self.backlog.store(0, Ordering::Relaxed);
         self.room.notify_waiters();
         for request in requests {
-            request.refuse(&Error::Stopped(why.to_string()));
+            request.fail(&Error::Stopped(reason.to_string()));
         }
     }
 }
 
 impl Request {
-    fn refuse(self, error: &Error) {
+    fn fail(self, error: &Error) {
         match self {
             Self::Flush(reply) => reply(Err(error.clone())),
             Self::Reopen(reply) => reply(Err(error.clone())),
@@ -542,25 +566,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_rests_while_nobody_waits_and_little_comes() {
+    fn writes_are_throttled_only_without_waiters_or_backlog() {
         let mut options = crate::Options::new("nowhere");
         options.window_bytes = 8000;
-        let may_rest = |shared: &Shared| shared.may_rest(&shared.queue.lock());
+        let may_throttle = |shared: &Shared| shared.may_throttle(&shared.queue.lock());
         let shared = Shared::new(&options, Box::new(|_| ()));
         let mut rows = WriteBatch::new();
         rows.put(b"key", &[1; 8000]);
         shared.submit(rows.clone(), Position::default());
-        assert!(may_rest(&shared), "a window and no more");
+        assert!(may_throttle(&shared), "one buffer is queued");
         shared.submit(rows, Position::default());
-        assert!(!may_rest(&shared), "another one waits");
+        assert!(!may_throttle(&shared), "two buffers are queued");
 
         let shared = Shared::new(&options, Box::new(|_| ()));
-        assert!(may_rest(&shared));
+        assert!(may_throttle(&shared));
         shared.request(Request::Flush(Box::new(|_| ())));
-        assert!(!may_rest(&shared), "somebody waits");
+        assert!(!may_throttle(&shared), "a flush is waiting");
 
         options.disk_room = Arc::new(|| 0_u64);
         let shared = Shared::new(&options, Box::new(|_| ()));
-        assert!(!may_rest(&shared), "the disk is nearly full");
+        assert!(!may_throttle(&shared), "the disk is nearly full");
     }
 }

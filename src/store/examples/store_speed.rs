@@ -1,7 +1,7 @@
-//! What the store costs: overwrites of a million 100-byte rows at random, then a restart.
+//! Benchmarks the store: random overwrites of a million 100-byte rows, then a restart.
 //!
-//! `cargo run --release --example store_speed -- DIR [ROWS] [WINDOW_MIB]` prints rows per second of wall and of
-//! processor time, merging included, and how long the rows take to load with two threads.
+//! `cargo run --release --example store_speed -- DIR [ROWS] [WINDOW_MIB]` prints rows per second of
+//! wall time and of CPU time, including compaction, and the time to load the rows.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use pontoon_store::{Options, Position, Store, WriteBatch};
 
-/// Row keys of the shape that a keyspace makes: a kind, a database, a hash, the key itself.
+/// A row key shaped like those of the keyspace: a kind, a database, a hash and the key itself.
 fn key(number: u64) -> Vec<u8> {
     let hash = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let mut key = vec![1, 0, 0];
@@ -18,8 +18,8 @@ fn key(number: u64) -> Vec<u8> {
     key
 }
 
-/// Processor time of this process so far, with all its threads.
-fn processor() -> Duration {
+/// The CPU time that all threads of this process have used.
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux has /proc");
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split(' ').collect();
     let ticks: u64 = [12, 13]
@@ -29,7 +29,7 @@ fn processor() -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-fn resident() -> u64 {
+fn resident_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmRSS"));
     line.and_then(|line| line.split_whitespace().nth(1)?.parse().ok())
@@ -37,7 +37,7 @@ fn resident() -> u64 {
         / 1024
 }
 
-fn written() -> u64 {
+fn bytes_written() -> u64 {
     let io = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
     let line = io.lines().find(|line| line.starts_with("write_bytes"));
     line.and_then(|line| line.split_whitespace().nth(1)?.parse().ok())
@@ -50,9 +50,10 @@ fn main() -> anyhow::Result<()> {
         .next()
         .ok_or_else(|| anyhow::anyhow!("usage: store_speed DIR [ROWS] [WINDOW_MIB]"))?;
     let total: u64 = args.next().map_or(Ok(10_000_000), |n| n.parse())?;
-    let window: usize = args.next().map_or(Ok(16), |n| n.parse())?;
+    let buffer_mib: usize = args.next().map_or(Ok(16), |n| n.parse())?;
+
     let mut options = Options::new(Path::new(&dir));
-    options.window_bytes = window * 1024 * 1024;
+    options.window_bytes = buffer_mib * 1024 * 1024;
     options.backlog_bytes = 3 * options.window_bytes;
     let fatal = || Box::new(|error: &pontoon_store::Error| panic!("{error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -62,10 +63,12 @@ fn main() -> anyhow::Result<()> {
     let mut state = 88_172_645_463_325_252u64;
     let mut value = [0u8; 100];
     let mut peak = 0;
-    let mut report = |name: &str, count: u64, pick: &mut dyn FnMut(u64) -> u64| {
+
+    let mut measure = |name: &str, count: u64, pick: &mut dyn FnMut(u64) -> u64| {
         let wall = Instant::now();
-        let cpu = processor();
-        let bytes = written();
+        let cpu = cpu_time();
+        let bytes = bytes_written();
+
         let mut rest = 0..count;
         while !rest.is_empty() {
             let mut rows = WriteBatch::new();
@@ -81,6 +84,7 @@ fn main() -> anyhow::Result<()> {
                 }
                 rows.put(&key(pick(number ^ (state << 20))), &value);
             }
+
             index += 1;
             store.submit(
                 rows,
@@ -90,35 +94,38 @@ fn main() -> anyhow::Result<()> {
                 },
             );
             if store.over_limit() {
-                peak = peak.max(resident());
+                peak = peak.max(resident_mib());
                 runtime.block_on(store.room());
             }
         }
         runtime.block_on(store.flush()).map(|_| ())?;
+
         let wall = wall.elapsed().as_secs_f64();
-        let cpu = (processor() - cpu).as_secs_f64();
+        let cpu = (cpu_time() - cpu).as_secs_f64();
         println!(
             "{name}: {count} rows in {wall:.2} s = {:.0}/s; {cpu:.2} s of processor = {:.0}/s; written {} MiB; store {} MiB; resident {} MiB, peak {peak} MiB",
             count as f64 / wall,
             count as f64 / cpu,
-            (written() - bytes) >> 20,
+            (bytes_written() - bytes) >> 20,
             store.disk_bytes() >> 20,
-            resident(),
+            resident_mib(),
         );
         anyhow::Ok(())
     };
+
     let mut next = 0;
-    report("fill", 1_000_000, &mut |_| {
+    measure("fill", 1_000_000, &mut |_| {
         next += 1;
         next - 1
     })?;
-    report("overwrite", total, &mut |random| (random >> 20) % 1_000_000)?;
+    measure("overwrite", total, &mut |random| (random >> 20) % 1_000_000)?;
     drop(store);
 
     for threads in [1, 2] {
-        let begun = Instant::now();
+        let started = Instant::now();
         let (store, _) = Store::open(options.clone(), fatal())?;
-        let opened = begun.elapsed();
+        let opened = started.elapsed();
+
         let sum = AtomicU64::new(0);
         let cuts: Vec<Vec<u8>> = (1..16u8).map(|i| vec![1, 0, 0, i * 16]).collect();
         let rows = store.load(threads, &cuts, |_, key, value| {
@@ -128,8 +135,8 @@ fn main() -> anyhow::Result<()> {
         println!(
             "load with {threads}: {rows} rows, open {:.0} ms, all {:.0} ms; resident {} MiB",
             opened.as_secs_f64() * 1e3,
-            begun.elapsed().as_secs_f64() * 1e3,
-            resident()
+            started.elapsed().as_secs_f64() * 1e3,
+            resident_mib()
         );
     }
     Ok(())

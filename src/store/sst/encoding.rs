@@ -48,7 +48,7 @@ pub fn slice<'a>(input: &mut &'a [u8], len: u64) -> io::Result<&'a [u8]> {
     taken.ok_or_else(|| corrupt("a record is truncated"))
 }
 
-/// A string that follows its length.
+/// Reads a length-prefixed string.
 pub fn string<'a>(input: &mut &'a [u8]) -> io::Result<&'a [u8]> {
     let len = varint(input)?;
     slice(input, len)

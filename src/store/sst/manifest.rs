@@ -41,9 +41,10 @@ pub struct TableFile {
 }
 
 /// The files by level and number.
-type Live = BTreeMap<(u64, u64), TableFile>;
+type LiveFiles = BTreeMap<(u64, u64), TableFile>;
 
-/// Each file of level 0 is a sorted run, and so is each other level.
+/// Groups the live files into sorted runs: one for each file of level 0, and one for each other
+/// level.
 pub fn sorted_runs(files: &dyn Files) -> io::Result<Vec<Vec<TableFile>>> {
     let current = read(files, "CURRENT")?;
     let name = String::from_utf8_lossy(current.trim_ascii_end());
@@ -66,15 +67,15 @@ fn read(files: &dyn Files, name: &str) -> io::Result<Vec<u8>> {
     bytes(&mut files.read(name, 0..size), size)
 }
 
-fn replay(manifest: &[u8]) -> io::Result<Live> {
-    let mut live = Live::new();
+fn replay(manifest: &[u8]) -> io::Result<LiveFiles> {
+    let mut live = LiveFiles::new();
     let mut record = Vec::new();
 
     for mut block in manifest.chunks(BLOCK_LEN) {
         while block.len() >= FRAGMENT_HEADER_LEN {
             let stored = fixed32(&mut block)?;
             let len = u16::from_le_bytes(array(&mut block)?);
-            // Its first byte is its type.
+            // The fragment's first byte is its type.
             let fragment = slice(&mut block, 1 + u64::from(len))?;
             let crc = crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, fragment) as u32;
             if crc.rotate_right(15).wrapping_add(CRC_MASK) != stored {
@@ -91,7 +92,7 @@ fn replay(manifest: &[u8]) -> io::Result<Live> {
     Ok(live)
 }
 
-fn apply(edit: &mut &[u8], live: &mut Live) -> io::Result<()> {
+fn apply(edit: &mut &[u8], live: &mut LiveFiles) -> io::Result<()> {
     while !edit.is_empty() {
         match varint(edit)? {
             tag @ (TAG_NEW_FILE | TAG_DELETED_FILE) => {

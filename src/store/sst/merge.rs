@@ -38,7 +38,7 @@ impl<'a> Tables<'a> {
     }
 }
 
-/// A run at one of its entries. The greatest run has the lowest key, in its newest version.
+/// A cursor in one run. The ordering puts the newest version of the lowest key on top of the heap.
 struct Run<'a> {
     entry: Box<Entries<'a>>,
     tables: Tables<'a>,
@@ -101,7 +101,7 @@ impl<'a> Deletions<'a> {
         }
     }
 
-    fn hide(&mut self, key: &[u8], sequence: u64) -> io::Result<bool> {
+    fn is_deleted(&mut self, key: &[u8], sequence: u64) -> io::Result<bool> {
         let has_started = |next: &Reverse<(DeletedRange, usize)>| &next.0.0.from[..] <= key;
         while self.upcoming.peek().is_some_and(has_started)
             && let Some(Reverse((range, run))) = self.upcoming.pop()
@@ -125,7 +125,7 @@ pub struct Rows<'a> {
     deletions: Deletions<'a>,
     to: Option<Vec<u8>>,
     /// The key whose entries are being skipped.
-    passed: Vec<u8>,
+    skipped_key: Vec<u8>,
 }
 
 impl<'a> Rows<'a> {
@@ -139,7 +139,7 @@ impl<'a> Rows<'a> {
             runs: BinaryHeap::new(),
             deletions: Deletions::default(),
             to: to.map(<[u8]>::to_vec),
-            passed: Vec::new(),
+            skipped_key: Vec::new(),
         };
 
         for run in runs {
@@ -174,7 +174,7 @@ impl<'a> Rows<'a> {
         while let Some(Run { entry, .. }) = self.runs.peek() {
             if self.to.as_deref().is_some_and(|to| entry.key() >= to) {
                 self.runs.clear();
-            } else if entry.is_put && !self.deletions.hide(entry.key(), entry.sequence)? {
+            } else if entry.is_put && !self.deletions.is_deleted(entry.key(), entry.sequence)? {
                 break;
             } else {
                 self.skip_key()?;
@@ -186,20 +186,20 @@ impl<'a> Rows<'a> {
     /// Moves all runs past the current key.
     fn skip_key(&mut self) -> io::Result<()> {
         if let Some(run) = self.runs.peek() {
-            run.entry.key().clone_into(&mut self.passed);
+            run.entry.key().clone_into(&mut self.skipped_key);
         }
 
         loop {
             let Some(mut run) = self.runs.peek_mut() else {
                 break;
             };
-            match run.entry.key().cmp(&self.passed) {
+            match run.entry.key().cmp(&self.skipped_key) {
                 Ordering::Greater => break,
                 Ordering::Less => return Err(corrupt("the keys are out of order")),
                 Ordering::Equal => {}
             }
 
-            // A run that is at no entry cannot be compared, so it must leave the heap.
+            // A run without a current entry cannot be compared, so it must leave the heap.
             let advanced = run.entry.advance(&[]);
             if matches!(advanced, Ok(true)) {
                 continue;

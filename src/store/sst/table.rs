@@ -23,7 +23,7 @@ const LZ4: u8 = 4;
 /// LZ4 cannot expand data by more than this factor.
 const LZ4_RATIO_MAX: u64 = 255;
 
-/// The place of a block, without its trailer.
+/// The location of a block, without its trailer.
 #[derive(Clone, Copy, Default)]
 struct Handle {
     offset: u64,
@@ -135,9 +135,9 @@ impl<'a> Table<'a> {
 
         footer[FOOTER_START.len()..][..4].fill(0);
         let [summed @ .., last] = footer;
-        table.check(footer_at, xxh3_64(&summed), last, checksum)?;
+        table.verify_checksum(footer_at, xxh3_64(&summed), last, checksum)?;
 
-        let mut directory = table.block(Handle {
+        let mut directory = table.read_block(Handle {
             offset: footer_at.saturating_sub(directory_len + TRAILER_LEN),
             len: directory_len,
         })?;
@@ -147,7 +147,7 @@ impl<'a> Table<'a> {
                 b"rocksdb.index" => table.index = handle,
                 b"rocksdb.range_del" => table.deleted_ranges = Some(handle),
                 // RocksDB needs the properties to open the file, so they must be intact.
-                _ => _ = table.block(handle)?,
+                _ => _ = table.read_block(handle)?,
             }
         }
         Ok(table)
@@ -157,11 +157,12 @@ impl<'a> Table<'a> {
         corrupt(format!("{}: {what}", self.file.name))
     }
 
-    /// `hash` covers all bytes but the `last`.
-    fn check(&self, offset: u64, hash: u64, last: u8, stored: u32) -> io::Result<()> {
+    /// Verifies the `stored` checksum of a block. `hash` covers all bytes except the final one,
+    /// `last`.
+    fn verify_checksum(&self, offset: u64, hash: u64, last: u8, stored: u32) -> io::Result<()> {
         let sum = hash as u32 ^ u32::from(last).wrapping_mul(0x6b90_83d9);
-        let place = self.salt ^ (offset as u32).wrapping_add((offset >> 32) as u32);
-        if sum.wrapping_add(place) != stored {
+        let offset_salt = self.salt ^ (offset as u32).wrapping_add((offset >> 32) as u32);
+        if sum.wrapping_add(offset_salt) != stored {
             return Err(self.corrupt(&format!("checksum mismatch at offset {offset}")));
         }
         Ok(())
@@ -182,19 +183,19 @@ impl<'a> Table<'a> {
     }
 
     /// Reads and checks a block's trailer, and returns the compression type.
-    fn trailer(&mut self, handle: Handle, hash: u64) -> io::Result<u8> {
+    fn read_trailer(&mut self, handle: Handle, hash: u64) -> io::Result<u8> {
         let [compression] = array(&mut self.reader)?;
         let stored = fixed32(&mut self.reader)?;
-        self.check(handle.offset, hash, compression, stored)?;
+        self.verify_checksum(handle.offset, hash, compression, stored)?;
         Ok(compression)
     }
 
-    fn block(&mut self, handle: Handle) -> io::Result<Block> {
+    fn read_block(&mut self, handle: Handle) -> io::Result<Block> {
         self.seek(handle)?;
         let mut stored = vec![0; handle.len as usize];
         self.reader.read_exact(&mut stored)?;
 
-        match self.trailer(handle, xxh3_64(&stored))? {
+        match self.read_trailer(handle, xxh3_64(&stored))? {
             UNCOMPRESSED => Block::new(stored),
             LZ4 => {
                 let mut packed = &stored[..];
@@ -211,7 +212,7 @@ impl<'a> Table<'a> {
 
     pub fn into_entries(mut self) -> io::Result<Entries<'a>> {
         Ok(Entries {
-            index: self.block(self.index)?,
+            index: self.read_block(self.index)?,
             data: Block::default(),
             table: self,
             sequence: 0,
@@ -233,7 +234,7 @@ impl<'a> Table<'a> {
             }
             let restarts = fixed32(&mut self.reader)?;
             hash.update(&restarts.to_le_bytes());
-            if self.trailer(handle, hash.digest())? != UNCOMPRESSED {
+            if self.read_trailer(handle, hash.digest())? != UNCOMPRESSED {
                 return Err(self.corrupt("the deleted ranges are compressed"));
             }
 
@@ -280,7 +281,9 @@ impl Entries<'_> {
             }
             // No key of a block is above the block's key in the index.
             if &self.index.key[..] >= from {
-                self.data = self.table.block(Handle::parse(&mut self.index.value())?)?;
+                self.data = self
+                    .table
+                    .read_block(Handle::parse(&mut self.index.value())?)?;
             }
         }
     }

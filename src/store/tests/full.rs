@@ -7,15 +7,15 @@ use std::sync::mpsc;
 use std::time::Instant;
 
 const DISK: &str = "PONTOON_TEST_SMALL_DISK";
-/// How the child's shell says that it may not mount.
+/// The exit code of the child's shell if it is not allowed to mount.
 const NO_MOUNT: i32 = 77;
 
 fn key(index: u64, n: u64) -> Vec<u8> {
     format!("key:{index:04}:{n}").into_bytes()
 }
 
-/// Rows of 1 MiB that no compression makes smaller.
-fn run(index: u64) -> WriteBatch {
+/// A batch with 1 MiB of incompressible rows.
+fn random_rows(index: u64) -> WriteBatch {
     let mut rows = WriteBatch::new();
     for n in 0..64 {
         let value: Vec<u8> = (0..1024).flat_map(|_| rand::random::<[u8; 16]>()).collect();
@@ -30,10 +30,10 @@ fn write(store: &Store, index: u64, rows: WriteBatch) {
 }
 
 #[test]
-fn what_finds_no_room_is_written_when_there_is_some() {
+fn a_flush_on_a_full_disk_waits_for_space() {
     let disk = tempfile::tempdir().unwrap();
     let child = "mount -t tmpfs -o size=24m tmpfs \"$0\" || exit 77; exec \"$@\"";
-    let ended = Command::new("unshare")
+    let output = Command::new("unshare")
         .args(["-m", "--propagation", "private", "sh", "-c", child])
         .arg(disk.path())
         .arg(std::env::current_exe().unwrap())
@@ -41,34 +41,38 @@ fn what_finds_no_room_is_written_when_there_is_some() {
         .args(["--nocapture"])
         .env(DISK, disk.path())
         .output();
-    let Ok(ended) = ended else {
+
+    let Ok(output) = output else {
         return eprintln!("SKIPPED: there is no unshare");
     };
-    let said = String::from_utf8_lossy(&ended.stderr);
-    if ended.status.code() == Some(NO_MOUNT) || said.contains("unshare failed") {
-        return eprintln!("SKIPPED: only root may mount a disk: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.code() == Some(NO_MOUNT) || stderr.contains("unshare failed") {
+        return eprintln!("SKIPPED: only root may mount a disk: {stderr}");
     }
-    let out = String::from_utf8_lossy(&ended.stdout);
-    assert!(ended.status.success(), "{out}{said}");
-    assert!(out.contains("1 passed"), "{out}{said}");
+
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{stdout}{stderr}");
+    assert!(stdout.contains("1 passed"), "{stdout}{stderr}");
 }
 
-/// Not a test by itself: the process that `what_finds_no_room_is_written_when_there_is_some` starts.
+/// Not a test by itself: the process that `a_flush_on_a_full_disk_waits_for_space` starts.
 #[test]
 fn child_on_a_small_disk() {
     let Some(disk) = std::env::var_os(DISK).map(PathBuf::from) else {
         return;
     };
     let (store, _) = open(&disk.join("store"));
-    write(&store, 1, run(1));
-    // Not a byte is left: what is to be written waits for room.
+    write(&store, 1, random_rows(1));
+
+    // Fill the disk completely, so that the next flush has to wait for space.
     let filler = disk.join("filler");
     let filled = fs::write(&filler, vec![1; 24 << 20]).unwrap_err();
     assert_eq!(filled.kind(), std::io::ErrorKind::StorageFull);
-    let (told, written) = mpsc::channel();
+
+    let (sender, written) = mpsc::channel();
     std::thread::scope(|scope| {
-        store.submit(run(2), at(2));
-        scope.spawn(|| told.send(store.flush_blocking()).is_ok());
+        store.submit(random_rows(2), at(2));
+        scope.spawn(|| sender.send(store.flush_blocking()).is_ok());
         let early = written.recv_timeout(Duration::from_millis(500));
         fs::remove_file(&filler).unwrap();
         assert!(early.is_err(), "{early:?}");
@@ -78,13 +82,14 @@ fn child_on_a_small_disk() {
 }
 
 #[test]
-fn no_merge_begins_that_may_take_the_last_of_the_disk() {
+fn compactions_pause_while_they_could_fill_the_disk() {
     let temp = tempfile::tempdir().unwrap();
     let room = Arc::new(AtomicU64::new(1000));
     let mut options = options(temp.path());
-    let now = room.clone();
-    options.disk_room = Arc::new(move || now.load(Ordering::Relaxed));
+    let reported_room = room.clone();
+    options.disk_room = Arc::new(move || reported_room.load(Ordering::Relaxed));
     let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
+
     // Each run has the same key.
     let runs_after = |index| {
         let mut rows = WriteBatch::new();
@@ -92,25 +97,27 @@ fn no_merge_begins_that_may_take_the_last_of_the_disk() {
         write(&store, index, rows);
         store.shared.db().unwrap().runs()
     };
+
     let mut runs = 0;
     for index in 1..=30 {
         runs = runs_after(index);
         assert!(store.lacks_room());
     }
     assert!(runs > 20, "{runs} runs");
+
     room.store(u64::MAX, Ordering::Relaxed);
-    let begun = Instant::now();
+    let started = Instant::now();
     for index in 31.. {
         let now = runs_after(index);
         if now < runs {
             break;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "no merge");
+        assert!(started.elapsed() < Duration::from_secs(60), "no compaction");
         runs = now;
     }
 }
 
-fn until(what: &str, mut condition: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
         assert!(started.elapsed().as_secs() < 60, "timed out: {what}");
@@ -152,9 +159,9 @@ fn a_running_compaction_leaves_the_reserve_and_resumes_when_there_is_room() {
     let db = || store.shared.db().unwrap();
 
     let count = limits::STORE_RUNS_MAX - 4;
-    (1..=count).for_each(|index| write(&store, index, run(index)));
-    until("the cancellation", || db().lacked_room());
-    until("the cleanup", || {
+    (1..=count).for_each(|index| write(&store, index, random_rows(index)));
+    wait_until("the cancellation", || db().lacked_room());
+    wait_until("the cleanup", || {
         sst_bytes(db().dir()) == store.disk_bytes()
     });
 
@@ -170,6 +177,6 @@ fn a_running_compaction_leaves_the_reserve_and_resumes_when_there_is_room() {
 
     room.store(u64::MAX, Ordering::Relaxed);
     write(&store, count + 2, WriteBatch::new());
-    until("a compaction", || db().runs() < runs);
+    wait_until("a compaction", || db().runs() < runs);
     assert_eq!(rows_of(&store).len() as u64, count * 64 - 1);
 }
