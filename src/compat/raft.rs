@@ -16,9 +16,8 @@ pub mod bulk {
     pub use pontoon_raft::background_runtime::Bulk;
 }
 pub mod force_recover {
-    pub use pontoon_raft::force_recover::{
-        Survivor, bootstrap_single_node, bootstrap_with_rules, rules_on_disk, shift_after,
-    };
+    pub use pontoon_raft::compat::{bootstrap_single_node, bootstrap_with_rules};
+    pub use pontoon_raft::force_recover::{Survivor, rules_on_disk, shift_after};
     pub mod rules {
         pub use pontoon_raft::force_recover::rules::in_store;
     }
@@ -49,7 +48,8 @@ pub mod link {
 }
 pub mod listener {
     pub use pontoon_net::transport::Relayed;
-    pub use pontoon_raft::listener::{Caller, serve};
+    pub use pontoon_raft::compat::serve;
+    pub use pontoon_raft::listener::Caller;
 }
 pub mod log_retention {
     pub use pontoon_raft::log_retention::{Archive, ReleasedHold, RetentionBounds};
@@ -80,10 +80,10 @@ pub mod reads {
 pub mod recovery {
     pub use pontoon_backup::time_of;
     pub use pontoon_common::data_dir::{NEW, claim, make_folder, make_new, take_new};
-    pub use pontoon_raft::force_recover::{
-        Survivor, bootstrap_single_node, bootstrap_single_node as found, bootstrap_with_rules,
-        rules_on_disk, shift_after,
+    pub use pontoon_raft::compat::{
+        bootstrap_single_node, bootstrap_single_node as found, bootstrap_with_rules,
     };
+    pub use pontoon_raft::force_recover::{Survivor, rules_on_disk, shift_after};
     pub mod rules {
         pub use pontoon_raft::force_recover::rules::in_store;
     }
@@ -95,7 +95,8 @@ pub mod snapshot_stream {
     };
 }
 pub mod state_machine {
-    pub use pontoon_raft::state_machine::{StateMachine, prove, role_name};
+    pub use pontoon_raft::compat::prove;
+    pub use pontoon_raft::state_machine::{StateMachine, role_name};
 }
 pub mod types {
     pub use pontoon_raft::types::{

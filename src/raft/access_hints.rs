@@ -32,7 +32,7 @@ fn uses_hints(state: &EngineState) -> bool {
     state.settings.maxmemory != 0 && state.settings.eviction.policy.goes_by_use()
 }
 
-/// The primary's side.
+/// The gRPC service through which the primary sends hints.
 pub struct HintService(pub Arc<Engine>);
 
 #[tonic::async_trait]
@@ -104,7 +104,8 @@ impl Group {
         let mut era = self.engine.era();
 
         loop {
-            // In a new era the data may have been reloaded, without its access words.
+            // After a change of role the data may have been reloaded without its access data, so
+            // start over.
             if era != self.engine.era() {
                 era = self.engine.era();
                 cursor = HintCursor::default();

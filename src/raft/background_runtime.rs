@@ -8,21 +8,21 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use pontoon_common::background;
 
-/// Files read at once: a leader sends to few.
+/// The most concurrent file reads. A leader sends to only a few nodes.
 const READERS_MAX: usize = 4;
 
-/// The runtime; its tasks end when it is dropped.
+/// The runtime for bulk transfers. Dropping it cancels its tasks.
 pub struct Bulk {
-    /// None where the caller's has one thread for everything.
+    /// `None` in the simulation, which runs everything on the caller's runtime.
     runtime: Option<Runtime>,
     handle: Handle,
 }
 
 impl Bulk {
-    /// Starts it.
+    /// Starts the runtime.
     ///
     /// # Errors
-    /// When no thread can be made.
+    /// Fails if a thread cannot be started.
     pub fn start() -> io::Result<Bulk> {
         if background::one_thread() {
             return Ok(Bulk {
@@ -30,6 +30,7 @@ impl Bulk {
                 handle: Handle::current(),
             });
         }
+
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .max_blocking_threads(READERS_MAX)
@@ -43,7 +44,7 @@ impl Bulk {
         })
     }
 
-    /// To spawn on it.
+    /// A handle for spawning tasks on the runtime.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -51,7 +52,7 @@ impl Bulk {
 
 impl Drop for Bulk {
     fn drop(&mut self) {
-        // Dropped within a task as a rule, where it must not be waited for.
+        // This usually runs inside a task, which must not block on the shutdown.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -21,56 +21,60 @@ use super::snapshot_stream::{self, Progress, Sender, SnapshotDir};
 use super::throttle::Throttle;
 use crate::limits;
 
-/// A checkpoint is taken for one backup at a time.
-static BUSY: AtomicBool = AtomicBool::new(false);
+/// Set while a full backup is being sent. Only one may run at a time.
+static BACKUP_RUNNING: AtomicBool = AtomicBool::new(false);
 
-struct Busy;
+struct BackupGuard;
 
-impl Busy {
-    fn begin() -> Result<Busy, Status> {
-        if BUSY.swap(true, Ordering::AcqRel) {
+impl BackupGuard {
+    fn acquire() -> Result<BackupGuard, Status> {
+        if BACKUP_RUNNING.swap(true, Ordering::AcqRel) {
             Err(Status::resource_exhausted(
                 "this node is already sending a full backup; retry when it has finished",
             ))
         } else {
-            Ok(Busy)
+            Ok(BackupGuard)
         }
     }
 }
 
-impl Drop for Busy {
+impl Drop for BackupGuard {
     fn drop(&mut self) {
-        BUSY.store(false, Ordering::Release);
+        BACKUP_RUNNING.store(false, Ordering::Release);
     }
 }
 
-/// A stream of an answer's parts.
-pub type Parts<T> = ReceiverStream<Result<T, Status>>;
+/// A streaming gRPC response.
+pub type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
-/// A checkpoint of the store, with all that was applied when it was asked for.
-pub async fn base(group: &Arc<Group>) -> Result<Parts<SnapshotChunk>, Status> {
+/// Streams a checkpoint of the store that includes every entry applied before this call.
+pub async fn stream_checkpoint(
+    group: &Arc<Group>,
+) -> Result<ResponseStream<SnapshotChunk>, Status> {
     if group.is_witness() {
         return Err(Status::failed_precondition(
             "a witness has no data; back up from a data node",
         ));
     }
-    let busy = Busy::begin()?;
+
+    let guard = BackupGuard::acquire()?;
     let failed = |e: pontoon_store::Error| Status::internal(e.to_string());
     let dir = group
         .incoming
         .join(format!("base-{:016x}", rand::random::<u64>()));
-    // A task of its own: where whoever asked has gone meanwhile, the copy is removed all the same.
+    // Use a separate task, so that the checkpoint is deleted even if the caller disconnects.
     let store = group.store.clone();
-    let made = tokio::spawn(async move {
-        let made = SnapshotDir::temporary(dir);
-        let position = store.checkpoint(made.path()).await?;
-        Ok((position, made))
+    let task = tokio::spawn(async move {
+        let checkpoint = SnapshotDir::temporary(dir);
+        let position = store.checkpoint(checkpoint.path()).await?;
+        Ok((position, checkpoint))
     });
-    let (position, dir) = made
+    let (position, dir) = task
         .await
         .map_err(|e| Status::internal(e.to_string()))?
         .map_err(failed)?;
     group.archive.keep_behind(position.index);
+
     let header = BaseHeader {
         cluster_id: group.cluster_id.clone(),
         term: position.term,
@@ -79,50 +83,58 @@ pub async fn base(group: &Arc<Group>) -> Result<Parts<SnapshotChunk>, Status> {
         digest: position.digest.to_be_bytes().to_vec().into(),
     };
     let header = header.encode_to_vec().into();
-    let (out, mut read) = mpsc::channel(limits::SNAPSHOT_QUEUE);
+    let (out, mut chunks) = mpsc::channel(limits::SNAPSHOT_QUEUE);
     let load = group.peers.load().clone();
     let reading = group.peers.bulk().spawn(snapshot_stream::send(
         move || Sender::of(dir, header, Arc::<Progress>::default()),
-        move |bytes| Throttle::of_base(load, bytes),
+        move |bytes| Throttle::for_full_backup(load, bytes),
         out,
     ));
-    let (parts, answer) = mpsc::channel(limits::SNAPSHOT_QUEUE);
+
+    let (sender, receiver) = mpsc::channel(limits::SNAPSHOT_QUEUE);
     tokio::spawn(async move {
-        let _busy = busy;
-        while let Some(part) = read.recv().await {
-            if parts.send(Ok(part)).await.is_err() {
+        let _guard = guard;
+        while let Some(part) = chunks.recv().await {
+            if sender.send(Ok(part)).await.is_err() {
                 return;
             }
         }
         if let Ok(Err(error)) = reading.await {
-            let _ = parts.send(Err(Status::internal(error.to_string()))).await;
+            let _ = sender.send(Err(Status::internal(error.to_string()))).await;
         }
     });
-    Ok(ReceiverStream::new(answer))
+    Ok(ReceiverStream::new(receiver))
 }
 
-/// The committed entries from `from` on.
-pub async fn entries(group: &Arc<Group>, from: u64) -> Result<Parts<LogEntries>, Status> {
-    // What was applied here was read from this log. Of what the primary says is committed a log may still have other entries in
-    // the same places: those of a primary that was deposed.
+/// Streams the committed entries from index `from` on.
+pub async fn stream_entries(
+    group: &Arc<Group>,
+    from: u64,
+) -> Result<ResponseStream<LogEntries>, Status> {
+    // Stop at the applied index, not the commit index. Beyond the applied index, this log may still
+    // hold a deposed leader's entries.
     let applied = {
         let metrics = group.raft.metrics();
         let m = metrics.borrow_watched();
         m.last_applied.as_ref().map_or(0, |id| id.index)
     };
-    // Clients are answered before Raft says so, by far where the store has no room.
-    let answered = group.engine.locked_soon().await;
-    let applied = answered.map_or(0, |core| core.applied.0).max(applied);
+    // The engine replies to clients before Raft's metrics advance, and long before if the store's
+    // backlog is full.
+    let state = group.engine.locked_soon().await;
+    let applied = state.map_or(0, |core| core.applied.0).max(applied);
+
     let log = group.log.clone();
     let first = log.first_index().unwrap_or(0);
     if from < first || from == 0 {
-        // The code identifies this case. Consoles of 382cf59 look for "take a new base" instead.
+        // The status code identifies this case, but 0.1.0 consoles match the text "take a new
+        // base".
         return Err(Status::out_of_range(format!(
             "log entry {from} was purged (the log starts at {first}); take a new base backup"
         )));
     }
+
     let last = applied.min(log.last().map_or(0, |id| id.index));
-    let (parts, answer) = mpsc::channel(limits::SNAPSHOT_QUEUE);
+    let (sender, receiver) = mpsc::channel(limits::SNAPSHOT_QUEUE);
     group.peers.bulk().spawn(async move {
         let mut next = from;
         while next <= last {
@@ -134,23 +146,24 @@ pub async fn entries(group: &Arc<Group>, from: u64) -> Result<Parts<LogEntries>,
                 Ok(Ok(read)) if !read.is_empty() => {
                     next = read.last().map_or(next, |e| e.id.index) + 1;
                     Ok(LogEntries {
-                        entries: read.into_iter().map(told).collect(),
+                        entries: read.into_iter().map(to_proto).collect(),
                     })
                 }
                 Ok(Ok(_)) => Err(Status::internal(format!("log entry {next} is missing"))),
                 Ok(Err(e)) => Err(Status::internal(e.to_string())),
                 Err(e) => Err(Status::internal(e.to_string())),
             };
+
             let failed = part.is_err();
-            if parts.send(part).await.is_err() || failed {
+            if sender.send(part).await.is_err() || failed {
                 return;
             }
         }
     });
-    Ok(ReceiverStream::new(answer))
+    Ok(ReceiverStream::new(receiver))
 }
 
-fn told(entry: Entry) -> LogEntry {
+fn to_proto(entry: Entry) -> LogEntry {
     LogEntry {
         term: entry.id.term,
         index: entry.id.index,

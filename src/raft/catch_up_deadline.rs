@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::limits::SNAPSHOT_RATE_MIN;
 
-/// How long the replacement in an empty service may make no progress.
+/// How long a replacement may go without progress, besides the time allowed for loading a snapshot.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) struct CatchUpDeadline {

@@ -20,73 +20,82 @@ use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_proto::ExtentReply;
 
-use super::group::{Group, PURGE_EVERY};
+use super::extent::fetch_extent;
+use super::group::{Group, PURGE_INTERVAL};
 use super::types::NodeId;
-use super::witness::extent;
 
-/// What a node says that it knows. Builds that say nothing know version 1.
-fn knows(held: Option<ExtentReply>) -> u32 {
-    held.map_or(0, |held| held.vocabulary.max(1))
+/// The newest version that a node supports: 1 if it predates versioning, and 0 if it did not reply.
+fn supported_version(reply: Option<ExtentReply>) -> u32 {
+    reply.map_or(0, |reply| reply.vocabulary.max(1))
 }
 
 /// The newest version that each member supports. No node can be added while this exists.
-pub(super) struct Poll {
+pub(super) struct VersionPoll {
     pub known: Vec<(NodeId, u32)>,
     _joining: OwnedMutexGuard<()>,
 }
 
 /// Whether this build supports a newer version than the one in use.
-pub(super) fn can_rise(core: &EngineState) -> bool {
+pub(super) fn can_raise_version(core: &EngineState) -> bool {
     core.ks.system.vocabulary() < version::known()
 }
 
 /// Raises the version to the newest that all members in `core.settings.known` support. That list
-/// must be empty, or come from a [`Poll`] that still exists.
+/// must be empty, or come from a [`VersionPoll`] that still exists.
 pub(super) fn raise(core: &mut EngineState) {
-    let all = core.settings.known.iter().map(|(_, knows)| *knows).min();
-    let all = all.unwrap_or(0).min(version::known());
-    if all <= core.ks.system.vocabulary() {
+    let common = core
+        .settings
+        .known
+        .iter()
+        .map(|(_, supported)| *supported)
+        .min();
+    let common = common.unwrap_or(0).min(version::known());
+    if common <= core.ks.system.vocabulary() {
         return;
     }
+
     let raised = core.ctx(0).apply(Mutation::SystemPut {
         table: Table::Vocabulary as u8,
         name: version::NAME,
-        value: version::entry(all).as_bytes(),
+        value: version::entry(common).as_bytes(),
     });
     match raised {
-        Ok(()) => tracing::info!(version = all, "cluster version raised"),
+        Ok(()) => tracing::info!(version = common, "cluster version raised"),
         Err(why) => tracing::warn!("cannot raise the cluster version: {}", why.as_str()),
     }
 }
 
 impl Group {
-    /// While this node leads: raises the version in force where it can.
-    pub(super) async fn keep_vocabulary(self: Arc<Self>) {
-        let mut every = tokio::time::interval(PURGE_EVERY);
-        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    /// Raises the cluster version whenever this node is the leader and all members allow it.
+    pub(super) async fn maintain_cluster_version(self: Arc<Self>) {
+        let mut interval = tokio::time::interval(PURGE_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut role = self.engine.follow_role();
+
         loop {
             tokio::select! {
-                _ = every.tick() => {}
+                _ = interval.tick() => {}
                 Ok(()) = role.changed() => {}
             }
             if self.engine.leading() && !self.engine.pause.active() {
-                self.raise_vocabulary().await;
+                self.try_raise_version().await;
             }
         }
     }
 
-    async fn raise_vocabulary(&self) {
+    async fn try_raise_version(&self) {
         let era = self.engine.era();
-        if !can_rise(&*self.engine.locked().await) {
+        if !can_raise_version(&*self.engine.locked().await) {
             return;
         }
+
         let poll = self.poll_versions().await;
         let mut core = self.engine.locked().await;
         // Another leader may have added a member since this node's epoch ended.
         if self.engine.era() != era || !core.serves() {
             return;
         }
+
         core.settings.known.clone_from(&poll.known);
         if !self.engine.pause.active() {
             raise(&mut core);
@@ -94,7 +103,7 @@ impl Group {
     }
 
     /// Asks every member, including learners and witnesses, which version it supports.
-    pub(super) async fn poll_versions(&self) -> Poll {
+    pub(super) async fn poll_versions(&self) -> VersionPoll {
         let joining = self.joining.clone().lock_owned().await;
         let members: Vec<_> = {
             let metrics = self.raft.metrics();
@@ -102,16 +111,17 @@ impl Group {
             let nodes = m.membership_config.membership().nodes();
             nodes.map(|(id, n)| (*id, n.peer_addr.clone())).collect()
         };
-        let asked = members.iter().map(|(id, addr)| async move {
-            let held = if *id == self.id {
+
+        let requests = members.iter().map(|(id, addr)| async move {
+            let reply = if *id == self.id {
                 Some(self.extent(*id))
             } else {
-                extent(&self.peers, *id, addr).await
+                fetch_extent(&self.peers, *id, addr).await
             };
-            (*id, knows(held))
+            (*id, supported_version(reply))
         });
-        Poll {
-            known: join_all(asked).await,
+        VersionPoll {
+            known: join_all(requests).await,
             _joining: joining,
         }
     }
@@ -123,10 +133,10 @@ impl Group {
     ///
     /// # Errors
     /// If the node reports an older version.
-    pub(super) async fn knows_enough(
+    pub(super) async fn check_member_version(
         &self,
         id: NodeId,
-        held: Option<ExtentReply>,
+        reply: Option<ExtentReply>,
     ) -> Result<(), String> {
         if self.engine.loading() && !self.is_witness() {
             return Err(format!(
@@ -134,9 +144,10 @@ impl Group {
                 self.id
             ));
         }
+
         let needed = self.engine.locked().await.ks.system.vocabulary();
-        match knows(held) {
-            old if held.is_some() && old < needed => Err(format!(
+        match supported_version(reply) {
+            old if reply.is_some() && old < needed => Err(format!(
                 "node {id} supports cluster version {old}, but the cluster uses version {needed}; \
                  start it with the same release as the other nodes"
             )),

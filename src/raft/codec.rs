@@ -18,7 +18,7 @@ pub const LOG_ID_LEN: usize = 16;
 /// Bytes of an encoded vote.
 pub const VOTE_LEN: usize = 17;
 /// Bytes of an encoded entry before its body: log id, then kind.
-pub const ENTRY_HEAD_LEN: usize = LOG_ID_LEN + 1;
+pub const ENTRY_HEADER_LEN: usize = LOG_ID_LEN + 1;
 
 /// Why bytes could not be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -26,27 +26,27 @@ pub enum Error {
     /// The buffer ends before the value does.
     #[error("{what} needs {want} bytes, but only {have} remain")]
     Short {
-        /// What was being decoded.
+        /// The name of the value being decoded.
         what: &'static str,
-        /// Bytes that it takes.
+        /// The bytes that the value needs.
         want: usize,
-        /// Bytes that there were.
+        /// The bytes that remain in the buffer.
         have: usize,
     },
     /// A tag that this version does not know.
     #[error("{what} has the unknown tag {tag}; this version supports 0 to {max}")]
     Tag {
-        /// What was being decoded.
+        /// The name of the value being decoded.
         what: &'static str,
         /// The byte found.
         tag: u8,
-        /// The highest that is known.
+        /// The highest known tag.
         max: u8,
     },
     /// A blank entry with a body.
     #[error("a blank entry has a body of {0} bytes; it must have none")]
     BlankBody(usize),
-    /// A membership that is not the JSON of one.
+    /// A membership entry with invalid JSON.
     #[error("invalid membership entry: {0}")]
     Membership(#[from] serde_json::Error),
 }
@@ -57,15 +57,15 @@ impl From<Error> for std::io::Error {
     }
 }
 
-fn need(buf: &impl Buf, want: usize, what: &'static str) -> Result<(), Error> {
+fn ensure_remaining(buf: &impl Buf, want: usize, what: &'static str) -> Result<(), Error> {
     match buf.remaining() {
         have if have < want => Err(Error::Short { what, want, have }),
         _ => Ok(()),
     }
 }
 
-fn flag(buf: &mut impl Buf, what: &'static str) -> Result<bool, Error> {
-    need(buf, 1, what)?;
+fn decode_flag(buf: &mut impl Buf, what: &'static str) -> Result<bool, Error> {
+    ensure_remaining(buf, 1, what)?;
     match buf.get_u8() {
         0 => Ok(false),
         1 => Ok(true),
@@ -81,7 +81,7 @@ pub fn encode_log_id(id: &LogId, out: &mut impl BufMut) {
 
 /// Takes a log id off the front of `buf`.
 pub fn decode_log_id(buf: &mut impl Buf) -> Result<LogId, Error> {
-    need(buf, LOG_ID_LEN, "a log id")?;
+    ensure_remaining(buf, LOG_ID_LEN, "a log id")?;
     let term = buf.get_u64_le();
     Ok(LogId::new_term_index(term, buf.get_u64_le()))
 }
@@ -96,7 +96,7 @@ pub fn encode_log_id_option(id: &Option<LogId>, out: &mut impl BufMut) {
 
 /// Takes what [`encode_log_id_option`] wrote off the front of `buf`.
 pub fn decode_log_id_option(buf: &mut impl Buf) -> Result<Option<LogId>, Error> {
-    flag(buf, "an optional log id")?
+    decode_flag(buf, "an optional log id")?
         .then(|| decode_log_id(buf))
         .transpose()
 }
@@ -110,10 +110,10 @@ pub fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
 
 /// Takes a vote off the front of `buf`.
 pub fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
-    need(buf, VOTE_LEN, "a vote")?;
+    ensure_remaining(buf, VOTE_LEN, "a vote")?;
     let term = buf.get_u64_le();
     let node = buf.get_u64_le();
-    Ok(if flag(buf, "a vote")? {
+    Ok(if decode_flag(buf, "a vote")? {
         Vote::new_committed(term, node)
     } else {
         Vote::new(term, node)
@@ -125,7 +125,7 @@ pub fn entry_parts(entry: &Entry) -> (u8, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, Bytes::new()),
         EntryPayload::Normal(payload) => (KIND_NORMAL, payload.0.clone()),
-        // Rare and small, and JSON can gain fields without a new version.
+        // Memberships are rare and small, and JSON can gain fields without a new format version.
         EntryPayload::Membership(m) => (
             KIND_MEMBERSHIP,
             serde_json::to_vec(m)
@@ -135,14 +135,14 @@ pub fn entry_parts(entry: &Entry) -> (u8, Bytes) {
     }
 }
 
-/// An entry as the log takes it.
+/// Converts a Raft entry to an entry of the write-ahead log.
 pub fn log_entry(entry: &Entry) -> wal::Entry {
     let (kind, body) = entry_parts(entry);
     let id = log_id(&entry.log_id);
     wal::Entry { id, kind, body }
 }
 
-/// An id as the log has it.
+/// Converts a Raft log id to an id of the write-ahead log.
 pub fn log_id(id: &LogId) -> wal::Id {
     wal::Id {
         term: id.leader_id.term,
@@ -150,8 +150,8 @@ pub fn log_id(id: &LogId) -> wal::Id {
     }
 }
 
-/// The entry of these parts: the reverse of [`entry_parts`].
-pub fn entry_of_parts(id: LogId, kind: u8, body: Bytes) -> Result<Entry, Error> {
+/// The inverse of [`entry_parts`].
+pub fn entry_from_parts(id: LogId, kind: u8, body: Bytes) -> Result<Entry, Error> {
     let payload = match kind {
         KIND_BLANK if body.is_empty() => EntryPayload::Blank,
         KIND_BLANK => return Err(Error::BlankBody(body.len())),
@@ -171,7 +171,8 @@ pub fn entry_of_parts(id: LogId, kind: u8, body: Bytes) -> Result<Entry, Error> 
     })
 }
 
-/// Appends `entry`: log id, kind, body. Not self-delimiting: frame it.
+/// Appends `entry` as log id, kind and body. The length is not included, so the caller must frame
+/// it.
 pub fn encode_entry(entry: &Entry, out: &mut impl BufMut) {
     let (kind, body) = entry_parts(entry);
     encode_log_id(&entry.log_id, out);
@@ -181,7 +182,7 @@ pub fn encode_entry(entry: &Entry, out: &mut impl BufMut) {
 
 /// Bytes that [`encode_entry`] would append, without encoding a normal body.
 pub fn entry_len(entry: &Entry) -> usize {
-    ENTRY_HEAD_LEN
+    ENTRY_HEADER_LEN
         + match &entry.payload {
             EntryPayload::Blank => 0,
             EntryPayload::Normal(payload) => payload.0.len(),
@@ -189,12 +190,12 @@ pub fn entry_len(entry: &Entry) -> usize {
         }
 }
 
-/// The entry that is all of `buf`; a normal body stays a slice of it.
+/// Decodes an entry that fills all of `buf`. A normal entry's body is not copied.
 pub fn decode_entry(mut buf: Bytes) -> Result<Entry, Error> {
-    need(&buf, ENTRY_HEAD_LEN, "an entry")?;
+    ensure_remaining(&buf, ENTRY_HEADER_LEN, "an entry")?;
     let id = decode_log_id(&mut buf)?;
     let kind = buf.get_u8();
-    entry_of_parts(id, kind, buf)
+    entry_from_parts(id, kind, buf)
 }
 
 #[cfg(test)]
@@ -210,7 +211,7 @@ mod tests {
         }
     }
 
-    fn round(e: &Entry) -> (Bytes, Entry) {
+    fn round_trip(e: &Entry) -> (Bytes, Entry) {
         let mut out = Vec::new();
         encode_entry(e, &mut out);
         assert_eq!(out.len(), entry_len(e));
@@ -219,21 +220,21 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_and_bodies_are_slices() {
+    fn entries_round_trip_without_copying_bodies() {
         let blank = entry(EntryPayload::Blank);
-        assert_eq!(round(&blank).1, blank);
+        assert_eq!(round_trip(&blank).1, blank);
 
         let normal = entry(EntryPayload::Normal(Payload(Bytes::from_static(
             b"\0body\xff",
         ))));
-        let (bytes, back) = round(&normal);
-        assert_eq!(back, normal);
-        let EntryPayload::Normal(Payload(body)) = back.payload else {
+        let (bytes, decoded) = round_trip(&normal);
+        assert_eq!(decoded, normal);
+        let EntryPayload::Normal(Payload(body)) = decoded.payload else {
             panic!("kind changed")
         };
         assert_eq!(
             body.as_ptr(),
-            bytes[ENTRY_HEAD_LEN..].as_ptr(),
+            bytes[ENTRY_HEADER_LEN..].as_ptr(),
             "the body was copied"
         );
 
@@ -247,12 +248,12 @@ mod tests {
         nodes.insert(7, member);
         for m in [members, Membership::from(nodes)] {
             let e = entry(EntryPayload::Membership(m));
-            assert_eq!(round(&e).1, e);
+            assert_eq!(round_trip(&e).1, e);
         }
     }
 
     #[test]
-    fn ids_and_votes_come_back() {
+    fn ids_and_votes_round_trip() {
         for id in [None, Some(LogId::new_term_index(u64::MAX, 0))] {
             let mut out = Vec::new();
             encode_log_id_option(&id, &mut out);
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused() {
+    fn invalid_input_is_rejected() {
         let short = decode_entry(Bytes::from_static(&[0; 16])).unwrap_err();
         assert!(
             matches!(
@@ -280,18 +281,22 @@ mod tests {
             ),
             "{short}"
         );
+
         let mut bytes = vec![0; 17];
         bytes[16] = 9;
         let kind = decode_entry(bytes.into()).unwrap_err();
         assert!(matches!(kind, Error::Tag { tag: 9, .. }), "{kind}");
+
         let blank = decode_entry(Bytes::from_static(&[0; 18])).unwrap_err();
         assert!(matches!(blank, Error::BlankBody(1)), "{blank}");
+
         let mut members = vec![0; 19];
         members[16] = KIND_MEMBERSHIP;
         assert!(matches!(
             decode_entry(members.into()),
             Err(Error::Membership(_))
         ));
+
         assert!(matches!(
             decode_vote(&mut &[2u8; 17][..]),
             Err(Error::Tag { tag: 2, .. })

@@ -1,8 +1,8 @@
 //! Starts an election as soon as the lease allows, if the leader is known to be gone.
 //!
 //! Raft waits for the lease and then for an election timeout, because a silent leader may only be
-//! slow. A refused or reset connection shows that its process has exited, and so does a reply from a
-//! process that no longer leads. A leader that does not reply keeps the full timeout.
+//! slow. A refused or reset connection shows that its process has exited, and so does a reply from
+//! a process that no longer leads. A leader that does not reply keeps the full timeout.
 //!
 //! Invariant: this only starts pre-vote rounds. Raft refuses those at any node whose lease has not
 //! expired, so a wrong conclusion here cannot depose a working leader.
@@ -30,7 +30,7 @@ const LEASE_MARGIN: Duration = Duration::from_millis(5);
 type Contact = (Vote, InstantOf<Config>);
 
 impl Group {
-    /// Runs at a data node, from the time when it may stand for election.
+    /// Watches for a lost leader. Runs on each data node once it may start elections.
     pub(super) async fn replace_lost_leaders(self: Arc<Self>) {
         let lease = self.options.election_timeout_max + LEASE_MARGIN;
         loop {
@@ -38,9 +38,10 @@ impl Group {
                 sleep(lease).await;
                 continue;
             };
+
             let left = lease.saturating_sub(contact.1.elapsed());
             if left.is_zero() {
-                self.stand_if_gone(contact).await;
+                self.campaign_if_leader_is_gone(contact).await;
                 // From here on, Raft's own timer applies.
                 while self.last_contact().await == Some(contact) {
                     sleep(lease).await;
@@ -50,7 +51,7 @@ impl Group {
         }
     }
 
-    /// `None` unless this node follows a leader.
+    /// The last contact with the leader, or `None` if this node follows no leader.
     async fn last_contact(&self) -> Option<Contact> {
         let state = self
             .raft
@@ -59,17 +60,19 @@ impl Group {
         (vote.committed && vote.leader_id.voted_for != self.id).then_some((vote, at?))
     }
 
-    async fn stand_if_gone(&self, contact: Contact) {
+    async fn campaign_if_leader_is_gone(&self, contact: Contact) {
         let leader = contact.0.leader_id.voted_for;
         let metrics = self.raft.server_metrics();
         let stored = metrics.borrow_watched().membership_config.clone();
         let members = stored.membership();
         let can_lead = |id: &NodeId| *id != leader && members.get_node(id).is_some_and(|n| n.data);
         let candidates: Vec<NodeId> = members.voter_ids().filter(can_lead).collect();
+
         match members.get_node(&leader) {
             Some(node) if self.is_gone(leader, &node.peer_addr).await => {}
             _ => return,
         }
+
         tracing::info!(leader, "the leader is gone; skipping the election timeout");
         for candidate in candidates.iter().cycle().take(TURNS as usize) {
             if self.last_contact().await != Some(contact) {

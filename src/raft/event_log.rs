@@ -71,17 +71,19 @@ impl EventLog {
         }
     }
 
-    /// Records Raft's current view of who leads.
+    /// Logs any change of leader that Raft's metrics show.
     pub(crate) fn observe(&self, metrics: &RaftServerMetrics<Config>) {
         let term = metrics.vote.leader_id.term;
         // A node that restarts still has the vote of its last term as the leader.
         let is_current = |id: &NodeId| *id != metrics.id || metrics.state == ServerState::Leader;
         let leader = metrics.current_leader.filter(is_current);
         let leader = leader.map(|id| (id, term));
+
         let mut logged = self.0.lock();
         if std::mem::replace(&mut logged.leader, leader) == leader {
             return;
         }
+
         if let Some(term) = logged.primary_term.take() {
             tracing::info!(term, "no longer the primary");
         }

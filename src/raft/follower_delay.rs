@@ -1,7 +1,8 @@
 //! Under load, sends entries to one of two followers at once and to the other in larger groups.
 //!
 //! A commit needs only the leader and one follower, so the other can save most of its messages and
-//! syncs. The followers first race for a few entries. The loser is then delayed until the next race.
+//! syncs. The followers first race for a few entries. The loser is then delayed until the next
+//! race.
 //!
 //! Invariants: this changes only when entries are sent, never what counts as committed. No entry is
 //! held for longer than [`DELAY`], and the delay ends as soon as a commit is late.
@@ -70,7 +71,7 @@ pub(crate) struct FollowerDelay {
 struct State {
     /// `None` while the membership or the load rules a delay out.
     followers: Option<[NodeId; 2]>,
-    /// How often each was the first to acknowledge an entry in the current race.
+    /// How often each follower was the first to acknowledge an entry in the current race.
     wins: [u32; 2],
     acknowledged_index: u64,
     delayed: Option<Delayed>,
@@ -87,7 +88,7 @@ struct State {
 struct Delayed {
     follower: NodeId,
     since: Instant,
-    /// Whether an entry that was proposed since then has committed.
+    /// Whether an entry that was proposed during this delay has committed.
     has_committed: bool,
 }
 
@@ -125,7 +126,7 @@ impl FollowerDelay {
         self.state.lock().in_flight.push_back(Instant::now());
     }
 
-    /// The oldest entry in flight was committed or rejected.
+    /// Records that the oldest entry in flight was committed or rejected.
     pub fn entry_finished(&self) {
         let state = &mut *self.state.lock();
         let Some(proposed) = state.in_flight.pop_front() else {
@@ -135,14 +136,15 @@ impl FollowerDelay {
         match &mut state.delayed {
             Some(delayed) => delayed.has_committed |= proposed >= delayed.since,
             None => {
-                // The limit keeps one stall from hiding the next.
+                // Cap the sample, so that one stall does not raise the average enough to hide the
+                // next.
                 let took = proposed.elapsed().min(state.late_after());
                 state.usual_commit = (state.usual_commit * 3 + took) / 4;
             }
         }
     }
 
-    /// A follower has synced the log up to `index`.
+    /// Records that a follower has synced the log up to `index`.
     pub fn acknowledged(&self, follower: NodeId, index: u64) {
         let mut state = self.state.lock();
         let Some([lower, higher]) = state.followers else {
@@ -200,7 +202,8 @@ impl State {
         self.suspended_until = self.suspended_until.max(Some(not_before));
     }
 
-    /// Ends the delay if a commit is late. If `follower` stays delayed, returns when to check again.
+    /// Ends the delay if a commit is late. If `follower` stays delayed, returns when to check
+    /// again.
     fn check(&mut self, follower: NodeId, now: Instant) -> Option<Instant> {
         let delayed = self.delayed.as_ref().filter(|d| d.follower == follower)?;
         let late_at = *self.in_flight.front().unwrap_or(&now) + self.late_after();

@@ -32,27 +32,27 @@ use super::codec;
 use super::types::{Entry, LogId, Member, Membership, NodeId, Payload, StoredMembership, Vote};
 use crate::limits;
 
-/// Inspects restored data before it becomes a node's. It may refuse the data, or add a note.
+/// Inspects restored data before the restore completes. It may reject the data or add a note.
 pub type DataCheck<'a> = &'a dyn Fn(&EngineState, &mut Installed) -> anyhow::Result<()>;
 
-const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
+pub(crate) const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
 
-/// A stopped node's disk, held by this process.
+/// The data directory of a stopped node, locked by this process.
 pub struct Survivor {
-    /// The node.
+    /// The node's id.
     pub id: NodeId,
-    /// The last entry of its log, or of its store where that has more.
+    /// The last entry of the log, or of the store if the store is ahead.
     pub last: wal::Id,
-    is_beyond_log: bool,
-    /// The service time of the last entry that has one, Unix milliseconds; 0 where none has.
+    is_store_ahead: bool,
+    /// The cluster time of the last entry that has one, in Unix milliseconds, or 0.
     pub time_ms: u64,
-    /// The highest entry that it knows to be committed.
+    /// The highest index that the node knows to be committed.
     pub committed: u64,
-    /// The highest entry whose effect is in its store.
+    /// The highest index whose changes are in the store.
     pub durable: u64,
-    /// Who votes, by its newest membership.
+    /// The voters of the node's newest membership.
     pub voters: BTreeSet<NodeId>,
-    own: Option<Member>,
+    member: Option<Member>,
     term: u64,
     log: Log,
 }
@@ -61,13 +61,14 @@ impl Survivor {
     /// Opens the disk of node `id` in `data_dir`. Changes nothing. Blocks while the log is read.
     ///
     /// # Errors
-    /// When the node runs, or log or store are damaged, or there is nothing to recover.
+    /// Fails if the node is running, its log or store is corrupt, or there is nothing to recover.
     pub fn open(data_dir: &Path, id: NodeId, segment_len: u32) -> anyhow::Result<Survivor> {
         ensure!(
             data_dir.join("log").is_dir(),
             "{} contains no log; there is nothing to recover",
             data_dir.display()
         );
+
         let options = wal::Options {
             segment_len,
             ..wal::Options::default()
@@ -77,11 +78,13 @@ impl Survivor {
         let (store, position) = open_store(data_dir)
             .context("cannot open the store; the node must be stopped and its store intact")?;
         drop(store);
+
         let stored: StoredMembership = match &position {
             Some(at) if !at.membership.is_empty() => serde_json::from_slice(&at.membership)?,
             _ => StoredMembership::default(),
         };
         let mut membership = stored.membership().clone();
+
         let Some(end) = log.last() else {
             bail!("the log is empty: there is nothing to recover");
         };
@@ -89,56 +92,61 @@ impl Survivor {
             term: p.term,
             index: p.index,
         });
-        // It applies what a majority has before its own log has it, and may have lost its power in between.
-        let beyond = applied.filter(|at| !has(&log, *at));
-        let last = beyond.unwrap_or(end);
-        let mut stamped = None;
+        // A node may apply a committed entry before syncing it, so after a power failure the store
+        // can be ahead of the log.
+        let store_ahead = applied.filter(|at| !contains_entry(&log, *at));
+        let last = store_ahead.unwrap_or(end);
+
+        let mut last_payload = None;
         let first = log.first_index().unwrap_or(last.index + 1);
         let next = first.max(applied.map_or(0, |at| at.index + 1));
         for entry in read_log(&log, next..last.index + 1) {
             match entry?.payload {
                 EntryPayload::Membership(newer) => membership = newer,
-                EntryPayload::Normal(ours) => stamped = Some(ours),
+                EntryPayload::Normal(payload) => last_payload = Some(payload),
                 EntryPayload::Blank => {}
             }
         }
-        let time_ms = stamped.map(|ours| mutation::entry::time_in(&ours.0));
+
+        let time_ms = last_payload.map(|payload| mutation::entry::time_in(&payload.0));
         let time_ms = time_ms.transpose()?.flatten();
-        let vote = match log.vote() {
+        let vote_term = match log.vote() {
             Some(bytes) => codec::decode_vote(&mut &bytes[..])?.leader_id.term,
             None => 0,
         };
         let applied_ms = position.as_ref().map_or(0, |p| p.service_time_ms);
+
         Ok(Survivor {
             id,
             last,
-            is_beyond_log: beyond.is_some(),
+            is_store_ahead: store_ahead.is_some(),
             time_ms: time_ms.unwrap_or(applied_ms),
             committed: log.committed().map_or(0, |c| c.index),
             durable: position.map_or(0, |p| p.index),
             voters: membership.voter_ids().collect(),
-            own: membership.get_node(&id).cloned(),
-            term: vote.max(last.term),
+            member: membership.get_node(&id).cloned(),
+            term: vote_term.max(last.term),
             log,
         })
     }
 
-    /// What an operator must repeat, so that it is this node and this state that is meant: `node-2@7-1234`.
+    /// The text that an operator must enter to confirm this node and log position: `node-2@7-1234`.
     pub fn confirmation(&self) -> String {
         format!("node-{}@{}-{}", self.id, self.last.term, self.last.index)
     }
 
-    /// Makes this node the only voter, of the new cluster `cluster`. Returns the last log id then.
+    /// Makes this node the only voter of the new cluster `cluster`. Returns the new last log id.
     ///
     /// # Errors
-    /// When the node is no member with data, or the disk fails; then nothing was decided, and it can be done again.
+    /// Fails if the node is not a data node or the disk fails. The recovery can then be repeated.
     pub fn recover(&self, data_dir: &Path, cluster: &str) -> anyhow::Result<wal::Id> {
-        let own = self.claim(data_dir, cluster)?;
-        self.stand_alone(own)
+        let member = self.claim(data_dir, cluster)?;
+        self.become_sole_voter(member)
     }
 
-    /// The same, and the node starts with the newest rules: `rules`, or those at the end of its
-    /// log. `databases` is the number in its configuration. Blocks.
+    /// Like [`Survivor::recover`], and also installs the newest users and settings: those in
+    /// `rules`, or those at the end of the log. `databases` is the configured number of databases.
+    /// Blocks.
     pub fn recover_with(
         &self,
         data_dir: &Path,
@@ -146,11 +154,12 @@ impl Survivor {
         databases: u32,
         rules: &Replacement,
     ) -> anyhow::Result<(wal::Id, Installed)> {
-        let own = self.claim(data_dir, cluster)?;
+        let member = self.claim(data_dir, cluster)?;
         let (store, position) = open_store(data_dir)?;
         let stored = self::rules::in_store(&store)?;
         let unapplied = || self.entries_after(position.as_ref());
         let in_log = self::rules::after(stored.clone(), position.as_ref(), unapplied())?;
+
         // Newer rules are installed even if the store has them: an earlier attempt may have
         // written them and stopped before it purged the log.
         let installed = if rules.applicable(self.last).is_none() && stored == in_log {
@@ -167,7 +176,8 @@ impl Survivor {
             self.log.purge(last)?;
             installed
         };
-        Ok((self.stand_alone(own)?, installed))
+
+        Ok((self.become_sole_voter(member)?, installed))
     }
 
     /// The entries of the log that a store at `position` does not hold yet.
@@ -180,46 +190,50 @@ impl Survivor {
         read_log(&self.log, next..self.last.index + 1)
     }
 
-    /// Takes the disk for the new cluster, and returns this node's entry in the membership.
+    /// Assigns the directory to the new cluster, and returns this node's entry in the membership.
     fn claim(&self, data_dir: &Path, cluster: &str) -> anyhow::Result<Member> {
-        let Some(own) = self.own.clone().filter(|m| m.data) else {
+        let Some(member) = self.member.clone().filter(|m| m.data) else {
             bail!(
                 "cannot recover from node {}: its log does not list it as a data node",
                 self.id
             );
         };
-        // The mark first: from then on no node of the old cluster starts here, whatever becomes of the rest.
+
+        // Write the cluster id first, so that the node cannot rejoin the old cluster even if a
+        // later step fails.
         mark(data_dir, cluster)?;
-        if self.is_beyond_log {
-            // As the next start would. A membership before that would be dropped there, and the node be one of many again.
+        if self.is_store_ahead {
+            // Advance the log to the store's position. Otherwise the next start would do so, and
+            // would discard the new membership.
             self.log.truncate(self.last.index)?;
             self.log.purge(self.last)?;
         }
-        Ok(own)
+        Ok(member)
     }
 
-    fn stand_alone(&self, own: Member) -> anyhow::Result<wal::Id> {
-        let last = stand_alone(&self.log, self.last, self.term, self.id, own)?;
+    fn become_sole_voter(&self, member: Member) -> anyhow::Result<wal::Id> {
+        let last = become_sole_voter(&self.log, self.last, self.term, self.id, member)?;
         self.log.close();
         Ok(last)
     }
 }
 
-/// Gives the survivor other addresses in the new cluster, as a copy of its disk needs.
+/// Changes the survivor's addresses for the new cluster. A copy of a disk runs at other addresses.
 pub fn relocate(
     survivor: &mut Survivor,
     peer_addr: String,
     client_addr: String,
     announced: String,
 ) {
-    if let Some(own) = &mut survivor.own {
-        own.peer_addr = peer_addr;
-        own.client_addr = client_addr;
-        own.announced = announced;
+    if let Some(member) = &mut survivor.member {
+        member.peer_addr = peer_addr;
+        member.client_addr = client_addr;
+        member.announced = announced;
     }
 }
 
-/// The last entry on the disk of the stopped node `id` of `cluster`, and the rules after it. Blocks.
+/// Returns the last log id of the stopped node `id` of `cluster`, and its users and settings at
+/// that point. Blocks.
 pub fn rules_on_disk(
     data_dir: &Path,
     id: NodeId,
@@ -230,6 +244,7 @@ pub fn rules_on_disk(
         "the directory contains no data"
     );
     claim(data_dir, cluster)?;
+
     let node = Survivor::open(data_dir, id, wal::Options::default().segment_len)?;
     let (store, position) = open_store(data_dir)?;
     let position = position.as_ref();
@@ -248,7 +263,7 @@ fn open_store(data_dir: &Path) -> Result<(Store, Option<store::Position>), store
 
 fn decode(entry: wal::Entry) -> anyhow::Result<Entry> {
     let id = LogId::new_term_index(entry.id.term, entry.id.index);
-    Ok(codec::entry_of_parts(id, entry.kind, entry.body)?)
+    Ok(codec::entry_from_parts(id, entry.kind, entry.body)?)
 }
 
 /// The entries in `range`, read a few at a time. The caller stops at the first error.
@@ -268,30 +283,32 @@ fn read_log(log: &Log, mut range: Range<u64>) -> impl Iterator<Item = anyhow::Re
 }
 
 /// Whether a log has an entry, or had it before it was purged.
-fn has(log: &Log, id: wal::Id) -> bool {
+fn contains_entry(log: &Log, id: wal::Id) -> bool {
     let was_purged = log.purged().is_some_and(|purged| id.index <= purged.index);
     was_purged || log.last_of_terms(id.index..id.index + 1) == [id]
 }
 
-/// Adds to the end of `log`, whose last entry is `last`, a membership of node `id` alone, in a term after `term`. On disk on
-/// return; the id of that entry.
-fn stand_alone(
+/// Durably appends, after `last` and in the term after `term`, a membership that contains only node
+/// `id`. Returns the id of that entry.
+fn become_sole_voter(
     log: &Log,
     last: wal::Id,
     term: u64,
     id: NodeId,
-    own: Member,
+    member: Member,
 ) -> anyhow::Result<wal::Id> {
     let term = term + 1;
     let log_id = LogId::new_term_index(term, last.index + 1);
-    let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, own)]))?;
+    let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]))?;
     let entry = codec::log_entry(&Entry {
         log_id,
         payload: EntryPayload::Membership(membership),
     });
     let last = entry.id;
+
     let mut vote = Vec::new();
     codec::encode_vote(&Vote::new_committed(term, id), &mut vote);
+
     let (tx, rx) = mpsc::channel();
     let voted = tx.clone();
     let vote_done: wal::Done = Box::new(move |r| drop(voted.send(r)));
@@ -303,9 +320,10 @@ fn stand_alone(
     Ok(last)
 }
 
-/// The entry after `last` that shifts the expiry of one slice of the keys (`mutation::Entry::Shift`).
-pub fn shift_after(last: wal::Id, by_ms: u64, (slice, of): (u64, u64)) -> wal::Entry {
-    let payload = Payload(mutation::entry::encode_shift(by_ms, slice, of).into());
+/// The entry after `last` that shifts the expiry of one slice of the keys
+/// (`mutation::Entry::Shift`).
+pub fn shift_after(last: wal::Id, by_ms: u64, (slice, slices): (u64, u64)) -> wal::Entry {
+    let payload = Payload(mutation::entry::encode_shift(by_ms, slice, slices).into());
     let log_id = LogId::new_term_index(last.term, last.index + 1);
     codec::log_entry(&Entry {
         log_id,
@@ -313,42 +331,18 @@ pub fn shift_after(last: wal::Id, by_ms: u64, (slice, of): (u64, u64)) -> wal::E
     })
 }
 
-/// Makes the disk of a node from a backup: the checkpoint `base`, whose last entry is `at`, and the `entries` that follow. The
-/// node is the only voter of the new cluster `cluster`, in a term of its own. Blocks.
+/// Builds a node's data directory from a backup: `checkpoint`, whose last entry is `at`,
+/// and the `entries` that follow it. `rules` may replace the backup's users and settings. The node
+/// becomes the only voter of the new cluster `cluster`, in a new term. Blocks.
 ///
 /// # Errors
-/// When `data_dir` holds a node already, the checkpoint is damaged, entries do not follow, or the disk fails.
-pub fn bootstrap_single_node(
-    data_dir: &Path,
-    base: &Path,
-    at: wal::Id,
-    entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
-    node: (NodeId, Member),
-    cluster: &str,
-) -> anyhow::Result<wal::Id> {
-    let rules = Replacement::default();
-    let (last, _) = bootstrap_with_rules(data_dir, (base, at), entries, node, cluster, &rules)?;
-    Ok(last)
-}
-
-/// The same, with other rules than those in the backup.
-pub fn bootstrap_with_rules(
-    data_dir: &Path,
-    base: (&Path, wal::Id),
-    entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
-    node: (NodeId, Member),
-    cluster: &str,
-    rules: &Replacement,
-) -> anyhow::Result<(wal::Id, Installed)> {
-    bootstrap_checked(data_dir, base, entries, node, cluster, rules, ACCEPT_ANY)
-}
-
-/// Like [`bootstrap_with_rules`], but fails if `check` refuses the data.
+/// Fails if `data_dir` already holds a node, the checkpoint is corrupt, the entries are not
+/// consecutive, `check` rejects the data, or the disk fails.
 pub fn bootstrap_checked(
     data_dir: &Path,
-    (base, at): (&Path, wal::Id),
+    (checkpoint, at): (&Path, wal::Id),
     entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
-    (id, own): (NodeId, Member),
+    (id, member): (NodeId, Member),
     cluster: &str,
     rules: &Replacement,
     check: DataCheck<'_>,
@@ -358,13 +352,15 @@ pub fn bootstrap_checked(
     struct Extra {
         databases: u32,
     }
+
     ensure!(
         !data_dir.join(CLUSTER).exists(),
         "{} already contains a node's data",
         data_dir.display()
     );
+
     let (store, _) = open_store(data_dir)?;
-    let position = store.install_blocking(base)?;
+    let position = store.install_blocking(checkpoint)?;
     ensure!(
         (position.term, position.index) == (at.term, at.index),
         "the checkpoint ends at {}-{}, but {}-{} was expected",
@@ -373,6 +369,7 @@ pub fn bootstrap_checked(
         at.term,
         at.index
     );
+
     let Extra { databases } = serde_json::from_slice(&position.extra)
         .context("the checkpoint is not from a data node")?;
     let mut last = at;
@@ -389,13 +386,16 @@ pub fn bootstrap_checked(
         last = entry.id;
         decode(entry)
     });
+
     let opened = (store, Some(position));
     let (last, installed) = replay(data_dir, opened, databases, entries, rules, check)?;
+
     let log = Log::open(data_dir.join("log"), wal::Options::default())?;
     log.purge(last)?;
-    let end = stand_alone(&log, last, last.term, id, own)?;
+    let end = become_sole_voter(&log, last, last.term, id, member)?;
     log.close();
-    // The mark last: without it nothing of this is taken for a node.
+
+    // Write the cluster id last: until then, the directory does not count as a node's.
     mark(data_dir, cluster)?;
     Ok((end, installed))
 }

@@ -2,6 +2,7 @@
 //! tasks that set the engine's role and purge the log. `proposer` hands executed batches to Raft.
 
 mod proposer;
+mod purge;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use openraft::alias::WatchReceiverOf;
 use openraft::error::RaftError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::rt::{Instant as _, WatchReceiver as _};
-use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
+use openraft::{ChangeMembers, Raft, ServerState, SnapshotPolicy};
 use tokio::sync::{Notify, watch};
 
 use pontoon_common::clock::Clock;
@@ -23,11 +24,10 @@ use pontoon_engine::{Engine, Role};
 use pontoon_store::Store;
 use pontoon_wal::Log;
 
-use super::cluster_version::{Poll, can_rise};
+use super::cluster_version::{VersionPoll, can_raise_version};
 use super::follower_delay;
 use super::lease::Lease;
-use super::log_claims::LogClaims;
-use super::log_retention::{Archive, RetentionBounds};
+use super::log_retention::Archive;
 use super::log_storage::LogStorage;
 use super::network::Factory;
 use super::peer_service::VoteGate;
@@ -38,19 +38,20 @@ use super::types::{Config, Member, NodeId, Payload, StoredMembership};
 use super::witness::Watchdog;
 use crate::limits::COMMITS_WAITING_MAX;
 
-/// How the group is run; the timeouts should be the same at all members (`lease.rs`).
+/// The settings of a member. All members should use the same timeouts; see `lease.rs`.
 pub struct Options {
     pub id: NodeId,
     pub cluster_id: String,
     pub heartbeat: Duration,
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
-    /// Log bytes beyond which a snapshot is made and the log purged.
+    /// The log size in bytes above which a snapshot is taken and the log is purged.
     pub log_keep_bytes: u64,
-    /// Log bytes beyond which a voter that does not answer no longer holds the purge back.
+    /// The log size in bytes above which entries are purged even if a member or the archive needs
+    /// them.
     pub log_cap_bytes: u64,
     pub witness: bool,
-    /// The files of its certificates: an operator is told when the first ends.
+    /// The node's certificate files, which are monitored for expiry.
     pub certificates: Vec<PathBuf>,
     pub clock: Clock,
 }
@@ -69,26 +70,27 @@ pub struct Group {
     pub archive: Arc<Archive>,
     pub incoming: PathBuf,
     pub started: Instant,
-    /// At a witness.
+    /// Present only on a witness.
     pub watchdog: Option<Arc<Watchdog>>,
     pub(super) factory: Factory,
     pub(super) reads: Reads,
     pub(super) runtime: tokio::runtime::Handle,
+    /// Makes `follow_raft_role` check again whether it should open an epoch.
     pub(super) reopen: Notify,
-    /// Told when another node says that this one is new.
+    /// Notified when another node admits this one as new; see `join_guard.rs`.
     pub admitted: Notify,
-    /// The engine as the operator was last told of it.
-    pub(super) seen: parking_lot::Mutex<EngineStatus>,
-    /// Held while a member is added, and while it is asked which version of the mutations all know.
+    /// The engine's last known status, which is reported while its lock is unavailable.
+    pub(super) last_status: parking_lot::Mutex<EngineStatus>,
+    /// Held while a member is added, and while the members are polled for their cluster versions.
     pub(super) joining: Arc<tokio::sync::Mutex<()>>,
     last_proposal_ms: AtomicU64,
-    /// When the first certificate ends that should have been renewed, Unix seconds; 0: there is none.
+    /// The earliest expiry of a certificate that is overdue for renewal, in Unix seconds; 0 = none.
     pub(super) certificate_ends_s: AtomicU64,
     pub(super) clock: Clock,
     pub(super) options: Options,
 }
 
-/// What the operator is told of the engine.
+/// The engine's part of a node's status.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EngineStatus {
     pub role: Role,
@@ -114,38 +116,39 @@ impl Default for EngineStatus {
     }
 }
 
-/// Hears of this node's role: Raft gives it, and the engine takes it up within milliseconds.
-pub(super) struct Roles {
+/// Watches this node's role, both in Raft and in the engine, which follows Raft within
+/// milliseconds.
+pub(super) struct RoleWatch {
     raft: WatchReceiverOf<Config, RaftServerMetrics<Config>>,
     engine: watch::Receiver<bool>,
 }
 
-impl Roles {
-    /// Returns when the role may have changed, or after `look`: what else there is to know of a node has no signal.
-    pub async fn changed(&mut self, look: Duration) {
+impl RoleWatch {
+    /// Waits until the role may have changed, but at most for `timeout`.
+    pub async fn changed(&mut self, timeout: Duration) {
         tokio::select! {
             Ok(()) = self.raft.changed() => {}
             Ok(()) = self.engine.changed() => {}
-            () = tokio::time::sleep(look) => {}
+            () = tokio::time::sleep(timeout) => {}
         }
     }
 }
 
-/// How often certificates are looked at for when they end.
+/// How often the certificates are checked for expiry.
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// How often is looked whether the data is there.
+/// How often the node checks whether it has finished loading its data.
 const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often expired keys are looked for.
-const EXPIRE_EVERY: Duration = Duration::from_millis(100);
-/// An idle leader writes a mark of the service time this often, so that standbys know how current they are.
+/// The interval of periodic work, such as deleting expired keys.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// An idle leader logs the cluster time this often, so that standbys can measure their staleness.
 const TIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a change of voters that is half done is tried again.
+/// The delay before the second step of a membership change is retried.
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How often the log's length is looked at.
-pub(super) const PURGE_EVERY: Duration = Duration::from_secs(2);
+/// How often the log is checked for entries to purge.
+pub(super) const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Whether the leader of an earlier term began a change of voters and did not end it.
-fn left_joint(membership: &StoredMembership, term: u64) -> bool {
+/// Whether the membership is a joint configuration left by the leader of an earlier term.
+fn is_inherited_joint_config(membership: &StoredMembership, term: u64) -> bool {
     let earlier = membership
         .log_id()
         .is_some_and(|id| id.leader_id.term < term);
@@ -153,11 +156,12 @@ fn left_joint(membership: &StoredMembership, term: u64) -> bool {
 }
 
 impl Group {
-    /// Starts Raft on an opened log and state machine. A data node must run [`Group::propose`], too.
+    /// Starts Raft on an opened log and state machine. A data node must run [`Group::propose`],
+    /// too.
     pub async fn start(
         options: Options,
         log: Log,
-        sm: StateMachine,
+        state_machine: StateMachine,
         engine: Arc<Engine>,
         store: Arc<Store>,
         peers: Arc<Peers>,
@@ -167,6 +171,7 @@ impl Group {
         let min = options.election_timeout_min;
         let max = options.election_timeout_max;
         let lease = Lease::new(options.id, min, max, clock.clone());
+
         let config = openraft::Config {
             cluster_name: options.cluster_id.clone(),
             heartbeat_interval: options.heartbeat.as_millis() as u64,
@@ -184,41 +189,51 @@ impl Group {
             ..Default::default()
         };
         let config = Arc::new(config.validate()?);
-        // Every part in flight is copied for the log and for each follower: small plans get small ones.
+
+        // Each part of a batch is copied for the log and for every follower, so a node with little
+        // memory uses small parts.
         let piece_len = (log.entry_len() / 2).min(memory::turn_len_max() / 4);
         engine.lock().set_piece_len(piece_len);
+
         let restarted = log.vote().is_some();
         let empty = !restarted && log.last().is_none();
         let storage = LogStorage::new(log.clone());
         let factory = Factory::new(options.id, options.witness, peers.clone(), lease.clone());
-        let raft = Raft::new(options.id, config, factory.clone(), storage, sm).await?;
-        // Asked of Raft's core itself: what it publishes says nothing until it has begun to work, and a voter that took its
-        // group for empty would vote without waiting.
+        let raft = Raft::new(options.id, config, factory.clone(), storage, state_machine).await?;
+
+        // Read Raft's state directly. Its metrics are still empty at this point, and could make a
+        // restarted voter skip the wait before it votes.
         let id = options.id;
-        let (alone, led) = raft
+        let (alone, was_leader) = raft
             .with_raft_state(move |state| {
-                // The one voter that a learner knows of is another, and it may be one itself by now.
+                // The only voter must be this node. A learner also sees one voter, but may have
+                // been promoted since.
                 let alone = state.membership_state.effective().voter_ids().eq([id]);
                 (alone, state.vote_ref().leader_id.voted_for == id)
             })
             .await?;
+
         let gate = if empty {
             VoteGate::shut(clock.clone())
         } else if restarted && !alone {
-            // Without a voter too: heartbeats make promises before the first entry is there.
+            // This applies even with no known voters: a heartbeat grants a lease before any entry
+            // arrives.
             VoteGate::closed_for(clock.clone(), options.election_timeout_max)
         } else {
             VoteGate::open(clock.clone())
         };
-        // Two timeouts, counted from the end of the lease as a data node's one is: the data nodes go first.
-        let patience = options.election_timeout_max * 3;
+
+        // A data node waits for the lease and one election timeout. A witness waits for one more,
+        // so that the data nodes campaign first.
+        let witness_timeout = options.election_timeout_max * 3;
         let watchdog = options
             .witness
-            .then(|| Watchdog::new(clock.clone(), patience, gate.clone()));
+            .then(|| Watchdog::new(clock.clone(), witness_timeout, gate.clone()));
         {
             let lease = lease.clone();
             engine.set_lease(move || lease.valid());
         }
+
         let archive = Archive::open(incoming.with_file_name("archived"), clock.clone());
         let group = Arc::new(Group {
             id: options.id,
@@ -239,33 +254,36 @@ impl Group {
             runtime: tokio::runtime::Handle::current(),
             reopen: Notify::new(),
             admitted: Notify::new(),
-            seen: parking_lot::Mutex::new(EngineStatus::default()),
+            last_status: parking_lot::Mutex::new(EngineStatus::default()),
             joining: Arc::default(),
             last_proposal_ms: AtomicU64::new(0),
             certificate_ends_s: AtomicU64::new(0),
             clock,
             options,
         });
+
         if !group.options.certificates.is_empty() {
             tokio::spawn(group.clone().watch_certificates());
         }
-        if let Some(dog) = group.watchdog.clone() {
-            tokio::spawn(group.clone().watch_leader(dog));
+        if let Some(watchdog) = group.watchdog.clone() {
+            tokio::spawn(group.clone().watch_leader(watchdog));
             tokio::spawn(group.clone().purge_witness());
             return Ok(group);
         }
-        tokio::spawn(group.clone().stand(alone, led));
-        tokio::spawn(group.clone().keep_role());
+
+        tokio::spawn(group.clone().enable_elections(alone, was_leader));
+        tokio::spawn(group.clone().follow_raft_role());
         tokio::spawn(group.clone().tick());
         tokio::spawn(group.clone().expire_fields());
-        tokio::spawn(group.clone().purge());
-        tokio::spawn(group.clone().welcome());
-        tokio::spawn(group.clone().keep_vocabulary());
+        tokio::spawn(group.clone().purge_periodically());
+        tokio::spawn(group.clone().admit_new_learners());
+        tokio::spawn(group.clone().maintain_cluster_version());
         tokio::spawn(group.clone().follow_access_hints());
         Ok(group)
     }
 
-    /// Makes the cluster out of these members, if this node has never been in one. Their disks are empty, as the caller knows.
+    /// Initializes a cluster of `members`, unless this node is already in one. The caller must have
+    /// checked that all their logs are empty.
     pub async fn bootstrap(&self, members: BTreeMap<NodeId, Member>) -> anyhow::Result<()> {
         if self.raft.is_initialized().await? {
             return Ok(());
@@ -275,71 +293,83 @@ impl Group {
         Ok(())
     }
 
-    /// Lets the node stand for election once its promises of before the restart have run out. One that led before lets
-    /// the others go first: they have been warm all along, and what killed it may kill it again.
-    async fn stand(self: Arc<Self>, alone: bool, led: bool) {
+    /// Allows elections once any lease that this node granted before its restart has expired. A
+    /// former leader lets the other nodes campaign first: they are warm, and it may crash again.
+    async fn enable_elections(self: Arc<Self>, alone: bool, was_leader: bool) {
         self.gate.opened().await;
         tokio::spawn(self.clone().replace_lost_leaders());
-        if led && !alone {
-            // The others stand after their lease and their own timeout, of which some has passed.
+        if was_leader && !alone {
+            // The other nodes campaign after the lease and one election timeout.
             tokio::time::sleep(self.options.election_timeout_max * 2).await;
         }
-        self.stand_if_loaded();
+        self.allow_elections_if_loaded();
         if alone {
-            // Nobody else could lead: do not wait for a timeout.
+            // No other node can lead, so skip the election timeout.
             let _ = self.raft.trigger().elect(false).await;
         }
         loop {
             tokio::time::sleep(LOADING_POLL_INTERVAL).await;
-            self.stand_if_loaded();
+            self.allow_elections_if_loaded();
         }
     }
 
-    /// While it loads its data, as after a snapshot, this node would lead and serve nobody: another may have them.
-    fn stand_if_loaded(&self) {
+    /// A node that is loading its data could not serve as the leader, so it leaves elections to
+    /// others.
+    fn allow_elections_if_loaded(&self) {
         self.raft.runtime_config().elect(!self.engine.loading());
     }
 
-    /// Looks whether the certificates are renewed in time, while the node runs.
+    /// Periodically records whether a certificate is overdue for renewal.
     async fn watch_certificates(self: Arc<Self>) {
         loop {
             let now_s = (self.clock.wall_ms() / 1000).cast_signed();
             let all = self.options.certificates.iter();
-            let ends = all.filter_map(|path| pontoon_net::tls::files::overdue(path, now_s));
-            let first = ends.min();
-            let first = first.and_then(|end| u64::try_from(end).ok()).unwrap_or(0);
-            self.certificate_ends_s.store(first, Ordering::Relaxed);
+            let expiries = all.filter_map(|path| pontoon_net::tls::files::overdue(path, now_s));
+            let earliest = expiries.min();
+            let earliest = earliest
+                .and_then(|end| u64::try_from(end).ok())
+                .unwrap_or(0);
+            self.certificate_ends_s.store(earliest, Ordering::Relaxed);
             tokio::time::sleep(CERTIFICATE_POLL_INTERVAL).await;
         }
     }
 
-    /// Gives the engine the role that Raft gives this node.
-    async fn keep_role(self: Arc<Self>) {
+    /// Keeps the engine's role in step with Raft's: opens an epoch on the leader, and closes it
+    /// otherwise.
+    async fn follow_raft_role(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut opened_term = 0;
         // Only a first leader polls the members before it opens an epoch. After a failover the poll
         // would wait for the failed node, and could raise nothing.
         let mut is_first = true;
-        let mut poll: Option<(u64, Poll)> = None;
+        let mut poll: Option<(u64, VersionPoll)> = None;
+
         loop {
             let (term, leads, membership) = {
-                // A copy, so that Raft does not wait for the watch while a line is logged.
-                let m = metrics.borrow_watched().clone();
-                self.factory.events().observe(&m);
-                let leads = m.state == ServerState::Leader && m.current_leader == Some(self.id);
-                is_first &= m.current_leader.is_none_or(|id| id == self.id);
-                (m.vote.leader_id.term, leads, m.membership_config)
+                // Copy the metrics, so that logging does not block Raft's updates.
+                let current = metrics.borrow_watched().clone();
+                self.factory.events().observe(&current);
+                let leads =
+                    current.state == ServerState::Leader && current.current_leader == Some(self.id);
+                is_first &= current.current_leader.is_none_or(|id| id == self.id);
+                (
+                    current.vote.leader_id.term,
+                    leads,
+                    current.membership_config,
+                )
             };
+
             poll.take_if(|(polled_in, _)| !leads || *polled_in != term);
-            if leads && opened_term != term && !self.knows_time() {
-                self.learn_time(&membership).await;
-                // Who leads may have changed meanwhile.
+            if leads && opened_term != term && !self.knows_cluster_time() {
+                self.fetch_cluster_time(&membership).await;
+                // The leader may have changed meanwhile, so check again.
                 self.reopen.notify_one();
             } else if leads {
                 self.lease.begin(term, &membership);
                 let must_poll;
-                let open = {
-                    // Who leads may change while a script has the engine: that script is then to end.
+                let open_entry = {
+                    // A script may hold the engine's lock. Keep watching for lost leadership, which
+                    // must abort it.
                     let mut core = tokio::select! {
                         core = self.engine.locked() => core,
                         changed = metrics.changed() => match changed {
@@ -347,49 +377,57 @@ impl Group {
                             Err(_) => return,
                         },
                     };
+
                     let alone = membership.voter_ids().nth(1).is_none();
                     core.gather(!alone);
-                    let wanted = match core.role {
+                    let needs_epoch = match core.role {
                         Role::Leading { .. } | Role::Opening { .. } => opened_term != term,
-                        Role::Standby if opened_term == term && !alone && self.is_refused() => {
+                        Role::Standby if opened_term == term && !alone && self.lacks_quorum() => {
                             self.reopen.notify_one();
                             false
                         }
                         Role::Standby => true,
-                        // Elected before a snapshot was loaded: its end is told to nobody.
+                        // The node was elected while loading a snapshot. Poll until the load
+                        // finishes.
                         Role::Loading => {
                             self.reopen.notify_one();
                             false
                         }
                     };
-                    must_poll = wanted && std::mem::take(&mut is_first) && can_rise(&core);
-                    (wanted && !must_poll).then(|| {
+                    must_poll =
+                        needs_epoch && std::mem::take(&mut is_first) && can_raise_version(&core);
+                    (needs_epoch && !must_poll).then(|| {
                         let known = poll.as_ref().map(|(_, poll)| poll.known.clone());
                         core.settings.known = known.unwrap_or_default();
-                        // It may take back what the one before has executed.
+                        // This may be slow, because it undoes the previous epoch's uncommitted
+                        // writes.
                         background::in_place(|| core.open_epoch(term))
                     })
                 };
+
                 if must_poll {
                     poll = Some((term, self.poll_versions().await));
                     continue;
                 }
-                if let Some(payload) = open {
+
+                if let Some(payload) = open_entry {
                     opened_term = term;
                     let group = self.clone();
-                    let left = left_joint(&membership, term);
+                    let is_joint = is_inherited_joint_config(&membership, term);
                     let poll = poll.take();
                     tokio::spawn(async move {
                         let opened = group.raft.client_write(Payload(payload)).await;
-                        // Applying the entry has raised the version.
+                        // Applying the entry has raised the cluster version, so members may join
+                        // again.
                         drop(poll);
                         if let Err(error) = opened {
                             group.factory.events().epoch_rejected(term, &error);
                             return group.end_epoch().await;
                         }
+
                         group.factory.events().epoch_opened(term);
-                        if left {
-                            group.finish_change().await;
+                        if is_joint {
+                            group.finish_joint_consensus().await;
                         }
                     });
                 }
@@ -398,6 +436,7 @@ impl Group {
                 self.engine.end_script();
                 self.engine.end_epoch().await;
             }
+
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
                 () = self.reopen.notified() => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -405,14 +444,16 @@ impl Group {
         }
     }
 
-    /// A change of voters that an earlier leader left between its two steps comes to its end: whoever leads owes the second one
-    /// (Ongaro, Consensus: Bridging Theory and Practice, 4.3). Until then each step needs a majority of both sets.
-    pub(super) async fn finish_change(&self) {
+    /// Completes a membership change that stopped in its joint configuration, which is the current
+    /// leader's duty (Ongaro, Consensus: Bridging Theory and Practice, 4.3). Until then, every
+    /// commit needs a majority of both sets of voters.
+    pub(super) async fn finish_joint_consensus(&self) {
         if pontoon_common::fault_injection::is("joint-left") {
             return;
         }
+
         let metrics = self.raft.server_metrics();
-        let to_be = || {
+        let target_voters = || {
             let m = metrics.borrow_watched();
             let leads = m.state == ServerState::Leader && m.current_leader == Some(self.id);
             match m
@@ -425,56 +466,60 @@ impl Group {
                 _ => None,
             }
         };
-        while let Some(voters) = to_be() {
+
+        while let Some(voters) = target_voters() {
             tracing::info!(?voters, "completing an interrupted membership change");
             let change = ChangeMembers::ReplaceAllVoters(voters);
             match self.raft.change_membership(change, false).await {
                 Ok(_) => return,
                 Err(RaftError::Fatal(_)) => return,
-                // The answers of the others may be late for a moment.
+                // Raft rejects the change while the followers' replies are late.
                 Err(e) => tracing::warn!("membership change failed, retrying: {e}"),
             }
             tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
         }
     }
 
-    /// The epoch is over; if this node still leads it opens another.
+    /// Closes the current epoch. If this node is still the leader, it then opens a new one.
     pub(super) async fn end_epoch(&self) {
         self.engine.end_script();
         self.engine.end_epoch().await;
         self.reopen.notify_one();
     }
 
-    /// Follows the role of this node from now on.
-    pub(super) fn roles(&self) -> Roles {
-        Roles {
+    /// Subscribes to changes of this node's role.
+    pub(super) fn roles(&self) -> RoleWatch {
+        RoleWatch {
             raft: self.raft.server_metrics(),
             engine: self.engine.follow_role(),
         }
     }
 
-    /// Whether a majority, as Raft knows, has acknowledged something that was sent within this time.
-    fn is_heard(&self, within: Duration) -> bool {
+    /// Whether a majority has acknowledged a message that was sent at most `within` ago.
+    fn has_quorum_ack(&self, within: Duration) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
         acked.is_some_and(|at| at.elapsed() < within)
     }
 
-    /// Whether Raft refuses all entries of a leader that needs others, as it does for as long as no majority answers, be that hours.
-    /// The lease does not tell: a hand-over that came to nothing has revoked it for the rest of the term.
-    pub(super) fn is_refused(&self) -> bool {
-        !self.is_heard(self.options.election_timeout_max)
+    /// Whether no majority has answered for so long that Raft rejects new entries. The lease cannot
+    /// show this, because a failed switchover revokes it for the rest of the term.
+    pub(super) fn lacks_quorum(&self) -> bool {
+        !self.has_quorum_ack(self.options.election_timeout_max)
     }
 
-    /// Expiry, and marks of the service time while nothing is written.
+    /// Periodic work: updates load statistics and, on the leader, expires and evicts keys and logs
+    /// the cluster time when idle.
     async fn tick(self: Arc<Self>) {
-        let mut every = tokio::time::interval(EXPIRE_EVERY);
-        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut interval = tokio::time::interval(TICK_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
-            every.tick().await;
+            interval.tick().await;
             self.log.note_others_space(self.space_of_majority());
             let last = self.log.last().map_or(0, |id| id.index);
             self.peers.load().note_log(last);
             self.review_follower_delay();
+
             if !self.engine.leading() || self.engine.pause.active() {
                 continue;
             }
@@ -483,7 +528,9 @@ impl Group {
                 .locked()
                 .await
                 .set_round_trip(round_trip.unwrap_or_default());
-            // What has expired is gone for clients whether its deletion is written or not.
+
+            // On a full disk the deletions can wait, because expired keys are already hidden from
+            // clients.
             while self.log.space() != Space::Full {
                 let more = {
                     let mut core = self.engine.locked().await;
@@ -495,6 +542,7 @@ impl Group {
                 }
                 tokio::task::yield_now().await;
             }
+
             let idle = self
                 .clock
                 .boottime_ms()
@@ -511,135 +559,33 @@ impl Group {
         let followers = follower_delay::candidates(stored.membership(), self.id);
         self.factory
             .follower_delay()
-            .review(followers, EXPIRE_EVERY);
+            .review(followers, TICK_INTERVAL);
     }
 
     /// Deletes due hash fields. This waits for commits, so it is not a part of `tick`.
     async fn expire_fields(self: Arc<Self>) {
-        let mut every = tokio::time::interval(EXPIRE_EVERY);
-        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut interval = tokio::time::interval(TICK_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            every.tick().await;
+            interval.tick().await;
             let has_space = || self.log.space() != Space::Full;
             self.engine.expire_fields(has_space).await;
         }
     }
 
-    /// Makes snapshots and purges the log where it has grown.
-    async fn purge(self: Arc<Self>) {
-        let mut every = tokio::time::interval(PURGE_EVERY);
-        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut merging: Option<tokio::task::JoinHandle<bool>> = None;
-        let mut claims = LogClaims::default();
-        loop {
-            every.tick().await;
-            let written = self.log.stats().bytes_written;
-            self.peers
-                .load()
-                .note_written(written, tokio::time::Instant::now());
-
-            // How much a merge frees, and needs, follows from the data.
-            if self.store.lacks_room()
-                && !self.engine.loading()
-                && merging.as_ref().is_none_or(|merge| merge.is_finished())
-            {
-                let store = self.store.clone();
-                let free = match self.log.space() {
-                    Space::Ok => self.log.free_above_mark(),
-                    _ => self.log.spare(),
-                };
-                let data = self.engine.locked().await.ks.bytes();
-                merging = Some(tokio::spawn(async move {
-                    let asked = store.clone();
-                    let worth = background::blocking(move || asked.is_worth_reclaiming(data));
-                    if !worth.await.unwrap_or(false) {
-                        return false;
-                    }
-                    // What was removed from the data just now is in the store until its removal was written, and needs room till then.
-                    let written = tokio::time::timeout(PURGE_EVERY, store.flush()).await;
-                    let data = match written {
-                        Ok(Ok(_)) => data,
-                        _ => data.max(store.disk_bytes()),
-                    };
-                    let merged = store.clone();
-                    let merge = background::blocking(move || store.reclaim(data, free));
-                    let merge = merge.await.unwrap_or(false);
-                    if merge {
-                        // The last snapshot has the files from before it, and goes with the next, which is of a later position.
-                        let _ = merged.flush().await;
-                    }
-                    merge
-                }));
-            }
-            // Where the disk is short of room, the log gives up what it need not keep.
-            if self.log.stats().bytes < self.options.log_keep_bytes && self.log.space() == Space::Ok
-            {
-                continue;
-            }
-            if let Err(e) = self.purge_once(&mut claims).await {
-                tracing::warn!("cannot purge the log: {e:#}");
-            }
-        }
-    }
-
-    /// Takes a snapshot, and purges the entries in it that no member and no archive has a claim on.
-    async fn purge_once(&self, claims: &mut LogClaims) -> anyhow::Result<()> {
-        // A copy: with the watch held, a second look at it waits behind a waiting writer, for ever.
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let mut snapshot = metrics.snapshot.as_ref().map_or(0, |id| id.index);
-        let purged = self.log.purged().map_or(0, |id| id.index);
-        let holds = RetentionBounds {
-            durable: self.store.durable().map_or(0, |p| p.index),
-            matched: self.unclaimed_upto(&metrics, claims).await,
-            archived: self.archive.upto(purged),
-            purged,
-            bytes: self.log.stats().bytes,
-            keep: self.options.log_keep_bytes,
-            cap: self.options.log_cap_bytes,
-            is_disk_low: self.log.space() != Space::Ok,
-        };
-
-        // An old snapshot pins compacted files, and leaves its receiver a long log to replay.
-        let is_old =
-            holds.durable > snapshot && pontoon_wal::bytes_after(&self.log, snapshot) >= holds.keep;
-        if is_old || holds.wants_snapshot(snapshot) {
-            self.raft.trigger().snapshot().await?;
-            let newer =
-                |m: &RaftMetrics<Config>| m.snapshot.as_ref().is_some_and(|id| id.index > snapshot);
-            // Where it takes longer, the next look purges what it covers.
-            let made = self
-                .raft
-                .wait(Some(PURGE_EVERY))
-                .metrics(newer, "a snapshot")
-                .await;
-            snapshot = made
-                .ok()
-                .and_then(|m| m.snapshot)
-                .map_or(snapshot, |id| id.index);
-        }
-        let upto = self.archive.purge_upto(&RetentionBounds {
-            durable: snapshot.min(holds.durable),
-            ..holds
-        });
-        if upto > 0 {
-            self.raft.trigger().purge_log(upto).await?;
-        }
-        Ok(())
-    }
-
-    /// Resolves when Raft has stopped, with why.
+    /// Waits until Raft has stopped, and returns the reason.
     pub async fn ended(&self) -> String {
-        // Of what is published, what changes seldom: the rest changes with each entry. It ends with Raft's task.
-        let mut seldom = self.raft.server_metrics();
-        while seldom.changed().await.is_ok() {}
+        // This channel closes when Raft's task exits. Unlike the full metrics, it rarely changes.
+        let mut server_metrics = self.raft.server_metrics();
+        while server_metrics.changed().await.is_ok() {}
         match &self.raft.metrics().borrow_watched().running_state {
             Err(e) => e.to_string(),
             Ok(()) => "the Raft task exited".into(),
         }
     }
 
-    /// The least room among those followers that a majority needs, as they say with each heartbeat: what they cannot take is not
-    /// committed. Those that do not answer are not among them.
+    /// The worst disk state among the reachable followers that a majority needs, as reported with
+    /// their heartbeats. Entries that those followers cannot store cannot commit.
     fn space_of_majority(&self) -> Space {
         if !self.engine.leading() {
             return Space::Ok;
@@ -648,21 +594,21 @@ impl Group {
             .unwrap_or(Space::Ok)
     }
 
-    /// The highest `cost` among the cheapest reachable followers that complete a majority. `None` if
-    /// this node needs no follower, or has too few.
+    /// The highest `cost` among the cheapest reachable followers that complete a majority. `None`
+    /// if this node needs no follower, or has too few.
     fn at_majority<T: Ord>(&self, cost: impl Fn(NodeId) -> T) -> Option<T> {
         let metrics = self.raft.metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let others = voters.iter().filter(|id| **id != self.id);
-        let answering = others.filter(|id| self.answers(**id));
+        let answering = others.filter(|id| self.answered_recently(**id));
         let mut costs: Vec<T> = answering.map(|id| cost(*id)).collect();
         costs.sort_unstable();
         costs.into_iter().nth((voters.len() / 2).checked_sub(1)?)
     }
 
     /// Whether a member has answered within the last ten election timeouts.
-    fn answers(&self, member: NodeId) -> bool {
+    fn answered_recently(&self, member: NodeId) -> bool {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched();
         let heard = m
@@ -673,17 +619,17 @@ impl Group {
         heard.is_some_and(|at| at.elapsed() < self.options.election_timeout_max * 10)
     }
 
-    /// Whether a member is there to need the log.
-    pub(super) fn follows(&self, member: NodeId) -> bool {
-        self.answers(member) || self.factory.takes_snapshot(member)
+    /// Whether a member is answering or is receiving a snapshot, and so will need the log.
+    pub(super) fn is_present_member(&self, member: NodeId) -> bool {
+        self.answered_recently(member) || self.factory.takes_snapshot(member)
     }
 
-    /// Whether a member has been heard of lately by this leader.
+    /// Whether a member is this node or has recently answered this leader.
     pub fn reachable(&self, member: NodeId) -> bool {
-        member == self.id || self.answers(member)
+        member == self.id || self.answered_recently(member)
     }
 
-    /// Stops Raft; what was committed stays to be found at the next start.
+    /// Stops Raft, and closes the log and the store. All committed entries stay durable.
     pub async fn stop(&self) {
         self.engine.end_script();
         self.engine.locked().await.end_epoch();

@@ -32,17 +32,19 @@ use openraft::storage::RaftLogStorage as _;
 use pontoon_proto::ExtentReply;
 
 use super::codec;
+use super::extent::{EXTENT_TIMEOUT, request_extent};
 use super::group::Group;
 use super::log_storage::LogStorage;
 use super::types::{Member, NodeId, Vote};
-use super::witness::{EXTENT_TIME, ask};
 
-/// The pause between two rounds of questions.
+/// The pause between two polls of the other members.
 const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// For how many election timeouts who makes a cluster of itself alone listens for others. Those that lost their leader stand after
-/// two. Of those that were begun when it was, who led before and the witness stand after three, and a machine may be slower.
+/// How many election timeouts a node listens for former peers before it bootstraps a single-node
+/// cluster. Followers campaign after two, and a restarted leader or witness after three. The rest
+/// is a margin for slow machines.
 const LISTEN_ELECTION_TIMEOUTS: u32 = 6;
-/// Rounds with the same answers before an operator is told to empty folders: a node that was begun just now knows of no member yet.
+/// How many consecutive polls must show a failed bootstrap before the operator is warned. A node
+/// that has just started briefly looks the same.
 const FAILED_ROUNDS_TO_WARN: u32 = 100;
 
 /// The error of a node whose log is empty although it has been a member.
@@ -60,75 +62,83 @@ pub struct LogLost {
     pub by: NodeId,
 }
 
-/// Whether a cluster was begun and came to nothing: all others answer, some of them voted, and none holds anything.
-fn came_to_nothing(replies: &[Option<ExtentReply>]) -> bool {
+/// Whether an earlier bootstrap failed: all other members reply, some have voted, and none has
+/// data.
+fn is_failed_bootstrap(replies: &[Option<ExtentReply>]) -> bool {
     let holds_nothing = |r: &ExtentReply| r.blank || (r.durable == 0 && r.first == 0);
     let all = |r: &Option<ExtentReply>| r.as_ref().is_some_and(holds_nothing);
     replies.iter().all(all) && replies.iter().flatten().any(|r| !r.blank)
 }
 
 impl Group {
-    /// Waits until this node may take part, and makes the cluster out of `members` where it `makes` it. Returns at once where its
-    /// log is not empty. Who makes one of itself alone listens first, unless it is known that it `is_new`.
+    /// Waits until this node is admitted, which is immediate if its log is not empty. If
+    /// `bootstraps` is set, bootstraps a cluster of `members`. A single node first listens for
+    /// former peers, unless `is_new` says that it has none.
     ///
     /// # Errors
-    /// When it was a voter: its disk was lost, and its id must not come back.
+    /// [`LogLost`] if the node was a member before. Its disk was lost, and its id must not be
+    /// reused.
     pub async fn enter(
         &self,
         members: BTreeMap<NodeId, Member>,
-        makes: bool,
+        bootstraps: bool,
         is_new: bool,
     ) -> anyhow::Result<()> {
         let others = members.iter().filter(|(id, _)| **id != self.id);
         let others: Vec<_> = others.map(|(id, m)| (*id, m.peer_addr.clone())).collect();
         let mut admits = false;
-        let mut said = None;
-        let mut in_vain = 0;
+        let mut logged_silent = None;
+        let mut failed_rounds = 0;
+
         while self.gate.is_shut() {
-            let asked = others
+            let requests = others
                 .iter()
-                .map(|(id, addr)| ask(&self.peers, *id, addr, admits));
-            let replies = join_all(asked).await;
+                .map(|(id, addr)| request_extent(&self.peers, *id, addr, admits));
+            let replies = join_all(requests).await;
+
             for ((id, _), reply) in others.iter().zip(&replies) {
                 if reply.as_ref().is_some_and(|r| r.voter || r.matched > 0) {
-                    return Err(self.lost(*id));
+                    return Err(self.log_lost(*id));
                 }
             }
             if let Some(id) = self.gate.remembered_by() {
-                return Err(self.lost(id));
+                return Err(self.log_lost(id));
             }
             if replies.iter().flatten().any(|r| r.leads) {
                 return self.admit().await;
             }
+
             let all =
                 |is: fn(&ExtentReply) -> bool| replies.iter().all(|r| r.as_ref().is_some_and(is));
-            // Others may have been added since.
-            let listens = !is_new
+            // The cluster may have gained members that the configuration does not list.
+            let must_listen = !is_new
                 && others.is_empty()
                 && self.started.elapsed()
                     < self.options.election_timeout_max * LISTEN_ELECTION_TIMEOUTS;
-            if makes && !listens && all(|r| r.blank && r.admitted) {
+            if bootstraps && !must_listen && all(|r| r.blank && r.admitted) {
                 self.bootstrap(members).await?;
                 // openraft before 0.10.2 returns before the first entry is on disk.
                 return self.flush_log().await;
             }
-            admits = makes && all(|r| r.blank);
+            admits = bootstraps && all(|r| r.blank);
+
             let silent = others.iter().zip(&replies).filter(|(_, r)| r.is_none());
             let silent: Vec<NodeId> = silent.map(|((id, _), _)| *id).collect();
-            if !admits && said.as_ref() != Some(&silent) {
+            if !admits && logged_silent.as_ref() != Some(&silent) {
                 tracing::info!(
                     ?silent,
                     "log is empty; waiting for cluster bootstrap or for a primary to admit this \
                      node"
                 );
-                said = Some(silent);
+                logged_silent = Some(silent);
             }
-            in_vain = if makes && came_to_nothing(&replies) {
-                in_vain + 1
+
+            failed_rounds = if bootstraps && is_failed_bootstrap(&replies) {
+                failed_rounds + 1
             } else {
                 0
             };
-            if in_vain == FAILED_ROUNDS_TO_WARN {
+            if failed_rounds == FAILED_ROUNDS_TO_WARN {
                 tracing::warn!(
                     "cannot bootstrap the cluster: other members have already voted, but none has \
                      a log entry. This happens if this node lost its disk during an earlier \
@@ -136,6 +146,7 @@ impl Group {
                      node, stop the other nodes, empty their data directories and start them again"
                 );
             }
+
             tokio::select! {
                 () = self.admitted.notified() => return self.admit().await,
                 () = tokio::time::sleep(PEER_POLL_INTERVAL) => {}
@@ -151,12 +162,13 @@ impl Group {
         Ok(flushed.await??)
     }
 
-    /// Why this node ends: node `by` knows that its log was not empty.
-    fn lost(&self, by: NodeId) -> anyhow::Error {
+    /// The error to stop with when node `by` knows that this node's log was not always empty.
+    fn log_lost(&self, by: NodeId) -> anyhow::Error {
         LogLost { own: self.id, by }.into()
     }
 
-    /// Writes the vote that Raft begins with, then takes part. Called by [`Group::enter`] alone: Raft writes nothing meanwhile.
+    /// Saves Raft's initial vote and opens the gate. Raft writes nothing while the gate is shut, so
+    /// the log may be written directly.
     async fn admit(&self) -> anyhow::Result<()> {
         let mut storage = LogStorage::new(self.log.clone());
         storage.save_vote(&Vote::new(0, self.id)).await?;
@@ -166,17 +178,18 @@ impl Group {
     }
 
     /// Whether the log has nothing that could be lost: no entry, and no vote of an election.
-    pub(super) fn blank(&self) -> bool {
+    pub(super) fn is_blank(&self) -> bool {
         let vote = self.log.vote().map(|v| codec::decode_vote(&mut &v[..]));
         self.log.last().is_none() && vote.is_none_or(|v| v.is_ok_and(|v| v.leader_id.term == 0))
     }
 
-    /// As leader: tells learners of whose log it never had a word that they are new. They may know of no node to ask.
-    pub(super) async fn welcome(self: Arc<Self>) {
-        let mut seldom = self.raft.server_metrics();
+    /// On the leader, admits learners that have never acknowledged an entry. Their configuration
+    /// may list no node that they could ask.
+    pub(super) async fn admit_new_learners(self: Arc<Self>) {
+        let mut server_metrics = self.raft.server_metrics();
         loop {
             let learners: Vec<(NodeId, String)> = {
-                let m = seldom.borrow_watched();
+                let m = server_metrics.borrow_watched();
                 let membership = m.membership_config.membership();
                 let addr = |id| Some((id, membership.get_node(&id)?.peer_addr.clone()));
                 match m.state {
@@ -184,24 +197,26 @@ impl Group {
                     _ => Vec::new(),
                 }
             };
-            let heard = self.raft.metrics().borrow_watched().replication.clone();
-            let heard = heard.unwrap_or_default();
-            let unheard = learners
+
+            let progress = self.raft.metrics().borrow_watched().replication.clone();
+            let progress = progress.unwrap_or_default();
+            let new_learners = learners
                 .iter()
-                .filter(|(id, _)| heard.get(id).is_none_or(Option::is_none));
-            let told: Vec<_> = unheard
-                .map(|(id, addr)| ask(&self.peers, *id, addr, true))
+                .filter(|(id, _)| progress.get(id).is_none_or(Option::is_none));
+            let admissions: Vec<_> = new_learners
+                .map(|(id, addr)| request_extent(&self.peers, *id, addr, true))
                 .collect();
-            if told.is_empty() {
-                if seldom.changed().await.is_err() {
+
+            if admissions.is_empty() {
+                if server_metrics.changed().await.is_err() {
                     return;
                 }
                 continue;
             }
             if self.lease.valid() {
-                join_all(told).await;
+                join_all(admissions).await;
             }
-            tokio::time::sleep(EXTENT_TIME).await;
+            tokio::time::sleep(EXTENT_TIMEOUT).await;
         }
     }
 }
@@ -211,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_came_to_nothing_is_told_from_one_that_is_made_and_one_that_works() {
+    fn a_failed_bootstrap_differs_from_a_running_one_and_from_a_working_cluster() {
         let answer = |blank, durable| {
             Some(ExtentReply {
                 blank,
@@ -222,11 +237,18 @@ mod tests {
         let new = answer(true, 0);
         let voted = answer(false, 0);
         let works = answer(false, 7);
-        assert!(came_to_nothing(&[voted, voted]));
-        assert!(came_to_nothing(&[voted, new]));
-        assert!(!came_to_nothing(&[new, new]), "it is being made");
-        assert!(!came_to_nothing(&[voted, works]));
-        assert!(!came_to_nothing(&[voted, None]), "one may know more");
-        assert!(!came_to_nothing(&[]));
+
+        assert!(is_failed_bootstrap(&[voted, voted]));
+        assert!(is_failed_bootstrap(&[voted, new]));
+        assert!(
+            !is_failed_bootstrap(&[new, new]),
+            "bootstrap is in progress"
+        );
+        assert!(!is_failed_bootstrap(&[voted, works]));
+        assert!(
+            !is_failed_bootstrap(&[voted, None]),
+            "a silent node may have data"
+        );
+        assert!(!is_failed_bootstrap(&[]));
     }
 }

@@ -14,19 +14,19 @@ use pontoon_common::fault_injection;
 use pontoon_engine::durability;
 
 use super::group::Group;
-use super::reload::SETTLE_MAX;
+use super::reload::SETTLE_TIMEOUT;
 use super::types::NodeId;
 
-/// How long the successor may take to have the whole log. Beyond: this node goes on leading.
-const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+/// How long the successor may take to catch up. After that, this node stays the leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a stopping standby stays while the primary has asynchronous connections.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Lets sessions go on, however the attempt ends.
-struct Held<'a>(&'a Group);
+/// Resumes sessions when dropped, whether or not the transfer succeeded.
+struct PauseGuard<'a>(&'a Group);
 
-impl Drop for Held<'_> {
+impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         self.0.engine.pause.end();
     }
@@ -38,7 +38,7 @@ impl Group {
         self.raft.server_metrics().borrow_watched().current_leader == Some(self.id)
     }
 
-    /// The voter with data that answers and has most of the log.
+    /// The reachable voting data node with the longest log.
     pub fn successor(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched().clone();
@@ -56,21 +56,23 @@ impl Group {
             .max_by_key(matched)
     }
 
-    /// Tells `to` to lead, and returns who does as soon as it is another node than this: the word lets every voter
-    /// stand, and one may be quicker than `to`.
+    /// Transfers leadership to `to`, and returns the new leader. That may be a different node,
+    /// because the transfer lets every voter campaign.
     ///
     /// # Errors
-    /// Why none does. Unless `to` was told already, this node goes on leading.
+    /// Returns the reason if no other node takes over. If the transfer was not sent yet, this node
+    /// stays the leader.
     pub async fn hand_over(
         self: &Arc<Self>,
         to: NodeId,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<NodeId, String> {
         if !self.engine.pause.begin() {
             return Err("this node is reloading its data or already switching over".into());
         }
-        let _held = Held(self);
+        let _pause = PauseGuard(self);
         super::follower_delay::suspend(self);
+
         if fault_injection::is("lossy-switchover") {
             self.engine.end_epoch().await;
         }
@@ -82,9 +84,11 @@ impl Group {
             }
             .into());
         }
-        let deadline = Instant::now() + CATCH_UP_MAX;
+
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let mut metrics = self.raft.metrics();
-        // A successor that lacks an entry ignores the word, and the group would wait out an election timeout.
+        // A successor that lacks an entry ignores the transfer, which would cost an election
+        // timeout.
         loop {
             let behind = {
                 let m = metrics.borrow_watched();
@@ -102,22 +106,25 @@ impl Group {
                 _ => return Err(format!("node {to} is behind and did not catch up in time")),
             }
         }
+
         self.lease.revoke();
-        let told = self.raft.trigger().transfer_leader(to).await;
-        told.map_err(|e| e.to_string())?;
+        let triggered = self.raft.trigger().transfer_leader(to).await;
+        triggered.map_err(|e| e.to_string())?;
+
         let mut metrics = self.raft.server_metrics();
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         loop {
             let leader = metrics.borrow_watched().current_leader;
             if let Some(leader) = leader.filter(|id| *id != self.id) {
-                // Before sessions go on: who still took this node for the primary would lose what it writes, and its connection.
+                // Close the epoch before sessions resume. A client that still wrote here would lose
+                // the write and its connection.
                 self.end_epoch().await;
                 return Ok(leader);
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 _ => {
-                    let seconds = within.as_secs();
+                    let seconds = timeout.as_secs();
                     return Err(format!("node {to} did not take over within {seconds} s"));
                 }
             }
@@ -126,20 +133,20 @@ impl Group {
 
     /// Prepares this node to stop, within a limited time. Acknowledged writes are committed, and a
     /// primary switches over if it has a standby.
-    pub async fn step_down(self: &Arc<Self>, within: Duration) {
+    pub async fn step_down(self: &Arc<Self>, timeout: Duration) {
         durability::stop_early_replies(&self.engine);
         let _ = tokio::time::timeout(LINGER_MAX, self.linger()).await;
 
         if self.leads()
             && let Some(to) = self.successor()
         {
-            match self.hand_over(to, within).await {
+            match self.hand_over(to, timeout).await {
                 Ok(to) => tracing::info!(to, "switched over before shutdown"),
                 Err(why) => tracing::warn!(to, "switchover before shutdown failed: {why}"),
             }
         }
 
-        if tokio::time::timeout(SETTLE_MAX, self.commit_acknowledged()).await != Ok(true) {
+        if tokio::time::timeout(SETTLE_TIMEOUT, self.commit_acknowledged()).await != Ok(true) {
             tracing::warn!(
                 "cannot commit before shutdown; the last asynchronous writes may be lost"
             );

@@ -18,7 +18,7 @@
 //!    differ by a tenth. The timeouts should be equal on all members, but differ while they are
 //!    being changed. Each follower therefore reports its own in its replies, and the leader claims
 //!    at most 0.9 of the shortest that a voter reported.
-//! 4. `s` is read from the leader's clock *before* the message is sent (`network.rs` stamps a
+//! 4. `s` is read from the leader's clock *before* the message is sent (`network` stamps a
 //!    request when it takes it), and an acknowledgement counts for the request that it answers. If
 //!    the process is stopped at any point (SIGSTOP, a paused machine), CLOCK_BOOTTIME keeps
 //!    running. The check compares `s` with the *current* time, so it detects a lease that expired
@@ -55,13 +55,14 @@ use super::types::{LogId, Membership, NodeId, StoredMembership};
 
 /// The lease of one node in one group.
 pub struct Lease {
-    own: NodeId,
+    node_id: NodeId,
     clock: Clock,
     length_ms: u64,
     promise_ms: u64,
     state: Mutex<State>,
-    /// Valid while boot time is below it. Derived from `state`; apart, so that a read costs one load.
-    until: AtomicU64,
+    /// The boot time at which the lease expires. It is derived from `state`, and kept separately so
+    /// that a check is one atomic load.
+    expires_at_ms: AtomicU64,
 }
 
 #[derive(Default)]
@@ -70,51 +71,52 @@ struct State {
     term: u64,
     /// False before the first term, and from a revocation on until the next term.
     held: bool,
-    /// Vote requests that are being answered now.
+    /// The number of vote requests that are being answered.
     suspended: u32,
     /// The voters of each part of a joint configuration.
     configs: Vec<BTreeSet<NodeId>>,
-    /// The newest membership seen in a request: term of the request, its log id, its voters.
-    noted: Option<(u64, LogId, Vec<BTreeSet<NodeId>>)>,
-    /// Per target: the term, when the newest message that it acknowledged in it was sent, and for how long it elects nobody else
-    /// since then, as it said.
+    /// The newest membership sent to a follower: the request's term, the entry's log id and its
+    /// voters.
+    sent_membership: Option<(u64, LogId, Vec<BTreeSet<NodeId>>)>,
+    /// For each follower, its newest acknowledgement: the term, the time at which the message was
+    /// sent, and how long the follower promised not to vote for another node.
     acks: BTreeMap<NodeId, (u64, u64, u64)>,
 }
 
-/// Keeps the lease invalid while it lives.
+/// Keeps the lease invalid until it is dropped.
 pub struct Suspension<'a>(&'a Lease);
 
 impl Lease {
-    /// A lease that is not valid until [`Lease::begin`]. The timeouts are those of openraft's configuration.
+    /// Creates a lease that is invalid until [`Lease::begin`]. The timeouts must match openraft's.
     pub fn new(
-        own: NodeId,
+        node_id: NodeId,
         election_timeout_min: Duration,
         election_timeout_max: Duration,
         clock: Clock,
     ) -> Arc<Self> {
         let length_ms = election_timeout_min.as_millis() as u64 * 9 / 10;
         Arc::new(Self {
-            own,
+            node_id,
             clock,
             length_ms,
             promise_ms: election_timeout_max.as_millis() as u64,
             state: Mutex::default(),
-            until: AtomicU64::new(0),
+            expires_at_ms: AtomicU64::new(0),
         })
     }
 
-    /// The lease's length where no voter promises less, milliseconds.
+    /// The length of the lease in milliseconds, unless a voter promises less.
     pub fn length_ms(&self) -> u64 {
         self.length_ms
     }
 
-    /// For how long this node elects nobody else after a message of its leader, milliseconds.
+    /// How long this node refuses to vote after a message from its leader, in milliseconds.
     pub fn promise_ms(&self) -> u64 {
         self.promise_ms
     }
 
-    /// This node leads in `term`, and `membership` is the newest of its log. Repeating it within a
-    /// term only updates the membership: it does not undo a revocation.
+    /// Records that this node leads in `term` with `membership`. Repeating the call within a term
+    /// only updates the membership; it does not undo a revocation.
     pub fn begin(&self, term: u64, membership: &StoredMembership) {
         let mut state = self.state.lock();
         if term > state.term {
@@ -123,11 +125,14 @@ impl Lease {
         } else if term < state.term {
             return;
         }
-        // A membership that was noted in this term is part of a log that its leader never cuts, so
-        // the newer of the two holds.
-        let given = membership.log_id().as_ref().map(|id| id.index);
-        state.configs = match &state.noted {
-            Some((noted_term, id, configs)) if *noted_term == term && Some(id.index) > given => {
+
+        // A leader never truncates its own log, so a membership that it sent in this term is still
+        // valid. Use whichever is newer.
+        let given_index = membership.log_id().as_ref().map(|id| id.index);
+        state.configs = match &state.sent_membership {
+            Some((sent_term, id, configs))
+                if *sent_term == term && Some(id.index) > given_index =>
+            {
                 configs.clone()
             }
             _ => membership.membership().get_joint_config().clone(),
@@ -135,40 +140,42 @@ impl Lease {
         self.refresh(&state);
     }
 
-    /// A membership is about to be sent to a follower, at `id` of the log of the leader of `term`.
+    /// Records that the leader of `term` is about to send the membership entry `id` to a follower.
     pub fn note_membership(&self, term: u64, id: LogId, membership: &Membership) {
         let mut state = self.state.lock();
-        let newer = match &state.noted {
-            Some((noted_term, noted_id, _)) => (term, id.index) > (*noted_term, noted_id.index),
+        let newer = match &state.sent_membership {
+            Some((sent_term, sent_id, _)) => (term, id.index) > (*sent_term, sent_id.index),
             None => true,
         };
         if !newer {
             return;
         }
+
         let configs = membership.get_joint_config().clone();
         if term == state.term {
             state.configs = configs.clone();
         }
-        state.noted = Some((term, id, configs));
+        state.sent_membership = Some((term, id, configs));
         self.refresh(&state);
     }
 
-    /// Whether `target` votes, by the newest membership that this node led with.
+    /// Whether `target` is a voter in the newest membership under which this node was the leader.
     pub fn has_voter(&self, target: NodeId) -> bool {
         let state = self.state.lock();
         state.configs.iter().any(|voters| voters.contains(&target))
     }
 
-    /// The time to remember with a message that is about to be sent.
+    /// The timestamp for a message that is about to be sent.
     pub fn stamp(&self) -> u64 {
         self.clock.boottime_ms()
     }
 
-    /// `target` accepted a message of the leader of `term` that was stamped `sent_ms`, and elects nobody else for `promise_ms`.
+    /// Records that `target` accepted a message of `term` that was stamped `sent_ms`, and promised
+    /// not to vote for another node for `promise_ms`.
     pub fn acknowledged(&self, target: NodeId, term: u64, sent_ms: u64, promise_ms: u64) {
         let mut state = self.state.lock();
         let ack = state.acks.entry(target).or_default();
-        // Answers of several connections may overtake each other.
+        // Replies on different connections may arrive out of order.
         if (term, sent_ms, promise_ms) > *ack {
             *ack = (term, sent_ms, promise_ms);
             self.refresh(&state);
@@ -183,10 +190,10 @@ impl Lease {
         self.refresh(&state);
     }
 
-    /// Ends the lease if it is of a term before `term`: a leader of `term` has been heard of.
+    /// Records a message from the leader of `term`, which revokes a lease of any earlier term.
     pub fn observe_term(&self, term: u64) {
-        // Cheap when nothing is held, which is so at every follower.
-        if self.until.load(Ordering::Acquire) == 0 {
+        // Followers hold no lease, and skip the lock.
+        if self.expires_at_ms.load(Ordering::Acquire) == 0 {
             return;
         }
         let mut state = self.state.lock();
@@ -196,8 +203,8 @@ impl Lease {
         }
     }
 
-    /// Makes the lease invalid until the answer is dropped. Taken around a vote request: between
-    /// the moment at which Raft grants it and the moment at which we hear so, nothing may be read.
+    /// Invalidates the lease until the returned guard is dropped. Hold it during a vote request: no
+    /// read may be served between Raft granting the vote and the caller revoking the lease.
     pub fn suspend(&self) -> Suspension<'_> {
         let mut state = self.state.lock();
         state.suspended += 1;
@@ -207,51 +214,52 @@ impl Lease {
 
     /// Whether no other node can have become leader by now. Call it after the read.
     pub fn valid(&self) -> bool {
-        if planted_bug() {
+        if never_expires() {
             return true;
         }
-        let until = self.until.load(Ordering::Acquire);
-        until != 0 && self.clock.boottime_ms() < until
+        let expires_at_ms = self.expires_at_ms.load(Ordering::Acquire);
+        expires_at_ms != 0 && self.clock.boottime_ms() < expires_at_ms
     }
 
-    /// Whether the lease was valid at `now_ms`, boot time read after the read.
+    /// Like [`Lease::valid`], at the boot time `now_ms`, which must have been taken after the read.
     pub fn valid_at(&self, now_ms: u64) -> bool {
-        planted_bug() || now_ms < self.until.load(Ordering::Acquire)
+        never_expires() || now_ms < self.expires_at_ms.load(Ordering::Acquire)
     }
 
-    /// Whether the lease ran out for nothing but late answers: the next one renews it.
+    /// Whether the lease has expired only because replies are late, so that they would renew it.
     pub fn late(&self) -> bool {
-        // Asked before each batch: where it is valid, which is nearly always, it costs no lock.
+        // This runs before every batch, and takes no lock while the lease is valid.
         !self.valid() && {
             let state = self.state.lock();
             state.held && state.suspended == 0
         }
     }
 
-    /// Whether this node is a quorum by itself, and needs nobody's answers.
+    /// Whether this node holds the lease as a quorum by itself.
     pub fn is_own(&self) -> bool {
-        self.until.load(Ordering::Acquire) == u64::MAX
+        self.expires_at_ms.load(Ordering::Acquire) == u64::MAX
     }
 
-    /// Milliseconds for which the lease holds from now on if nothing revokes it; 0: it does not.
+    /// The milliseconds until the lease expires, or 0 if it is invalid.
     pub fn remaining_ms(&self) -> u64 {
-        self.until
+        self.expires_at_ms
             .load(Ordering::Acquire)
             .saturating_sub(self.clock.boottime_ms())
     }
 
     fn refresh(&self, state: &State) {
-        let until = if state.held && state.suspended == 0 {
+        let expires_at_ms = if state.held && state.suspended == 0 {
             self.quorum_time(state)
-                .map_or(0, |t| t.saturating_add(self.length_in(state)))
+                .map_or(0, |t| t.saturating_add(self.effective_length_ms(state)))
         } else {
             0
         };
-        self.until.store(until, Ordering::Release);
+        self.expires_at_ms.store(expires_at_ms, Ordering::Release);
     }
 
-    /// How long the lease is now, by what the voters promise. Of those that do not count at this moment, too: see 7.
-    fn length_in(&self, state: &State) -> u64 {
+    /// The length of the lease, limited by the shortest promise of any voter. That includes voters
+    /// outside the current quorum; see rule 7 in the module documentation.
+    fn effective_length_ms(&self, state: &State) -> u64 {
         let voters = state.configs.iter().flatten();
         let acks = voters.filter_map(|id| state.acks.get(id));
         let shortest = acks.map(|(_, _, promise_ms)| *promise_ms).min();
@@ -260,13 +268,13 @@ impl Lease {
     }
 
     /// The latest time such that a quorum of each configuration acknowledged a message sent then or
-    /// later. `u64::MAX` where this node is a quorum by itself; `None` where there is no such time.
+    /// later. `u64::MAX` if this node is a quorum by itself; `None` if there is no such time.
     fn quorum_time(&self, state: &State) -> Option<u64> {
-        let one = |voters: &BTreeSet<NodeId>| {
+        let config_time = |voters: &BTreeSet<NodeId>| {
             let mut times: Vec<u64> = voters
                 .iter()
                 .filter_map(|id| match state.acks.get(id) {
-                    _ if *id == self.own => Some(u64::MAX),
+                    _ if *id == self.node_id => Some(u64::MAX),
                     Some((term, sent, _)) if *term == state.term => Some(*sent),
                     _ => None,
                 })
@@ -274,11 +282,12 @@ impl Lease {
             times.sort_unstable_by(|a, b| b.cmp(a));
             times.get(voters.len() / 2).copied()
         };
-        // The minimum over all; none at all is no quorum.
+
+        // Every configuration needs a quorum, and the earliest time counts.
         state
             .configs
             .iter()
-            .map(one)
+            .map(config_time)
             .reduce(|a, b| Some(a?.min(b?)))
             .flatten()
     }
@@ -292,9 +301,9 @@ impl Drop for Suspension<'_> {
     }
 }
 
-/// For the chaos tests, which must catch it: a lease that never ends.
+/// An injected bug that the chaos tests must detect: the lease never expires.
 #[cfg(feature = "planted-bugs")]
-fn planted_bug() -> bool {
+fn never_expires() -> bool {
     static ON: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     *ON.get_or_init(|| {
         std::env::var("PONTOON_PLANTED_BUG").is_ok_and(|v| v == "stale-read-after-pause")
@@ -302,7 +311,7 @@ fn planted_bug() -> bool {
 }
 
 #[cfg(not(feature = "planted-bugs"))]
-const fn planted_bug() -> bool {
+const fn never_expires() -> bool {
     false
 }
 
@@ -314,7 +323,7 @@ mod tests {
 
     const MIN: Duration = Duration::from_millis(300);
     const MAX: Duration = Duration::from_millis(400);
-    /// As long, milliseconds.
+    /// [`MAX`] in milliseconds.
     const PROMISE: u64 = 400;
 
     fn members(index: u64, configs: &[&[NodeId]]) -> StoredMembership {
@@ -340,23 +349,23 @@ mod tests {
         assert_eq!(lease.length_ms(), 270);
         lease.begin(2, &members(1, &[&[1, 2, 3, 4, 5]]));
         assert!(!lease.valid() && lease.late(), "nobody has answered");
+
         let sent = lease.stamp();
         clock.advance(100);
         lease.acknowledged(2, 2, sent, PROMISE);
         assert!(!lease.valid(), "two of five");
         lease.acknowledged(3, 2, sent + 50, PROMISE);
         assert_eq!(lease.remaining_ms(), 170);
-        // A late answer to an older message takes nothing back.
+
+        // A late reply to an older message does not shorten the lease.
         lease.acknowledged(3, 2, sent, PROMISE);
         lease.acknowledged(4, 2, sent + 60, PROMISE);
         assert_eq!(lease.remaining_ms(), 220);
+
         clock.advance(219);
         assert!(lease.valid());
         clock.advance(1);
-        assert!(
-            !lease.valid(),
-            "as after a pause: time went on, nobody was asked"
-        );
+        assert!(!lease.valid(), "the lease expires without any event");
     }
 
     #[test]
@@ -368,13 +377,15 @@ mod tests {
         assert_eq!(lease.remaining_ms(), 90, "and node 9 does not vote");
         clock.advance(90);
         assert!(!lease.valid(), "it may elect another soon");
+
         lease.acknowledged(3, 2, lease.stamp(), PROMISE);
-        assert_eq!(lease.remaining_ms(), 90, "node 3 may be begun so, too");
+        assert_eq!(lease.remaining_ms(), 90, "the shortest promise counts");
         lease.acknowledged(2, 2, lease.stamp(), PROMISE);
         assert_eq!(lease.remaining_ms(), 270);
+
         clock.advance(1);
         lease.acknowledged(2, 2, lease.stamp(), u64::MAX);
-        assert_eq!(lease.remaining_ms(), 270, "an earlier build does not say");
+        assert_eq!(lease.remaining_ms(), 270, "an older build sends no promise");
     }
 
     #[test]
@@ -383,7 +394,7 @@ mod tests {
         lease.acknowledged(2, 1, lease.stamp(), PROMISE);
         lease.begin(2, &members(1, &[&[1, 2, 3]]));
         assert!(!lease.valid());
-        // The network may hear an answer before the role is known.
+        // A reply may arrive before the role task has started the lease for its term.
         lease.acknowledged(2, 3, lease.stamp(), PROMISE);
         assert!(!lease.valid());
         lease.begin(3, &members(1, &[&[1, 2, 3]]));
@@ -397,13 +408,16 @@ mod tests {
         lease.begin(2, &group);
         lease.acknowledged(2, 2, lease.stamp(), PROMISE);
         assert!(lease.valid());
+
         lease.revoke();
         lease.acknowledged(3, 2, lease.stamp(), PROMISE);
         lease.begin(2, &group);
         assert!(!lease.valid());
+
         lease.begin(4, &group);
         lease.acknowledged(2, 4, lease.stamp(), PROMISE);
         assert!(lease.valid());
+
         lease.observe_term(4);
         assert!(lease.valid(), "its own term");
         lease.observe_term(5);
@@ -439,6 +453,7 @@ mod tests {
         let (_clock, lease) = lease();
         lease.begin(2, &members(1, &[&[1]]));
         assert!(lease.valid());
+
         let id = |index| LogId::new_term_index(2, index);
         lease.note_membership(2, id(7), &membership(&[&[1], &[1, 2, 3]]));
         assert!(
@@ -447,11 +462,13 @@ mod tests {
         );
         lease.acknowledged(3, 2, lease.stamp(), PROMISE);
         assert!(lease.valid());
+
         lease.note_membership(2, id(8), &membership(&[&[2, 3]]));
         assert!(!lease.valid(), "not a voter any more: needs both others");
         lease.acknowledged(2, 2, lease.stamp(), PROMISE);
         assert!(lease.valid());
-        // What the role's watcher saw may be older than what was sent already.
+
+        // The role task may report an older membership than the one that was already sent.
         lease.note_membership(2, id(9), &membership(&[&[1, 4, 5]]));
         lease.begin(2, &members(8, &[&[2, 3]]));
         assert!(!lease.valid());

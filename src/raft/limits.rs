@@ -25,8 +25,8 @@ pub const APPEND_INFLIGHT: usize = 256;
 /// Commits that wait to be applied. At the limit, Raft on this node blocks until one is applied. It
 /// is large enough to cover loading a snapshot of ten million keys.
 pub const COMMITS_WAITING_MAX: u64 = 16 * 1024;
-/// The highest initial rate of a snapshot or a full backup, in bytes per second. It applies while no
-/// client writes, and rises from there.
+/// The highest initial rate of a snapshot or a full backup, in bytes per second. It applies while
+/// no client writes, and rises from there.
 pub const SNAPSHOT_RATE_MAX: f64 = 64.0 * 1024.0 * 1024.0;
 /// The initial rate of a snapshot while clients write, in bytes per second.
 pub const SNAPSHOT_RATE_BUSY: f64 = 32.0 * 1024.0 * 1024.0;

@@ -34,36 +34,36 @@ use pontoon_proto::peer_server::{Peer, PeerServer};
 use crate::access_hints::HintService;
 use crate::limits;
 
-/// A handshake takes this long at most.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
-/// After an accept that failed (no file descriptor left), the next is tried this much later.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay after a failed accept, as when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A connection that has been silent this long is asked whether it lives.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
-/// How long it has to answer.
-const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
-/// HTTP/2 windows: enough that one append in flight never waits for a window's update.
+/// How long a connection may be idle before it is pinged.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the peer has to answer a ping.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The HTTP/2 window of a stream. It is large enough that an append never waits for a window
+/// update.
 pub(super) const STREAM_WINDOW: u32 = 32 * 1024 * 1024;
-/// The same for the whole connection.
+/// The HTTP/2 window of a whole connection.
 pub(super) const CONNECTION_WINDOW: u32 = 64 * 1024 * 1024;
-/// HTTP/2 frames of entries are large, so that an append is few writes.
+/// The largest HTTP/2 frame. Large frames let an append be sent in few writes.
 pub(super) const HTTP2_FRAME: u32 = 1024 * 1024;
 
-/// What a gateway is told that wants a session.
+/// The error reply to a gateway that tries to open a session.
 const NO_SESSION: &[u8] =
     b"-NOPERM a gateway certificate cannot open a session; use an admin certificate\r\n";
 
-/// Who sent a request: in the extensions of every gRPC request that arrives here.
+/// The sender of a request. It is in the extensions of every gRPC request on the peer port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Caller {
-    /// From the certificate.
+    /// The identity in the caller's certificate.
     pub identity: Identity,
-    /// Where the connection comes from.
+    /// The caller's address.
     pub addr: SocketAddr,
 }
 
 impl Caller {
-    /// The caller of a request; an internal error if it did not come through [`serve`].
+    /// The caller of a request. Fails if the request did not come through the peer port.
     pub fn of<T>(request: &tonic::Request<T>) -> Result<Self, Status> {
         let caller = request.extensions().get::<Self>();
         caller
@@ -72,34 +72,24 @@ impl Caller {
     }
 }
 
-/// Accepts until `stop` becomes true (or its sender is gone), then ends every gRPC connection. Relays
-/// are given to `relays` and end as their holder decides.
-pub async fn serve<P: Peer, A: Admin>(
-    door: Box<dyn Listen>,
-    peer: P,
-    admin: A,
-    relays: mpsc::Sender<Relayed>,
-    stop: watch::Receiver<bool>,
-) -> Result<(), tonic::transport::Error> {
-    serve_with_hints(door, peer, admin, None, relays, stop).await
-}
-
-/// Like [`serve`], and also answers the standbys' requests for access hints.
+/// Serves the peer port until `stop` becomes true or its sender is dropped, and then closes all
+/// gRPC connections. Forwarded sessions are sent to `relays`, whose receiver then owns them.
 pub async fn serve_with_hints<P: Peer, A: Admin>(
-    door: Box<dyn Listen>,
+    listener: Box<dyn Listen>,
     peer: P,
     admin: A,
     hints: Option<HintService>,
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
-    let gate = Gate {
+    let router = Router {
         peer: PeerServer::new(peer)
             .max_decoding_message_size(limits::PEER_MESSAGE_LEN_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_LEN_MAX),
         admin: AdminServer::new(admin),
         hints: hints.map(AccessHintsServer::new),
     };
+
     let (accepted, incoming) = mpsc::channel(1);
     let acceptor = Acceptor {
         grpc: accepted,
@@ -108,15 +98,16 @@ pub async fn serve_with_hints<P: Peer, A: Admin>(
         relay_slots: Arc::new(Semaphore::new(limits::RELAYS_MAX)),
         stop: stop.clone(),
     };
-    let accepting = tokio::spawn(acceptor.run(door));
+    let accepting = tokio::spawn(acceptor.run(listener));
+
     let incoming = tokio_stream::wrappers::ReceiverStream::new(incoming);
     let served = tonic::transport::Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(HTTP2_FRAME)
-        .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIME))
-        .serve_with_incoming_shutdown(gate, incoming, stopped(stop))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .serve_with_incoming_shutdown(router, incoming, stopped(stop))
         .await;
     accepting.abort();
     served
@@ -130,7 +121,7 @@ fn is_disconnect(error: &std::io::Error) -> bool {
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
-    // An error is a sender that is gone: whoever ran us is.
+    // An error means that the sender was dropped, which also counts as a stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
@@ -143,7 +134,7 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    async fn run(self, door: Box<dyn Listen>) {
+    async fn run(self, listener: Box<dyn Listen>) {
         let this = Arc::new(self);
         let handshakes = Arc::new(Semaphore::new(limits::PEER_HANDSHAKES_MAX));
         loop {
@@ -151,15 +142,16 @@ impl Acceptor {
                 return;
             };
             let accepted = tokio::select! {
-                accepted = door.accept() => accepted,
+                accepted = listener.accept() => accepted,
                 () = stopped(this.stop.clone()) => return,
             };
+
             match accepted {
                 Ok((handshake, addr)) => {
                     let this = this.clone();
                     tokio::spawn(async move {
                         let _slot = slot;
-                        match this.take(handshake, addr).await {
+                        match this.handle_connection(handshake, addr).await {
                             Ok(()) => {}
                             Err(error) if is_disconnect(&error) => {
                                 tracing::debug!(%addr, %error, "peer left during the handshake");
@@ -176,24 +168,30 @@ impl Acceptor {
         }
     }
 
-    async fn take(&self, handshake: Handshake, addr: SocketAddr) -> std::io::Result<()> {
-        let arrived = tokio::time::timeout(HANDSHAKE_TIME, handshake)
+    async fn handle_connection(
+        &self,
+        handshake: Handshake,
+        addr: SocketAddr,
+    ) -> std::io::Result<()> {
+        let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
-        let identity = arrived.identity;
-        let mut stream = arrived.stream;
+        let identity = accepted.identity;
+        let mut stream = accepted.stream;
         let refused =
             |why: &str| std::io::Error::new(std::io::ErrorKind::PermissionDenied, why.to_owned());
-        if arrived.carries == Protocol::Relay && identity == Identity::Gateway {
-            // It would speak Redis's protocol, and reads why in that.
-            let told = async {
+
+        if accepted.carries == Protocol::Relay && identity == Identity::Gateway {
+            // The caller expects RESP on this connection, so send the error in RESP.
+            let send_error = async {
                 stream.write_all(NO_SESSION).await?;
                 stream.shutdown().await
             };
-            let _ = tokio::time::timeout(HANDSHAKE_TIME, told).await;
+            let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, send_error).await;
             return Err(refused("a gateway certificate cannot open a session"));
         }
-        if arrived.carries == Protocol::Relay {
+
+        if accepted.carries == Protocol::Relay {
             let slot = self.relay_slots.clone().try_acquire_owned();
             let slot = slot.map_err(|_| refused("too many forwarded sessions"))?;
             let relayed = Relayed {
@@ -207,6 +205,7 @@ impl Acceptor {
                 .try_send(relayed)
                 .map_err(|_| refused("too many forwarded sessions are queued"));
         }
+
         let slot = self.grpc_slots.clone().try_acquire_owned();
         let slot = slot.map_err(|_| refused("too many peer connections"))?;
         let connection = Connection {
@@ -220,8 +219,8 @@ impl Acceptor {
     }
 }
 
-/// A connection as tonic serves it. It reads as ended once the listener stops, so that a stream
-/// that never ends by itself does not keep a stopped node alive.
+/// A gRPC connection. Its reads fail once the listener stops, so that an endless stream does not
+/// keep a stopped node alive.
 struct Connection {
     stream: Stream,
     caller: Caller,
@@ -245,7 +244,8 @@ impl AsyncRead for Connection {
     ) -> Poll<std::io::Result<()>> {
         match Pin::new(&mut self.stream).poll_read(cx, buf) {
             Poll::Pending => match self.stop.as_mut().poll(cx) {
-                // Not to be polled again: hyper ends the connection on an error.
+                // A completed future must not be polled again. hyper closes the connection on the
+                // error.
                 Poll::Ready(()) => {
                     self.stop = Box::pin(std::future::pending());
                     Poll::Ready(Err(std::io::ErrorKind::ConnectionAborted.into()))
@@ -287,14 +287,14 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// Gives a request to the service it is for, if its caller may use that.
-struct Gate<P, A> {
+/// Routes each request to its service, if the caller is authorized for it.
+struct Router<P, A> {
     peer: PeerServer<P>,
     admin: AdminServer<A>,
     hints: Option<AccessHintsServer<HintService>>,
 }
 
-impl<P, A> Clone for Gate<P, A> {
+impl<P, A> Clone for Router<P, A> {
     fn clone(&self) -> Self {
         Self {
             peer: self.peer.clone(),
@@ -304,18 +304,18 @@ impl<P, A> Clone for Gate<P, A> {
     }
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Gate<P, A> {
+impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Router<P, A> {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Answer {
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         let mut path = request.uri().path().trim_start_matches('/').split('/');
         let service = path.next().unwrap_or("");
         let method = path.next().unwrap_or("");
@@ -323,7 +323,9 @@ impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Gate<P, A> {
             .extensions()
             .get::<Caller>()
             .map(|caller| caller.identity);
-        let refused = |status: Status| -> Answer { Box::pin(async { Ok(status.into_http()) }) };
+
+        let refused =
+            |status: Status| -> ResponseFuture { Box::pin(async { Ok(status.into_http()) }) };
         match (service, method, identity) {
             ("pontoon.v1.Peer", _, Some(Identity::Node(_))) => self.peer.call(request),
             ("pontoon.v1.AccessHints", _, Some(Identity::Node(_))) => match &mut self.hints {

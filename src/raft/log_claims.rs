@@ -21,7 +21,7 @@ struct Follower {
     id: NodeId,
     has_data: bool,
     is_present: bool,
-    /// Its last entry, if it has acknowledged one to this leader.
+    /// The last index that the member has acknowledged to this leader.
     matched: Option<u64>,
     missing_bytes: u64,
 }
@@ -33,7 +33,7 @@ pub(super) struct LogClaims {
 }
 
 impl LogClaims {
-    /// The followers that have a claim. An absent one may lack `budget` bytes.
+    /// The followers that have a claim. An absent one must lack fewer than `budget` bytes.
     fn holders(&mut self, followers: &[Follower], purged: u64, budget: u64) -> Vec<NodeId> {
         let present = followers.iter().filter(|f| f.is_present).map(|f| f.id);
         // A member that has just loaded a snapshot takes a moment to answer.
@@ -84,7 +84,7 @@ impl Group {
             Follower {
                 id: *id,
                 has_data: member.data,
-                is_present: self.follows(*id),
+                is_present: self.is_present_member(*id),
                 matched,
                 missing_bytes: matched.or(term_start).map_or(u64::MAX, bytes_after),
             }
@@ -105,9 +105,9 @@ impl Group {
     /// The work of a snapshot in bytes: the files to transfer, and the data to load from them.
     pub(super) async fn snapshot_cost(&self) -> u64 {
         if let Some(core) = self.engine.locked_soon().await {
-            self.seen.lock().bytes = core.ks.bytes();
+            self.last_status.lock().bytes = core.ks.bytes();
         }
-        self.store.disk_bytes() + self.seen.lock().bytes
+        self.store.disk_bytes() + self.last_status.lock().bytes
     }
 }
 

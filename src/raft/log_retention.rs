@@ -16,42 +16,46 @@ use pontoon_common::clock::Clock;
 use pontoon_common::{background, secret};
 use pontoon_proto::ArchivedTo;
 
+use super::extent::EXTENT_TIMEOUT;
 use super::group::Group;
 use super::peers::Lane;
-use super::witness::EXTENT_TIME;
 use crate::limits::ARCHIVE_SILENCE_MAX;
 
-/// What is known of the archive. With several, the last that told counts.
+/// A node's record of the archived position. With several archives, the latest report counts.
 pub struct Archive {
-    /// It outlives the process: a node that was begun anew would purge before it is told again.
+    /// Stores the position. Otherwise a restarted node would purge its log before the next report.
     file: PathBuf,
     clock: Clock,
-    told: Mutex<(ArchivedTo, u64)>,
-    /// The end of a base that was taken from this node and is on its way into an archive, and when that was.
-    base: Mutex<Option<(u64, u64)>>,
+    /// The last reported position, and the wall time of that report in milliseconds.
+    reported: Mutex<(ArchivedTo, u64)>,
+    /// The last index of a full backup that was taken from this node but is not archived yet, and
+    /// the wall time when it was taken.
+    pending_backup: Mutex<Option<(u64, u64)>>,
     due: AtomicBool,
 }
 
-/// What decides how far a log may be purged: log indexes, and its length in bytes.
+/// The log indexes and sizes that decide how far a log may be purged.
 #[derive(Debug, Clone, Copy)]
 pub struct RetentionBounds {
-    /// What the store here has on disk.
+    /// The last index that is durable in this node's store.
     pub durable: u64,
-    /// What every live member has.
+    /// The last index that all members with a claim on the log have.
     pub matched: u64,
-    /// What the archive has; `u64::MAX` where there is none.
+    /// The last archived index, or `u64::MAX` if there is no archive.
     pub archived: u64,
-    /// What was purged before.
+    /// The last index that is already purged.
     pub purged: u64,
+    /// The current size of the log.
     pub bytes: u64,
-    /// The length from which it is purged at all.
+    /// The size in bytes from which the log is purged.
     pub keep: u64,
+    /// The size in bytes above which entries are purged even if they are still needed.
     pub cap: u64,
-    /// The disk is short of room.
+    /// Whether free disk space is below its threshold.
     pub is_disk_low: bool,
 }
 
-/// Who no longer holds back a purge.
+/// The party whose entries are purged although it still needs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleasedHold {
     Archive,
@@ -59,13 +63,14 @@ pub enum ReleasedHold {
 }
 
 impl RetentionBounds {
-    /// Up to where the log may be purged, and who loses something by it.
+    /// The last index that may be purged, and the party that loses entries by that, if any.
     pub fn purge_upto(&self) -> (u64, Option<ReleasedHold>) {
         let voters = self.durable.min(self.matched);
         let at_cap = self.bytes > self.cap;
-        // Writes are refused where the disk is low: a moment in the past is worth less. A short log would not help the disk.
-        let yields = at_cap || self.is_disk_low && self.bytes >= self.keep;
-        if yields && self.archived < voters {
+        // Low disk space blocks writes, which matter more than point-in-time restore. Purging a
+        // short log would not free enough to help.
+        let must_free_space = at_cap || self.is_disk_low && self.bytes >= self.keep;
+        if must_free_space && self.archived < voters {
             return (voters, Some(ReleasedHold::Archive));
         }
         if at_cap && self.matched < self.durable {
@@ -74,13 +79,13 @@ impl RetentionBounds {
         (voters.min(self.archived), None)
     }
 
-    /// Whether the log would be shorter for a snapshot later than `snapshot`. Each is synced, and all that is for nothing where
-    /// others hold the log anyway.
+    /// Whether a snapshot newer than index `snapshot` would free space. It costs several syncs,
+    /// which are wasted if a member or the archive holds the log anyway.
     pub fn wants_snapshot(&self, snapshot: u64) -> bool {
         self.durable > snapshot && (self.purge_upto().0 > snapshot || self.is_disk_low)
     }
 
-    /// The log grows for the archive alone, and has half of what it may.
+    /// Whether only the archive prevents a purge, and the log has reached half of its cap.
     fn waits_for_archive(&self) -> bool {
         let voters = self.durable.min(self.matched);
         self.archived < voters && self.archived <= self.purged && self.bytes > self.cap / 2
@@ -88,38 +93,40 @@ impl RetentionBounds {
 }
 
 impl Archive {
-    /// What `file` says of it, if it is there.
+    /// Loads the archived position from `file`, if that exists.
     pub fn open(file: PathBuf, clock: Clock) -> Archive {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let numbers: Vec<u64> = text
             .split_whitespace()
             .filter_map(|n| n.parse().ok())
             .collect();
-        let told = match numbers[..] {
+        let reported = match numbers[..] {
             [log, newest, at_ms] => (ArchivedTo { log, newest }, at_ms),
             _ => Default::default(),
         };
+
         Archive {
             file,
             clock,
-            told: Mutex::new(told),
-            base: Mutex::new(None),
+            reported: Mutex::new(reported),
+            pending_backup: Mutex::new(None),
             due: AtomicBool::new(false),
         }
     }
 
-    /// Keeps the log behind the end of a base until its archive is heard of: else what is written while a large one is on its way may
-    /// be gone by then, and nothing continues it.
+    /// Retains the entries after a full backup that ends at index `end`, until the archiver next
+    /// reports. Otherwise they could be purged while a large backup uploads, leaving a gap.
     pub fn keep_behind(&self, end: u64) {
-        *self.base.lock() = Some((end, self.clock.wall_ms()));
+        *self.pending_backup.lock() = Some((end, self.clock.wall_ms()));
     }
 
-    /// Notes up to where the log is archived now.
+    /// Records and saves a new archived position.
     pub async fn note(&self, to: ArchivedTo) {
         let at_ms = self.clock.wall_ms();
-        *self.told.lock() = (to, at_ms);
-        *self.base.lock() = None;
+        *self.reported.lock() = (to, at_ms);
+        *self.pending_backup.lock() = None;
         self.due.store(false, Ordering::Relaxed);
+
         let file = self.file.clone();
         let text = format!("{} {} {at_ms}", to.log, to.newest);
         let written = background::blocking(move || secret::write(&file, &text)).await;
@@ -129,56 +136,69 @@ impl Archive {
         }
     }
 
-    /// What of the log the archive has, where the log was purged up to `purged`; `u64::MAX` where nothing is kept for one.
+    /// The last index that the archive allows to be purged, given that the log is already purged up
+    /// to `purged`. Returns `u64::MAX` if nothing is retained for an archive.
     pub fn upto(&self, purged: u64) -> u64 {
-        let (to, at_ms) = *self.told.lock();
+        let (to, at_ms) = *self.reported.lock();
         let now_ms = self.clock.wall_ms();
-        let silent = |at_ms| u128::from(now_ms.saturating_sub(at_ms));
-        let counts = |at_ms| silent(at_ms) < ARCHIVE_SILENCE_MAX.as_millis();
+        let age_ms = |at_ms| u128::from(now_ms.saturating_sub(at_ms));
+        let is_recent = |at_ms| age_ms(at_ms) < ARCHIVE_SILENCE_MAX.as_millis();
+
         let ends = [to.log, to.newest];
-        // Where neither is there any more, this node has nothing that would go on from one.
+        // If the log is purged beyond both positions, this node cannot continue the archive.
         let end = ends.into_iter().find(|end| *end >= purged);
-        let end = end.filter(|_| counts(at_ms));
-        let base = self.base.lock().filter(|(_, at_ms)| counts(*at_ms));
-        let base = base.map(|(end, _)| end).filter(|end| *end >= purged);
-        end.into_iter().chain(base).min().unwrap_or(u64::MAX)
+        let end = end.filter(|_| is_recent(at_ms));
+        let pending_backup = self
+            .pending_backup
+            .lock()
+            .filter(|(_, at_ms)| is_recent(*at_ms));
+        let pending_backup = pending_backup
+            .map(|(end, _)| end)
+            .filter(|end| *end >= purged);
+        end.into_iter()
+            .chain(pending_backup)
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
-    /// Whether there is an archive that lacks something of the segments that are complete, up to `complete`.
+    /// Whether an archive exists and lacks entries of the completed segments, which end at
+    /// `complete`.
     pub fn lacks(&self, complete: Option<u64>, purged: u64) -> bool {
         complete.is_some_and(|end| end > self.upto(purged))
     }
 
-    /// How far the log may be purged. Says who loses something by it.
-    pub fn purge_upto(&self, holds: &RetentionBounds) -> u64 {
-        let (upto, loser) = holds.purge_upto();
-        match loser {
+    /// The last index that may be purged. Logs an error if a member or the archive loses entries.
+    pub fn purge_upto(&self, bounds: &RetentionBounds) -> u64 {
+        let (upto, released) = bounds.purge_upto();
+        match released {
             Some(ReleasedHold::Archive) => tracing::error!(
-                archived = holds.archived,
+                archived = bounds.archived,
                 upto,
                 "ALARM: purging unarchived entries because the log reached its cap or the disk is \
                  low; point-in-time restore has a gap until the next full backup"
             ),
             Some(ReleasedHold::Voter) => tracing::error!(
-                matched = holds.matched,
+                matched = bounds.matched,
                 "log reached its cap; purging entries that a lagging member still needs"
             ),
             None => {}
         }
-        if loser == Some(ReleasedHold::Archive) || holds.waits_for_archive() {
+
+        if released == Some(ReleasedHold::Archive) || bounds.waits_for_archive() {
             self.due.store(true, Ordering::Relaxed);
         }
         upto
     }
 
-    /// Whether the log is to be archived now, and not when it is time to.
+    /// Whether the log should be archived now, ahead of the schedule.
     pub fn is_due(&self) -> bool {
         self.due.load(Ordering::Relaxed)
     }
 }
 
 impl Group {
-    /// Notes up to where the log is archived, here and at the other data nodes: the next who archives may ask any of them.
+    /// Records the archived position on all data nodes, because the archiver may read from any of
+    /// them.
     pub(super) async fn archived(&self, to: ArchivedTo) {
         self.archive.note(to).await;
         let others: Vec<_> = {
@@ -189,10 +209,11 @@ impl Group {
             data.map(|(id, node)| (*id, node.peer_addr.clone()))
                 .collect()
         };
+
         for (id, addr) in others {
             let mut client = self.peers.client(id, &addr, Lane::Heartbeat);
-            // One that does not hear of it keeps more than it needs to, until the next time.
-            let _ = tokio::time::timeout(EXTENT_TIME, client.archived(to)).await;
+            // A node that misses this report only retains extra entries until the next one.
+            let _ = tokio::time::timeout(EXTENT_TIMEOUT, client.archived(to)).await;
         }
     }
 }
@@ -203,8 +224,8 @@ mod tests {
 
     use super::*;
 
-    /// A log of 100 bytes that may have 1,000, of which entries up to 900 are nobody's any more.
-    const HOLDS: RetentionBounds = RetentionBounds {
+    /// A log of 100 bytes with a cap of 1,000, whose entries up to 900 are no longer needed.
+    const BOUNDS: RetentionBounds = RetentionBounds {
         durable: 900,
         matched: 950,
         archived: u64::MAX,
@@ -216,18 +237,21 @@ mod tests {
     };
 
     #[test]
-    fn what_the_archive_lacks_is_kept_up_to_the_cap() {
-        assert_eq!(HOLDS.purge_upto(), (900, None), "there is no archive");
+    fn unarchived_entries_are_kept_up_to_the_cap() {
+        assert_eq!(BOUNDS.purge_upto(), (900, None), "there is no archive");
+
         let archived = RetentionBounds {
             archived: 300,
-            ..HOLDS
+            ..BOUNDS
         };
         assert_eq!(archived.purge_upto(), (300, None));
+
         let full = RetentionBounds {
             bytes: 1001,
             ..archived
         };
         assert_eq!(full.purge_upto(), (900, Some(ReleasedHold::Archive)));
+
         let lags = RetentionBounds {
             matched: 200,
             ..full
@@ -235,8 +259,9 @@ mod tests {
         assert_eq!(
             lags.purge_upto(),
             (300, Some(ReleasedHold::Voter)),
-            "the archive is not what is in the way"
+            "the voter holds the log, not the archive"
         );
+
         let lags_more = RetentionBounds {
             matched: 400,
             ..full
@@ -244,36 +269,42 @@ mod tests {
         assert_eq!(
             lags_more.purge_upto(),
             (400, Some(ReleasedHold::Archive)),
-            "the archive goes first"
+            "the archive is released first"
         );
     }
 
     #[test]
-    fn a_snapshot_is_made_where_the_log_gets_shorter_for_it() {
-        assert!(HOLDS.wants_snapshot(899) && !HOLDS.wants_snapshot(900));
+    fn a_snapshot_is_wanted_only_if_it_frees_space() {
+        assert!(BOUNDS.wants_snapshot(899) && !BOUNDS.wants_snapshot(900));
+
         let lags = RetentionBounds {
             matched: 200,
-            ..HOLDS
+            ..BOUNDS
         };
         assert!(lags.wants_snapshot(199) && !lags.wants_snapshot(200));
+
         let full = RetentionBounds {
             bytes: 1001,
             ..lags
         };
         assert!(full.wants_snapshot(200));
+
         let low = RetentionBounds {
             is_disk_low: true,
             ..lags
         };
-        assert!(low.wants_snapshot(200), "the one before holds removed rows");
+        assert!(
+            low.wants_snapshot(200),
+            "the old snapshot pins deleted rows"
+        );
     }
 
     #[test]
-    fn a_disk_that_is_low_takes_a_long_log_from_the_archive_and_nothing_from_voters() {
+    fn low_disk_space_overrides_the_archive_but_not_voters() {
         let low = RetentionBounds {
             archived: 300,
             is_disk_low: true,
-            ..HOLDS
+            ..BOUNDS
         };
         assert_eq!(low.purge_upto(), (900, Some(ReleasedHold::Archive)));
         let short = RetentionBounds { bytes: 49, ..low };
@@ -286,13 +317,14 @@ mod tests {
     }
 
     #[test]
-    fn who_archives_is_called_before_the_cap_is_reached() {
+    fn archiving_is_due_before_the_cap_is_reached() {
         let half = RetentionBounds {
             archived: 300,
             purged: 300,
             bytes: 501,
-            ..HOLDS
+            ..BOUNDS
         };
+
         assert!(half.waits_for_archive());
         assert!(!RetentionBounds { bytes: 500, ..half }.waits_for_archive());
         assert!(
@@ -301,7 +333,7 @@ mod tests {
                 ..half
             }
             .waits_for_archive(),
-            "what it has goes first"
+            "archived entries can still be purged"
         );
         assert!(
             !RetentionBounds {
@@ -326,8 +358,9 @@ mod tests {
         let time = Manual::new(1_000, 1_700_000_000_000);
         let open = || Archive::open(dir.path().join("archived"), Clock::new(time.clone()));
         let archive = open();
-        assert_eq!(archive.upto(0), u64::MAX, "it never heard of one");
-        assert!(!archive.lacks(Some(301), 0), "and none lacks anything");
+        assert_eq!(archive.upto(0), u64::MAX, "no archiver has reported");
+        assert!(!archive.lacks(Some(301), 0), "there is no archive");
+
         let log = 300;
         let newest = 500;
         archive.note(ArchivedTo { log, newest }).await;
@@ -335,40 +368,44 @@ mod tests {
             assert_eq!(archive.upto(300), 300);
             assert!(archive.lacks(Some(301), 300) && !archive.lacks(Some(300), 300));
             assert!(!archive.lacks(None, 300), "no segment is complete");
-            assert_eq!(archive.upto(301), 500, "it goes on behind the base");
-            assert_eq!(archive.upto(501), u64::MAX, "nothing here continues it");
+            assert_eq!(archive.upto(301), 500, "continues after the full backup");
+            assert_eq!(archive.upto(501), u64::MAX, "the log has a gap");
         }
+
         let archive = open();
         let full = RetentionBounds {
             archived: 300,
             bytes: 1001,
-            ..HOLDS
+            ..BOUNDS
         };
         assert_eq!(archive.purge_upto(&full), 900);
-        assert!(archive.is_due(), "a new base is wanted");
+        assert!(archive.is_due(), "a new full backup is needed");
         archive.note(ArchivedTo { log, newest: 901 }).await;
         assert!(!archive.is_due());
+
         time.advance(u64::try_from(ARCHIVE_SILENCE_MAX.as_millis()).unwrap());
         assert_eq!(archive.upto(300), u64::MAX);
     }
 
     #[tokio::test]
-    async fn what_is_behind_a_base_stays_until_that_is_archived() {
+    async fn entries_after_a_full_backup_stay_until_it_is_archived() {
         let dir = tempfile::tempdir().unwrap();
         let time = Manual::new(1_000, 1_700_000_000_000);
         let archive = Archive::open(dir.path().join("archived"), Clock::new(time.clone()));
         archive.keep_behind(400);
-        assert_eq!(archive.upto(10), 400, "it is the first");
+        assert_eq!(archive.upto(10), 400, "the first full backup");
+
         let log = 300;
         let newest = 300;
         archive.note(ArchivedTo { log, newest }).await;
         archive.keep_behind(400);
-        assert_eq!(archive.upto(300), 300, "the log goes on from before it");
+        assert_eq!(archive.upto(300), 300, "the archived log is older");
         assert_eq!(archive.upto(301), 400, "the archive fell behind");
         archive.note(ArchivedTo { log, newest: 400 }).await;
         assert_eq!(archive.upto(401), u64::MAX);
+
         archive.keep_behind(500);
         time.advance(u64::try_from(ARCHIVE_SILENCE_MAX.as_millis()).unwrap());
-        assert_eq!(archive.upto(401), u64::MAX, "it came to nothing");
+        assert_eq!(archive.upto(401), u64::MAX, "the backup was abandoned");
     }
 }

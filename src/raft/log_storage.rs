@@ -36,7 +36,7 @@ impl LogStorage {
         &self.log
     }
 
-    /// Entries of `range` from its first on, at least one if there is one, up to `max` bytes.
+    /// Like [`Log::read`], but reads from disk on a blocking thread and decodes the entries.
     async fn read(&self, range: Range<u64>, max: usize) -> io::Result<Vec<Entry>> {
         if let Some(entries) = self.log.read_memory(range.clone(), max) {
             return decode(entries);
@@ -47,18 +47,19 @@ impl LogStorage {
     }
 }
 
-fn id_out(id: wal::Id) -> LogId {
+fn to_raft_id(id: wal::Id) -> LogId {
     LogId::new_term_index(id.term, id.index)
 }
 
-/// See [`log::Log::supersede`].
+/// See [`Log::supersede`].
 pub fn supersede(log: &wal::Log, applied: &LogId) -> Result<bool, wal::Error> {
     log.supersede(codec::log_id(applied))
 }
 
 fn decode(entries: Vec<wal::Entry>) -> io::Result<Vec<Entry>> {
-    let one = |e: wal::Entry| Ok(codec::entry_of_parts(id_out(e.id), e.kind, e.body)?);
-    entries.into_iter().map(one).collect()
+    let decode_entry =
+        |e: wal::Entry| Ok(codec::entry_from_parts(to_raft_id(e.id), e.kind, e.body)?);
+    entries.into_iter().map(decode_entry).collect()
 }
 
 fn half_open(range: impl RangeBounds<u64>) -> Range<u64> {
@@ -96,7 +97,8 @@ impl RaftLogReader<Config> for LogStorage {
         self.read(start..end, limits::APPEND_LEN).await
     }
 
-    /// In pieces: after a restart the range may be the whole log, which need not fit memory.
+    /// Reads in chunks. After a restart the range may be the whole log, which may not fit in
+    /// memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -105,22 +107,23 @@ impl RaftLogReader<Config> for LogStorage {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let Range { start, end } = half_open(range);
-        let piece = Piece {
+        let cursor = EntryCursor {
             storage: self.clone(),
             next: start,
             end,
-            begun: false,
+            started: false,
         };
-        let pieces = stream::unfold(Some(piece), |piece| async move {
-            let mut piece = piece?;
-            match piece.take().await {
+
+        let chunks = stream::unfold(Some(cursor), |cursor| async move {
+            let mut cursor = cursor?;
+            match cursor.next_chunk().await {
                 Ok(entries) if entries.is_empty() => None,
-                Ok(entries) => Some((entries.into_iter().map(Ok).collect(), Some(piece))),
+                Ok(entries) => Some((entries.into_iter().map(Ok).collect(), Some(cursor))),
                 Err(e) => Some((vec![Err(e)], None)),
             }
         });
         Box::pin(futures_util::StreamExt::flat_map(
-            pieces,
+            chunks,
             stream::iter::<Vec<_>>,
         ))
     }
@@ -134,35 +137,36 @@ impl RaftLogReader<Config> for LogStorage {
             .log
             .last_of_terms(range)
             .into_iter()
-            .map(id_out)
+            .map(to_raft_id)
             .collect())
     }
 }
 
-/// Where a stream of entries stands.
-struct Piece {
+/// The position of a stream of entries.
+struct EntryCursor {
     storage: LogStorage,
     next: u64,
     end: u64,
-    begun: bool,
+    started: bool,
 }
 
-impl Piece {
-    async fn take(&mut self) -> io::Result<Vec<Entry>> {
+impl EntryCursor {
+    async fn next_chunk(&mut self) -> io::Result<Vec<Entry>> {
         if self.next >= self.end {
             return Ok(Vec::new());
         }
+
         let entries = self
             .storage
             .read(self.next..self.end, limits::APPEND_LEN)
             .await?;
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             // Entries may be missing before the first and after the last, never in between.
-            if self.begun && first.log_id.index != self.next {
+            if self.started && first.log_id.index != self.next {
                 let why = format!("entry {} was purged while it was being read", self.next);
                 return Err(io::Error::new(io::ErrorKind::NotFound, why));
             }
-            self.begun = true;
+            self.started = true;
             self.next = last.log_id.index + 1;
         }
         Ok(entries)
@@ -175,8 +179,8 @@ impl RaftLogStorage<Config> for LogStorage {
     async fn get_log_state(&mut self) -> Result<LogState<Config>, io::Error> {
         let (purged, last) = self.log.bounds();
         Ok(LogState {
-            last_purged_log_id: purged.map(id_out),
-            last_log_id: last.map(id_out),
+            last_purged_log_id: purged.map(to_raft_id),
+            last_log_id: last.map(to_raft_id),
         })
     }
 
@@ -201,7 +205,7 @@ impl RaftLogStorage<Config> for LogStorage {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.log.committed().map(id_out))
+        Ok(self.log.committed().map(to_raft_id))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Config>) -> Result<(), io::Error>

@@ -7,13 +7,14 @@
 //! Invariant: the leader's lease is updated before a message is sent. Each append is timestamped
 //! for it, each membership is passed to it, and a leadership transfer revokes it.
 
-use std::collections::{HashMap, VecDeque};
+mod append_stream;
+
+use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt};
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -22,15 +23,15 @@ use openraft::raft::{
 };
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Request, Status};
 
 use pontoon_common::disk_space::Space;
 use pontoon_proto::{Frame, peer_client::PeerClient};
 
+use self::append_stream::{ReplyReader, Session, request_frames};
 use super::event_log::EventLog;
 use super::follower_delay::FollowerDelay;
 use super::lease::Lease;
@@ -38,60 +39,51 @@ use super::peer_service::{PROMISE, REMEMBERED, SPACE};
 use super::peers::{Lane, Peers};
 use super::round_trips::RoundTrips;
 use super::snapshot_stream::{self, Progress, SnapshotDir};
-use super::throttle::{CatchUp, Throttle};
+use super::throttle::Throttle;
 use super::types::{Config, LogId, Member, NodeId, Vote};
 use super::wire;
 use crate::limits;
 
-type Failure = RPCError<Config>;
+type RpcError = RPCError<Config>;
 type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type BoxStream<'a, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 
-/// A follower that has not answered an append for this long is given up, and the stream begun anew.
-/// Far above what a slow disk takes: beginning anew sends everything in flight once more. A dead
-/// connection is noticed sooner, by HTTP/2's own pings.
+/// The stream is reopened if a follower has not answered an append for this long. The limit is far
+/// above the latency of a slow disk, because reopening resends everything in flight. HTTP/2 pings
+/// detect a dead connection sooner.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a silent stream is looked at.
-const STALL_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Retries after "unreachable", milliseconds; the last repeats. Short: a peer that restarts is
-/// replicated to at once, and a refused connection costs nothing.
+/// The delays between attempts to reach a peer, in milliseconds; the last one repeats. They are
+/// short, because a refused connection is cheap and a restarted peer should catch up at once.
 const BACKOFF_MS: [u64; 5] = [10, 20, 40, 80, 100];
-/// The pause after a stream that could not be begun. Raft's own pauses come where it is asked for the next request, and a peer
-/// that refuses the connection never asks: it would be tried as fast as a processor goes, for as long as it is down.
+/// The delay after a stream could not be opened. Raft backs off only when it is polled for the next
+/// request, which never happens without a connection, so it would retry in a busy loop.
 const STREAM_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// How long a commit may wait for entries to take it along: as long as a turn gathers at most (`group_commit.rs`), and a
-/// timer's millisecond. A standby applies it, and tells its subscribers, that much later.
-const COMMIT_WAIT: Duration = Duration::from_millis(4);
-/// Entries that follow others within this time are a load; a commit without one is told at once. Large batches take some
-/// milliseconds each.
-const BUSY_ENTRY_GAP: Duration = Duration::from_millis(10);
-
 struct Shared {
-    own: NodeId,
-    /// A witness has no data to send.
+    node_id: NodeId,
+    /// Whether this node is a witness, which has no data for snapshots.
     witness: bool,
     peers: Arc<Peers>,
     lease: Arc<Lease>,
     snapshots: Mutex<HashMap<NodeId, Arc<Progress>>>,
-    /// What followers last said of their disks.
+    /// The disk state that each follower last reported.
     spaces: Mutex<HashMap<NodeId, Space>>,
-    /// For how long they last said that they elect nobody else, milliseconds.
+    /// The [`PROMISE`] that each follower last reported, in milliseconds.
     promises: Mutex<HashMap<NodeId, u64>>,
     round_trips: RoundTrips,
     follower_delay: Arc<FollowerDelay>,
     events: EventLog,
 }
 
-/// Makes the clients. Cheap to clone; the clones share connections.
+/// Creates the clients for Raft. It is cheap to clone, and clones share their connections.
 #[derive(Clone)]
 pub struct Factory(Arc<Shared>);
 
 impl Factory {
-    /// For node `own`; acknowledgements of its followers are told to `lease`. A witness sends no snapshot.
-    pub fn new(own: NodeId, witness: bool, peers: Arc<Peers>, lease: Arc<Lease>) -> Self {
+    /// Creates the factory of node `node_id`. The followers' acknowledgements renew `lease`.
+    pub fn new(node_id: NodeId, witness: bool, peers: Arc<Peers>, lease: Arc<Lease>) -> Self {
         Self(Arc::new(Shared {
-            own,
+            node_id,
             witness,
             peers,
             lease,
@@ -117,7 +109,7 @@ impl Factory {
         &self.0.follower_delay
     }
 
-    /// What a follower last said of its disk.
+    /// The disk state that a follower last reported.
     pub fn space_of(&self, follower: NodeId) -> Space {
         let spaces = self.0.spaces.lock();
         spaces.get(&follower).copied().unwrap_or(Space::Ok)
@@ -128,7 +120,7 @@ impl Factory {
         self.0.snapshots.lock().clone()
     }
 
-    /// Whether a node is taking a snapshot at this moment. While it installs that, it answers nothing else.
+    /// Whether a node is receiving a snapshot. It answers no other request while it installs one.
     pub fn takes_snapshot(&self, node: NodeId) -> bool {
         let snapshots = self.0.snapshots.lock();
         snapshots.get(&node).is_some_and(|sent| sent.is_taken())
@@ -139,14 +131,14 @@ impl Factory {
         &self,
         leader: NodeId,
         node: &Member,
-        time: Duration,
+        timeout: Duration,
     ) -> Result<LogId, Status> {
         let mut client = self.client(leader, node, Lane::Heartbeat);
         let frame = Frame {
             body: wire::encode_read_index(),
         };
-        let reply = within(time, client.grpc.read_index(frame)).await?;
-        wire::decode_read_index_reply(reply.into_inner().body).map_err(unreadable)
+        let reply = with_timeout(timeout, client.grpc.read_index(frame)).await?;
+        wire::decode_read_index_reply(reply.into_inner().body).map_err(invalid_reply)
     }
 
     fn client(&self, target: NodeId, node: &Member, lane: Lane) -> Client {
@@ -154,7 +146,7 @@ impl Factory {
         Client {
             shared: self.0.clone(),
             target,
-            data: node.data,
+            has_data: node.data,
             lane,
             grpc,
         }
@@ -181,8 +173,8 @@ impl RaftNetworkFactory<Config> for Factory {
 pub struct Client {
     shared: Arc<Shared>,
     target: NodeId,
-    /// False: the target is a witness, and a marker is all that it gets of a snapshot.
-    data: bool,
+    /// False if the target is a witness, which receives only a snapshot's metadata.
+    has_data: bool,
     lane: Lane,
     grpc: PeerClient<Channel>,
 }
@@ -194,24 +186,24 @@ impl Client {
         events.request_finished(self.target, reply.as_ref().err());
     }
 
-    fn failure(&self, action: RPCTypes, status: &Status, time: Duration) -> Failure {
-        failure(self.shared.own, self.target, action, status, time)
+    fn rpc_error(&self, action: RPCTypes, status: &Status, timeout: Duration) -> RpcError {
+        rpc_error(self.shared.node_id, self.target, action, status, timeout)
     }
 }
 
-/// Everything but a timeout is "unreachable", which is retried after a short pause. A peer that
-/// refuses (another version, a certificate) would otherwise be asked without pause.
-fn failure(
-    own: NodeId,
+/// Converts a gRPC error for Raft. Everything but a timeout counts as unreachable, so that Raft
+/// backs off even from a peer that rejects this node's version or certificate.
+fn rpc_error(
+    node_id: NodeId,
     target: NodeId,
     action: RPCTypes,
     status: &Status,
     timeout: Duration,
-) -> Failure {
+) -> RpcError {
     match status.code() {
         Code::DeadlineExceeded => Timeout {
             action,
-            id: own,
+            id: node_id,
             target,
             timeout,
         }
@@ -220,16 +212,16 @@ fn failure(
     }
 }
 
-fn unreadable(error: wire::Error) -> Status {
+fn invalid_reply(error: wire::Error) -> Status {
     Status::internal(format!("invalid reply: {error}"))
 }
 
-async fn within<T>(
-    time: Duration,
+async fn with_timeout<T>(
+    timeout: Duration,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(time, call).await {
-        Ok(answer) => answer,
+    match tokio::time::timeout(timeout, call).await {
+        Ok(reply) => reply,
         Err(_) => Err(Status::deadline_exceeded("request timed out")),
     }
 }
@@ -241,8 +233,8 @@ impl RaftNetworkV2<Config> for Client {
         &mut self,
         rpc: AppendEntriesRequest<Config>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Config>, Failure> {
-        let time = option.soft_ttl();
+    ) -> Result<AppendEntriesResponse<Config>, RpcError> {
+        let timeout = option.soft_ttl();
         self.shared.note_memberships(&rpc);
         let term = rpc.vote.leader_id.term;
         let sent = self.shared.lease.stamp();
@@ -253,22 +245,25 @@ impl RaftNetworkV2<Config> for Client {
         if rpc.prev_log_id.is_some() || self.shared.lease.has_voter(self.target) {
             request.metadata_mut().insert(REMEMBERED, 1_u64.into());
         }
+
         let started = Instant::now();
-        let reply = within(time, self.grpc.append_once(request)).await;
+        let reply = with_timeout(timeout, self.grpc.append_once(request)).await;
         let mut promise_ms = u64::MAX;
         if let Ok(reply) = &reply {
             self.shared
                 .round_trips
                 .record(self.target, started.elapsed());
             promise_ms = self.shared.promise_of(self.target, reply.metadata());
-            let said = reply.metadata().get(SPACE).and_then(|v| v.to_str().ok());
-            let space = said.and_then(|v| v.parse::<u8>().ok()).unwrap_or(0);
+            let reported = reply.metadata().get(SPACE).and_then(|v| v.to_str().ok());
+            let space = reported.and_then(|v| v.parse::<u8>().ok()).unwrap_or(0);
             self.shared.spaces.lock().insert(self.target, space.into());
         }
         self.record(&reply);
+
+        let reply = reply
+            .and_then(|r| wire::decode_append_reply(r.into_inner().body).map_err(invalid_reply));
         let reply =
-            reply.and_then(|r| wire::decode_append_reply(r.into_inner().body).map_err(unreadable));
-        let reply = reply.map_err(|status| self.failure(RPCTypes::AppendEntries, &status, time))?;
+            reply.map_err(|status| self.rpc_error(RPCTypes::AppendEntries, &status, timeout))?;
         if matches!(
             reply,
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)
@@ -283,31 +278,28 @@ impl RaftNetworkV2<Config> for Client {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Config>, Failure>>, Failure>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Config>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
     {
-        // A heartbeat is one request: a stream would be set up and torn down for each.
+        // A heartbeat is a single request, which is not worth opening a stream for.
         if self.lane == Lane::Heartbeat {
             return openraft::network::stream_append_sequential(self, input, option);
         }
+
         Box::pin(async move {
-            let session = Arc::new(Session {
-                shared: self.shared.clone(),
-                target: self.target,
-                sent: Mutex::default(),
-                room: Semaphore::new(ROOM),
-            });
-            let outgoing = outgoing(input, session.clone());
-            let read = Read(session);
-            match within(APPEND_TIMEOUT, self.grpc.append(outgoing)).await {
-                Ok(answers) => {
-                    let promise_ms = self.shared.promise_of(self.target, answers.metadata());
-                    Ok(read.answers(answers.into_inner(), promise_ms))
+            let session = Arc::new(Session::new(self.shared.clone(), self.target));
+            let frames = request_frames(input, session.clone());
+            let reader = ReplyReader(session);
+
+            match with_timeout(APPEND_TIMEOUT, self.grpc.append(frames)).await {
+                Ok(replies) => {
+                    let promise_ms = self.shared.promise_of(self.target, replies.metadata());
+                    Ok(reader.replies(replies.into_inner(), promise_ms))
                 }
                 Err(status) => {
                     tokio::time::sleep(STREAM_RETRY_DELAY).await;
-                    Err(self.failure(RPCTypes::AppendEntries, &status, APPEND_TIMEOUT))
+                    Err(self.rpc_error(RPCTypes::AppendEntries, &status, APPEND_TIMEOUT))
                 }
             }
         })
@@ -317,8 +309,8 @@ impl RaftNetworkV2<Config> for Client {
         &mut self,
         rpc: VoteRequest<Config>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Config>, Failure> {
-        let time = option.soft_ttl();
+    ) -> Result<VoteResponse<Config>, RpcError> {
+        let timeout = option.soft_ttl();
         let frame = Frame {
             body: wire::encode_vote(&rpc),
         };
@@ -326,28 +318,29 @@ impl RaftNetworkV2<Config> for Client {
         self.shared
             .events
             .vote_requested(term, rpc.leadership_transfer);
-        let reply = within(time, self.grpc.vote(frame)).await;
+
+        let reply = with_timeout(timeout, self.grpc.vote(frame)).await;
         self.record(&reply);
         let reply =
-            reply.and_then(|r| wire::decode_vote_reply(r.into_inner().body).map_err(unreadable));
-        reply.map_err(|status| self.failure(RPCTypes::Vote, &status, time))
+            reply.and_then(|r| wire::decode_vote_reply(r.into_inner().body).map_err(invalid_reply));
+        reply.map_err(|status| self.rpc_error(RPCTypes::Vote, &status, timeout))
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Config>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Config>, Failure> {
-        let time = option.soft_ttl();
+    ) -> Result<VoteResponse<Config>, RpcError> {
+        let timeout = option.soft_ttl();
         let frame = Frame {
             body: wire::encode_vote(&rpc),
         };
         self.shared.events.pre_vote_requested();
-        let reply = within(time, self.grpc.pre_vote(frame)).await;
+        let reply = with_timeout(timeout, self.grpc.pre_vote(frame)).await;
         self.record(&reply);
         let reply =
-            reply.and_then(|r| wire::decode_vote_reply(r.into_inner().body).map_err(unreadable));
-        reply.map_err(|status| self.failure(RPCTypes::Vote, &status, time))
+            reply.and_then(|r| wire::decode_vote_reply(r.into_inner().body).map_err(invalid_reply));
+        reply.map_err(|status| self.rpc_error(RPCTypes::Vote, &status, timeout))
     }
 
     async fn full_snapshot(
@@ -369,9 +362,9 @@ impl RaftNetworkV2<Config> for Client {
 
         // Raft retries for as long as the target is down, and each attempt would verify all files.
         let probe = self.grpc.extent(pontoon_proto::ExtentRequest::default());
-        if let Err(status) = within(APPEND_TIMEOUT, probe).await {
-            let failure = self.failure(RPCTypes::InstallSnapshot, &status, APPEND_TIMEOUT);
-            return Err(failure.into());
+        if let Err(status) = with_timeout(APPEND_TIMEOUT, probe).await {
+            let rpc_error = self.rpc_error(RPCTypes::InstallSnapshot, &status, APPEND_TIMEOUT);
+            return Err(rpc_error.into());
         }
 
         let progress = Arc::new(Progress::default());
@@ -379,7 +372,7 @@ impl RaftNetworkV2<Config> for Client {
             .snapshots
             .lock()
             .insert(self.target, progress.clone());
-        let _entry = Entry {
+        let _transfer = TransferGuard {
             shared: &self.shared,
             target: self.target,
         };
@@ -387,41 +380,43 @@ impl RaftNetworkV2<Config> for Client {
         let header = wire::encode_snapshot_header(&vote, &snapshot.meta);
         let (out, parts) = tokio::sync::mpsc::channel(limits::SNAPSHOT_QUEUE);
         let dir = snapshot.snapshot;
-        let data = self.data;
+        let has_data = self.has_data;
         let taken = progress.clone();
-        let begin = move || {
-            if data {
+        let open_sender = move || {
+            if has_data {
                 snapshot_stream::Sender::of(dir, header, progress)
             } else {
                 Ok(snapshot_stream::Sender::marker(dir, header))
             }
         };
         let load = self.shared.peers.load().clone();
-        let pace = move |_| Throttle::of_snapshot(load);
-        // It ends when `parts` is dropped, which is when this future is.
-        let reading = self
-            .shared
-            .peers
-            .bulk()
-            .spawn(snapshot_stream::send(begin, pace, out));
-        // They are asked for once there is a connection.
+        let make_throttle = move |_| Throttle::for_snapshot(load);
+
+        // The task stops when `parts` is dropped, which happens when this future is dropped.
+        let reading =
+            self.shared
+                .peers
+                .bulk()
+                .spawn(snapshot_stream::send(open_sender, make_throttle, out));
+        // The stream is first polled once a connection exists.
         let parts =
             tokio_stream::wrappers::ReceiverStream::new(parts).inspect(move |_| taken.take());
-        // No time limit: a transfer takes as long as it takes, and a dead connection is noticed by
-        // HTTP/2's pings.
+
+        // A transfer has no time limit. HTTP/2 pings detect a dead connection.
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
             reply = self.grpc.install_snapshot(parts) => reply,
         };
-        let time = option.soft_ttl();
+
+        let timeout = option.soft_ttl();
         let reply = reply
-            .and_then(|r| wire::decode_snapshot_reply(r.into_inner().body).map_err(unreadable));
+            .and_then(|r| wire::decode_snapshot_reply(r.into_inner().body).map_err(invalid_reply));
         match reply {
             Ok(reply) => Ok(reply),
             Err(status) => {
-                // A snapshot that cannot be read here ends the stream early, and the peer's answer
-                // says only that.
+                // If reading the snapshot failed here, the peer reports only that the stream ended
+                // early. Report the real cause.
                 if let Ok(Err(error)) = reading.await
                     && !matches!(error, snapshot_stream::Error::Ended)
                 {
@@ -429,7 +424,7 @@ impl RaftNetworkV2<Config> for Client {
                     return Err(Unreachable::from_string(error).into());
                 }
                 Err(self
-                    .failure(RPCTypes::InstallSnapshot, &status, time)
+                    .rpc_error(RPCTypes::InstallSnapshot, &status, timeout)
                     .into())
             }
         }
@@ -439,16 +434,16 @@ impl RaftNetworkV2<Config> for Client {
         &mut self,
         req: TransferLeaderRequest<Config>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Config>, Failure> {
+    ) -> Result<TransferLeaderResponse<Config>, RpcError> {
         self.shared.lease.revoke();
-        let time = option.soft_ttl();
+        let timeout = option.soft_ttl();
         let frame = Frame {
             body: wire::encode_transfer(&req),
         };
-        let reply = within(time, self.grpc.transfer_leader(frame)).await;
+        let reply = with_timeout(timeout, self.grpc.transfer_leader(frame)).await;
         let reply = reply
-            .and_then(|r| wire::decode_transfer_reply(r.into_inner().body).map_err(unreadable));
-        reply.map_err(|status| self.failure(RPCTypes::Vote, &status, time))
+            .and_then(|r| wire::decode_transfer_reply(r.into_inner().body).map_err(invalid_reply));
+        reply.map_err(|status| self.rpc_error(RPCTypes::Vote, &status, timeout))
     }
 
     fn backoff(&self) -> Option<Backoff> {
@@ -458,26 +453,27 @@ impl RaftNetworkV2<Config> for Client {
     }
 }
 
-/// Removes a transfer from the list when it ends, however it ends.
-struct Entry<'a> {
+/// Removes a snapshot transfer from `Shared::snapshots` when dropped.
+struct TransferGuard<'a> {
     shared: &'a Shared,
     target: NodeId,
 }
 
-impl Drop for Entry<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         self.shared.snapshots.lock().remove(&self.target);
     }
 }
 
 impl Shared {
-    /// For how long a follower elects nobody else, milliseconds, as it says beside its answers. An earlier build does not say: it
-    /// is taken to have the timeouts that it should have.
-    fn promise_of(&self, follower: NodeId, said: &MetadataMap) -> u64 {
-        let said = said.get(PROMISE).and_then(|v| v.to_str().ok());
-        let Some(theirs_ms) = said.and_then(|v| v.parse::<u64>().ok()) else {
+    /// Reads the [`PROMISE`] from a follower's reply, and warns if it differs from this node's.
+    /// Older builds send none, and are assumed to use the same timeouts.
+    fn promise_of(&self, follower: NodeId, metadata: &MetadataMap) -> u64 {
+        let reported = metadata.get(PROMISE).and_then(|v| v.to_str().ok());
+        let Some(theirs_ms) = reported.and_then(|v| v.parse::<u64>().ok()) else {
             return u64::MAX;
         };
+
         let own_ms = self.lease.promise_ms();
         let before = self.promises.lock().insert(follower, theirs_ms);
         if theirs_ms != own_ms && before != Some(theirs_ms) {
@@ -499,343 +495,5 @@ impl Shared {
                     .note_membership(request.vote.leader_id.term, entry.log_id, membership);
             }
         }
-    }
-}
-
-/// Room in flight, in KiB. Each append takes at least `ROOM_LEAST`, which bounds their number too.
-const ROOM: usize = limits::APPEND_INFLIGHT_BYTES / 1024;
-const ROOM_LEAST: usize = ROOM / limits::APPEND_INFLIGHT;
-
-/// One stream of appends to one follower.
-struct Session {
-    shared: Arc<Shared>,
-    target: NodeId,
-    /// What has not been answered, in order.
-    sent: Mutex<VecDeque<Sent>>,
-    room: Semaphore,
-}
-
-struct Sent {
-    term: u64,
-    stamp: u64,
-    at: Instant,
-    room: usize,
-    /// The index of its last entry, which the follower syncs before it answers.
-    last_index: Option<u64>,
-}
-
-/// Ends the requests once nobody reads their answers any more. One that waits for room would wait for ever, and [`Merged`] may have
-/// asked Raft for the next already: Raft then holds what it needs to begin another stream.
-struct Read(Arc<Session>);
-
-impl Read {
-    /// Of a follower that elects nobody else for `promise_ms` after each request.
-    fn answers(
-        self,
-        answers: Streaming<Frame>,
-        promise_ms: u64,
-    ) -> BoxStream<'static, Result<StreamAppendResult<Config>, Failure>> {
-        let begun = Some((answers, self));
-        Box::pin(stream::unfold(begun, move |state| async move {
-            let (mut answers, read) = state?;
-            let answer = read.0.next(&mut answers, promise_ms).await?;
-            let more = matches!(answer, Ok(Ok(_)));
-            Some((answer, more.then_some((answers, read))))
-        }))
-    }
-}
-
-impl Drop for Read {
-    fn drop(&mut self) {
-        self.0.room.close();
-    }
-}
-
-/// The requests as frames, cut to size, each as soon as there is room; small ones at a pace for a follower that has time to catch up.
-fn outgoing<S>(input: S, session: Arc<Session>) -> impl Stream<Item = Frame> + Send + 'static
-where
-    S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
-{
-    let paced = (CatchUp::default(), None::<Throttle>, false);
-    stream::unfold(
-        (Merged::new(input), VecDeque::new(), paced, session),
-        |(mut input, mut parts, (mut catch_up, mut throttle, mut has_time), session)| async move {
-            if parts.is_empty() {
-                if input.is_caught_up {
-                    // Raft puts the entries that are proposed meanwhile into one request.
-                    session.shared.follower_delay.hold(session.target).await;
-                }
-                let request = input.next().await?;
-                let ends = request.entries.last().zip(request.leader_commit);
-                has_time = ends.is_some_and(|(last, committed)| {
-                    catch_up.has_time(last.log_id.index, committed.index)
-                });
-                throttle.take_if(|_| !catch_up.is_behind());
-                let len = if has_time {
-                    limits::CATCH_UP_LEN
-                } else {
-                    limits::APPEND_LEN
-                };
-                parts = split(request, len);
-            }
-            let part = parts.pop_front()?;
-            if has_time {
-                let load = session.shared.peers.load();
-                let throttle = throttle.get_or_insert_with(|| Throttle::of_catch_up(load.clone()));
-                let len = part.entries.iter().map(wire::entry_len).sum();
-                let pause = throttle.pause(len, Instant::now());
-                if !pause.is_zero() {
-                    tokio::time::sleep(pause).await;
-                }
-            }
-            let body = session.take(&part).await?;
-            Some((
-                Frame { body },
-                (input, parts, (catch_up, throttle, has_time), session),
-            ))
-        },
-    )
-}
-
-/// Requests in order, without those that say only what is committed where the next entries are about to say it too.
-///
-/// Raft tells a follower of a commit at once. Clients that were answered by the same commit write again within
-/// milliseconds, so under load every batch was two requests and two answers to each follower. An answer to entries
-/// acknowledges all requests before them.
-struct Merged<S> {
-    /// Fused: it is asked again after its end.
-    input: stream::Fuse<S>,
-    /// When entries were last sent.
-    entries_at: Option<Instant>,
-    /// Whether they came close upon those before.
-    busy: bool,
-    /// The last request had entries, left out no committed one, and was small enough to grow.
-    is_caught_up: bool,
-}
-
-impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> Merged<S> {
-    fn new(input: S) -> Self {
-        Self {
-            input: input.fuse(),
-            entries_at: None,
-            busy: false,
-            is_caught_up: false,
-        }
-    }
-
-    async fn next(&mut self) -> Option<AppendEntriesRequest<Config>> {
-        let mut request = self.input.next().await?;
-        if request.entries.is_empty() && self.busy {
-            let until = Instant::now() + COMMIT_WAIT;
-            while request.entries.is_empty()
-                && let Ok(Some(next)) = tokio::time::timeout_at(until, self.input.next()).await
-            {
-                request = next;
-            }
-        }
-        if !request.entries.is_empty() {
-            let now = Instant::now();
-            let before = self.entries_at.replace(now);
-            self.busy = before.is_some_and(|before| now - before < BUSY_ENTRY_GAP);
-        }
-
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let len: usize = request.entries.iter().map(wire::entry_len).sum();
-        self.is_caught_up =
-            last.is_some() && last >= request.leader_commit && len < limits::APPEND_LEN;
-        Some(request)
-    }
-}
-
-/// Cuts a request into requests of about `most` bytes. Raft counts acknowledgements by log id,
-/// so more answers than requests are in order.
-fn split(
-    request: AppendEntriesRequest<Config>,
-    most: usize,
-) -> VecDeque<AppendEntriesRequest<Config>> {
-    let total: usize = request.entries.iter().map(wire::entry_len).sum();
-    if total <= most || request.entries.len() < 2 {
-        return VecDeque::from([request]);
-    }
-    let vote = request.vote;
-    let leader_commit = request.leader_commit;
-    let mut prev_log_id = request.prev_log_id;
-    let mut parts = VecDeque::new();
-    let mut entries = Vec::new();
-    let mut len = 0;
-    for entry in request.entries {
-        let entry_len = wire::entry_len(&entry);
-        if !entries.is_empty() && len + entry_len > most {
-            let last = entries.last().map(|e: &super::types::Entry| e.log_id);
-            let entries = std::mem::take(&mut entries);
-            parts.push_back(AppendEntriesRequest {
-                vote,
-                prev_log_id,
-                entries,
-                leader_commit,
-            });
-            (prev_log_id, len) = (last, 0);
-        }
-        len += entry_len;
-        entries.push(entry);
-    }
-    parts.push_back(AppendEntriesRequest {
-        vote,
-        prev_log_id,
-        entries,
-        leader_commit,
-    });
-    parts
-}
-
-impl Session {
-    async fn take(&self, request: &AppendEntriesRequest<Config>) -> Option<Bytes> {
-        self.shared.note_memberships(request);
-        let body = wire::encode_append(request);
-        let room = (body.len() / 1024).clamp(ROOM_LEAST, ROOM);
-        self.room.acquire_many(room as u32).await.ok()?.forget();
-        // After the wait: a stamp may be late only by what follows, never early by a queue.
-        let stamp = self.shared.lease.stamp();
-        let term = request.vote.leader_id.term;
-        self.sent.lock().push_back(Sent {
-            term,
-            stamp,
-            at: Instant::now(),
-            room,
-            last_index: request.entries.last().map(|entry| entry.log_id.index),
-        });
-        Some(body)
-    }
-
-    /// Notes the answer to the oldest request that has none.
-    fn answered(&self, answer: &StreamAppendResult<Config>, promise_ms: u64) {
-        let Some(sent) = self.sent.lock().pop_front() else {
-            return;
-        };
-        self.room.add_permits(sent.room);
-        if answer.is_ok() {
-            if let Some(index) = sent.last_index {
-                self.shared.follower_delay.acknowledged(self.target, index);
-                self.shared
-                    .peers
-                    .load()
-                    .note_answer(sent.at, Instant::now());
-            }
-            let lease = &self.shared.lease;
-            lease.acknowledged(self.target, sent.term, sent.stamp, promise_ms);
-        }
-    }
-
-    fn stalled(&self) -> bool {
-        self.sent
-            .lock()
-            .front()
-            .is_some_and(|sent| sent.at.elapsed() > APPEND_TIMEOUT)
-    }
-
-    async fn next(
-        &self,
-        answers: &mut Streaming<Frame>,
-        promise_ms: u64,
-    ) -> Option<Result<StreamAppendResult<Config>, Failure>> {
-        let status = loop {
-            match tokio::time::timeout(STALL_POLL_INTERVAL, answers.message()).await {
-                Err(_) if self.stalled() => {
-                    break Status::deadline_exceeded("replication to the follower timed out");
-                }
-                Err(_) => {}
-                Ok(Ok(Some(frame))) => match wire::decode_stream_reply(frame.body) {
-                    Ok(answer) => {
-                        self.answered(&answer, promise_ms);
-                        return Some(Ok(answer));
-                    }
-                    Err(error) => break unreadable(error),
-                },
-                Ok(Ok(None)) if self.sent.lock().is_empty() => return None,
-                Ok(Ok(None)) => break Status::unavailable("the follower closed the stream"),
-                Ok(Err(status)) => break status,
-            }
-        };
-        let own = self.shared.own;
-        Some(Err(failure(
-            own,
-            self.target,
-            RPCTypes::AppendEntries,
-            &status,
-            APPEND_TIMEOUT,
-        )))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::{Entry, Payload};
-
-    fn request(lens: &[usize]) -> AppendEntriesRequest<Config> {
-        let id = |index| LogId::new_term_index(4, index);
-        let entry = |(i, len): (usize, &usize)| Entry {
-            log_id: id(10 + i as u64),
-            payload: EntryPayload::Normal(Payload(vec![0; *len].into())),
-        };
-        AppendEntriesRequest {
-            vote: Vote::new_committed(4, 1),
-            prev_log_id: Some(id(9)),
-            leader_commit: Some(id(8)),
-            entries: lens.iter().enumerate().map(entry).collect(),
-        }
-    }
-
-    #[test]
-    fn large_requests_are_cut_and_stay_consecutive() {
-        let half = limits::APPEND_LEN / 2;
-        for (lens, parts) in [
-            (vec![], 1),
-            (vec![10], 1),
-            (vec![10; 300], 1),
-            (vec![half, half, half], 3),
-            (vec![half - 100, half - 100, 10, half], 2),
-            (vec![limits::ENTRY_LEN_MAX], 1),
-            (vec![limits::ENTRY_LEN_MAX, 1, 1], 2),
-        ] {
-            let whole = request(&lens);
-            let cut = split(whole.clone(), limits::APPEND_LEN);
-            assert_eq!(cut.len(), parts, "{lens:?}");
-            let mut prev = whole.prev_log_id;
-            let mut count = 0;
-            for part in cut {
-                assert_eq!(part.prev_log_id, prev);
-                assert_eq!(
-                    (part.vote, part.leader_commit),
-                    (whole.vote, whole.leader_commit)
-                );
-                count += part.entries.len();
-                prev = part.entries.last().map(|e| e.log_id).or(prev);
-                assert!(wire::encode_append(&part).len() <= limits::PEER_MESSAGE_LEN_MAX);
-            }
-            assert_eq!(count, lens.len());
-        }
-    }
-
-    #[tokio::test]
-    async fn under_load_a_commit_waits_for_the_next_entries() {
-        for (busy, lens, sent) in [
-            (false, vec![vec![], vec![1]], vec![0, 1]),
-            (true, vec![vec![], vec![1]], vec![1]),
-            (true, vec![vec![], vec![], vec![1, 1], vec![]], vec![2, 0]),
-            (true, vec![vec![1], vec![]], vec![1, 0]),
-            // With nothing to come it is told all the same.
-            (true, vec![vec![]], vec![0]),
-        ] {
-            let requests: Vec<_> = lens.iter().map(|lens| request(lens)).collect();
-            let mut merged = Merged::new(stream::iter(requests).chain(stream::pending()));
-            merged.busy = busy;
-            for count in sent {
-                assert_eq!(merged.next().await.unwrap().entries.len(), count);
-            }
-        }
-        let mut ending = Merged::new(stream::iter([request(&[])]));
-        ending.busy = true;
-        assert!(ending.next().await.is_some() && ending.next().await.is_none());
     }
 }

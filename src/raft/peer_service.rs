@@ -9,12 +9,13 @@
 //! - A node that has just restarted grants neither votes nor pre-votes, and a node with an empty
 //!   log accepts nothing until it is admitted: see [`VoteGate`].
 
+mod vote_gate;
+
 use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -25,11 +26,10 @@ use openraft::raft::{
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, ReadPolicy};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tonic::{Request, Response, Status, Streaming};
 
+use pontoon_common::background;
 use pontoon_common::disk_space::{DiskSpace, Space};
-use pontoon_common::{background, clock::Clock};
 use pontoon_net::tls::Identity;
 use pontoon_proto::{
     ArchivedTo, ExtentReply, ExtentRequest, Frame, Noted, SnapshotChunk, peer_server::Peer,
@@ -46,51 +46,56 @@ use super::types::{Config, LogId, NodeId, SnapshotMeta, Vote};
 use super::wire;
 use super::witness::Watchdog;
 
-/// Beside the answer to a heartbeat: the [`Space`] of the follower's disk, as a number.
+pub use self::vote_gate::VoteGate;
+
+/// Metadata of a heartbeat reply: the [`Space`] of the follower's disk, as a number.
 pub const SPACE: &str = "pontoon-space";
-/// Beside the answers to a leader: for how many milliseconds this node elects nobody else.
+/// Metadata of an append reply: for how many milliseconds this node will not vote for another
+/// leader.
 pub const PROMISE: &str = "pontoon-promise";
-/// Beside a heartbeat: its receiver votes, or its leader had a word of its log. Where that log is empty, it was lost.
+/// Metadata of a heartbeat: the receiver is a voter or has acknowledged entries. If its log is
+/// empty, it has therefore lost that log.
 pub const REMEMBERED: &str = "pontoon-remembered";
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
-/// A snapshot as Raft takes it.
+/// Raft's snapshot type.
 pub type Snapshot = openraft::alias::SnapshotOf<Config, SnapshotDir>;
 
-/// What the service needs of Raft. An error is the reason why Raft stopped, or did not answer.
+/// The Raft operations that the service calls. An error gives the reason why Raft is unavailable.
 pub trait RaftHandle: Clone + Send + Sync + 'static {
-    /// One AppendEntries.
+    /// Handles one AppendEntries request.
     fn append(
         &self,
         request: AppendEntriesRequest<Config>,
     ) -> impl Future<Output = Result<AppendEntriesResponse<Config>, String>> + Send;
-    /// Many, in order; ends after the first that is refused.
+    /// Handles AppendEntries requests in order, until one is rejected.
     fn stream_append(
         &self,
         input: BoxStream<AppendEntriesRequest<Config>>,
     ) -> BoxStream<Result<StreamAppendResult<Config>, String>>;
-    /// RequestVote.
+    /// Handles a RequestVote request.
     fn vote(
         &self,
         request: VoteRequest<Config>,
     ) -> impl Future<Output = Result<VoteResponse<Config>, String>> + Send;
-    /// PreVote.
+    /// Handles a PreVote request.
     fn pre_vote(
         &self,
         request: VoteRequest<Config>,
     ) -> impl Future<Output = Result<VoteResponse<Config>, String>> + Send;
-    /// The leader names its successor.
+    /// Handles a leadership transfer.
     fn transfer(
         &self,
         request: TransferLeaderRequest<Config>,
     ) -> impl Future<Output = Result<TransferLeaderResponse<Config>, String>> + Send;
-    /// A complete snapshot. Answered once its data is loaded; votes and entries are, long before.
+    /// Installs a received snapshot, and returns once its data is loaded. Raft handles votes and
+    /// entries during the load.
     fn install(
         &self,
         vote: Vote,
         snapshot: Snapshot,
     ) -> impl Future<Output = Result<SnapshotResponse<Config>, String>> + Send;
-    /// As leader: the log id that a linearizable read must have applied, leadership confirmed.
+    /// Confirms leadership, and returns the log id that a linearizable read must have applied.
     fn read_index(&self) -> impl Future<Output = Result<LogId, String>> + Send;
 }
 
@@ -144,21 +149,24 @@ where
             entries: Vec::new(),
             leader_commit: None,
         };
-        let answer = self.install_full_snapshot(vote, snapshot).await;
-        let mut answer = answer.map_err(|e| e.to_string())?;
+        let response = self.install_full_snapshot(vote, snapshot).await;
+        let mut response = response.map_err(|e| e.to_string())?;
+
         // openraft before 0.10.2 acknowledges at once a snapshot that this node's committed entries
         // already cover, although they may not be on disk yet. The leader would count them as
         // durable here. The reply to a heartbeat does wait for the disk.
-        if answer.vote == vote {
+        if response.vote == vote {
             match self.append(heartbeat).await? {
                 AppendEntriesResponse::Success => {}
-                AppendEntriesResponse::HigherVote(higher) => answer.vote = higher,
+                AppendEntriesResponse::HigherVote(higher) => response.vote = higher,
                 other => return Err(format!("the log does not match the snapshot: {other}")),
             }
         }
-        // The state machine gives one once its data is loaded. Whoever sent this one takes a node that has it for one that can lead.
+
+        // This waits until the state machine has loaded the data. After the reply, the leader
+        // assumes that this node could take over.
         self.get_snapshot().await.map_err(|e| e.to_string())?;
-        Ok(answer)
+        Ok(response)
     }
 
     async fn read_index(&self) -> Result<LogId, String> {
@@ -170,141 +178,28 @@ where
     }
 }
 
-/// Holds back votes after a restart.
-///
-/// Raft keeps in memory alone until when a voter promised not to elect another leader. A voter that
-/// restarts has forgotten it, and a leader may still read under that promise. So it grants neither
-/// votes nor pre-votes for one whole `election_timeout_max`, by which time any such promise has run
-/// out; and whoever starts the node does not let it stand before [`VoteGate::remaining`] is zero. A
-/// group of one voter, and a voter that starts for the first time, has promised nothing.
-///
-/// It is shut while the log is empty and nobody has said that this node is new (`admission.rs`): then entries are refused too.
-#[derive(Clone)]
-pub struct VoteGate {
-    clock: Clock,
-    opens_at: Arc<AtomicU64>,
-    opened: Arc<Notify>,
-    /// Who knows that this node's log was not empty; 0: nobody said so.
-    remembered_by: Arc<AtomicU64>,
-}
-
-impl VoteGate {
-    /// A gate that is open.
-    pub fn open(clock: Clock) -> Self {
-        Self {
-            clock,
-            opens_at: Arc::default(),
-            opened: Arc::default(),
-            remembered_by: Arc::default(),
-        }
-    }
-
-    /// A gate that opens `time` from now.
-    pub fn closed_for(clock: Clock, time: Duration) -> Self {
-        // One more for the part of a millisecond that has gone by.
-        let opens_at = clock.boottime_ms() + time.as_millis() as u64 + 1;
-        Self {
-            clock,
-            opens_at: Arc::new(opens_at.into()),
-            opened: Arc::default(),
-            remembered_by: Arc::default(),
-        }
-    }
-
-    /// A gate that waits for [`VoteGate::open_now`].
-    pub fn shut(clock: Clock) -> Self {
-        Self {
-            clock,
-            opens_at: Arc::new(u64::MAX.into()),
-            opened: Arc::default(),
-            remembered_by: Arc::default(),
-        }
-    }
-
-    /// How long it stays closed; zero: it is open.
-    pub fn remaining(&self) -> Duration {
-        let opens_at = self.opens_at.load(Ordering::Relaxed);
-        Duration::from_millis(opens_at.saturating_sub(self.clock.boottime_ms()))
-    }
-
-    /// Whether it waits for [`VoteGate::open_now`].
-    pub fn is_shut(&self) -> bool {
-        self.opens_at.load(Ordering::Relaxed) == u64::MAX
-    }
-
-    /// Who knows that this node's log was not empty, by a vote or a heartbeat that it sent.
-    pub fn remembered_by(&self) -> Option<NodeId> {
-        Some(self.remembered_by.load(Ordering::Relaxed)).filter(|id| *id != 0)
-    }
-
-    /// Notes that `node` knows so.
-    pub fn note_remembered_by(&self, node: NodeId) {
-        self.remembered_by.store(node, Ordering::Relaxed);
-    }
-
-    /// Opens what was shut. The caller knows that nothing was promised.
-    pub fn open_now(&self) {
-        self.opens_at.store(0, Ordering::Relaxed);
-        self.opened.notify_waiters();
-    }
-
-    /// Waits until it is open.
-    pub async fn opened(&self) {
-        loop {
-            let opened = self.opened.notified();
-            if !self.is_shut() {
-                break;
-            }
-            opened.await;
-        }
-        tokio::time::sleep(self.remaining()).await;
-    }
-
-    fn admitted(&self) -> Result<(), Status> {
-        if self.is_shut() {
-            Err(Status::unavailable(
-                "this node has an empty log and has not been admitted yet",
-            ))
-        } else {
-            Ok(())
-        }
-    }
-
-    fn check(&self, candidate: NodeId) -> Result<(), Status> {
-        // Voters alone are asked, and who became one had something on its disk (`admission.rs`).
-        self.note_remembered_by(candidate);
-        self.admitted()?;
-        match self.remaining() {
-            Duration::ZERO => Ok(()),
-            left => Err(Status::unavailable(format!(
-                "this node restarted and cannot vote for another {} ms",
-                left.as_millis()
-            ))),
-        }
-    }
-}
-
-/// The service of one node.
+/// The `Peer` service of one node.
 pub struct Service<R> {
     raft: R,
     lease: Arc<Lease>,
     gate: VoteGate,
-    /// Where snapshots are received; on the file system of the store, which renames them.
+    /// The directory for incoming snapshots. It must be on the store's file system.
     incoming: PathBuf,
-    /// One snapshot at a time.
+    /// Ensures that only one snapshot is received at a time.
     receiving: Arc<tokio::sync::Mutex<()>>,
     received: AtomicU64,
     progress: Arc<Mutex<Option<Arc<Progress>>>>,
     disk: Arc<DiskSpace>,
-    witness: Option<Arc<Watchdog>>,
+    watchdog: Option<Arc<Watchdog>>,
     extent: Arc<dyn Fn(NodeId, ExtentRequest) -> ExtentReply + Send + Sync>,
     archive: Option<Arc<Archive>>,
-    store: Option<Arc<dyn Backend>>,
+    backend: Option<Arc<dyn Backend>>,
     pub(crate) follower_delay: Arc<FollowerDelay>,
 }
 
 impl<R: RaftHandle> Service<R> {
-    /// `incoming` is made, and emptied of what a crash left.
+    /// Creates the service. Also creates the directory `incoming`, or clears it of partial
+    /// snapshots.
     pub fn new(
         raft: R,
         lease: Arc<Lease>,
@@ -321,28 +216,28 @@ impl<R: RaftHandle> Service<R> {
             received: AtomicU64::new(0),
             progress: Arc::default(),
             disk: Arc::default(),
-            witness: None,
+            watchdog: None,
             extent: Arc::new(|_, _| ExtentReply::default()),
             archive: None,
-            store: None,
+            backend: None,
             follower_delay: Arc::default(),
         })
     }
 
-    /// Refuses entries while this disk is full, so that no append can fail: one that does stops the node. Heartbeats
-    /// are taken: the node goes on following, and stands for nothing.
+    /// Refuses entries while `disk` is full, because a failed append would stop the node.
+    /// Heartbeats are still accepted, so the node starts no election.
     pub fn refusing_entries_on_a_full(mut self, disk: Arc<DiskSpace>) -> Self {
         self.disk = disk;
         self
     }
 
-    /// Tells a witness's watchdog of what leaders send.
-    pub fn watched_by(mut self, witness: Option<Arc<Watchdog>>) -> Self {
-        self.witness = witness;
+    /// Resets a witness's watchdog whenever a leader makes contact.
+    pub fn watched_by(mut self, watchdog: Option<Arc<Watchdog>>) -> Self {
+        self.watchdog = watchdog;
         self
     }
 
-    /// Answers those who ask what this node holds.
+    /// Sets the handler for `Extent` requests, which ask for this node's log position.
     pub fn telling(
         mut self,
         extent: impl Fn(NodeId, ExtentRequest) -> ExtentReply + Send + Sync + 'static,
@@ -351,24 +246,25 @@ impl<R: RaftHandle> Service<R> {
         self
     }
 
-    /// Notes up to where the log is archived, as other nodes were told.
+    /// Records in `archive` the archived positions that other nodes pass on.
     pub fn keeping_for(mut self, archive: Arc<Archive>) -> Self {
         self.archive = Some(archive);
         self
     }
 
-    /// Has `store` read each snapshot as a whole before Raft hears of it: from then on Raft answers nothing until it is installed.
-    pub fn checking_with(mut self, store: Option<Arc<dyn Backend>>) -> Self {
-        self.store = store;
+    /// Verifies each snapshot with `backend` before it is passed to Raft, which answers no request
+    /// during an installation.
+    pub fn checking_with(mut self, backend: Option<Arc<dyn Backend>>) -> Self {
+        self.backend = backend;
         self
     }
 
-    async fn check(&self, snapshot: &SnapshotDir) -> Result<(), Status> {
-        let Some(store) = self.store.clone() else {
+    async fn verify_snapshot(&self, snapshot: &SnapshotDir) -> Result<(), Status> {
+        let Some(backend) = self.backend.clone() else {
             return Ok(());
         };
         let path = snapshot.path().to_owned();
-        let read = background::lower(move || store.verify(&path)).await;
+        let read = background::lower(move || backend.verify(&path)).await;
         let read = read.map_err(|e| Status::internal(e.to_string()))?;
         read.map(drop).map_err(|error| {
             tracing::warn!(%error, "snapshot rejected");
@@ -376,7 +272,7 @@ impl<R: RaftHandle> Service<R> {
         })
     }
 
-    /// A view of the snapshot that is being received; `None` while there is none.
+    /// The progress of the snapshot that is being received, or `None` while there is none.
     pub fn receiving(&self) -> Arc<Mutex<Option<Arc<Progress>>>> {
         self.progress.clone()
     }
@@ -392,8 +288,8 @@ fn sender<T>(request: &Request<T>) -> Result<NodeId, Status> {
     }
 }
 
-/// Checks that a message speaks for the node that sent it.
-fn speaks_for(vote: &Vote, sender: NodeId) -> Result<(), Status> {
+/// Checks that a message's vote names the node that sent it.
+fn check_sender(vote: &Vote, sender: NodeId) -> Result<(), Status> {
     match vote.leader_id.voted_for {
         node if node == sender => Ok(()),
         node => Err(Status::permission_denied(format!(
@@ -402,7 +298,7 @@ fn speaks_for(vote: &Vote, sender: NodeId) -> Result<(), Status> {
     }
 }
 
-fn has_room(disk: &DiskSpace, append: &AppendEntriesRequest<Config>) -> Result<(), Status> {
+fn check_disk_space(disk: &DiskSpace, append: &AppendEntriesRequest<Config>) -> Result<(), Status> {
     if append.entries.is_empty() || disk.get() != Space::Full {
         Ok(())
     } else {
@@ -414,11 +310,11 @@ fn disk_full() -> Status {
     Status::resource_exhausted("this node's disk is full")
 }
 
-fn unreadable(error: wire::Error) -> Status {
+fn invalid_request(error: wire::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn stopped(reason: String) -> Status {
+fn raft_unavailable(reason: String) -> Status {
     Status::unavailable(format!("Raft is unavailable: {reason}"))
 }
 
@@ -435,60 +331,67 @@ impl<R: RaftHandle> Peer for Service<R> {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let sender = sender(&request)?;
-        self.gate.admitted()?;
+        self.gate.check_admitted()?;
         let frames = request.into_inner();
-        // Raft reads the requests; what ends them early is told after the answers to those before.
-        let trouble: Arc<Mutex<Option<Status>>> = Arc::default();
-        let witness = self.witness.clone();
+
+        // An error in the request stream is stored here, and sent after the replies to all earlier
+        // requests.
+        let stream_error: Arc<Mutex<Option<Status>>> = Arc::default();
+        let watchdog = self.watchdog.clone();
         let state = (
             frames,
             (self.lease.clone(), self.disk.clone()),
-            trouble.clone(),
+            stream_error.clone(),
         );
-        let input = stream::unfold(state, move |(mut frames, shared, trouble)| async move {
-            let (lease, disk) = &shared;
-            let read = match frames.message().await {
-                Ok(None) => return None,
-                Ok(Some(frame)) => wire::decode_append(frame.body).map_err(unreadable),
-                Err(status) => Err(status),
-            };
-            let read = read.and_then(|r| speaks_for(&r.vote, sender).map(|()| r));
-            match read.and_then(|r| has_room(disk, &r).map(|()| r)) {
-                Ok(request) => {
-                    lease.observe_term(request.vote.leader_id.term);
-                    Some((request, (frames, shared, trouble)))
+        let input = stream::unfold(
+            state,
+            move |(mut frames, shared, stream_error)| async move {
+                let (lease, disk) = &shared;
+                let read = match frames.message().await {
+                    Ok(None) => return None,
+                    Ok(Some(frame)) => wire::decode_append(frame.body).map_err(invalid_request),
+                    Err(status) => Err(status),
+                };
+                let read = read.and_then(|r| check_sender(&r.vote, sender).map(|()| r));
+                match read.and_then(|r| check_disk_space(disk, &r).map(|()| r)) {
+                    Ok(request) => {
+                        lease.observe_term(request.vote.leader_id.term);
+                        Some((request, (frames, shared, stream_error)))
+                    }
+                    Err(status) => {
+                        *stream_error.lock() = Some(status);
+                        None
+                    }
                 }
-                Err(status) => {
-                    *trouble.lock() = Some(status);
-                    None
-                }
-            }
-        });
-        let answers = self
+            },
+        );
+
+        let responses = self
             .raft
             .stream_append(Box::pin(input))
-            .inspect(move |answer| {
-                let Some(witness) = &witness else {
+            .inspect(move |response| {
+                let Some(watchdog) = &watchdog else {
                     return;
                 };
-                match answer {
-                    Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => witness.heard(),
+                match response {
+                    Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => watchdog.heard(),
                     Ok(Err(StreamAppendError::HigherVote(_))) | Err(_) => {}
                 }
             })
-            .map(|answer| match answer {
-                Ok(answer) => Ok(Frame {
-                    body: wire::encode_stream_reply(&answer),
+            .map(|response| match response {
+                Ok(response) => Ok(Frame {
+                    body: wire::encode_stream_reply(&response),
                 }),
-                Err(reason) => Err(stopped(reason)),
+                Err(reason) => Err(raft_unavailable(reason)),
             });
-        let end = stream::once(async move { trouble.lock().take() });
+
+        let end = stream::once(async move { stream_error.lock().take() });
         let end = end.filter_map(|status| std::future::ready(status.map(Err)));
-        let answers: Self::AppendStream = Box::pin(answers.chain(end));
-        let mut answers = Response::new(answers);
+        let responses: Self::AppendStream = Box::pin(responses.chain(end));
+        let mut responses = Response::new(responses);
         let promise = self.lease.promise_ms();
-        answers.metadata_mut().insert(PROMISE, promise.into());
-        Ok(answers)
+        responses.metadata_mut().insert(PROMISE, promise.into());
+        Ok(responses)
     }
 
     async fn append_once(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
@@ -496,77 +399,86 @@ impl<R: RaftHandle> Peer for Service<R> {
         if request.metadata().contains_key(REMEMBERED) {
             self.gate.note_remembered_by(sender);
         }
-        self.gate.admitted()?;
-        let append = wire::decode_append(request.into_inner().body).map_err(unreadable)?;
-        speaks_for(&append.vote, sender)?;
-        has_room(&self.disk, &append)?;
+        self.gate.check_admitted()?;
+
+        let append = wire::decode_append(request.into_inner().body).map_err(invalid_request)?;
+        check_sender(&append.vote, sender)?;
+        check_disk_space(&self.disk, &append)?;
+
         self.lease.observe_term(append.vote.leader_id.term);
-        let answer = self.raft.append(append).await.map_err(stopped)?;
-        if let Some(witness) = &self.witness
-            && !matches!(answer, AppendEntriesResponse::HigherVote(_))
+        let response = self.raft.append(append).await.map_err(raft_unavailable)?;
+        if let Some(watchdog) = &self.watchdog
+            && !matches!(response, AppendEntriesResponse::HigherVote(_))
         {
-            witness.heard();
+            watchdog.heard();
         }
-        let mut answer = Response::new(Frame {
-            body: wire::encode_append_reply(&answer),
+
+        let mut response = Response::new(Frame {
+            body: wire::encode_append_reply(&response),
         });
         let space = self.disk.get() as u64;
-        answer.metadata_mut().insert(SPACE, space.into());
+        response.metadata_mut().insert(SPACE, space.into());
         let promise = self.lease.promise_ms();
-        answer.metadata_mut().insert(PROMISE, promise.into());
-        Ok(answer)
+        response.metadata_mut().insert(PROMISE, promise.into());
+        Ok(response)
     }
 
     async fn vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let sender = sender(&request)?;
-        let vote = wire::decode_vote(request.into_inner().body).map_err(unreadable)?;
-        speaks_for(&vote.vote, sender)?;
-        self.gate.check(sender)?;
+        let vote = wire::decode_vote(request.into_inner().body).map_err(invalid_request)?;
+        check_sender(&vote.vote, sender)?;
+        self.gate.check_may_vote(sender)?;
+
         let raft = self.raft.clone();
         let lease = self.lease.clone();
-        let witness = self.witness.clone();
-        // A task of its own: were it cancelled with the caller's connection, Raft could still grant,
-        // and the lease would not hear of it.
-        let answer = tokio::spawn(async move {
+        let watchdog = self.watchdog.clone();
+        // Use a separate task. If a disconnect cancelled this, Raft could grant the vote without
+        // the lease being revoked.
+        let response = tokio::spawn(async move {
             let _suspended = lease.suspend();
-            let answer = raft.vote(vote).await;
-            if !matches!(&answer, Ok(answer) if !answer.vote_granted) {
+            let response = raft.vote(vote).await;
+            if !matches!(&response, Ok(response) if !response.vote_granted) {
                 lease.revoke();
             }
-            // Who was granted a vote gets the time to lead; who was refused changes nothing.
+            // A candidate that received the vote gets a full timeout to become the leader.
             if let (
-                Some(witness),
+                Some(watchdog),
                 Ok(VoteResponse {
                     vote_granted: true, ..
                 }),
-            ) = (&witness, &answer)
+            ) = (&watchdog, &response)
             {
-                witness.heard();
+                watchdog.heard();
             }
-            answer
+            response
         });
-        let answer = answer
+
+        let response = response
             .await
-            .map_err(|e| stopped(e.to_string()))?
-            .map_err(stopped)?;
-        reply(wire::encode_vote_reply(&answer))
+            .map_err(|e| raft_unavailable(e.to_string()))?
+            .map_err(raft_unavailable)?;
+        reply(wire::encode_vote_reply(&response))
     }
 
     async fn pre_vote(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let sender = sender(&request)?;
-        let vote = wire::decode_vote(request.into_inner().body).map_err(unreadable)?;
-        speaks_for(&vote.vote, sender)?;
-        self.gate.check(sender)?;
-        let answer = self.raft.pre_vote(vote).await.map_err(stopped)?;
-        reply(wire::encode_vote_reply(&answer))
+        let vote = wire::decode_vote(request.into_inner().body).map_err(invalid_request)?;
+        check_sender(&vote.vote, sender)?;
+        self.gate.check_may_vote(sender)?;
+        let response = self.raft.pre_vote(vote).await.map_err(raft_unavailable)?;
+        reply(wire::encode_vote_reply(&response))
     }
 
     async fn transfer_leader(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let sender = sender(&request)?;
-        let transfer = wire::decode_transfer(request.into_inner().body).map_err(unreadable)?;
-        speaks_for(transfer.from_leader(), sender)?;
-        let answer = self.raft.transfer(transfer).await.map_err(stopped)?;
-        reply(wire::encode_transfer_reply(&answer))
+        let transfer = wire::decode_transfer(request.into_inner().body).map_err(invalid_request)?;
+        check_sender(transfer.from_leader(), sender)?;
+        let response = self
+            .raft
+            .transfer(transfer)
+            .await
+            .map_err(raft_unavailable)?;
+        reply(wire::encode_transfer_reply(&response))
     }
 
     async fn install_snapshot(
@@ -574,7 +486,8 @@ impl<R: RaftHandle> Peer for Service<R> {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<Frame>, Status> {
         let sender = sender(&request)?;
-        self.gate.admitted()?;
+        self.gate.check_admitted()?;
+
         let mut chunks = request.into_inner();
         let header = match chunks.message().await?.and_then(|chunk| chunk.part) {
             Some(Part::Header(header)) => header,
@@ -584,16 +497,18 @@ impl<R: RaftHandle> Peer for Service<R> {
                 ));
             }
         };
-        let (vote, meta) = wire::decode_snapshot_header(header).map_err(unreadable)?;
-        speaks_for(&vote, sender)?;
+        let (vote, meta) = wire::decode_snapshot_header(header).map_err(invalid_request)?;
+        check_sender(&vote, sender)?;
+
         if self.disk.get() == Space::Full {
             return Err(disk_full());
         }
         let Ok(_receiving) = self.receiving.clone().try_lock_owned() else {
             return Err(Status::unavailable("another snapshot is being received"));
         };
+
         let progress = Arc::new(Progress::default());
-        let _shown = Shown::new(&self.progress, progress.clone());
+        let _progress_guard = ProgressGuard::new(&self.progress, progress.clone());
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.incoming.join(format!("from-{sender}-{number}"));
         tracing::info!(
@@ -603,17 +518,23 @@ impl<R: RaftHandle> Peer for Service<R> {
         );
         let dir = receive(chunks, path, progress.clone(), &self.disk).await?;
         tracing::info!(sender, bytes = progress.bytes(), "snapshot received");
-        self.check(&dir).await?;
+        self.verify_snapshot(&dir).await?;
+
         let meta: SnapshotMeta = meta;
         let snapshot = Snapshot {
             meta,
             snapshot: dir,
         };
         let raft = self.raft.clone();
-        // A task of its own: the data is loaded though the caller's connection ends, as it does with a primary that dies.
-        let answer = tokio::spawn(async move { raft.install(vote, snapshot).await });
-        let answer = answer.await.map_err(|e| stopped(e.to_string()))?;
-        reply(wire::encode_snapshot_reply(&answer.map_err(stopped)?))
+        // Use a separate task, so that the data is loaded even if the leader disconnects or
+        // crashes.
+        let response = tokio::spawn(async move { raft.install(vote, snapshot).await });
+        let response = response
+            .await
+            .map_err(|e| raft_unavailable(e.to_string()))?;
+        reply(wire::encode_snapshot_reply(
+            &response.map_err(raft_unavailable)?,
+        ))
     }
 
     async fn extent(
@@ -634,7 +555,7 @@ impl<R: RaftHandle> Peer for Service<R> {
 
     async fn read_index(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         sender(&request)?;
-        wire::decode_read_index(request.into_inner().body).map_err(unreadable)?;
+        wire::decode_read_index(request.into_inner().body).map_err(invalid_request)?;
         self.follower_delay.suspend(READ_SUSPENSION);
         let id = self.raft.read_index().await;
         let id = id.map_err(|reason| {
@@ -644,39 +565,41 @@ impl<R: RaftHandle> Peer for Service<R> {
     }
 }
 
-/// Shows a transfer while it runs, however it ends.
-struct Shown<'a>(&'a Mutex<Option<Arc<Progress>>>);
+/// Publishes a transfer's progress until it is dropped.
+struct ProgressGuard<'a>(&'a Mutex<Option<Arc<Progress>>>);
 
-impl<'a> Shown<'a> {
-    fn new(place: &'a Mutex<Option<Arc<Progress>>>, progress: Arc<Progress>) -> Self {
-        *place.lock() = Some(progress);
-        Self(place)
+impl<'a> ProgressGuard<'a> {
+    fn new(slot: &'a Mutex<Option<Arc<Progress>>>, progress: Arc<Progress>) -> Self {
+        *slot.lock() = Some(progress);
+        Self(slot)
     }
 }
 
-impl Drop for Shown<'_> {
+impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
         *self.0.lock() = None;
     }
 }
 
-/// Writes what arrives, where it may block. Cancelled with the caller's connection; what was written is then removed.
+/// Writes an incoming snapshot to `path` on blocking threads. If the sender disconnects, the
+/// partial snapshot is deleted.
 async fn receive(
     mut chunks: Streaming<SnapshotChunk>,
     path: PathBuf,
     progress: Arc<Progress>,
     disk: &DiskSpace,
 ) -> Result<SnapshotDir, Status> {
-    let begin = {
+    let create = {
         let progress = progress.clone();
         background::blocking(move || Receiver::create(path, progress))
     };
-    let lost = |e: tokio::task::JoinError| Status::internal(e.to_string());
-    let mut written = begin.await.map_err(lost)?;
+    let join_error = |e: tokio::task::JoinError| Status::internal(e.to_string());
+    let mut written = create.await.map_err(join_error)?;
+
     while written.is_ok()
         && let Some(chunk) = chunks.message().await?
     {
-        // However long it is: the log needs what is left.
+        // Abort however far the transfer is, because the log needs the remaining space.
         if disk.get() == Space::Full {
             return Err(disk_full());
         }
@@ -687,10 +610,11 @@ async fn receive(
             let mut receiver = written?;
             receiver.take(part).map(|()| receiver)
         });
-        written = take.await.map_err(lost)?;
+        written = take.await.map_err(join_error)?;
     }
+
     let finish = background::blocking(move || written.and_then(Receiver::finish));
-    let written = finish.await.map_err(lost)?;
+    let written = finish.await.map_err(join_error)?;
     written.map_err(|error| {
         tracing::warn!(%error, "snapshot rejected");
         match error {

@@ -24,7 +24,7 @@ use super::throttle::Load;
 use super::types::NodeId;
 use crate::limits;
 
-/// What a connection is for.
+/// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
     /// Entries, votes, transfers and access hints.
@@ -44,10 +44,10 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Connections that `dial` makes.
+    /// Creates an empty set of connections, which `dial` opens on demand.
     ///
     /// # Errors
-    /// When no thread can be made.
+    /// Fails if the runtime for bulk transfers cannot start its thread.
     pub fn new(dial: Arc<dyn Dial>) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             dial,
@@ -57,12 +57,12 @@ impl Peers {
         }))
     }
 
-    /// Where snapshots are read and sent.
+    /// The runtime on which snapshots are read and sent.
     pub fn bulk(&self) -> &Handle {
         self.bulk.handle()
     }
 
-    /// What transfers to them keep their pace by.
+    /// The replication load, from which bulk transfers derive their rate.
     pub fn load(&self) -> &Arc<Load> {
         &self.load
     }
@@ -87,12 +87,12 @@ impl Peers {
         channel
     }
 
-    /// Drops the connections to a node that is no member any more.
+    /// Drops the connections to a node that is no longer a member.
     pub fn forget(&self, target: NodeId) {
         self.channels.lock().retain(|(node, _), _| *node != target);
     }
 
-    /// A connection to `target` at `addr` for a relayed session.
+    /// Opens a connection to `target` at `addr` for a forwarded session.
     pub async fn open_relay(&self, target: NodeId, addr: &str) -> io::Result<Stream> {
         self.dial
             .dial(target, addr.to_owned(), Protocol::Relay)
@@ -100,32 +100,34 @@ impl Peers {
     }
 
     fn open(&self, target: NodeId, addr: String, lane: Lane) -> Channel {
-        // A snapshot's receiver may be busy with its disk; the others answer or are dead.
-        let (every, within) = match lane {
+        // A snapshot's receiver may be busy with its disk, so it gets longer to answer pings.
+        let (ping_interval, ping_timeout) = match lane {
             Lane::Log | Lane::Heartbeat => (Duration::from_secs(1), Duration::from_secs(2)),
             Lane::Snapshot => (Duration::from_secs(5), Duration::from_secs(20)),
         };
+
         let dial = self.dial.clone();
         let connector = tower::service_fn(move |_uri| {
-            // A task of its own: whoever asked may give up (a heartbeat does within its interval),
-            // and the next to ask shall find the handshake further on and not at its beginning.
+            // Connect in a separate task, so that the handshake continues if the request times out,
+            // as a heartbeat soon does.
             let connecting = tokio::spawn(dial.dial(target, addr.clone(), Protocol::Grpc));
             async move {
                 match connecting.await {
                     Ok(connected) => connected.map(TokioIo::new),
-                    Err(lost) => Err(io::Error::other(lost)),
+                    Err(error) => Err(io::Error::other(error)),
                 }
             }
         });
-        // The tasks of a connection are spawned where it is made.
-        let _within = (lane == Lane::Snapshot).then(|| self.bulk().enter());
-        // The connector knows where to connect; the name serves as :authority alone.
+
+        // A channel spawns its tasks on the runtime in which it is created.
+        let _runtime = (lane == Lane::Snapshot).then(|| self.bulk().enter());
+        // The connector chooses the address. This name is only the `:authority` header.
         Endpoint::from_static("http://peer.pontoon")
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(HTTP2_FRAME)
-            .http2_keep_alive_interval(every)
-            .keep_alive_timeout(within)
+            .http2_keep_alive_interval(ping_interval)
+            .keep_alive_timeout(ping_timeout)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connector)
     }

@@ -21,10 +21,10 @@ use super::peer_service::RaftHandle as _;
 
 type Round = Shared<BoxFuture<'static, Result<u64, String>>>;
 
-/// Questions of one node to its leader.
+/// Batches a node's read index requests into rounds.
 #[derive(Default)]
 pub struct Reads {
-    /// The round that has not begun yet.
+    /// The next round, which new requests join until it starts.
     next: Mutex<Option<Round>>,
     /// Held by the round that runs.
     running: tokio::sync::Mutex<()>,
@@ -34,10 +34,11 @@ pub struct Reads {
 const LEADER_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Group {
-    /// An index that was committed after this call began, and is applied here when it returns.
+    /// Gets the leader's commit index as of some time after this call, and waits until it is
+    /// applied here.
     ///
     /// # Errors
-    /// Why there was none in time.
+    /// Returns the reason if that does not succeed in time.
     pub async fn read_index(self: &Arc<Self>) -> Result<u64, String> {
         let round = self
             .reads
@@ -45,12 +46,13 @@ impl Group {
             .lock()
             .get_or_insert_with(|| {
                 let group = self.clone();
-                async move { group.round().await }.boxed().shared()
+                async move { group.run_round().await }.boxed().shared()
             })
             .clone();
+
         let wait = async {
             let index = round.await?;
-            self.has(index).await?;
+            self.wait_until_applied(index).await?;
             Ok(index)
         };
         match tokio::time::timeout(READ_INDEX_WAIT_MAX, wait).await {
@@ -62,30 +64,31 @@ impl Group {
         }
     }
 
-    /// Waits until the data here has everything up to an index. The caller bounds the time.
-    pub(super) async fn has(&self, index: u64) -> Result<(), String> {
+    /// Waits until the data in memory includes entry `index`. The caller must apply a timeout.
+    pub(super) async fn wait_until_applied(&self, index: u64) -> Result<(), String> {
         let wait = self.raft.wait(Some(READ_INDEX_WAIT_MAX));
         let applied = wait.applied_index_at_least(Some(index), "a read").await;
         applied.map_err(|e| e.to_string())?;
-        // To Raft a snapshot is applied once it is on disk (`state_machine.rs`).
+        // Raft counts a snapshot as applied once it is on disk, before it is loaded into memory.
         if !self.is_witness() {
             self.engine.loaded().await;
         }
         Ok(())
     }
 
-    async fn round(self: Arc<Self>) -> Result<u64, String> {
+    async fn run_round(self: Arc<Self>) -> Result<u64, String> {
         let _running = self.reads.running.lock().await;
-        // Whoever asks from here on waits for the round after this one.
+        // Later requests must wait for the next round.
         *self.reads.next.lock() = None;
+
         let deadline = tokio::time::Instant::now() + READ_INDEX_WAIT_MAX;
         loop {
-            let why = match self.ask_leader().await {
+            let reason = match self.ask_leader().await {
                 Ok(index) => return Ok(index),
-                Err(why) => why,
+                Err(reason) => reason,
             };
             if tokio::time::Instant::now() + LEADER_RETRY_DELAY >= deadline {
-                return Err(why);
+                return Err(reason);
             }
             tokio::time::sleep(LEADER_RETRY_DELAY).await;
         }
@@ -99,6 +102,7 @@ impl Group {
             let node = m.membership_config.membership().get_node(&leader).cloned();
             (leader, node.ok_or("the primary is not a member")?)
         };
+
         if leader == self.id {
             return self.raft.read_index().await.map(|id| id.index);
         }

@@ -1,4 +1,4 @@
-//! What a node can find out about its own place in the cluster, for probes and for routing clients.
+//! A node's view of its role and of the members, for readiness probes and for routing clients.
 //!
 //! Invariant: nothing here takes the engine's lock, so a long script does not delay it.
 
@@ -50,7 +50,7 @@ impl Group {
             (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)?
         };
         // A failed switchover revokes the lease for the rest of the term.
-        let has_majority = self.lease.valid() || !self.is_refused();
+        let has_majority = self.lease.valid() || !self.lacks_quorum();
         (self.engine.leading() && has_majority).then_some(term)
     }
 

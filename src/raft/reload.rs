@@ -11,14 +11,14 @@ use pontoon_engine::durability;
 
 use super::group::Group;
 
-/// How long what was executed may take to commit before its outcome is said to be unknown.
-pub(super) const SETTLE_MAX: Duration = Duration::from_secs(5);
-/// How long the next epoch may take to open before sessions go on without it.
-const REOPEN_MAX: Duration = Duration::from_secs(5);
+/// How long executed writes may take to commit before their outcome is reported as unknown.
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long sessions stay paused while the next epoch opens.
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Group {
-    /// Begins to load the data again. May be called under the engine's lock: nothing is executed after it, no reply
-    /// leaves, and both go on once the data is there.
+    /// Starts a reload in the background. May be called with the engine's lock held. No command
+    /// runs and no reply is sent until the data is loaded again.
     ///
     /// # Errors
     /// None at present; a node that cannot load its data stops.
@@ -44,16 +44,17 @@ impl Group {
         self.raft
             .with_state_machine(|sm| Box::pin(async move { sm.reload(&log).await }))
             .await??;
-        // It may have been elected meanwhile: without data it opened no epoch.
+
+        // A leader opens no epoch while it has no data, so it must open one now.
         if self.leads() {
             self.reopen.notify_one();
             let mut roles = self.roles();
             let serves = async {
                 while !self.engine.leading() && self.leads() {
-                    roles.changed(REOPEN_MAX).await;
+                    roles.changed(REOPEN_TIMEOUT).await;
                 }
             };
-            let _ = tokio::time::timeout(REOPEN_MAX, serves).await;
+            let _ = tokio::time::timeout(REOPEN_TIMEOUT, serves).await;
         }
         Ok(())
     }
@@ -78,6 +79,6 @@ impl Group {
                 }
             }
         };
-        tokio::time::timeout(SETTLE_MAX, settled).await == Ok(true)
+        tokio::time::timeout(SETTLE_TIMEOUT, settled).await == Ok(true)
     }
 }

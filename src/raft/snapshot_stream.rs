@@ -30,7 +30,7 @@ use pontoon_proto::{FileEnd, FileStart, SnapshotChunk, SnapshotEnd, snapshot_chu
 use super::throttle::Throttle;
 use crate::limits;
 
-/// What is wrong with a snapshot or its stream.
+/// An error in a snapshot or its stream.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The disk failed.
@@ -38,84 +38,84 @@ pub enum Error {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// A name that could lead out of the directory, or is not a plain file's.
+    /// A file has an unsafe name or is not a regular file.
     #[error(
         "invalid snapshot file {0:?}: expected a regular file whose name has 1 to 200 characters \
          from A-Z a-z 0-9 . _ - and does not start with a dot"
     )]
     Name(String),
-    /// A part arrived where it does not belong.
+    /// A chunk arrived out of order.
     #[error("the snapshot stream is out of order: {0}")]
     Order(&'static str),
-    /// A file is not as long as it was said to be.
+    /// A file does not have its declared length.
     #[error("{name}: found {found} bytes, expected {declared}")]
     Length {
         /// The file.
         name: String,
-        /// As declared.
+        /// The declared length, in bytes.
         declared: u64,
-        /// As found.
+        /// The actual length, in bytes.
         found: u64,
     },
-    /// A file's bytes are not those that were sent.
+    /// A file does not match the sender's checksum.
     #[error("{name}: checksum mismatch: found {found:016x}, expected {declared:016x}")]
     Checksum {
         /// The file.
         name: String,
-        /// As declared.
+        /// The sender's checksum.
         declared: u64,
-        /// As found.
+        /// The checksum of the received bytes.
         found: u64,
     },
     /// Too many files.
     #[error("the snapshot has more than {} files", limits::SNAPSHOT_FILES_MAX)]
     TooMany,
-    /// The end does not agree with what came.
+    /// The totals at the end of the stream do not match the received files.
     #[error("expected {files} files of {bytes} bytes, received {got_files} of {got_bytes}")]
     Total {
-        /// As declared.
+        /// The declared number of files.
         files: u32,
-        /// As declared.
+        /// The declared number of bytes.
         bytes: u64,
-        /// As received.
+        /// The number of files received.
         got_files: u32,
-        /// As received.
+        /// The number of bytes received.
         got_bytes: u64,
     },
-    /// The directory is not what it was when it was made.
+    /// The snapshot failed verification before it was sent.
     #[error("{0}")]
     Damaged(String),
-    /// The stream ended early: the sender gave up or its connection broke.
+    /// The stream ended early, because it was cancelled or its connection broke.
     #[error("the snapshot stream ended before it was complete")]
     Ended,
 }
 
-fn at(path: &Path) -> impl FnOnce(std::io::Error) -> Error + '_ {
+fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error + '_ {
     |source| Error::Io {
         path: path.to_owned(),
         source,
     }
 }
 
-/// Reads a snapshot; fails with what is wrong with it. Blocks.
+/// Verifies a snapshot directory, and describes any corruption. Blocks.
 type Check = Box<dyn Fn(&Path) -> Result<(), String> + Send + Sync>;
 
 /// A directory that holds a snapshot: Raft's `SnapshotData`.
 pub struct SnapshotDir {
     path: PathBuf,
-    /// Removed with this value.
+    /// Whether dropping this value deletes the directory.
     temporary: bool,
-    /// Says before it is sent what is wrong with it.
+    /// Verifies the directory before it is sent.
     check: Option<Check>,
-    /// Keeps it there.
+    /// A guard that keeps the directory's owner from deleting it.
     _holder: Option<Box<dyn Send + Sync>>,
 }
 
 impl SnapshotDir {
-    /// A directory that stays.
+    /// Refers to a directory without taking ownership of it.
     pub fn at(path: PathBuf) -> Self {
         Self {
             path,
@@ -125,7 +125,7 @@ impl SnapshotDir {
         }
     }
 
-    /// A directory that stays, and is read by `check` before it is sent.
+    /// Like [`SnapshotDir::at`], but `check` verifies the directory before it is sent.
     pub fn checked(
         path: PathBuf,
         check: impl Fn(&Path) -> Result<(), String> + Send + Sync + 'static,
@@ -135,13 +135,14 @@ impl SnapshotDir {
         dir
     }
 
-    /// The same with something that is dropped with it.
+    /// Attaches a guard that is dropped with this value.
     pub fn held_by(mut self, holder: impl Send + Sync + 'static) -> Self {
         self._holder = Some(Box::new(holder));
         self
     }
 
-    /// A directory that is removed when this value is dropped, unless [`SnapshotDir::keep`] is called.
+    /// A directory that is deleted when this value is dropped, unless [`SnapshotDir::keep`] is
+    /// called.
     pub fn temporary(path: PathBuf) -> Self {
         Self {
             path,
@@ -151,12 +152,12 @@ impl SnapshotDir {
         }
     }
 
-    /// Where it is.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Takes the directory over: it is no longer removed. Rename it to where it shall stay.
+    /// Cancels the deletion and returns the path. The caller then owns the directory.
     pub fn keep(mut self) -> PathBuf {
         self.temporary = false;
         self.path.clone()
@@ -181,7 +182,7 @@ impl std::fmt::Debug for SnapshotDir {
     }
 }
 
-/// How far a transfer is. Shared with whoever shows it.
+/// The progress of a transfer.
 #[derive(Debug, Default)]
 pub struct Progress {
     bytes: AtomicU64,
@@ -195,25 +196,25 @@ impl Progress {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that there are, as far as known: the sender knows from the start, the receiver file by
-    /// file.
+    /// The total size in bytes. The sender knows it from the start; the receiver adds to it with
+    /// each file.
     pub fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// The receiver is there and takes it.
+    /// Records that the receiver is connected and has started to read the snapshot.
     pub fn take(&self) {
         self.taken.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the receiver was there to take it.
+    /// Whether [`Progress::take`] has been called.
     pub fn is_taken(&self) -> bool {
         self.taken.load(Ordering::Relaxed)
     }
 }
 
-/// Whether a name can stand in a snapshot.
-fn plain(name: &str) -> bool {
+/// Whether `name` is allowed for a file of a snapshot.
+fn is_valid_name(name: &str) -> bool {
     (1..=200).contains(&name.len())
         && !name.starts_with('.')
         && name
@@ -221,14 +222,14 @@ fn plain(name: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-'))
 }
 
-/// The files of a snapshot with their lengths, by name.
+/// The names and lengths of a snapshot's files, sorted by name.
 pub fn list(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(at(dir))? {
-        let entry = entry.map_err(at(dir))?;
+    for entry in std::fs::read_dir(dir).map_err(io_error(dir))? {
+        let entry = entry.map_err(io_error(dir))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let meta = std::fs::symlink_metadata(entry.path()).map_err(at(&entry.path()))?;
-        if !plain(&name) || !meta.is_file() {
+        let meta = std::fs::symlink_metadata(entry.path()).map_err(io_error(&entry.path()))?;
+        if !is_valid_name(&name) || !meta.is_file() {
             return Err(Error::Name(name));
         }
         if files.len() == limits::SNAPSHOT_FILES_MAX {
@@ -236,6 +237,7 @@ pub fn list(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
         }
         files.push((name, meta.len()));
     }
+
     files.sort_unstable();
     Ok(files)
 }
@@ -244,15 +246,15 @@ pub fn list(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
 pub struct Sender {
     dir: SnapshotDir,
     header: Option<Bytes>,
-    /// Those that are still to be sent.
+    /// The files that are still to be sent, with their lengths.
     files: VecDeque<(String, u64)>,
-    current: Option<Outgoing>,
+    current: Option<OutgoingFile>,
     end: Option<SnapshotEnd>,
     progress: Arc<Progress>,
 }
 
 /// A file that is being sent.
-struct Outgoing {
+struct OutgoingFile {
     name: String,
     path: PathBuf,
     file: File,
@@ -262,11 +264,13 @@ struct Outgoing {
 }
 
 impl Sender {
-    /// Sends `dir`, `header` first. Reads the directory, the whole of it where it is to be checked.
+    /// Prepares to send `header` and then the files of `dir`. Runs the directory's check first, if
+    /// any.
     pub fn of(dir: SnapshotDir, header: Bytes, progress: Arc<Progress>) -> Result<Self, Error> {
         if let Some(check) = &dir.check {
             check(dir.path()).map_err(Error::Damaged)?;
         }
+
         let files = list(dir.path())?;
         let bytes: u64 = files.iter().map(|(_, length)| length).sum();
         progress.total.store(bytes, Ordering::Relaxed);
@@ -284,7 +288,7 @@ impl Sender {
         })
     }
 
-    /// Sends what a witness gets of a snapshot: that there is one, and no file.
+    /// Prepares to send only `header`, which is all that a witness receives of a snapshot.
     pub fn marker(dir: SnapshotDir, header: Bytes) -> Self {
         Self {
             dir,
@@ -296,7 +300,7 @@ impl Sender {
         }
     }
 
-    /// The next part; none after the last. Blocks on the disk.
+    /// Reads the next chunk, or returns `None` after the last. Blocks on the disk.
     pub fn read(&mut self) -> Result<Option<SnapshotChunk>, Error> {
         let part = match (self.header.take(), &mut self.current) {
             (Some(header), _) => Some(Part::Header(header)),
@@ -309,8 +313,8 @@ impl Sender {
             (None, None) => match self.files.pop_front() {
                 Some((name, length)) => {
                     let path = self.dir.path().join(&name);
-                    let file = File::open(&path).map_err(at(&path))?;
-                    self.current = Some(Outgoing {
+                    let file = File::open(&path).map_err(io_error(&path))?;
+                    self.current = Some(OutgoingFile {
                         name: name.clone(),
                         path,
                         file,
@@ -327,10 +331,10 @@ impl Sender {
     }
 }
 
-impl Outgoing {
+impl OutgoingFile {
     fn read(&mut self, progress: &Progress) -> Result<Bytes, Error> {
         let mut chunk = vec![0; self.left.min(limits::SNAPSHOT_CHUNK_LEN as u64) as usize];
-        let got = self.file.read(&mut chunk).map_err(at(&self.path))?;
+        let got = self.file.read(&mut chunk).map_err(io_error(&self.path))?;
         if got == 0 {
             return Err(Error::Length {
                 name: self.name.clone(),
@@ -338,6 +342,7 @@ impl Outgoing {
                 found: self.length - self.left,
             });
         }
+
         chunk.truncate(got);
         self.hasher.update(&chunk);
         self.left -= got as u64;
@@ -346,19 +351,23 @@ impl Outgoing {
     }
 }
 
-/// Reads and sends what `begin` makes, at the `pace` for its bytes, until [`Error::Ended`]:
-/// the receiver of `out` was dropped, which is how a transfer is cancelled.
+/// Sends the chunks of the sender that `open_sender` creates to `out`. `make_throttle` receives the
+/// snapshot's total size. Dropping the receiver of `out` cancels the transfer with
+/// [`Error::Ended`].
 pub async fn send(
-    begin: impl FnOnce() -> Result<Sender, Error> + Send + 'static,
-    pace: impl FnOnce(u64) -> Throttle,
+    open_sender: impl FnOnce() -> Result<Sender, Error> + Send + 'static,
+    make_throttle: impl FnOnce(u64) -> Throttle,
     out: mpsc::Sender<SnapshotChunk>,
 ) -> Result<(), Error> {
-    let gone = |_| Error::Ended;
-    let mut sender = background::blocking(begin).await.map_err(gone)??;
-    let mut pace = pace(sender.progress.total());
+    let cancelled = |_| Error::Ended;
+    let mut sender = background::blocking(open_sender)
+        .await
+        .map_err(cancelled)??;
+    let mut throttle = make_throttle(sender.progress.total());
+
     loop {
         let read = background::blocking(move || sender.read().map(|part| (part, sender)));
-        let (part, back) = read.await.map_err(gone)??;
+        let (part, returned_sender) = read.await.map_err(cancelled)??;
         let Some(part) = part else {
             return Ok(());
         };
@@ -367,17 +376,18 @@ pub async fn send(
             _ => 0,
         };
         out.send(part).await.map_err(|_| Error::Ended)?;
+
         // Even an empty sleep lasts until the timer's next millisecond, which would cap the rate.
-        let pause = pace.pause(len, Instant::now());
+        let pause = throttle.pause(len, Instant::now());
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
-        sender = back;
+        sender = returned_sender;
     }
 }
 
 /// A file that is being received.
-struct Incoming {
+struct IncomingFile {
     name: String,
     path: PathBuf,
     file: IncrementalSyncWriter,
@@ -386,10 +396,10 @@ struct Incoming {
     hasher: Xxh3Default,
 }
 
-/// Writes one snapshot, part by part. Dropped before [`Receiver::finish`], it leaves nothing behind.
+/// Writes one snapshot, part by part. Dropping it before [`Receiver::finish`] deletes the files.
 pub struct Receiver {
     dir: SnapshotDir,
-    current: Option<Incoming>,
+    current: Option<IncomingFile>,
     files: u32,
     bytes: u64,
     ended: bool,
@@ -397,9 +407,9 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Makes the fresh directory `path`, which must not exist.
+    /// Creates the directory `path`, which must not exist.
     pub fn create(path: PathBuf, progress: Arc<Progress>) -> Result<Self, Error> {
-        std::fs::create_dir(&path).map_err(at(&path))?;
+        std::fs::create_dir(&path).map_err(io_error(&path))?;
         let dir = SnapshotDir::temporary(path);
         Ok(Self {
             dir,
@@ -411,44 +421,46 @@ impl Receiver {
         })
     }
 
-    /// Takes the next part; the header is the caller's and comes before. Blocks on the disk.
+    /// Writes the next part. The caller must have consumed the header. Blocks on the disk.
     pub fn take(&mut self, part: Part) -> Result<(), Error> {
         if self.ended {
             return Err(Error::Order("a chunk after the end"));
         }
         match part {
             Part::Header(_) => Err(Error::Order("a second header")),
-            Part::File(start) => self.start(start),
-            Part::Data(data) => self.data(&data),
-            Part::FileEnd(end) => self.file_end(end),
-            Part::End(end) => self.end(end),
+            Part::File(start) => self.start_file(start),
+            Part::Data(data) => self.write_data(&data),
+            Part::FileEnd(end) => self.end_file(end),
+            Part::End(end) => self.end_snapshot(end),
         }
     }
 
-    fn start(&mut self, start: FileStart) -> Result<(), Error> {
+    fn start_file(&mut self, start: FileStart) -> Result<(), Error> {
         if self.current.is_some() {
             return Err(Error::Order("a file starts before the previous one ends"));
         }
-        if !plain(&start.name) {
+        if !is_valid_name(&start.name) {
             return Err(Error::Name(start.name));
         }
         if self.files as usize == limits::SNAPSHOT_FILES_MAX {
             return Err(Error::TooMany);
         }
+
         let path = self.dir.path().join(&start.name);
         // A second file of the same name is refused by `create_new`.
         let file = File::options()
             .write(true)
             .create_new(true)
             .open(&path)
-            .map_err(at(&path))?;
+            .map_err(io_error(&path))?;
+
         self.progress
             .total
             .fetch_add(start.length, Ordering::Relaxed);
-        self.current = Some(Incoming {
+        self.current = Some(IncomingFile {
             name: start.name,
             path,
-            // All at the end would hold up whoever else syncs on that disk, a log above all.
+            // One large sync at the end would delay the log's syncs on the same disk.
             file: IncrementalSyncWriter::new(file, limits::SNAPSHOT_SYNC_LEN),
             length: start.length,
             written: 0,
@@ -457,7 +469,7 @@ impl Receiver {
         Ok(())
     }
 
-    fn data(&mut self, data: &[u8]) -> Result<(), Error> {
+    fn write_data(&mut self, data: &[u8]) -> Result<(), Error> {
         let file = self
             .current
             .as_mut()
@@ -470,7 +482,8 @@ impl Receiver {
                 found,
             });
         }
-        file.file.write_all(data).map_err(at(&file.path))?;
+
+        file.file.write_all(data).map_err(io_error(&file.path))?;
         file.hasher.update(data);
         file.written = found;
         self.progress
@@ -479,21 +492,19 @@ impl Receiver {
         Ok(())
     }
 
-    fn file_end(&mut self, end: FileEnd) -> Result<(), Error> {
+    fn end_file(&mut self, end: FileEnd) -> Result<(), Error> {
         let file = self
             .current
             .take()
             .ok_or(Error::Order("end of a file that was not started"))?;
         if file.written != file.length {
-            let name = file.name;
-            let declared = file.length;
-            let found = file.written;
             return Err(Error::Length {
-                name,
-                declared,
-                found,
+                name: file.name,
+                declared: file.length,
+                found: file.written,
             });
         }
+
         let found = file.hasher.digest();
         if found != end.xxh3 {
             return Err(Error::Checksum {
@@ -502,22 +513,21 @@ impl Receiver {
                 found,
             });
         }
-        file.file.sync_all().map_err(at(&file.path))?;
+
+        file.file.sync_all().map_err(io_error(&file.path))?;
         self.files += 1;
         self.bytes += file.length;
         Ok(())
     }
 
-    fn end(&mut self, end: SnapshotEnd) -> Result<(), Error> {
+    fn end_snapshot(&mut self, end: SnapshotEnd) -> Result<(), Error> {
         if self.current.is_some() {
             return Err(Error::Order("the snapshot ends in the middle of a file"));
         }
         if (end.files, end.bytes) != (self.files, self.bytes) {
-            let files = end.files;
-            let bytes = end.bytes;
             return Err(Error::Total {
-                files,
-                bytes,
+                files: end.files,
+                bytes: end.bytes,
                 got_files: self.files,
                 got_bytes: self.bytes,
             });
@@ -526,30 +536,31 @@ impl Receiver {
         Ok(())
     }
 
-    /// The complete snapshot, durable. [`Error::Ended`] if its end has not come.
+    /// Syncs and returns the complete snapshot. Fails with [`Error::Ended`] if the stream is
+    /// incomplete.
     pub fn finish(self) -> Result<SnapshotDir, Error> {
         if !self.ended {
             return Err(Error::Ended);
         }
-        sync_dir(self.dir.path()).map_err(at(self.dir.path()))?;
+        sync_dir(self.dir.path()).map_err(io_error(self.dir.path()))?;
         if let Some(parent) = self.dir.path().parent() {
-            sync_dir(parent).map_err(at(parent))?;
+            sync_dir(parent).map_err(io_error(parent))?;
         }
         Ok(self.dir)
     }
 }
 
-/// Makes `dir` if needed and removes what transfers that a crash cut off left in it.
+/// Creates `dir` if necessary, and deletes any partial snapshots that a crash left in it.
 pub fn clear(dir: &Path) -> Result<(), Error> {
-    std::fs::create_dir_all(dir).map_err(at(dir))?;
-    for entry in std::fs::read_dir(dir).map_err(at(dir))? {
-        let path = entry.map_err(at(dir))?.path();
+    std::fs::create_dir_all(dir).map_err(io_error(dir))?;
+    for entry in std::fs::read_dir(dir).map_err(io_error(dir))? {
+        let path = entry.map_err(io_error(dir))?.path();
         let removed = if path.is_dir() {
             delete_scheduler::remove_dir_all(&path)
         } else {
             delete_scheduler::remove_file(&path)
         };
-        removed.map_err(at(&path))?;
+        removed.map_err(io_error(&path))?;
     }
     Ok(())
 }
@@ -590,11 +601,12 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_arrives_as_it_was() {
+    fn a_directory_arrives_unchanged() {
         let from = source();
         let to = tempfile::tempdir().unwrap();
         let parts = parts_of(from.path());
         assert!(matches!(&parts[0], Part::Header(h) if h == "head"));
+
         let received = receive(&parts, &to.path().join("in")).unwrap();
         assert_eq!(list(received.path()).unwrap(), list(from.path()).unwrap());
         for (name, _) in list(from.path()).unwrap() {
@@ -606,12 +618,13 @@ mod tests {
                 "{name}"
             );
         }
+
         let path = received.keep();
         assert!(path.join("CURRENT").exists(), "a kept directory stays");
     }
 
     #[test]
-    fn nothing_is_sent_of_what_does_not_pass_its_check() {
+    fn a_snapshot_that_fails_its_check_is_not_sent() {
         let from = source();
         let checked = |check: Result<(), String>| {
             let dir = SnapshotDir::checked(from.path().into(), move |_| check.clone());
@@ -623,52 +636,55 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_or_incomplete_is_refused_and_removed() {
+    fn a_corrupt_or_incomplete_snapshot_is_refused_and_deleted() {
         let from = source();
         let to = tempfile::tempdir().unwrap();
-        let sound = parts_of(from.path());
+        let intact = parts_of(from.path());
         let into = to.path().join("in");
         let refused = |parts: &[Part]| {
             let error = receive(parts, &into).expect_err("it must be refused");
             assert!(!into.exists(), "it left something behind: {error}");
             error
         };
-        let data = sound
+        let data = intact
             .iter()
             .position(|p| matches!(p, Part::Data(_)))
             .unwrap();
 
-        let mut damaged = sound.clone();
-        let Part::Data(bytes) = &damaged[data] else {
+        let mut corrupt = intact.clone();
+        let Part::Data(bytes) = &corrupt[data] else {
             unreachable!()
         };
         let mut flipped = bytes.to_vec();
         flipped[17] ^= 1;
-        damaged[data] = Part::Data(flipped.into());
-        assert!(matches!(refused(&damaged), Error::Checksum { .. }));
+        corrupt[data] = Part::Data(flipped.into());
+        assert!(matches!(refused(&corrupt), Error::Checksum { .. }));
 
-        let mut lost = sound.clone();
+        let mut lost = intact.clone();
         lost.remove(data);
         assert!(matches!(refused(&lost), Error::Length { .. }));
 
-        let mut twice = sound.clone();
-        twice.insert(data, sound[data].clone());
+        let mut twice = intact.clone();
+        twice.insert(data, intact[data].clone());
         assert!(matches!(refused(&twice), Error::Length { .. }));
 
-        let last = sound.len() - 1;
-        for cut in 1..sound.len() {
+        let last = intact.len() - 1;
+        for cut in 1..intact.len() {
             assert!(
-                matches!(refused(&sound[..cut]), Error::Ended),
+                matches!(refused(&intact[..cut]), Error::Ended),
                 "cut at {cut}"
             );
         }
-        let mut short = sound.clone();
+
+        let mut short = intact.clone();
         short[last] = Part::End(SnapshotEnd { files: 4, bytes: 0 });
         assert!(matches!(refused(&short), Error::Total { got_files: 3, .. }));
-        let mut more = sound.clone();
-        more.push(sound[last].clone());
+
+        let mut more = intact.clone();
+        more.push(intact[last].clone());
         assert!(matches!(refused(&more), Error::Order(_)));
-        let mut same = sound.clone();
+
+        let mut same = intact.clone();
         same.insert(last, Part::FileEnd(FileEnd { xxh3: 0 }));
         same.insert(
             last,
@@ -705,6 +721,7 @@ mod tests {
                 "{name:?}"
             );
         }
+
         let from = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/etc/passwd", from.path().join("link")).unwrap();
         assert!(
@@ -721,7 +738,7 @@ mod tests {
         let dir = SnapshotDir::at(from.path().into());
         let sent = send(
             || Sender::of(dir, Bytes::new(), Arc::default()),
-            |_| Throttle::of_snapshot(Arc::default()),
+            |_| Throttle::for_snapshot(Arc::default()),
             out,
         );
         assert!(matches!(sent.await, Err(Error::Ended)));
@@ -730,12 +747,12 @@ mod tests {
     #[test]
     fn leftovers_are_cleared() {
         let dir = tempfile::tempdir().unwrap();
-        let base = dir.path().join("incoming");
-        clear(&base).unwrap();
-        std::fs::create_dir(base.join("7")).unwrap();
-        std::fs::write(base.join("7").join("x"), b"x").unwrap();
-        std::fs::write(base.join("y"), b"y").unwrap();
-        clear(&base).unwrap();
-        assert_eq!(std::fs::read_dir(&base).unwrap().count(), 0);
+        let incoming = dir.path().join("incoming");
+        clear(&incoming).unwrap();
+        std::fs::create_dir(incoming.join("7")).unwrap();
+        std::fs::write(incoming.join("7").join("x"), b"x").unwrap();
+        std::fs::write(incoming.join("y"), b"y").unwrap();
+        clear(&incoming).unwrap();
+        assert_eq!(std::fs::read_dir(&incoming).unwrap().count(), 0);
     }
 }

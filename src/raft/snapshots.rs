@@ -19,70 +19,71 @@ use pontoon_store::{Error, Position, Store};
 use super::snapshot_stream::SnapshotDir;
 use super::types::{Config, LogId, SnapshotMeta, StoredMembership};
 
-/// One of them, as Raft takes it.
+/// Raft's snapshot type.
 pub type Snapshot = openraft::alias::SnapshotOf<Config, SnapshotDir>;
 
-/// Where they are. Each is a directory named by its log index.
+/// The directory of snapshots. Each is a subdirectory named after its last log index.
 #[derive(Clone)]
 pub struct Snapshots {
     dir: PathBuf,
     store: Arc<Store>,
-    /// The one that was built last, by this process.
-    built: Arc<Mutex<Option<(PathBuf, SnapshotMeta)>>>,
-    /// Held by who builds one.
+    /// The snapshot that this process built last.
+    last_built: Arc<Mutex<Option<(PathBuf, SnapshotMeta)>>>,
+    /// Held while a snapshot is built.
     building: Arc<tokio::sync::Mutex<()>>,
-    /// Those that somebody reads.
-    read: Arc<Mutex<BTreeMap<PathBuf, Readers>>>,
+    /// The snapshots that are being read.
+    pinned: Arc<Mutex<BTreeMap<PathBuf, Readers>>>,
 }
 
-/// Who reads a snapshot.
+/// The reference count of a snapshot.
 #[derive(Default)]
 struct Readers {
     count: usize,
-    /// There is a newer one: it goes with the last of them.
-    is_old: bool,
+    /// Whether a newer snapshot exists, so that the last reader must delete this one.
+    is_superseded: bool,
 }
 
-/// Keeps a snapshot while it is read.
-struct Reading {
+/// Keeps a snapshot from being deleted while it is read.
+struct SnapshotPin {
     dir: PathBuf,
-    read: Arc<Mutex<BTreeMap<PathBuf, Readers>>>,
+    pinned: Arc<Mutex<BTreeMap<PathBuf, Readers>>>,
 }
 
-impl Drop for Reading {
+impl Drop for SnapshotPin {
     fn drop(&mut self) {
-        let mut read = self.read.lock();
-        let Some(readers) = read.get_mut(&self.dir) else {
+        let mut pinned = self.pinned.lock();
+        let Some(readers) = pinned.get_mut(&self.dir) else {
             return;
         };
         readers.count -= 1;
         if readers.count > 0 {
             return;
         }
-        let is_old = readers.is_old;
-        read.remove(&self.dir);
-        if is_old
+
+        let is_superseded = readers.is_superseded;
+        pinned.remove(&self.dir);
+        if is_superseded
             && let Err(e) = delete_scheduler::remove_dir_all(&self.dir)
             && e.kind() != io::ErrorKind::NotFound
         {
-            // The next that is built removes it.
+            // The next build tries again to delete it.
             tracing::warn!(path = %self.dir.display(), error = %e, "cannot delete an old snapshot");
         }
     }
 }
 
-/// The file among them that says that one was damaged, and that there is none in its place yet.
-const WANTED: &str = "wanted";
-/// What one is called that is being made.
+/// A marker file, which exists while a corrupt snapshot has not been replaced.
+const REBUILD_MARKER: &str = "wanted";
+/// The name of the snapshot that is being built.
 const BUILDING: &str = "building";
-/// How often a full disk is tried again.
-const FULL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before a checkpoint on a full disk is retried.
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Snapshots {
-    /// Those of `dir`, which is made where it is missing.
+    /// Opens the snapshots in `dir`, and creates the directory if necessary.
     pub fn open(dir: &Path, store: Arc<Store>) -> io::Result<Snapshots> {
         std::fs::create_dir_all(dir)?;
-        // What a node that was killed left holds the store's old files.
+        // A partial snapshot from before a crash would pin the store's obsolete files.
         if let Err(e) = delete_scheduler::remove_dir_all(&dir.join(BUILDING))
             && e.kind() != io::ErrorKind::NotFound
         {
@@ -91,14 +92,14 @@ impl Snapshots {
         Ok(Snapshots {
             dir: dir.to_path_buf(),
             store,
-            built: Arc::default(),
+            last_built: Arc::default(),
             building: Arc::default(),
-            read: Arc::default(),
+            pinned: Arc::default(),
         })
     }
 
-    /// Removes those that end before `first`, where the log begins: a node that got one could not be told what follows. Raft
-    /// makes another as it starts.
+    /// Deletes the snapshots that end before index `first`. The log cannot continue them, so a
+    /// follower could not catch up from one. Raft builds a new snapshot when it starts.
     pub fn drop_before(&self, first: u64) -> io::Result<()> {
         while let Some(dir) = self.newest()? {
             let index = dir.file_name().and_then(|n| n.to_str()?.parse().ok());
@@ -110,56 +111,58 @@ impl Snapshots {
         std::fs::File::open(&self.dir)?.sync_all()
     }
 
-    /// What builds the next.
+    /// A builder for the next snapshot.
     pub fn builder(&self) -> Builder {
         Builder(self.clone())
     }
 
-    /// The newest; where it was damaged another, and none where there never was one.
+    /// The newest snapshot, which is rebuilt if it is corrupt. `None` if there has never been one.
     pub async fn current(&self) -> io::Result<Option<Snapshot>> {
-        let Some(reading) = self.read_newest()? else {
-            return self.instead().await;
+        let Some(pin) = self.pin_newest()? else {
+            return self.rebuild_if_discarded().await;
         };
-        let dir = reading.dir.clone();
-        let base = self.store.base();
-        let built = self.built.lock().clone().filter(|(at, _)| *at == dir);
-        let meta = match built {
+
+        let dir = pin.dir.clone();
+        let backend = self.store.base();
+        let last_built = self.last_built.lock().clone().filter(|(at, _)| *at == dir);
+        let meta = match last_built {
             Some((_, meta)) => meta,
             None => {
-                let base = base.clone();
+                let backend = backend.clone();
                 let at = dir.clone();
-                match background::blocking(move || base.position(&at)).await? {
+                match background::blocking(move || backend.position(&at)).await? {
                     Ok(position) => meta_of(&position)?,
                     Err(e) => {
                         discard(&dir, &e);
-                        return self.instead().await;
+                        return self.rebuild_if_discarded().await;
                     }
                 }
             }
         };
-        let check = move |dir: &Path| base.verify(dir).map(drop).map_err(|e| discard(dir, &e));
+
+        let check = move |dir: &Path| backend.verify(dir).map(drop).map_err(|e| discard(dir, &e));
         Ok(Some(Snapshot {
             meta,
-            snapshot: SnapshotDir::checked(dir, check).held_by(reading),
+            snapshot: SnapshotDir::checked(dir, check).held_by(pin),
         }))
     }
 
-    /// The newest, which stays until the answer is dropped.
-    fn read_newest(&self) -> io::Result<Option<Reading>> {
-        // Held while it is looked for: whoever builds another removes none in between.
-        let mut read = self.read.lock();
+    /// Pins the newest snapshot until the returned guard is dropped.
+    fn pin_newest(&self) -> io::Result<Option<SnapshotPin>> {
+        // Hold the lock during the search, so that a concurrent build cannot delete the result.
+        let mut pinned = self.pinned.lock();
         let Some(dir) = self.newest()? else {
             return Ok(None);
         };
-        read.entry(dir.clone()).or_default().count += 1;
-        let read = self.read.clone();
-        Ok(Some(Reading { dir, read }))
+        pinned.entry(dir.clone()).or_default().count += 1;
+        let pinned = self.pinned.clone();
+        Ok(Some(SnapshotPin { dir, pinned }))
     }
 
-    /// One in the place of a damaged one. What it held is not in the log any more: without it Raft could bring no other node up to
-    /// date, and ends the leader that has none.
-    async fn instead(&self) -> io::Result<Option<Snapshot>> {
-        if !self.dir.join(WANTED).exists() {
+    /// Builds a snapshot if the last one was discarded as corrupt. Its entries are already purged
+    /// from the log, and Raft stops a leader that has no snapshot for a lagging follower.
+    async fn rebuild_if_discarded(&self) -> io::Result<Option<Snapshot>> {
+        if !self.dir.join(REBUILD_MARKER).exists() {
             return Ok(None);
         }
         tracing::info!("building a snapshot to replace the corrupt one");
@@ -182,21 +185,22 @@ impl Snapshots {
     }
 }
 
-/// Removes a snapshot that cannot be used; what is wrong with it.
-fn discard(dir: &Path, why: &Error) -> String {
-    if let Err(e) = std::fs::write(dir.with_file_name(WANTED), "") {
+/// Deletes a corrupt snapshot, requests a replacement, and returns the error message.
+fn discard(dir: &Path, cause: &Error) -> String {
+    if let Err(e) = std::fs::write(dir.with_file_name(REBUILD_MARKER), "") {
         tracing::error!(path = %dir.display(), error = %e, "cannot mark the snapshot as corrupt");
     }
     let removed = match delete_scheduler::remove_dir_all(dir) {
         Ok(()) => "was removed".to_owned(),
         Err(e) => format!("could not be removed ({e})"),
     };
-    let said = format!(
-        "the snapshot {} is corrupt and {removed}: {why}",
+
+    let message = format!(
+        "the snapshot {} is corrupt and {removed}: {cause}",
         dir.display()
     );
-    tracing::error!("{said}");
-    said
+    tracing::error!("{message}");
+    message
 }
 
 fn meta_of(position: &Position) -> io::Result<SnapshotMeta> {
@@ -215,57 +219,61 @@ fn meta_of(position: &Position) -> io::Result<SnapshotMeta> {
 pub struct Builder(Snapshots);
 
 impl Builder {
-    /// Builds one, and removes those before it.
+    /// Builds a snapshot, and deletes the older ones.
     pub async fn build(&mut self) -> io::Result<Snapshot> {
         let Snapshots {
-            dir: all,
+            dir: root,
             store,
-            built,
+            last_built,
             building,
-            read,
+            pinned,
         } = &self.0;
-        let _one = building.lock().await;
-        let temp = all.join(BUILDING);
+        let _building = building.lock().await;
+
+        let temp = root.join(BUILDING);
         let position = loop {
             if temp.exists() {
                 delete_scheduler::remove_dir_all(&temp)?;
             }
             match store.checkpoint(&temp).await {
-                // An error would end Raft, and deletes are about to make room.
-                Err(Error::Full { .. }) => tokio::time::sleep(FULL_INTERVAL).await,
+                // An error would stop Raft, whereas deletes may soon free some space.
+                Err(Error::Full { .. }) => tokio::time::sleep(DISK_FULL_RETRY_DELAY).await,
                 done => break done.map_err(io::Error::other)?,
             }
         };
-        let dir = all.join(position.index.to_string());
+
+        let dir = root.join(position.index.to_string());
         if dir.exists() {
             delete_scheduler::remove_dir_all(&temp)?;
         } else {
             std::fs::rename(&temp, &dir)?;
-            std::fs::File::open(all)?.sync_all()?;
+            std::fs::File::open(root)?.sync_all()?;
         }
-        match std::fs::remove_file(all.join(WANTED)) {
+        match std::fs::remove_file(root.join(REBUILD_MARKER)) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
-        // One that is being sent stays until it was: begun anew with each newer one, a long transfer would never end. But where the
-        // disk is nearly full, what it takes is needed.
-        let mut read = read.lock();
-        for entry in std::fs::read_dir(all)? {
+
+        // Keep a snapshot that is being sent, or a long transfer would restart with every new one.
+        // On a nearly full disk its space is needed, so it is deleted anyway.
+        let mut pinned = pinned.lock();
+        for entry in std::fs::read_dir(root)? {
             let path = entry?.path();
-            match read.get_mut(&path) {
-                // The mark may have come back meanwhile: what is being sent turned out to be damaged.
-                _ if path == dir || path.ends_with(WANTED) => {}
-                Some(readers) if !store.is_crowded() => readers.is_old = true,
+            match pinned.get_mut(&path) {
+                // The marker may exist again, if a sender has just found its snapshot corrupt.
+                _ if path == dir || path.ends_with(REBUILD_MARKER) => {}
+                Some(readers) if !store.is_crowded() => readers.is_superseded = true,
                 _ => match delete_scheduler::remove_dir_all(&path) {
-                    // Whoever sends it found it damaged, and was quicker.
+                    // A sender that found the snapshot corrupt may have deleted it already.
                     Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                     _ => {}
                 },
             }
         }
-        drop(read);
+        drop(pinned);
+
         let meta = meta_of(&position)?;
-        *built.lock() = Some((dir.clone(), meta.clone()));
+        *last_built.lock() = Some((dir.clone(), meta.clone()));
         Ok(Snapshot {
             meta,
             snapshot: SnapshotDir::at(dir),
@@ -307,28 +315,32 @@ mod tests {
             store.submit(WriteBatch::default(), at);
             snapshots.builder().build().await.unwrap();
         };
-        let there = |index: u64| snapshots.dir.join(index.to_string()).exists();
+        let exists = |index: u64| snapshots.dir.join(index.to_string()).exists();
+
         build(1).await;
         let sent = snapshots.current().await.unwrap().unwrap();
         let again = snapshots.current().await.unwrap().unwrap();
         build(2).await;
         build(3).await;
-        assert!(there(1) && !there(2) && there(3));
+        assert!(exists(1) && !exists(2) && exists(3));
         drop(sent);
-        assert!(there(1), "the other reads it");
+        assert!(exists(1), "the other reads it");
         drop(again);
-        assert!(!there(1) && there(3));
+        assert!(!exists(1) && exists(3));
+
         let newest = snapshots.current().await.unwrap().unwrap();
         assert_eq!(newest.meta.last_log_id.unwrap().index, 3);
         drop(newest);
-        assert!(there(3), "it is the newest");
+        assert!(exists(3), "it is the newest");
+
         let _sent = snapshots.current().await.unwrap().unwrap();
         room.store(0, Ordering::Relaxed);
         build(4).await;
-        assert!(!there(3) && there(4));
+        assert!(!exists(3) && exists(4));
+
         snapshots.drop_before(4).unwrap();
-        assert!(there(4), "what follows it is in the log");
+        assert!(exists(4), "the log continues this snapshot");
         snapshots.drop_before(5).unwrap();
-        assert!(!there(4));
+        assert!(!exists(4));
     }
 }

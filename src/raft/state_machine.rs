@@ -32,15 +32,15 @@ use super::snapshots::{Builder, Snapshot, Snapshots};
 use super::types::{Applied, Config, LogId, Payload, SnapshotMeta, StoredMembership};
 use crate::limits;
 
-/// Replicated state that is no row: kept in the store's position.
+/// Replicated state that is stored in the store's position instead of in rows.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-struct Extra {
+pub(crate) struct Extra {
     seed: [u64; 2],
     next_gen: u64,
-    databases: u32,
+    pub databases: u32,
 }
 
-/// Engine and store as one state machine.
+/// The engine and the store, presented to Raft as one state machine.
 pub struct StateMachine {
     engine: Arc<Engine>,
     store: Arc<Store>,
@@ -48,27 +48,27 @@ pub struct StateMachine {
     membership: StoredMembership,
     membership_bytes: Bytes,
     applied: Option<LogId>,
-    /// A snapshot is in the store, and its data not in memory yet.
-    unloaded: bool,
-    /// Threads that free what was in memory before.
+    /// Whether an installed snapshot has yet to be loaded into memory.
+    needs_load: bool,
+    /// The threads that are freeing the previous data set.
     unloading: Vec<JoinHandle<()>>,
-    /// Keeps no data, only how far it is.
+    /// A witness stores only its applied position and the membership.
     witness: bool,
     databases: u32,
     load_threads: usize,
     garbage: std::sync::mpsc::Sender<Garbage>,
     freed: Arc<Freed>,
-    /// What is to go to that thread with the next batches.
-    dropped: parking_lot::Mutex<Garbage>,
+    /// Garbage that has not been sent to the garbage thread yet.
+    pending_garbage: parking_lot::Mutex<Garbage>,
 }
 
-/// Entries of more bytes than this take so long to apply that others need the thread.
-const LARGE: usize = 256 * 1024;
-/// Batches whose remains are freed together.
+/// An entry of more bytes is slow to apply, so other tasks are first moved off the thread.
+const LARGE_ENTRY_LEN: usize = 256 * 1024;
+/// The number of batches whose garbage is freed together.
 const GARBAGE_BATCHES: usize = 16;
 
 impl StateMachine {
-    /// Loads what the store has on disk into the engine.
+    /// Creates the state machine, and loads the store's data into the engine.
     pub fn open(
         engine: Arc<Engine>,
         store: Arc<Store>,
@@ -79,40 +79,42 @@ impl StateMachine {
         witness: bool,
     ) -> anyhow::Result<StateMachine> {
         let snapshots = Snapshots::open(snapshots, store.clone())?;
-        // Large values are freed here, so that neither requests nor the apply stream wait for the allocator.
-        let (garbage, heap) = std::sync::mpsc::channel::<Garbage>();
+
+        // Free large values on a separate thread, so that neither requests nor Raft wait for that.
+        let (garbage, receiver) = std::sync::mpsc::channel::<Garbage>();
         let freed = engine.lock().freed.clone();
-        let done = freed.clone();
+        let counter = freed.clone();
         std::thread::Builder::new()
             .name("garbage".into())
             .spawn(move || {
-                for garbage in heap {
+                for garbage in receiver {
                     let objects = garbage.objects();
                     drop(garbage);
-                    done.done(objects);
+                    counter.done(objects);
                 }
             })?;
-        let mut sm = StateMachine {
+
+        let mut state_machine = StateMachine {
             engine,
             store,
             snapshots,
             membership: StoredMembership::default(),
             membership_bytes: Bytes::new(),
             applied: None,
-            unloaded: false,
+            needs_load: false,
             unloading: Vec::new(),
             witness,
             databases,
             load_threads,
             garbage,
             freed,
-            dropped: Default::default(),
+            pending_garbage: Default::default(),
         };
-        sm.load(position, load_threads)?;
-        Ok(sm)
+        state_machine.load(position, load_threads)?;
+        Ok(state_machine)
     }
 
-    /// The last entry that it holds what it came to of.
+    /// The id of the last applied entry.
     pub fn applied(&self) -> Option<LogId> {
         self.applied
     }
@@ -122,18 +124,20 @@ impl StateMachine {
         self.snapshots.drop_before(first)
     }
 
-    /// Replaces the engine's data by what the store has at a position, read by so many threads.
+    /// Replaces the engine's data with that of the store, which is at `position`.
     fn load(&mut self, position: Option<Position>, threads: usize) -> anyhow::Result<()> {
         if self.witness {
-            return self.load_marks(position);
+            return self.load_witness_position(position);
         }
-        // A small plan's memory does not hold the old data and the new.
+
+        // Wait until the old data is freed, because memory may not hold both data sets.
         for unloading in self.unloading.drain(..) {
             let _ = unloading.join();
             // The loading threads use other arenas, and would not reuse the freed pages.
             let _ = pontoon_common::memory::purge();
         }
-        let Some(at) = position else {
+
+        let Some(position) = position else {
             let mut core = self.engine.lock();
             let seed = core.ks.seed;
             core.reset(
@@ -143,13 +147,14 @@ impl StateMachine {
             );
             return Ok(());
         };
-        if at.extra.is_empty() {
+
+        if position.extra.is_empty() {
             anyhow::bail!(
                 "the data directory belongs to a witness; start a data node with a new id and an \
                  empty directory"
             );
         }
-        let extra: Extra = serde_json::from_slice(&at.extra)?;
+        let extra: Extra = serde_json::from_slice(&position.extra)?;
         if extra.databases > self.databases {
             anyhow::bail!(
                 "the data has {} databases, but `databases` is {}; raise the setting",
@@ -157,61 +162,67 @@ impl StateMachine {
                 self.databases
             );
         }
+
         let (limits, eviction) = {
             let core = self.engine.lock();
             (core.ks.limits, core.settings.eviction)
         };
-        let how = (self.databases, threads, limits);
-        let ks = load_data(&self.store, &at, &extra, how, eviction)?;
-        self.membership = if at.membership.is_empty() {
+        let load_options = (self.databases, threads, limits);
+        let ks = load_data(&self.store, &position, &extra, load_options, eviction)?;
+
+        self.membership = if position.membership.is_empty() {
             Default::default()
         } else {
-            serde_json::from_slice(&at.membership)?
+            serde_json::from_slice(&position.membership)?
         };
-        self.membership_bytes = at.membership.clone();
-        self.applied = Some(LogId::new_term_index(at.term, at.index));
+        self.membership_bytes = position.membership.clone();
+        self.applied = Some(LogId::new_term_index(position.term, position.index));
         let sequence = Sequence {
-            epoch: at.epoch,
-            number: at.sequence,
-            time_ms: at.service_time_ms,
+            epoch: position.epoch,
+            number: position.sequence,
+            time_ms: position.service_time_ms,
         };
-        self.engine.lock().reset(ks, sequence, (at.index, at.term));
+        self.engine
+            .lock()
+            .reset(ks, sequence, (position.index, position.term));
         Ok(())
     }
 
-    fn load_marks(&mut self, position: Option<Position>) -> anyhow::Result<()> {
-        let Some(at) = position else {
+    fn load_witness_position(&mut self, position: Option<Position>) -> anyhow::Result<()> {
+        let Some(position) = position else {
             return Ok(());
         };
-        if !at.extra.is_empty() {
+        if !position.extra.is_empty() {
             anyhow::bail!(
                 "the data directory belongs to a data node; start a witness with a new id and an \
                  empty directory"
             );
         }
-        if !at.membership.is_empty() {
-            self.membership = serde_json::from_slice(&at.membership)?;
+
+        if !position.membership.is_empty() {
+            self.membership = serde_json::from_slice(&position.membership)?;
         }
-        self.membership_bytes = at.membership.clone();
-        self.applied = Some(LogId::new_term_index(at.term, at.index));
+        self.membership_bytes = position.membership.clone();
+        self.applied = Some(LogId::new_term_index(position.term, position.index));
         Ok(())
     }
 
-    /// Loads the data of a snapshot that was installed, unless it is there. Raft votes and takes entries meanwhile.
+    /// Loads an installed snapshot into memory, if one is pending. Raft keeps voting and appending
+    /// entries meanwhile.
     fn load_installed(&mut self) -> io::Result<()> {
-        if self.unloaded {
+        if self.needs_load {
             let position = self.store.durable();
-            // Others serve meanwhile, perhaps on the same cores.
+            // Leave half of the cores to any other nodes on this machine.
             let threads = self.load_threads.div_ceil(2);
             background::in_place(|| self.load(position, threads)).map_err(io::Error::other)?;
-            // Only now: where it failed, nothing may be applied.
-            self.unloaded = false;
+            // Clear the flag only on success, so that nothing is applied after a failed load.
+            self.needs_load = false;
         }
         Ok(())
     }
 
-    /// At a witness: notes that an entry is applied. What it would change, epochs included, is for data nodes.
-    fn mark(&self, id: LogId) {
+    /// On a witness, stores `id` as the applied position. The entry's contents are ignored.
+    fn store_witness_position(&self, id: LogId) {
         let position = Position {
             index: id.index,
             term: id.leader_id.term,
@@ -221,34 +232,38 @@ impl StateMachine {
         self.store.submit(WriteBatch::default(), position);
     }
 
-    /// LOADING from here on. The old data is freed by a thread of its own: ten million keys take seconds, in which Raft would answer
-    /// nothing. Who loads the new waits for it.
+    /// Puts the engine into the LOADING state, and frees the old data on a separate thread. Freeing
+    /// ten million keys takes seconds, which would block Raft. [`Self::load`] waits for that
+    /// thread.
     async fn begin_loading(&mut self) {
         let old = {
             let mut core = self.engine.locked().await;
             background::in_place(|| core.begin_loading())
         };
-        // Where there is no thread to be had, it is freed here.
+        // If the thread cannot be started, the data is freed here.
         let thread = std::thread::Builder::new().name("unload".into());
         self.unloading.extend(thread.spawn(move || drop(old)));
     }
 
-    /// Drops the data in memory and loads it again: what the store has, then what the log has beyond that. Comes
-    /// between two entries, so nothing is applied meanwhile.
+    /// Drops the data in memory, and loads it again from the store and then the log. No entry is
+    /// applied meanwhile.
     ///
     /// # Errors
-    /// What could not be read. The engine then has no data, and the node must stop.
+    /// Fails if the store or the log cannot be read. The engine then has no data, and the node must
+    /// stop.
     pub async fn reload(&mut self, log: &Log) -> anyhow::Result<()> {
         let membership = self.membership.clone();
         let bytes = self.membership_bytes.clone();
         let applied = self.applied;
+
         self.begin_loading().await;
-        // What is written stands still while it is read: nothing is submitted here.
-        let at = self.store.flush().await?;
-        let first = at.as_ref().map_or(0, |p| p.index + 1);
+        // After the flush the store cannot change, because only this state machine writes to it.
+        let position = self.store.flush().await?;
+        let first = position.as_ref().map_or(0, |p| p.index + 1);
+
         background::in_place(|| -> anyhow::Result<()> {
-            self.load(at, self.load_threads)?;
-            self.unloaded = false;
+            self.load(position, self.load_threads)?;
+            self.needs_load = false;
             let mut next = first;
             while applied.as_ref().is_some_and(|id| next <= id.index) {
                 let upto = applied.as_ref().map_or(0, |id| id.index + 1);
@@ -256,8 +271,9 @@ impl StateMachine {
                     next = e.id.index + 1;
                     let id = LogId::new_term_index(e.id.term, e.id.index);
                     let mut core = self.engine.lock();
-                    match codec::entry_of_parts(id, e.kind, e.body)?.payload {
-                        // A store that was flushed lacks only the parts of a batch whose last is still to come.
+                    match codec::entry_from_parts(id, e.kind, e.body)?.payload {
+                        // A flushed store lacks only the parts of an incomplete batch, which yield
+                        // no rows.
                         EntryPayload::Normal(payload) => {
                             let applied = core.apply(e.id.index, e.id.term, &payload.0)?;
                             anyhow::ensure!(
@@ -271,7 +287,9 @@ impl StateMachine {
             }
             Ok(())
         })?;
-        (self.membership, self.membership_bytes) = (membership, bytes);
+
+        self.membership = membership;
+        self.membership_bytes = bytes;
         self.applied = applied;
         Ok(())
     }
@@ -288,6 +306,7 @@ impl StateMachine {
             next_gen: core.committed_next_gen(),
             databases: self.databases,
         };
+
         Position {
             index,
             term,
@@ -324,14 +343,16 @@ impl RaftStateMachine<Config> for StateMachine {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 self.membership_bytes = serde_json::to_vec(&self.membership)?.into();
             }
+
             if self.witness {
-                self.mark(entry.log_id);
+                self.store_witness_position(entry.log_id);
                 self.applied = Some(entry.log_id);
                 if let Some(responder) = responder {
                     responder.send(Applied);
                 }
                 continue;
             }
+
             if pontoon_common::fault_injection::staged("slow-apply") && !self.engine.lock().serves()
             {
                 tokio::time::sleep(std::time::Duration::from_millis(3)).await;
@@ -339,17 +360,18 @@ impl RaftStateMachine<Config> for StateMachine {
             if let EntryPayload::Normal(Payload(payload)) = &entry.payload {
                 pontoon_engine::budget::make_room_for_entry(&self.engine, payload.len()).await;
             }
-            let (garbage, at_once) = {
+
+            let (garbage, free_now) = {
                 let mut core = self.engine.locked().await;
-                let served = core.serves();
+                let was_serving = core.serves();
                 let applied = match &entry.payload {
                     EntryPayload::Normal(Payload(payload)) => {
-                        let large = payload.len() > LARGE
+                        let large = payload.len() > LARGE_ENTRY_LEN
                             || core.within_batch()
-                            || core.is_much(LARGE as u64, payload);
+                            || core.is_much(LARGE_ENTRY_LEN as u64, payload);
                         let mut apply = || core.apply(index, term, payload);
-                        // Raft's heartbeats are answered on this thread, and those of a large batch's leader would fail at all
-                        // standbys at once.
+                        // This thread also answers heartbeats. A large batch would block them on
+                        // all standbys at the same time.
                         let applied = if large {
                             background::in_place(apply)
                         } else {
@@ -359,25 +381,30 @@ impl RaftStateMachine<Config> for StateMachine {
                     }
                     _ => core.apply_other(index, term),
                 };
-                // A large batch may have replaced as much as it wrote.
-                let at_once = applied.rows.is_empty() || applied.rows.weight() > LARGE;
+
+                // A large batch may have replaced as much data as it wrote, so free that at once.
+                let free_now = applied.rows.is_empty() || applied.rows.weight() > LARGE_ENTRY_LEN;
                 if applied.complete {
                     let position = self.position(&core, index, term, applied.digest);
                     self.store.submit(applied.rows, position);
                 }
-                if !served && core.serves() {
-                    // Under the same lock, so that it precedes every client's command.
+                if !was_serving && core.serves() {
+                    // Do this under the same lock, so that it precedes every client's command.
                     super::cluster_version::raise(&mut core);
                 }
-                (applied.garbage, at_once)
+                (applied.garbage, free_now)
             };
-            let dropped = self.dropped.get_mut();
+
+            let pending_garbage = self.pending_garbage.get_mut();
             self.freed.add(garbage.objects());
-            dropped.append(garbage);
-            // To wake a thread for each batch costs more than most of what it would free; a large value does not wait.
-            if at_once || dropped.len() >= GARBAGE_BATCHES || dropped.objects() > 0 {
-                let _ = self.garbage.send(std::mem::take(dropped));
+            pending_garbage.append(garbage);
+            // Waking the thread costs more than freeing a typical batch. Large values are sent at
+            // once.
+            if free_now || pending_garbage.len() >= GARBAGE_BATCHES || pending_garbage.objects() > 0
+            {
+                let _ = self.garbage.send(std::mem::take(pending_garbage));
             }
+
             self.applied = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(Applied);
@@ -393,7 +420,8 @@ impl RaftStateMachine<Config> for StateMachine {
         self.snapshots.builder()
     }
 
-    /// Until this returns Raft answers nothing, votes included: so the data is loaded later.
+    /// Raft answers no request, not even a vote, until this returns. The data is therefore loaded
+    /// later.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
@@ -403,26 +431,29 @@ impl RaftStateMachine<Config> for StateMachine {
             meta.last_log_id = meta.last_log_id.map(|id| id.index),
             "installing a snapshot"
         );
+
         if self.witness {
-            // A marker, whatever came with it. It is on disk before Raft hears of it.
+            // A witness keeps only the metadata, which must be on disk before this returns.
             self.membership = meta.last_membership.clone();
             self.membership_bytes = serde_json::to_vec(&self.membership)?.into();
             self.applied = meta.last_log_id;
             if let Some(id) = meta.last_log_id {
-                self.mark(id);
+                self.store_witness_position(id);
             }
             self.snapshots.builder().build().await?;
             return Ok(());
         }
+
         self.begin_loading().await;
-        self.unloaded = true;
-        // It was read as a whole before Raft heard of it (`peer_service.rs`).
+        self.needs_load = true;
+        // The peer service has already verified the snapshot.
         let installed = if pontoon_common::fault_injection::is("stale-snapshot") {
             self.store.flush().await.map(drop)
         } else {
             self.store.install(snapshot.path()).await.map(drop)
         };
         installed.map_err(io::Error::other)?;
+
         self.membership = meta.last_membership.clone();
         self.membership_bytes = serde_json::to_vec(&self.membership)?.into();
         self.applied = meta.last_log_id;
@@ -430,14 +461,14 @@ impl RaftStateMachine<Config> for StateMachine {
         Ok(())
     }
 
-    /// Who asks for it after an install waits for the data.
+    /// Also loads a newly installed snapshot, so the caller waits until its data is in memory.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         self.load_installed()?;
         self.snapshots.current().await
     }
 }
 
-/// Used where a role is asked about from outside.
+/// The name of a role in status reports.
 pub fn role_name(role: Role, voter: bool) -> &'static str {
     match role {
         Role::Loading => "unknown",
@@ -459,35 +490,39 @@ impl RowSource for StoredRows<'_> {
     }
 }
 
-/// Loads all rows of a store at `at`, with that many databases and threads. What is loaded has the digest that was recorded.
-/// `eviction`: as the node has it where the rows do not say.
-fn load_data(
+/// Loads all rows of a store, and checks them against the digest in its position. `eviction`
+/// applies unless the rows contain a `maxmemory-policy` setting.
+pub(crate) fn load_data(
     store: &Store,
-    at: &Position,
+    position: &Position,
     extra: &Extra,
     (databases, threads, data_limits): (u32, usize, pontoon_keyspace::types::Limits),
     mut eviction: evict::Settings,
 ) -> anyhow::Result<Keyspace> {
-    // Before any other row: those of a newer version need not be ones that this build can read.
-    let vocabulary = rows::system_row(Table::Vocabulary as u8, version::NAME);
-    if let Some(entry) = store.row(&vocabulary)? {
+    // Check the cluster version first, because this build may not understand a newer version's
+    // rows.
+    let version_row = rows::system_row(Table::Vocabulary as u8, version::NAME);
+    if let Some(entry) = store.row(&version_row)? {
         version::check(&entry)?;
     }
+
     let seed = pontoon_keyspace::types::Seed::new(extra.seed[0], extra.seed[1]);
     let recorded = Recorded {
         databases,
         seed,
         next_gen: extra.next_gen,
-        digest: at.digest,
+        digest: position.digest,
     };
     let cuts = store.cuts()?;
-    // How keys were used is not kept: each counts as made when the store was written. What that means is the policy's.
+
+    // Access data is not stored, so each key counts as created at the store's position. The
+    // encoding of that time depends on the eviction policy.
     let policy = rows::system_row(Table::Settings as u8, b"maxmemory-policy");
     if let Some(name) = store.row(&policy)? {
         let policy = evict::Policy::parse(&String::from_utf8_lossy(&name));
         eviction.policy = policy.unwrap_or(eviction.policy);
     }
-    let access = evict::fresh(at.service_time_ms, &eviction);
+    let access = evict::fresh(position.service_time_ms, &eviction);
 
     if Layout::of_process() == Layout::Compact {
         let load = Load {
@@ -510,32 +545,10 @@ fn load_data(
             .row(key, value, access)
             .map_err(|e| e.to_string())
     })?;
+
     let parts = parts
         .into_iter()
         .map(parking_lot::Mutex::into_inner)
         .collect();
     Ok(load::build(parts, &recorded, data_limits)?)
-}
-
-/// Loads a checkpoint as a node would, in the new folder `dir`, and answers its digest and how many keys it has. Blocks.
-///
-/// # Errors
-/// When it is damaged, or what is loaded has not the digest that was recorded with it.
-pub fn prove(dir: &std::path::Path, checkpoint: &std::path::Path) -> anyhow::Result<(u128, u64)> {
-    let options = pontoon_store::Options::new(dir.join("store"));
-    let (store, _) = Store::open(options, Box::new(|_| ()))?;
-    let at = store.install_blocking(checkpoint)?;
-    anyhow::ensure!(
-        !at.extra.is_empty(),
-        "the checkpoint is from a witness and has no data"
-    );
-    let extra: Extra = serde_json::from_slice(&at.extra)?;
-    let how = (
-        extra.databases,
-        1,
-        pontoon_keyspace::types::Limits::default(),
-    );
-    let ks = load_data(&store, &at, &extra, how, evict::Settings::default())?;
-    store.close()?;
-    Ok((ks.digest(), ks.len() as u64))
 }

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 pub use pontoon_common::ids::NodeId;
 
-/// What a member's peers and clients need in order to reach it.
+/// A member's addresses and kind.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
     /// `host:port` of the gRPC and relay listener (mTLS).
     pub peer_addr: String,
     /// `host:port` of the RESP listener, as bound.
     pub client_addr: String,
-    /// `host:port` that clients are told in `-MOVED`.
+    /// The `host:port` that clients receive in `-MOVED` replies.
     pub announced: String,
     /// False for a witness, which keeps the log and no data.
     pub data: bool,
@@ -31,7 +31,7 @@ impl std::fmt::Display for Payload {
     }
 }
 
-/// What applying an entry answers: nothing, since the engine answers clients.
+/// The result of applying an entry. It is empty, because the engine replies to clients itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Applied;
 
@@ -42,7 +42,8 @@ impl std::fmt::Display for Applied {
 }
 
 openraft::declare_raft_types!(
-    /// The instantiation of openraft. `leader_id_std`: one leader a term, so that a log id is (term, index).
+    /// openraft's type configuration. `leader_id_std` allows one leader per term, so a log id is a
+    /// term and an index.
     pub Config:
         D = Payload,
         R = Applied,

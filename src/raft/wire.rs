@@ -4,7 +4,7 @@
 //! them. Decoding never panics, allocates no memory on the basis of a declared length, rejects
 //! trailing bytes, and returns an entry's body as a slice of the received buffer.
 
-use super::codec::{self, ENTRY_HEAD_LEN};
+use super::codec::{self, ENTRY_HEADER_LEN};
 use super::types::{Config, Entry, LogId, SnapshotMeta, StoredMembership, Vote};
 use bytes::{Buf, BufMut, Bytes};
 use openraft::raft::{
@@ -13,40 +13,40 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-/// The version that this program writes, and the only one that it reads.
+/// The message version that this binary writes, and the only one that it reads.
 pub const VERSION: u8 = 1;
 
 /// Why a message could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another version, or nothing at all.
+    /// The message has another version, or is empty.
     #[error("unsupported message version {0:?}; this binary reads version {VERSION}")]
     Version(Option<u8>),
-    /// Another kind of message than the service takes.
+    /// The message is not of the expected kind.
     #[error("unexpected message kind {found:?}; expected {wanted:?}")]
     Kind {
-        /// What arrived, `None` if the message ends before.
+        /// The kind byte, or `None` if the message ends before it.
         found: Option<u8>,
-        /// What was needed.
+        /// The expected kind.
         wanted: Kind,
     },
     /// A field cannot be read.
     #[error(transparent)]
     Field(#[from] codec::Error),
-    /// A number says more than there is.
+    /// A declared length or count exceeds the rest of the message.
     #[error("{what} is declared as {claimed}, but only {left} bytes remain")]
     Length {
-        /// What it counts.
+        /// The name of the field.
         what: &'static str,
-        /// What it says.
+        /// The declared value.
         claimed: usize,
-        /// What there is.
+        /// The bytes that remain.
         left: usize,
     },
-    /// An unknown choice.
+    /// A field has an unknown tag.
     #[error("{what} has the unknown tag {tag}")]
     Tag {
-        /// What was being read.
+        /// The name of the field.
         what: &'static str,
         /// The byte found.
         tag: u8,
@@ -54,7 +54,7 @@ pub enum Error {
     /// Bytes after the message.
     #[error("{0} bytes follow a complete message")]
     Trailing(usize),
-    /// A membership that is not the JSON of one.
+    /// A membership has invalid JSON.
     #[error("invalid membership: {0}")]
     Membership(#[from] serde_json::Error),
 }
@@ -65,21 +65,21 @@ pub enum Error {
 pub enum Kind {
     /// AppendEntries, heartbeats included.
     Append = 1,
-    /// The answer to one AppendEntries.
+    /// The reply to one AppendEntries.
     AppendReply = 2,
-    /// The answer to one AppendEntries within a stream.
+    /// The reply to one AppendEntries within a stream.
     StreamReply = 3,
     /// RequestVote and PreVote.
     Vote = 4,
-    /// Their answer.
+    /// The reply to RequestVote or PreVote.
     VoteReply = 5,
-    /// A leader names its successor.
+    /// A leadership transfer.
     Transfer = 6,
-    /// The answer to that.
+    /// The reply to a leadership transfer.
     TransferReply = 7,
-    /// What precedes the files of a snapshot.
+    /// The header that precedes the files of a snapshot.
     SnapshotHeader = 8,
-    /// The answer to a snapshot.
+    /// The reply to a snapshot.
     SnapshotReply = 9,
     /// A standby asks for a read index.
     ReadIndex = 10,
@@ -87,14 +87,14 @@ pub enum Kind {
     ReadIndexReply = 11,
 }
 
-fn begin(kind: Kind, room: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(2 + room);
+fn start_message(kind: Kind, capacity: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(2 + capacity);
     out.put_u8(VERSION);
     out.put_u8(kind as u8);
     out
 }
 
-fn open(mut body: Bytes, wanted: Kind) -> Result<Bytes, Error> {
+fn strip_header(mut body: Bytes, wanted: Kind) -> Result<Bytes, Error> {
     match body.first() {
         Some(&VERSION) => body.advance(1),
         other => return Err(Error::Version(other.copied())),
@@ -111,14 +111,14 @@ fn open(mut body: Bytes, wanted: Kind) -> Result<Bytes, Error> {
     Ok(body)
 }
 
-fn close<T>(rest: &Bytes, value: T) -> Result<T, Error> {
+fn ensure_consumed<T>(rest: &Bytes, value: T) -> Result<T, Error> {
     match rest.len() {
         0 => Ok(value),
         n => Err(Error::Trailing(n)),
     }
 }
 
-fn need(buf: &Bytes, len: usize, what: &'static str) -> Result<(), Error> {
+fn ensure_remaining(buf: &Bytes, len: usize, what: &'static str) -> Result<(), Error> {
     match buf.len() {
         left if left < len => Err(Error::Length {
             what,
@@ -129,13 +129,13 @@ fn need(buf: &Bytes, len: usize, what: &'static str) -> Result<(), Error> {
     }
 }
 
-fn tag(buf: &mut Bytes, what: &'static str) -> Result<u8, Error> {
-    need(buf, 1, what)?;
+fn decode_tag(buf: &mut Bytes, what: &'static str) -> Result<u8, Error> {
+    ensure_remaining(buf, 1, what)?;
     Ok(buf.get_u8())
 }
 
-fn flag(buf: &mut Bytes, what: &'static str) -> Result<bool, Error> {
-    match tag(buf, what)? {
+fn decode_flag(buf: &mut Bytes, what: &'static str) -> Result<bool, Error> {
+    match decode_tag(buf, what)? {
         0 => Ok(false),
         1 => Ok(true),
         tag => Err(Error::Tag { what, tag }),
@@ -149,11 +149,12 @@ pub fn entry_len(entry: &Entry) -> usize {
 
 /// Encodes AppendEntries.
 pub fn encode_append(request: &AppendEntriesRequest<Config>) -> Bytes {
-    let room = 64 + request.entries.iter().map(entry_len).sum::<usize>();
-    let mut out = begin(Kind::Append, room);
+    let capacity = 64 + request.entries.iter().map(entry_len).sum::<usize>();
+    let mut out = start_message(Kind::Append, capacity);
     codec::encode_vote(&request.vote, &mut out);
     codec::encode_log_id_option(&request.prev_log_id, &mut out);
     codec::encode_log_id_option(&request.leader_commit, &mut out);
+
     out.put_u32_le(request.entries.len() as u32);
     for entry in &request.entries {
         let at = out.len();
@@ -167,28 +168,31 @@ pub fn encode_append(request: &AppendEntriesRequest<Config>) -> Bytes {
 
 /// Decodes AppendEntries; bodies of entries stay slices of `body`.
 pub fn decode_append(body: Bytes) -> Result<AppendEntriesRequest<Config>, Error> {
-    let mut buf = open(body, Kind::Append)?;
+    let mut buf = strip_header(body, Kind::Append)?;
     let vote = codec::decode_vote(&mut buf)?;
     let prev_log_id = codec::decode_log_id_option(&mut buf)?;
     let leader_commit = codec::decode_log_id_option(&mut buf)?;
-    need(&buf, 4, "the number of entries")?;
+
+    ensure_remaining(&buf, 4, "the number of entries")?;
     let count = buf.get_u32_le() as usize;
-    // Each takes at least this much, so the room made is bounded by what arrived.
-    if count > buf.len() / (4 + ENTRY_HEAD_LEN) {
+    // Every entry has a minimum size, so the allocation below is bounded by the received bytes.
+    if count > buf.len() / (4 + ENTRY_HEADER_LEN) {
         return Err(Error::Length {
             what: "the number of entries",
             claimed: count,
             left: buf.len(),
         });
     }
+
     let mut entries = Vec::with_capacity(count);
     for _ in 0..count {
-        need(&buf, 4, "the length of an entry")?;
+        ensure_remaining(&buf, 4, "the length of an entry")?;
         let len = buf.get_u32_le() as usize;
-        need(&buf, len, "the length of an entry")?;
+        ensure_remaining(&buf, len, "the length of an entry")?;
         entries.push(codec::decode_entry(buf.split_to(len))?);
     }
-    close(
+
+    ensure_consumed(
         &buf,
         AppendEntriesRequest {
             vote,
@@ -199,9 +203,9 @@ pub fn decode_append(body: Bytes) -> Result<AppendEntriesRequest<Config>, Error>
     )
 }
 
-/// Encodes the answer to one AppendEntries.
+/// Encodes the reply to one AppendEntries.
 pub fn encode_append_reply(reply: &AppendEntriesResponse<Config>) -> Bytes {
-    let mut out = begin(Kind::AppendReply, 32);
+    let mut out = start_message(Kind::AppendReply, 32);
     match reply {
         AppendEntriesResponse::Success => out.put_u8(0),
         AppendEntriesResponse::PartialSuccess(matched) => {
@@ -217,10 +221,10 @@ pub fn encode_append_reply(reply: &AppendEntriesResponse<Config>) -> Bytes {
     out.into()
 }
 
-/// Decodes the answer to one AppendEntries.
+/// Decodes the reply to one AppendEntries.
 pub fn decode_append_reply(body: Bytes) -> Result<AppendEntriesResponse<Config>, Error> {
-    let mut buf = open(body, Kind::AppendReply)?;
-    let reply = match tag(&mut buf, "an append reply")? {
+    let mut buf = strip_header(body, Kind::AppendReply)?;
+    let reply = match decode_tag(&mut buf, "an append reply")? {
         0 => AppendEntriesResponse::Success,
         1 => AppendEntriesResponse::PartialSuccess(codec::decode_log_id_option(&mut buf)?),
         2 => AppendEntriesResponse::Conflict,
@@ -232,12 +236,12 @@ pub fn decode_append_reply(body: Bytes) -> Result<AppendEntriesResponse<Config>,
             });
         }
     };
-    close(&buf, reply)
+    ensure_consumed(&buf, reply)
 }
 
-/// Encodes the answer to one AppendEntries within a stream.
+/// Encodes the reply to one AppendEntries within a stream.
 pub fn encode_stream_reply(reply: &StreamAppendResult<Config>) -> Bytes {
-    let mut out = begin(Kind::StreamReply, 32);
+    let mut out = start_message(Kind::StreamReply, 32);
     match reply {
         Ok(matched) => {
             out.put_u8(0);
@@ -255,10 +259,10 @@ pub fn encode_stream_reply(reply: &StreamAppendResult<Config>) -> Bytes {
     out.into()
 }
 
-/// Decodes the answer to one AppendEntries within a stream.
+/// Decodes the reply to one AppendEntries within a stream.
 pub fn decode_stream_reply(body: Bytes) -> Result<StreamAppendResult<Config>, Error> {
-    let mut buf = open(body, Kind::StreamReply)?;
-    let reply = match tag(&mut buf, "a stream reply")? {
+    let mut buf = strip_header(body, Kind::StreamReply)?;
+    let reply = match decode_tag(&mut buf, "a stream reply")? {
         0 => Ok(codec::decode_log_id_option(&mut buf)?),
         1 => Err(StreamAppendError::Conflict(codec::decode_log_id(&mut buf)?)),
         2 => Err(StreamAppendError::HigherVote(codec::decode_vote(&mut buf)?)),
@@ -269,12 +273,12 @@ pub fn decode_stream_reply(body: Bytes) -> Result<StreamAppendResult<Config>, Er
             });
         }
     };
-    close(&buf, reply)
+    ensure_consumed(&buf, reply)
 }
 
 /// Encodes RequestVote or PreVote.
 pub fn encode_vote(request: &VoteRequest<Config>) -> Bytes {
-    let mut out = begin(Kind::Vote, 40);
+    let mut out = start_message(Kind::Vote, 40);
     codec::encode_vote(&request.vote, &mut out);
     codec::encode_log_id_option(&request.last_log_id, &mut out);
     out.put_u8(request.leadership_transfer as u8);
@@ -283,29 +287,29 @@ pub fn encode_vote(request: &VoteRequest<Config>) -> Bytes {
 
 /// Decodes RequestVote or PreVote.
 pub fn decode_vote(body: Bytes) -> Result<VoteRequest<Config>, Error> {
-    let mut buf = open(body, Kind::Vote)?;
+    let mut buf = strip_header(body, Kind::Vote)?;
     let vote = codec::decode_vote(&mut buf)?;
     let mut request = VoteRequest::new(vote, codec::decode_log_id_option(&mut buf)?);
-    request.leadership_transfer = flag(&mut buf, "the transfer flag")?;
-    close(&buf, request)
+    request.leadership_transfer = decode_flag(&mut buf, "the transfer flag")?;
+    ensure_consumed(&buf, request)
 }
 
-/// Encodes the answer to RequestVote or PreVote.
+/// Encodes the reply to RequestVote or PreVote.
 pub fn encode_vote_reply(reply: &VoteResponse<Config>) -> Bytes {
-    let mut out = begin(Kind::VoteReply, 40);
+    let mut out = start_message(Kind::VoteReply, 40);
     codec::encode_vote(&reply.vote, &mut out);
     codec::encode_log_id_option(&reply.last_log_id, &mut out);
     out.put_u8(reply.vote_granted as u8);
     out.into()
 }
 
-/// Decodes the answer to RequestVote or PreVote.
+/// Decodes the reply to RequestVote or PreVote.
 pub fn decode_vote_reply(body: Bytes) -> Result<VoteResponse<Config>, Error> {
-    let mut buf = open(body, Kind::VoteReply)?;
+    let mut buf = strip_header(body, Kind::VoteReply)?;
     let vote = codec::decode_vote(&mut buf)?;
     let last_log_id = codec::decode_log_id_option(&mut buf)?;
-    let vote_granted = flag(&mut buf, "the vote-granted flag")?;
-    close(
+    let vote_granted = decode_flag(&mut buf, "the vote-granted flag")?;
+    ensure_consumed(
         &buf,
         VoteResponse {
             vote,
@@ -315,28 +319,28 @@ pub fn decode_vote_reply(body: Bytes) -> Result<VoteResponse<Config>, Error> {
     )
 }
 
-/// Encodes a leader's naming of its successor.
+/// Encodes a leadership transfer.
 pub fn encode_transfer(request: &TransferLeaderRequest<Config>) -> Bytes {
-    let mut out = begin(Kind::Transfer, 48);
+    let mut out = start_message(Kind::Transfer, 48);
     codec::encode_vote(request.from_leader(), &mut out);
     out.put_u64_le(*request.to_node_id());
     codec::encode_log_id_option(&request.last_log_id().copied(), &mut out);
     out.into()
 }
 
-/// Decodes a leader's naming of its successor.
+/// Decodes a leadership transfer.
 pub fn decode_transfer(body: Bytes) -> Result<TransferLeaderRequest<Config>, Error> {
-    let mut buf = open(body, Kind::Transfer)?;
+    let mut buf = strip_header(body, Kind::Transfer)?;
     let from = codec::decode_vote(&mut buf)?;
-    need(&buf, 8, "the successor")?;
+    ensure_remaining(&buf, 8, "the successor")?;
     let to = buf.get_u64_le();
     let last = codec::decode_log_id_option(&mut buf)?;
-    close(&buf, TransferLeaderRequest::new(from, to, last))
+    ensure_consumed(&buf, TransferLeaderRequest::new(from, to, last))
 }
 
-/// Encodes the answer of the named successor.
+/// Encodes the reply to a leadership transfer.
 pub fn encode_transfer_reply(reply: &TransferLeaderResponse<Config>) -> Bytes {
-    let mut out = begin(Kind::TransferReply, 64);
+    let mut out = start_message(Kind::TransferReply, 64);
     match reply {
         Ok(()) => out.put_u8(0),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
@@ -353,10 +357,10 @@ pub fn encode_transfer_reply(reply: &TransferLeaderResponse<Config>) -> Bytes {
     out.into()
 }
 
-/// Decodes the answer of the named successor.
+/// Decodes the reply to a leadership transfer.
 pub fn decode_transfer_reply(body: Bytes) -> Result<TransferLeaderResponse<Config>, Error> {
-    let mut buf = open(body, Kind::TransferReply)?;
-    let reply = match tag(&mut buf, "a transfer reply")? {
+    let mut buf = strip_header(body, Kind::TransferReply)?;
+    let reply = match decode_tag(&mut buf, "a transfer reply")? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged {
             expected: codec::decode_vote(&mut buf)?,
@@ -373,10 +377,10 @@ pub fn decode_transfer_reply(body: Bytes) -> Result<TransferLeaderResponse<Confi
             });
         }
     };
-    close(&buf, reply)
+    ensure_consumed(&buf, reply)
 }
 
-/// Appends a snapshot's meta: also the form in which it stands in files.
+/// Appends a snapshot's metadata to `out`.
 pub fn put_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     codec::encode_log_id_option(&meta.last_log_id, out);
     codec::encode_log_id_option(meta.last_membership.log_id(), out);
@@ -390,9 +394,9 @@ pub fn put_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
 pub fn take_snapshot_meta(buf: &mut Bytes) -> Result<SnapshotMeta, Error> {
     let last_log_id = codec::decode_log_id_option(buf)?;
     let at = codec::decode_log_id_option(buf)?;
-    need(buf, 4, "the length of a membership")?;
+    ensure_remaining(buf, 4, "the length of a membership")?;
     let len = buf.get_u32_le() as usize;
-    need(buf, len, "the length of a membership")?;
+    ensure_remaining(buf, len, "the length of a membership")?;
     let membership = serde_json::from_slice(&buf.split_to(len))?;
     Ok(SnapshotMeta {
         last_log_id,
@@ -400,58 +404,58 @@ pub fn take_snapshot_meta(buf: &mut Bytes) -> Result<SnapshotMeta, Error> {
     })
 }
 
-/// Encodes what precedes the files of a snapshot: the leader's vote, and the meta.
+/// Encodes a snapshot's header: the leader's vote and the snapshot's metadata.
 pub fn encode_snapshot_header(vote: &Vote, meta: &SnapshotMeta) -> Bytes {
-    let mut out = begin(Kind::SnapshotHeader, 256);
+    let mut out = start_message(Kind::SnapshotHeader, 256);
     codec::encode_vote(vote, &mut out);
     put_snapshot_meta(meta, &mut out);
     out.into()
 }
 
-/// Decodes what precedes the files of a snapshot.
+/// Decodes a snapshot's header.
 pub fn decode_snapshot_header(body: Bytes) -> Result<(Vote, SnapshotMeta), Error> {
-    let mut buf = open(body, Kind::SnapshotHeader)?;
+    let mut buf = strip_header(body, Kind::SnapshotHeader)?;
     let vote = codec::decode_vote(&mut buf)?;
     let meta = take_snapshot_meta(&mut buf)?;
-    close(&buf, (vote, meta))
+    ensure_consumed(&buf, (vote, meta))
 }
 
-/// Encodes the answer to a snapshot.
+/// Encodes the reply to a snapshot.
 pub fn encode_snapshot_reply(reply: &SnapshotResponse<Config>) -> Bytes {
-    let mut out = begin(Kind::SnapshotReply, 24);
+    let mut out = start_message(Kind::SnapshotReply, 24);
     codec::encode_vote(&reply.vote, &mut out);
     out.into()
 }
 
-/// Decodes the answer to a snapshot.
+/// Decodes the reply to a snapshot.
 pub fn decode_snapshot_reply(body: Bytes) -> Result<SnapshotResponse<Config>, Error> {
-    let mut buf = open(body, Kind::SnapshotReply)?;
+    let mut buf = strip_header(body, Kind::SnapshotReply)?;
     let vote = codec::decode_vote(&mut buf)?;
-    close(&buf, SnapshotResponse::new(vote))
+    ensure_consumed(&buf, SnapshotResponse::new(vote))
 }
 
-/// Encodes a question for a read index.
+/// Encodes a request for a read index.
 pub fn encode_read_index() -> Bytes {
-    begin(Kind::ReadIndex, 0).into()
+    start_message(Kind::ReadIndex, 0).into()
 }
 
-/// Checks a question for a read index.
+/// Validates a request for a read index, which has no fields.
 pub fn decode_read_index(body: Bytes) -> Result<(), Error> {
-    close(&open(body, Kind::ReadIndex)?, ())
+    ensure_consumed(&strip_header(body, Kind::ReadIndex)?, ())
 }
 
 /// Encodes a read index.
 pub fn encode_read_index_reply(id: &LogId) -> Bytes {
-    let mut out = begin(Kind::ReadIndexReply, 16);
+    let mut out = start_message(Kind::ReadIndexReply, 16);
     codec::encode_log_id(id, &mut out);
     out.into()
 }
 
 /// Decodes a read index.
 pub fn decode_read_index_reply(body: Bytes) -> Result<LogId, Error> {
-    let mut buf = open(body, Kind::ReadIndexReply)?;
+    let mut buf = strip_header(body, Kind::ReadIndexReply)?;
     let id = codec::decode_log_id(&mut buf)?;
-    close(&buf, id)
+    ensure_consumed(&buf, id)
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
-//! Applies log entries to the store of a stopped node, and then replaces its rules.
+//! Applies log entries to the store of a stopped node, and then replaces its rules (users and
+//! settings).
 //!
 //! The node then starts from the store alone and never passes through earlier rules. The data is
 //! loaded into memory for this, because the store's digest covers keys and rules together.
-//! Always: entries go through the same state machine as in a running node.
+//!
+//! Invariant: entries go through the same state machine as in a running node.
 
 use std::path::Path;
 use std::pin::pin;
@@ -52,12 +54,14 @@ pub(super) fn replay(
         false,
     )?;
     machine.drop_snapshots_before(u64::MAX)?;
+
     for entry in entries {
         let entry = entry?;
         let index = entry.log_id.index;
         let applied = block_on(machine.apply(stream::iter([Ok((entry, None))])));
         applied.map_err(|error| anyhow!("cannot apply log entry {index}: {error}"))?;
     }
+
     let applied = machine.applied().context("the node has no data")?;
     let last = wal::Id {
         term: applied.leader_id.term,
@@ -65,6 +69,7 @@ pub(super) fn replay(
     };
     // This is before `last` if the entries end within a batch, which then never takes effect.
     let position = store.flush_blocking()?.context("the node has no data")?;
+
     let mut core = engine.lock();
     let mut effects = Effects::default();
     let mut installed = rules.install(&mut core.ks, &mut effects, last)?;
@@ -81,7 +86,7 @@ pub(super) fn replay(
     Ok((last, installed))
 }
 
-/// Applying waits for nothing but room in the store's queue, so it needs no runtime.
+/// Runs a future without a runtime. Applying an entry waits only for room in the store's queue.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     let waker = unparks();

@@ -1,6 +1,6 @@
 //! Reads a service's rules (users and settings) from a node's store and log.
 //!
-//! Always: no keys are loaded for this.
+//! Invariant: no keys are loaded for this.
 
 use openraft::EntryPayload;
 
@@ -35,6 +35,7 @@ pub(super) fn after(
         number: at.sequence,
         time_ms: at.service_time_ms,
     });
+
     // The parts of an unfinished batch: how many there are, and their mutations.
     let mut parts = 0;
     let mut batch = Vec::new();
@@ -95,6 +96,7 @@ mod tests {
             };
             entry::encode_batch(&header, mutations)
         };
+
         let split = add_user("split");
         let log = [
             entry::encode_open(7, 0, [0, 0]),
@@ -113,6 +115,7 @@ mod tests {
                 payload: EntryPayload::Normal(Payload(payload.into())),
             })
         });
+
         let after = after(Rules::default(), None, log).unwrap();
         let users = ["whole", "split", "new epoch"].map(|name| (name.into(), "on".into()));
         let expected = Rules {

@@ -20,10 +20,11 @@ use crate::types::{Config, Payload};
 
 /// How often an expired lease is checked for renewal.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How often a batch yields to requests that are ready. If they trickle in, every round brings
+/// How many times a batch yields to requests that are ready. If they trickle in, every round brings
 /// some, and waiting for all of them would delay every client.
 const READY_TURNS_MAX: u32 = 2;
-/// A batch with this many changes leaves at once, so that its sync overlaps the next one's execution.
+/// A batch with this many changes is proposed at once, so that its sync overlaps the next one's
+/// execution.
 const READY_CHANGES_MAX: u64 = 128;
 
 impl Group {
@@ -56,7 +57,7 @@ impl Group {
             }
         }
 
-        // The proposer on the other thread takes what is pending.
+        // Wake the proposer on the other thread for any pending batch.
         self.engine.propose.notify_one();
     }
 
@@ -71,7 +72,7 @@ impl Group {
     async fn take_batch(&self) -> (Option<Proposal>, Option<Duration>) {
         let mut core = self.engine.locked().await;
         let changes = core.turn_count();
-        // Heartbeats must go on while a large batch is encoded.
+        // Heartbeats must continue while a large batch is encoded.
         let proposal = if core.turn_len() > ENTRY_LEN_MAX {
             background::in_place(|| core.take_proposal())
         } else {
@@ -153,9 +154,10 @@ impl Group {
             tokio::time::sleep(LEASE_POLL_INTERVAL).await;
         }
 
-        // The lease learns of a reply a moment before Raft does, which rejects entries until then.
+        // The lease learns of a reply slightly before Raft does, and Raft rejects entries until
+        // then.
         let recently = self.options.election_timeout_min;
-        if !self.lease.is_own() && !self.is_heard(recently) {
+        if !self.lease.is_own() && !self.has_quorum_ack(recently) {
             let recent = InstantOf::<Config>::now() - recently;
             let timeout = deadline.saturating_duration_since(Instant::now());
             let wait = self.raft.wait(Some(timeout));

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use openraft::{ChangeMembers, EntryPayload};
+use openraft::{ChangeMembers, EntryPayload, RaftMetrics};
 use tempfile::TempDir;
 use tonic::Request;
 
@@ -36,7 +36,7 @@ use crate::peer_service::{RaftHandle as _, Snapshot};
 use crate::snapshot_stream::SnapshotDir;
 use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
 
-const SEGMENT: u32 = 1 << 20;
+const SEGMENT_LEN: u32 = 1 << 20;
 /// The longest time without a leader before a node stands for election.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(400);
 
@@ -49,7 +49,7 @@ fn member(id: NodeId) -> Member {
     }
 }
 
-/// A runtime of its own, so that dropping it lets go of the disk as the end of a process does.
+/// A separate runtime. Dropping it releases the node's files, as the exit of a process does.
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -58,23 +58,23 @@ fn runtime() -> tokio::runtime::Runtime {
         .unwrap()
 }
 
-/// A node that is a cluster by itself, once it leads.
+/// Starts a single-node cluster, and waits until the node is the primary.
 async fn start(dir: &Path, cluster: &str) -> Arc<Group> {
     let group = start_among(dir, cluster, &[1]).await;
-    until("a leader", || group.engine.leading()).await;
+    wait_until("a leader", || group.engine.leading()).await;
     group
 }
 
 fn log_options() -> wal::Options {
     wal::Options {
-        segment_len: SEGMENT,
+        segment_len: SEGMENT_LEN,
         space_low: 0,
         ballast_len: 0,
         ..Default::default()
     }
 }
 
-/// Member 1 of a group that has these voters when it is new; none: it has yet to enter one.
+/// Starts node 1, and bootstraps a cluster of `voters` unless that list is empty.
 async fn start_among(dir: &Path, cluster: &str, voters: &[NodeId]) -> Arc<Group> {
     start_with(dir, cluster, voters, log_options()).await
 }
@@ -100,12 +100,13 @@ async fn start_with(
         pair: Pair { cert, key },
     };
     let credentials = Credentials::open(cluster, files).unwrap();
+
     let engine = Engine::new(Keyspace::new(16, Seed::default()), Settings::default());
     let log = Log::open(dir.join("log"), log_options).unwrap();
     let options = store::Options::new(dir.join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
     let store = Arc::new(store);
-    let sm = StateMachine::open(
+    let state_machine = StateMachine::open(
         engine.clone(),
         store.clone(),
         position,
@@ -115,6 +116,7 @@ async fn start_with(
         false,
     )
     .unwrap();
+
     let max = ELECTION_TIMEOUT_MAX;
     let options = Options {
         id: 1,
@@ -128,21 +130,24 @@ async fn start_with(
         certificates: Vec::new(),
         clock: Clock::system(),
     };
+
     let dial = TlsDial {
         credentials,
         time: max,
     };
     let peers = Peers::new(Arc::new(dial)).expect("peers");
     let incoming = dir.join("incoming");
-    let group = Group::start(options, log, sm, engine, store, peers, incoming)
+    let group = Group::start(options, log, state_machine, engine, store, peers, incoming)
         .await
         .unwrap();
+
     let proposer = group.clone();
     tokio::spawn(async move {
         for alone in [false, true].into_iter().cycle() {
             proposer.clone().propose(alone).await;
         }
     });
+
     if !voters.is_empty() {
         let members = voters.iter().map(|id| (*id, member(*id)));
         group.bootstrap(members.collect()).await.unwrap();
@@ -151,57 +156,62 @@ async fn start_with(
 }
 
 #[test]
-fn a_node_with_an_empty_log_takes_part_once_it_is_told_that_it_is_new_and_after_a_restart() {
+fn an_empty_node_joins_once_admitted_and_stays_admitted_after_a_restart() {
     let dir = TempDir::new().unwrap();
-    // The other is not there: it may know that this one was a voter.
+    // Node 2 is unreachable, so node 1 cannot rule out that it was once a voter.
     let members = || BTreeMap::from([(1, member(1)), (2, member(2))]);
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
         let left = tokio::time::timeout(ELECTION_TIMEOUT_MAX, group.enter(members(), true, false));
         assert!(left.await.is_err() && group.gate.is_shut());
+
         group.admitted.notify_one();
         group.enter(members(), true, false).await.unwrap();
-        assert!(!group.gate.is_shut() && group.blank());
+        assert!(!group.gate.is_shut() && group.is_blank());
         group.stop().await;
     });
+
     runtime().block_on(async {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let group = start_among(dir.path(), "one", &[]).await;
         assert!(!group.gate.is_shut());
-        // It may have followed a leader whose first entry it did not get.
+        // The node may have granted a lease to a leader whose first entry never arrived.
         let left = group.gate.remaining();
-        let soon = began.elapsed() < ELECTION_TIMEOUT_MAX;
-        assert!(!soon || !left.is_zero());
+        let started_quickly = started_at.elapsed() < ELECTION_TIMEOUT_MAX;
+        assert!(!started_quickly || !left.is_zero());
         group.stop().await;
     });
 }
 
 #[test]
-fn a_node_that_names_only_itself_listens_for_who_remembers_it_before_it_makes_a_cluster() {
+fn a_single_node_listens_for_former_peers_before_it_bootstraps() {
     let alone = || BTreeMap::from([(1, member(1))]);
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
         group.gate.note_remembered_by(2);
-        let why = group
+        let reason = group
             .enter(alone(), true, false)
             .await
             .unwrap_err()
             .to_string();
-        assert!(why.contains("node 2 knows it as a member"), "{why}");
-        assert!(why.contains("pontoon admin replace --old 1"), "{why}");
+        assert!(reason.contains("node 2 knows it as a member"), "{reason}");
+        assert!(reason.contains("pontoon admin replace --old 1"), "{reason}");
         assert!(group.gate.is_shut() && group.log.last().is_none());
         group.stop().await;
     });
+
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
         group.enter(alone(), true, false).await.unwrap();
-        // By then others would have stood for election, had there been any: who led before does after three, if begun when this was.
+        // Any other member would have requested a vote by now: even a restarted former leader
+        // campaigns after three timeouts.
         assert!(group.started.elapsed() >= ELECTION_TIMEOUT_MAX * 4);
-        until("a leader", || group.engine.leading()).await;
+        wait_until("a leader", || group.engine.leading()).await;
         group.stop().await;
     });
+
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[]).await;
@@ -215,21 +225,21 @@ fn a_node_that_names_only_itself_listens_for_who_remembers_it_before_it_makes_a_
 #[test]
 fn a_restarted_voter_among_others_does_not_vote_at_once() {
     let dir = TempDir::new().unwrap();
-    // Often: what is known of the members just after the start was a matter of chance once.
+    // Repeat, because reading the membership at startup could race with Raft's initialization.
     for round in 0..20 {
         let runtime = runtime();
         runtime.block_on(async {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let group = start_among(dir.path(), "one", &[1, 2]).await;
             if round == 0 {
                 group.raft.trigger().elect(false).await.unwrap();
-                until("a vote", || group.log.vote().is_some()).await;
+                wait_until("a vote", || group.log.vote().is_some()).await;
             } else {
                 let left = group.gate.remaining();
-                // On a busy machine the start itself may take as long.
-                let soon = began.elapsed() < ELECTION_TIMEOUT_MAX;
+                // On a busy machine, startup alone may outlast the wait.
+                let started_quickly = started_at.elapsed() < ELECTION_TIMEOUT_MAX;
                 assert!(
-                    !left.is_zero() || !soon,
+                    !left.is_zero() || !started_quickly,
                     "round {round}: it may vote at once"
                 );
             }
@@ -238,7 +248,7 @@ fn a_restarted_voter_among_others_does_not_vote_at_once() {
     }
 }
 
-/// It may be a voter since, and its leader count on what it promised.
+/// The learner may have been promoted meanwhile, so the leader's lease may depend on it.
 #[test]
 fn a_restarted_learner_of_a_single_voter_does_not_vote_at_once() {
     let dir = TempDir::new().unwrap();
@@ -259,18 +269,19 @@ fn a_restarted_learner_of_a_single_voter_does_not_vote_at_once() {
         group.raft.append_entries(request).await.unwrap();
         group.stop().await;
     });
+
     runtime().block_on(async {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let group = start_among(dir.path(), "one", &[]).await;
         let left = group.gate.remaining();
-        // On a busy machine the start itself may take as long.
-        let soon = began.elapsed() < ELECTION_TIMEOUT_MAX;
-        assert!(!left.is_zero() || !soon, "it may vote at once");
+        // On a busy machine, startup alone may outlast the wait.
+        let started_quickly = started_at.elapsed() < ELECTION_TIMEOUT_MAX;
+        assert!(!left.is_zero() || !started_quickly, "it may vote at once");
         group.stop().await;
     });
 }
 
-async fn until(what: &str, test: impl Fn() -> bool) {
+async fn wait_until(what: &str, test: impl Fn() -> bool) {
     let wait = async {
         while !test() {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -278,10 +289,10 @@ async fn until(what: &str, test: impl Fn() -> bool) {
     };
     tokio::time::timeout(Duration::from_secs(20), wait)
         .await
-        .unwrap_or_else(|_| panic!("{what} did not come"));
+        .unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
-/// Writes a key; answers era and batch.
+/// Writes a key, and returns the era and batch number that identify the write.
 fn set(group: &Group, key: &str, value: &str) -> (u64, u64) {
     let mut core = group.engine.lock();
     let era = core.era();
@@ -310,14 +321,16 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
         for i in 0..500 {
             set(&group, &format!("k{i}"), "before");
         }
-        // Executed, and not committed yet.
+        // This write is executed but not yet committed.
         let last = set(&group, "k0", "last");
         let epoch = group.engine.lock().sequence.epoch;
+
         group.reload().unwrap();
         assert!(group.engine.pause.active());
-        // A second one while the first runs is the same one.
+        // A second request joins the running reload.
         group.reload().unwrap();
-        until("the end of the pause", || !group.engine.pause.active()).await;
+        wait_until("the end of the pause", || !group.engine.pause.active()).await;
+
         assert_eq!(group.engine.outcome(last.0, last.1), Outcome::Committed);
         assert!(group.engine.leading());
         assert_eq!(get(&group, "k0").as_deref(), Some("last"));
@@ -329,8 +342,9 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
             assert!(core.sequence.epoch > epoch);
             assert_eq!(core.ks.digest(), core.committed_digest().1);
         }
+
         let (era, batch) = set(&group, "k1", "after");
-        until("the commit", || {
+        wait_until("the commit", || {
             group.engine.outcome(era, batch) == Outcome::Committed
         })
         .await;
@@ -338,7 +352,8 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
         assert!(index >= group.engine.lock().applied.0);
         group.stop().await;
     });
-    // And it is on disk.
+
+    // The writes also survive a restart.
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         assert_eq!(get(&group, "k1").as_deref(), Some("after"));
@@ -348,7 +363,7 @@ fn a_reload_loses_nothing_and_opens_another_epoch() {
 }
 
 #[test]
-fn where_the_least_used_go_a_loaded_key_counts_as_much_as_a_new_one() {
+fn a_loaded_key_has_the_lfu_counter_of_a_new_key() {
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
@@ -359,10 +374,11 @@ fn where_the_least_used_go_a_loaded_key_counts_as_much_as_a_new_one() {
             value: b"allkeys-lfu",
         };
         group.engine.lock().ctx(0).apply(policy).unwrap();
-        until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
         group.store.flush().await.unwrap();
         group.stop().await;
     });
+
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         let lfu = evict::Settings {
@@ -380,20 +396,21 @@ fn where_the_least_used_go_a_loaded_key_counts_as_much_as_a_new_one() {
 }
 
 #[test]
-fn who_follows_the_role_hears_when_the_engine_takes_it_up() {
+fn the_role_watch_reports_changes_of_the_engine() {
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         let mut roles = group.roles();
-        // To Raft the role stays the same.
+        // Only the engine's role changes; Raft's does not.
         group.end_epoch().await;
-        let hears = async {
+
+        let wait_for_role = async {
             while !group.engine.leading() {
                 roles.changed(Duration::MAX).await;
             }
         };
-        let heard = tokio::time::timeout(Duration::from_secs(20), hears).await;
-        heard.expect("it is told so");
+        let heard = tokio::time::timeout(Duration::from_secs(20), wait_for_role).await;
+        heard.expect("the watch reports the change");
         group.stop().await;
     });
 }
@@ -403,21 +420,21 @@ fn a_node_that_was_elected_while_it_loaded_its_data_opens_an_epoch() {
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
-        // Raft has it lead, and there was no epoch when its data went.
+        // The node is Raft's leader, but has no open epoch when the reload starts.
         group.engine.lock().end_epoch();
         group.reload().unwrap();
-        until("an epoch", || group.engine.leading()).await;
+        wait_until("an epoch", || group.engine.leading()).await;
         group.stop().await;
     });
 }
 
-/// A snapshot in `to` that says "v" of the key "k", from a group that has these voters.
+/// Creates a snapshot in `to` in which the key "k" has the value "v", with these voters.
 fn snapshot_to(to: &Path, voters: &[NodeId]) -> Snapshot {
     let from = TempDir::new().unwrap();
     let at = runtime().block_on(async {
         let group = start(from.path(), "one").await;
         let (era, batch) = set(&group, "k", "v");
-        until("the commit", || {
+        wait_until("the commit", || {
             group.engine.outcome(era, batch) == Outcome::Committed
         })
         .await;
@@ -425,6 +442,7 @@ fn snapshot_to(to: &Path, voters: &[NodeId]) -> Snapshot {
         group.stop().await;
         at
     });
+
     let id = Some(LogId::new_term_index(at.term, at.index));
     let members: BTreeMap<_, _> = voters.iter().map(|id| (*id, member(*id))).collect();
     let voters = vec![voters.iter().copied().collect()];
@@ -439,17 +457,19 @@ fn snapshot_to(to: &Path, voters: &[NodeId]) -> Snapshot {
 }
 
 #[test]
-fn a_voter_votes_while_it_loads_a_snapshot_and_who_sent_it_waits() {
+fn a_voter_votes_while_it_loads_a_snapshot_and_the_sender_waits() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("sent");
     let snapshot = snapshot_to(&path, &[1, 2, 3]);
     let meta = snapshot.meta.clone();
+
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[1, 2, 3]).await;
         let leader = Vote::new_committed(9, 2);
         let installed = group.raft.install_full_snapshot(leader, snapshot).await;
         assert_eq!(installed.unwrap().vote, leader);
-        // To load it takes this lock.
+
+        // Holding the engine's lock keeps the snapshot from loading.
         let core = group.engine.lock();
         assert_eq!(core.role, Role::Loading);
         let raft = group.raft.clone();
@@ -459,9 +479,10 @@ fn a_voter_votes_while_it_loads_a_snapshot_and_who_sent_it_waits() {
             snapshot: SnapshotDir::at(path),
         };
         let sent = tokio::spawn(async move { raft.install(leader, again).await });
+
         let granted = async {
             let ask = || VoteRequest::new(Vote::new(10, 3), last);
-            // Not before the lease of node 2 has run out.
+            // The vote is granted once the lease of node 2 has expired.
             while !group.raft.vote(ask()).await.unwrap().vote_granted {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -469,12 +490,18 @@ fn a_voter_votes_while_it_loads_a_snapshot_and_who_sent_it_waits() {
         let granted = tokio::time::timeout(Duration::from_secs(20), granted).await;
         granted.expect("it votes");
         assert!(!sent.is_finished());
+
         let index = last.map_or(0, |id| id.index);
-        let has = tokio::time::timeout(ELECTION_TIMEOUT_MAX, group.has(index)).await;
-        assert!(has.is_err(), "a read would miss what is not loaded");
+        let applied =
+            tokio::time::timeout(ELECTION_TIMEOUT_MAX, group.wait_until_applied(index)).await;
+        assert!(
+            applied.is_err(),
+            "a read would miss data that is not loaded"
+        );
+
         drop(core);
         sent.await.unwrap().unwrap();
-        group.has(index).await.unwrap();
+        group.wait_until_applied(index).await.unwrap();
         assert_eq!(get(&group, "k").as_deref(), Some("v"));
         group.stop().await;
     });
@@ -489,21 +516,23 @@ fn a_node_stands_for_election_once_it_has_loaded_a_snapshot() {
         let leader = Vote::new_committed(9, 2);
         let installed = group.raft.install_full_snapshot(leader, snapshot).await;
         assert_eq!(installed.unwrap().vote, leader);
-        // To load it takes this lock.
+
+        // Holding the engine's lock keeps the snapshot from loading.
         let core = group.engine.lock();
         assert_eq!(core.role, Role::Loading);
-        group.stand_if_loaded();
-        // Who stands begins another term then, whoever answers.
+        group.allow_elections_if_loaded();
+        // Without pre-votes, a campaign raises the term even if no peer answers.
         group.raft.runtime_config().pre_vote(false);
         let metrics = group.raft.server_metrics();
         let term = || metrics.borrow_watched().vote.leader_id.term;
-        // The lease of node 2 runs out, and then its own patience.
+        // Wait for the lease of node 2 and for an election timeout.
         tokio::time::sleep(ELECTION_TIMEOUT_MAX * 3).await;
         assert_eq!(term(), 9, "it has no data");
+
         drop(core);
-        // As for who sent it: answered once it is loaded.
+        // This triggers the load and waits for it, as the peer service does.
         group.raft.get_snapshot().await.unwrap();
-        until("an election", || term() > 9).await;
+        wait_until("an election", || term() > 9).await;
         group.stop().await;
     });
 }
@@ -514,11 +543,12 @@ fn a_node_that_is_elected_before_it_has_loaded_a_snapshot_serves_once_it_has() {
     let snapshot = snapshot_to(&dir.path().join("sent"), &[1]);
     runtime().block_on(async {
         let group = start_among(dir.path(), "one", &[1, 2]).await;
-        // It stands when it is told to.
+        // Disable timers, so that only the test starts an election.
         group.raft.runtime_config().tick(false);
         let leader = Vote::new_committed(9, 2);
         let installed = group.raft.install_full_snapshot(leader, snapshot).await;
         installed.unwrap();
+
         let (go, wait) = tokio::sync::oneshot::channel::<()>();
         let held = group.raft.external_state_machine_request(|_| {
             Box::pin(async move {
@@ -526,76 +556,85 @@ fn a_node_that_is_elected_before_it_has_loaded_a_snapshot_serves_once_it_has() {
             })
         });
         held.await.unwrap();
+
         group.raft.trigger().elect(false).await.unwrap();
-        until("the election", || group.leads()).await;
-        // It looks at its role soon after, and nothing tells when it has.
+        wait_until("the election", || group.leads()).await;
+        // Give the role task time to react. There is no signal to wait for.
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert_eq!(group.engine.lock().role, Role::Loading);
-        let joins = group.knows_enough(3, None).await;
-        assert!(joins.is_err(), "what it must know is not loaded");
+        let joins = group.check_member_version(3, None).await;
+        assert!(joins.is_err(), "the cluster version is not loaded");
+
         go.send(()).unwrap();
-        until("an epoch", || group.engine.leading()).await;
+        wait_until("an epoch", || group.engine.leading()).await;
         assert_eq!(get(&group, "k").as_deref(), Some("v"));
         group.stop().await;
     });
 }
 
-/// Heartbeats go on where a command has the engine for long, whoever asks how the node is.
+/// Heartbeats must continue while a long command holds the engine's lock and other tasks wait for
+/// it.
 #[test]
-fn nobody_waits_for_the_engine_on_the_thread_of_raft() {
+fn the_engine_lock_never_blocks_the_raft_thread() {
     let dir = TempDir::new().unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .unwrap();
+
     runtime.block_on(async {
-        // Without room on its disk it looks how much data there is.
+        // With low disk space, the purge task also locks the engine, to read the size of the data.
         let options = wal::Options {
             space_low: u64::MAX / 2,
             ..log_options()
         };
         let group = start_with(dir.path(), "c-1", &[1], options).await;
-        until("a leader", || group.engine.leading()).await;
-        let (end, ended) = std::sync::mpsc::channel::<()>();
-        let (has, had) = std::sync::mpsc::channel();
+        wait_until("a leader", || group.engine.leading()).await;
+
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let (locked_tx, locked_rx) = std::sync::mpsc::channel();
         let engine = group.engine.clone();
         let command = std::thread::spawn(move || {
             let core = engine.lock();
-            has.send(()).unwrap();
-            let _ = ended.recv();
+            locked_tx.send(()).unwrap();
+            let _ = released.recv();
             drop(core);
         });
-        had.recv().unwrap();
+        locked_rx.recv().unwrap();
+
         let operator = admin::Service(group.clone());
         tokio::spawn(async move { operator.status(Request::new(Empty {})).await });
         let settling = group.clone();
         tokio::spawn(async move { settling.settle().await });
-        // Longer than the pause between two looks at the disk.
-        let looked = Instant::now() + PURGE_EVERY * 3 / 2;
-        while Instant::now() < looked {
-            let (done, turn) = std::sync::mpsc::channel();
+
+        // Run for longer than one round of the purge task.
+        let deadline = Instant::now() + PURGE_INTERVAL * 3 / 2;
+        while Instant::now() < deadline {
+            let (done, wakeup) = std::sync::mpsc::channel();
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 let _ = done.send(());
             });
-            let turn = turn.recv_timeout(Duration::from_secs(5));
-            turn.expect("the thread of Raft goes on");
+            let wakeup = wakeup.recv_timeout(Duration::from_secs(5));
+            wakeup.expect("the Raft thread is not blocked");
         }
-        drop(end);
+
+        drop(release);
         command.join().unwrap();
         group.stop().await;
     });
 }
 
 #[test]
-fn the_log_is_kept_for_every_member_that_is_there() {
+fn the_log_is_kept_for_every_present_member() {
     let id = |index| Some(LogId::new_term_index(1, index));
     let members = BTreeMap::from([1, 2, 3].map(|id| (id, member(id))));
     let voters = vec![BTreeSet::from([1, 2])];
     let membership = Membership::new(voters, members).unwrap();
     let mut metrics = RaftMetrics::new_initial(1);
     metrics.membership_config = Arc::new(StoredMembership::new(id(0), membership));
+
     assert_eq!(matched(&metrics, |_| true), u64::MAX, "a follower");
     metrics.replication = Some(BTreeMap::from([(1, id(950)), (2, id(900)), (3, id(300))]));
     assert_eq!(matched(&metrics, |_| true), 300, "a learner");
@@ -606,7 +645,7 @@ fn the_log_is_kept_for_every_member_that_is_there() {
 }
 
 #[test]
-fn no_voter_is_taken_out_without_which_the_others_would_commit_nothing() {
+fn a_voter_that_the_majority_needs_cannot_be_removed() {
     let id = |index| Some(LogId::new_term_index(1, index));
     let all = BTreeSet::from([1, 2, 3]);
     let members = BTreeMap::from([1, 2, 3].map(|id| (id, member(id))));
@@ -615,24 +654,30 @@ fn no_voter_is_taken_out_without_which_the_others_would_commit_nothing() {
     metrics.membership_config = Arc::new(StoredMembership::new(id(0), membership));
     metrics.last_log_index = Some(5000);
     metrics.replication = Some(BTreeMap::from([(2, id(4900)), (3, id(300))]));
-    let goes = |id, answering: &BTreeSet<NodeId>| {
-        let why = admin::needed(&metrics, id, answering);
-        why.is_none()
+
+    let is_removable = |id, answering: &BTreeSet<NodeId>| {
+        let reason = admin::removal_blocker(&metrics, id, answering);
+        reason.is_none()
     };
-    assert!(goes(3, &all));
-    assert!(!goes(2, &all), "node 3 has yet to catch up");
-    assert!(!goes(3, &BTreeSet::from([1, 3])), "node 2 is gone");
-    assert!(goes(3, &BTreeSet::from([1, 2])), "it is gone itself");
+    assert!(is_removable(3, &all));
+    assert!(!is_removable(2, &all), "node 3 has yet to catch up");
+    assert!(!is_removable(3, &BTreeSet::from([1, 3])), "node 2 is gone");
+    assert!(
+        is_removable(3, &BTreeSet::from([1, 2])),
+        "only node 3 is gone"
+    );
 }
 
 #[test]
-fn a_change_of_voters_that_an_earlier_leader_left_half_done_is_finished() {
+fn a_new_leader_completes_a_joint_consensus() {
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         group.stop().await;
     });
-    // The first step alone, as of a leader that ended then: two sets, both of which node 1 is.
+
+    // Append only the first step of a change, as a leader that crashed would: a joint configuration
+    // in which both sets are node 1.
     let log = Log::open(dir.path().join("log"), log_options()).unwrap();
     let last = log.last().unwrap();
     let sets = vec![BTreeSet::from([1]), BTreeSet::from([1])];
@@ -642,12 +687,14 @@ fn a_change_of_voters_that_an_earlier_leader_left_half_done_is_finished() {
         payload: EntryPayload::Membership(membership),
     });
     let id = entry.id;
+
     let (done, written) = std::sync::mpsc::channel();
-    let tell: wal::Done = Box::new(move |r| drop(done.send(r)));
-    log.append(vec![entry], tell).unwrap();
+    let callback: wal::Done = Box::new(move |r| drop(done.send(r)));
+    log.append(vec![entry], callback).unwrap();
     written.recv().unwrap().unwrap();
     log.close();
     drop(log);
+
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         let finished = || {
@@ -656,13 +703,13 @@ fn a_change_of_voters_that_an_earlier_leader_left_half_done_is_finished() {
             let after = stored.log_id().is_some_and(|at| at.index > id.index);
             after && stored.membership().get_joint_config().len() == 1
         };
-        until("the second step", finished).await;
+        wait_until("the second step", finished).await;
         group.stop().await;
     });
 }
 
 #[test]
-fn raft_ends_with_the_reason_where_an_entry_cannot_be_applied() {
+fn raft_stops_with_a_reason_if_an_entry_cannot_be_applied() {
     let dir = TempDir::new().unwrap();
     let runtime = runtime();
     runtime.block_on(async {
@@ -670,11 +717,12 @@ fn raft_ends_with_the_reason_where_an_entry_cannot_be_applied() {
         let ended = group.ended();
         tokio::pin!(ended);
         let early = tokio::time::timeout(Duration::from_millis(100), &mut ended).await;
-        assert!(early.is_err(), "it runs, and yet: {early:?}");
+        assert!(early.is_err(), "Raft stopped early: {early:?}");
+
         let _ = group.raft.client_write(Payload("no entry".into())).await;
-        let why = tokio::time::timeout(Duration::from_secs(10), ended).await;
-        let why = why.expect("the end of Raft is noticed");
-        assert!(why.contains("unknown log entry version"), "{why}");
+        let reason = tokio::time::timeout(Duration::from_secs(10), ended).await;
+        let reason = reason.expect("the end of Raft is noticed");
+        assert!(reason.contains("unknown log entry version"), "{reason}");
     });
 }
 
@@ -684,10 +732,11 @@ fn a_survivor_becomes_a_cluster_of_its_own() {
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         let (era, batch) = set(&group, "k", "v");
-        until("the commit", || {
+        wait_until("the commit", || {
             group.engine.outcome(era, batch) == Outcome::Committed
         })
         .await;
+
         group.raft.add_learner(2, member(2), false).await.unwrap();
         let before = group.log.last().unwrap().index;
         let raft = group.raft.clone();
@@ -695,21 +744,23 @@ fn a_survivor_becomes_a_cluster_of_its_own() {
             let voters = ChangeMembers::AddVoterIds(BTreeSet::from([2]));
             let _ = raft.change_membership(voters, false).await;
         });
-        // From here on nothing commits without node 2, which never was.
-        until("the entry", || group.log.last().unwrap().index > before).await;
+        // From here on every commit needs node 2, which does not exist.
+        wait_until("the entry", || group.log.last().unwrap().index > before).await;
         assert!(
-            Survivor::open(dir.path(), 1, SEGMENT).is_err(),
+            Survivor::open(dir.path(), 1, SEGMENT_LEN).is_err(),
             "the node runs"
         );
         group.stop().await;
     });
-    let survivor = Survivor::open(dir.path(), 1, SEGMENT).unwrap();
+
+    let survivor = Survivor::open(dir.path(), 1, SEGMENT_LEN).unwrap();
     assert_eq!(survivor.voters, BTreeSet::from([1, 2]));
-    let named = survivor.confirmation();
-    assert!(named.starts_with("node-1@"), "{named}");
+    let confirmation = survivor.confirmation();
+    assert!(confirmation.starts_with("node-1@"), "{confirmation}");
     let last = survivor.recover(dir.path(), "c-2").unwrap();
     assert_eq!(last.index, survivor.last.index + 1);
     drop(survivor);
+
     let refused = claim(dir.path(), "c-1").unwrap_err().to_string();
     assert!(refused.contains("belongs to cluster c-2"), "{refused}");
     runtime().block_on(async {
@@ -717,13 +768,14 @@ fn a_survivor_becomes_a_cluster_of_its_own() {
         assert_eq!(group.raft.voter_ids().collect::<Vec<_>>(), [1]);
         assert_eq!(get(&group, "k").as_deref(), Some("v"));
         let (era, batch) = set(&group, "k", "w");
-        until("a commit by one voter", || {
+        wait_until("a commit by one voter", || {
             group.engine.outcome(era, batch) == Outcome::Committed
         })
         .await;
         group.stop().await;
     });
-    let missing = Survivor::open(dir.path(), 7, SEGMENT).unwrap();
+
+    let missing = Survivor::open(dir.path(), 7, SEGMENT_LEN).unwrap();
     assert!(
         missing.recover(dir.path(), "c-3").is_err(),
         "node 7 is no member"
@@ -731,31 +783,35 @@ fn a_survivor_becomes_a_cluster_of_its_own() {
 }
 
 #[test]
-fn a_survivor_whose_store_has_more_than_its_log_goes_on_behind_the_store() {
+fn a_survivor_continues_from_its_store_if_that_is_ahead_of_its_log() {
     let dir = TempDir::new().unwrap();
     runtime().block_on(async {
         let group = start(dir.path(), "c-1").await;
         set(&group, "k", "v");
-        until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
         group.stop().await;
     });
+
     let options = store::Options::new(dir.path().join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
     drop(store);
     let at = position.unwrap();
-    // The power went before the log had its end on disk.
+
+    // Simulate a power failure before the log's tail was synced.
     let log = Log::open(dir.path().join("log"), log_options()).unwrap();
     log.truncate(at.index - 1).unwrap();
     log.save_committed(None).unwrap();
     log.close();
     drop(log);
-    let survivor = Survivor::open(dir.path(), 1, SEGMENT).unwrap();
+
+    let survivor = Survivor::open(dir.path(), 1, SEGMENT_LEN).unwrap();
     let last = survivor.last;
     assert_eq!((last.term, last.index), (at.term, at.index));
     assert_eq!(survivor.time_ms, at.service_time_ms);
     let last = survivor.recover(dir.path(), "c-2").unwrap();
     assert_eq!(last.index, at.index + 1);
     drop(survivor);
+
     runtime().block_on(async {
         let group = start(dir.path(), "c-2").await;
         let stored = group
@@ -764,46 +820,57 @@ fn a_survivor_whose_store_has_more_than_its_log_goes_on_behind_the_store() {
             .borrow_watched()
             .membership_config
             .clone();
-        let of = stored.log_id().map(|id| (id.leader_id.term, id.index));
-        assert_eq!(of, Some((last.term, last.index)), "it was not dropped");
+        let membership_id = stored.log_id().map(|id| (id.leader_id.term, id.index));
+        assert_eq!(
+            membership_id,
+            Some((last.term, last.index)),
+            "the new membership survives"
+        );
         assert_eq!(get(&group, "k").as_deref(), Some("v"));
         group.stop().await;
     });
 }
 
 #[test]
-fn a_version_is_in_force_once_every_member_knows_it_and_an_older_build_does_not_start_on_it() {
+fn the_version_rises_once_all_members_support_it_and_older_builds_refuse_it() {
     let dir = TempDir::new().unwrap();
-    let enforce = |group: &Group, value: &[u8]| {
+    let set_version = |group: &Group, value: &[u8]| {
         let table = Table::Vocabulary as u8;
         let name = version::NAME;
         let put = Mutation::SystemPut { table, name, value };
         group.engine.lock().ctx(0).apply(put).unwrap();
     };
-    let in_force = |group: &Group| group.engine.lock().ks.system.vocabulary();
+    let cluster_version = |group: &Group| group.engine.lock().ks.system.vocabulary();
+
     runtime().block_on(async {
         let group = start(dir.path(), "one").await;
-        assert_eq!(in_force(&group), version::known(), "from the start");
+        assert_eq!(cluster_version(&group), version::known(), "from the start");
         group.raft.add_learner(2, member(2), false).await.unwrap();
-        // There is none before the first, so that the first is news to a member that says nothing.
-        enforce(&group, b"0 0.0.1");
-        let asked = || group.engine.lock().settings.known == [(1, version::known()), (2, 0)];
-        until("a look at the members", asked).await;
-        assert_eq!(in_force(&group), 0);
+        // Set version 0, so that even version 1 has to wait for the unreachable member.
+        set_version(&group, b"0 0.0.1");
+        let has_polled = || group.engine.lock().settings.known == [(1, version::known()), (2, 0)];
+        wait_until("a version poll", has_polled).await;
+        assert_eq!(cluster_version(&group), 0);
+
         let gone = ChangeMembers::RemoveNodes(BTreeSet::from([2]));
         group.raft.change_membership(gone, false).await.unwrap();
-        until("a new version", || in_force(&group) == version::known()).await;
-        enforce(&group, b"9 2.0.0");
-        until("the commit", || group.engine.lock().unsettled().is_none()).await;
+        wait_until("a new version", || {
+            cluster_version(&group) == version::known()
+        })
+        .await;
+
+        set_version(&group, b"9 2.0.0");
+        wait_until("the commit", || group.engine.lock().unsettled().is_none()).await;
         group.store.flush().await.unwrap();
         group.stop().await;
     });
+
     let options = store::Options::new(dir.path().join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
     let engine = Engine::new(Keyspace::new(16, Seed::default()), Settings::default());
     let store = Arc::new(store);
     let snapshots = dir.path().join("snapshots");
     let opened = StateMachine::open(engine, store, position, &snapshots, 16, 1, false);
-    let why = opened.err().expect("it is too old").to_string();
-    assert!(why.contains("set by Pontoon 2.0.0"), "{why}");
+    let reason = opened.err().expect("it is too old").to_string();
+    assert!(reason.contains("set by Pontoon 2.0.0"), "{reason}");
 }

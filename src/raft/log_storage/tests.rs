@@ -13,15 +13,15 @@ use pontoon_wal::Options;
 use super::*;
 use crate::types::{SnapshotMeta, StoredMembership};
 
-/// Knows what was applied last, and nothing else.
+/// The state of [`MockStateMachine`]. A clone of it serves as the snapshot builder.
 #[derive(Default, Clone)]
-struct Machine {
+struct MockState {
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshot: Option<SnapshotMeta>,
 }
 
-impl RaftSnapshotBuilder<Config> for Machine {
+impl RaftSnapshotBuilder<Config> for MockState {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Config, ()>, io::Error> {
@@ -33,18 +33,18 @@ impl RaftSnapshotBuilder<Config> for Machine {
     }
 }
 
-/// Hands its clones to builders; what is built is what would be stored.
+/// A state machine that tracks only the applied position, the membership and the last snapshot.
 #[derive(Default)]
-struct Machines {
-    now: Machine,
+struct MockStateMachine {
+    state: MockState,
 }
 
-impl RaftStateMachine<Config> for Machines {
+impl RaftStateMachine<Config> for MockStateMachine {
     type SnapshotData = ();
-    type SnapshotBuilder = Machine;
+    type SnapshotBuilder = MockState;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok((self.now.applied, self.now.membership.clone()))
+        Ok((self.state.applied, self.state.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
@@ -52,9 +52,9 @@ impl RaftStateMachine<Config> for Machines {
         Strm: Stream<Item = Result<EntryResponder<Config>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.now.applied = Some(entry.log_id);
+            self.state.applied = Some(entry.log_id);
             if let EntryPayload::Membership(m) = entry.payload {
-                self.now.membership = StoredMembership::new(Some(entry.log_id), m);
+                self.state.membership = StoredMembership::new(Some(entry.log_id), m);
             }
             if let Some(responder) = responder {
                 responder.send(crate::types::Applied);
@@ -63,29 +63,29 @@ impl RaftStateMachine<Config> for Machines {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Machine {
+    async fn get_snapshot_builder(&mut self) -> MockState {
         let meta = SnapshotMeta {
-            last_log_id: self.now.applied,
-            last_membership: self.now.membership.clone(),
+            last_log_id: self.state.applied,
+            last_membership: self.state.membership.clone(),
         };
-        self.now.snapshot = Some(meta);
-        self.now.clone()
+        self.state.snapshot = Some(meta);
+        self.state.clone()
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, _: ()) -> Result<(), io::Error> {
-        self.now.applied = meta.last_log_id;
-        self.now.membership = meta.last_membership.clone();
-        self.now.snapshot = Some(meta.clone());
+        self.state.applied = meta.last_log_id;
+        self.state.membership = meta.last_membership.clone();
+        self.state.snapshot = Some(meta.clone());
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Config, ()>>, io::Error> {
-        let of = |meta| SnapshotOf::<Config, ()> { meta, snapshot: () };
-        Ok(self.now.snapshot.clone().map(of))
+        let to_snapshot = |meta| SnapshotOf::<Config, ()> { meta, snapshot: () };
+        Ok(self.state.snapshot.clone().map(to_snapshot))
     }
 }
 
-/// Small segments and no cache, so that the suite reads from the disk too.
+/// Options with small segments. A `cache_len` of 0 makes the suite read from disk.
 fn options(cache_len: usize) -> Options {
     Options {
         segment_len: 64 * 1024,
@@ -100,11 +100,11 @@ struct Builder {
     cache_len: usize,
 }
 
-impl StoreBuilder<Config, LogStorage, Machines, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStorage, Machines), StorageError<Config>> {
+impl StoreBuilder<Config, LogStorage, MockStateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStorage, MockStateMachine), StorageError<Config>> {
         let dir = tempfile::tempdir().unwrap();
         let log = Log::open(dir.path().join("log"), options(self.cache_len)).unwrap();
-        Ok((dir, LogStorage::new(log), Machines::default()))
+        Ok((dir, LogStorage::new(log), MockStateMachine::default()))
     }
 }
 
@@ -153,6 +153,7 @@ async fn a_message_is_bounded_and_never_empty() {
     let len = limits::APPEND_LEN / 4;
     append(&mut storage, (0..10).map(|i| normal(i, len)).collect()).await;
     append(&mut storage, vec![normal(10, limits::APPEND_LEN * 2)]).await;
+
     assert_eq!(
         storage.limited_get_log_entries(0, 11).await.unwrap().len(),
         4
@@ -166,7 +167,7 @@ async fn a_message_is_bounded_and_never_empty() {
 }
 
 #[tokio::test]
-async fn a_stream_has_all_entries_in_pieces() {
+async fn a_stream_returns_all_entries_across_chunks() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::open(
         dir.path(),
@@ -180,6 +181,7 @@ async fn a_stream_has_all_entries_in_pieces() {
     let len = limits::APPEND_LEN / 3;
     let entries: Vec<_> = (0..20).map(|i| normal(i, len)).collect();
     append(&mut storage, entries.clone()).await;
+
     let all: Vec<_> = storage
         .entries_stream(0..20)
         .await
@@ -187,6 +189,7 @@ async fn a_stream_has_all_entries_in_pieces() {
         .await
         .unwrap();
     assert!(all == entries, "a stream must be what was appended");
+
     let some: Vec<_> = storage
         .entries_stream(3..=17)
         .await
@@ -197,23 +200,24 @@ async fn a_stream_has_all_entries_in_pieces() {
 }
 
 #[tokio::test]
-async fn an_end_that_was_never_committed_is_dropped_where_the_store_knows_more() {
+async fn a_tail_that_conflicts_with_the_store_is_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::open(dir.path(), options(1 << 20)).unwrap();
     let mut storage = LogStorage::new(log.clone());
     append(&mut storage, (1..=6).map(|i| normal(i, 8)).collect()).await;
     let last = || log.last().map(|id| (id.term, id.index));
-    // The same history, shorter or as long.
+
+    // An applied entry of the same term causes no truncation, wherever it is.
     for index in [2, 6, 9] {
         assert!(!super::supersede(&log, &LogId::new_term_index(1, index)).unwrap());
     }
     assert_eq!(last(), Some((1, 6)));
     assert!(super::supersede(&log, &LogId::new_term_index(2, 5)).unwrap());
-    assert_eq!(last(), Some((1, 4)), "the fifth and what is behind it");
+    assert_eq!(last(), Some((1, 4)), "truncated from entry 5");
 }
 
 #[test]
-fn an_empty_log_beside_a_store_that_knows_of_one_is_damage() {
+fn an_empty_log_with_a_nonempty_store_is_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::open(dir.path(), options(1 << 20)).unwrap();
     let refused = super::supersede(&log, &LogId::new_term_index(1, 5)).unwrap_err();
@@ -232,6 +236,7 @@ async fn vote_and_committed_survive() {
         append(&mut storage, vec![normal(0, 1), normal(1, 1)]).await;
         storage.save_committed(committed).await.unwrap();
     }
+
     let mut storage = LogStorage::new(Log::open(dir.path(), options(0)).unwrap());
     assert_eq!(storage.read_vote().await.unwrap(), Some(vote));
     assert_eq!(storage.read_committed().await.unwrap(), committed);

@@ -1,7 +1,7 @@
 //! Tests with two nodes and an operator over real sockets and TLS, with a mock Raft.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use openraft::EntryPayload;
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use pontoon_common::clock::Manual;
+use pontoon_common::clock::{Clock, Manual};
 use pontoon_net::tls::ca::{Authority, Issued};
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{ALPN_GRPC, Credentials, Files};
@@ -32,7 +32,7 @@ use crate::network::{Client, Factory};
 use crate::peers::{Lane, Peers};
 use crate::types::{Entry, Member, Membership, Payload, StoredMembership};
 
-const TIME: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 mod gateways;
 mod snapshots;
@@ -41,20 +41,20 @@ fn id(index: u64) -> LogId {
     LogId::new_term_index(2, index)
 }
 
-/// Raft as the tests want it.
+/// A mock of Raft whose replies the tests control.
 #[derive(Clone, Default)]
-struct Played(Arc<Mutex<Play>>);
+struct MockRaft(Arc<Mutex<MockState>>);
 
 #[derive(Default)]
-struct Play {
+struct MockState {
     grant: bool,
     conflict_at: Option<u64>,
     /// The files of each snapshot installed, with their bytes.
     installed: Vec<Vec<(String, Vec<u8>)>>,
 }
 
-impl Played {
-    fn judge(&self, request: &AppendEntriesRequest<Config>) -> StreamAppendResult<Config> {
+impl MockRaft {
+    fn handle_append(&self, request: &AppendEntriesRequest<Config>) -> StreamAppendResult<Config> {
         let last = request
             .entries
             .last()
@@ -67,12 +67,12 @@ impl Played {
     }
 }
 
-impl RaftHandle for Played {
+impl RaftHandle for MockRaft {
     async fn append(
         &self,
         request: AppendEntriesRequest<Config>,
     ) -> Result<AppendEntriesResponse<Config>, String> {
-        Ok(self.judge(&request).into())
+        Ok(self.handle_append(&request).into())
     }
 
     fn stream_append(
@@ -84,7 +84,7 @@ impl RaftHandle for Played {
             let this = this.clone();
             async move {
                 let mut input = input?;
-                let answer = this.judge(&input.next().await?);
+                let answer = this.handle_append(&input.next().await?);
                 let more = answer.is_ok();
                 Some((Ok(answer), more.then_some(input)))
             }
@@ -130,11 +130,11 @@ impl RaftHandle for Played {
     }
 }
 
-/// An `Admin` service that answers status alone.
-struct Operated;
+/// An `Admin` service that implements only `Status`.
+struct MockAdmin;
 
 #[tonic::async_trait]
-impl Admin for Operated {
+impl Admin for MockAdmin {
     type WatchStream = BoxStream<Result<proto::StatusReply, Status>>;
 
     async fn status(
@@ -148,13 +148,13 @@ impl Admin for Operated {
     }
 
     async fn watch(&self, _: Request<proto::Empty>) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     type BaseStream = BoxStream<Result<proto::SnapshotChunk, Status>>;
 
     async fn base(&self, _: Request<proto::Empty>) -> Result<Response<Self::BaseStream>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     type EntriesStream = BoxStream<Result<proto::LogEntries, Status>>;
@@ -163,79 +163,79 @@ impl Admin for Operated {
         &self,
         _: Request<proto::EntriesRequest>,
     ) -> Result<Response<Self::EntriesStream>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn archived(
         &self,
         _: Request<proto::ArchivedTo>,
     ) -> Result<Response<proto::Noted>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn add_learner(
         &self,
         _: Request<proto::AddRequest>,
     ) -> Result<Response<proto::ChangeReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn promote(
         &self,
         _: Request<proto::PromoteRequest>,
     ) -> Result<Response<proto::ChangeReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn remove(
         &self,
         _: Request<proto::NodeRequest>,
     ) -> Result<Response<proto::ChangeReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn transfer(
         &self,
         _: Request<proto::NodeRequest>,
     ) -> Result<Response<proto::ChangeReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn replace(
         &self,
         _: Request<proto::ReplaceRequest>,
     ) -> Result<Response<proto::ChangeReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn digest(
         &self,
         _: Request<proto::DigestRequest>,
     ) -> Result<Response<proto::DigestReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn snapshot(
         &self,
         _: Request<proto::Empty>,
     ) -> Result<Response<proto::SnapshotReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 
     async fn log_status(
         &self,
         _: Request<proto::Empty>,
     ) -> Result<Response<proto::LogStatusReply>, Status> {
-        Err(Status::unimplemented("played"))
+        Err(Status::unimplemented("not mocked"))
     }
 }
 
-/// Node 2 listens; node 1 has what it needs to speak to it.
-struct Two {
+/// A listening node 2, and the certificate authority for its callers.
+struct Fixture {
     dir: TempDir,
     authority: Authority,
     addr: String,
-    raft: Played,
+    raft: MockRaft,
     /// The lease at node 2.
     lease: Arc<Lease>,
     gate_clock: Arc<Manual>,
@@ -249,13 +249,13 @@ fn group() -> StoredMembership {
     StoredMembership::new(Some(id(1)), Membership::new_with_defaults(voters, []))
 }
 
-/// Each claims more than the other promises: what counts is what they tell each other.
-fn lease(own: NodeId) -> Arc<Lease> {
+/// A lease that is longer than the promise, so that tests can see the reported promise limit it.
+fn lease(node_id: NodeId) -> Arc<Lease> {
     let [claimed, promised] = [60, 50].map(Duration::from_secs);
-    Lease::new(own, claimed, promised, Clock::system())
+    Lease::new(node_id, claimed, promised, Clock::system())
 }
 
-impl Two {
+impl Fixture {
     async fn start() -> Self {
         Self::start_gated(VoteGate::open).await
     }
@@ -263,12 +263,13 @@ impl Two {
     async fn start_gated(gate: impl FnOnce(Clock) -> VoteGate) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "CA").unwrap();
-        // An address of their own: no other test takes the port while a peer is away.
+        // Use a dedicated loopback address, so that no other test takes the port during a restart.
         let tcp = TcpListener::bind("127.0.0.8:0").await.unwrap();
         let addr = tcp.local_addr().unwrap().to_string();
+
         let gate_clock = Manual::new(1, 1);
         let gate = gate(Clock::new(gate_clock.clone()));
-        let raft = Played::default();
+        let raft = MockRaft::default();
         let lease = lease(2);
         let (relayed, relays) = mpsc::channel(4);
         let (stop, stopped) = watch::channel(false);
@@ -280,14 +281,17 @@ impl Two {
             dir.path().join("incoming"),
         )
         .unwrap();
-        let serving = listener::serve(
+
+        let serving = listener::serve_with_hints(
             Box::new(TlsListen { tcp, credentials }),
             service,
-            Operated,
+            MockAdmin,
+            None,
             relayed,
             stopped,
         );
         let served = tokio::spawn(serving);
+
         Self {
             dir,
             authority,
@@ -311,15 +315,15 @@ impl Two {
         Credentials::open("c", files).unwrap()
     }
 
-    fn peers(&self, own: NodeId) -> Arc<Peers> {
+    fn peers(&self, node_id: NodeId) -> Arc<Peers> {
         Peers::new(Arc::new(TlsDial {
-            credentials: Self::node(&self.dir, &self.authority, own),
+            credentials: Self::node(&self.dir, &self.authority, node_id),
             time: Duration::from_secs(5),
         }))
         .unwrap()
     }
 
-    /// node 1's network, with its lease.
+    /// The network and lease of node 1.
     fn factory(&self) -> (Factory, Arc<Lease>) {
         let lease = lease(1);
         (Factory::new(1, false, self.peers(1), lease.clone()), lease)
@@ -334,14 +338,14 @@ impl Two {
     }
 
     /// Another service of node 2.
-    fn service(&self) -> Service<Played> {
+    fn service(&self) -> Service<MockRaft> {
         let gate = VoteGate::open(Clock::system());
         let incoming = self.dir.path().join("again");
         Service::new(self.raft.clone(), self.lease.clone(), gate, incoming).unwrap()
     }
 
-    /// Has node 2 serve at `addr`, too, until the sender is dropped.
-    async fn serve(&self, addr: &str, service: Service<Played>) -> (Member, watch::Sender<bool>) {
+    /// Runs `service` as node 2 at `addr`, until the returned sender is dropped.
+    async fn serve(&self, addr: &str, service: Service<MockRaft>) -> (Member, watch::Sender<bool>) {
         let tcp = TcpListener::bind(addr).await.unwrap();
         let member = Member {
             peer_addr: tcp.local_addr().unwrap().to_string(),
@@ -349,10 +353,11 @@ impl Two {
         };
         let credentials = Self::node(&self.dir, &self.authority, 2);
         let (stop, stopped) = watch::channel(false);
-        tokio::spawn(listener::serve(
+        tokio::spawn(listener::serve_with_hints(
             Box::new(TlsListen { tcp, credentials }),
             service,
-            Operated,
+            MockAdmin,
+            None,
             mpsc::channel(1).0,
             stopped,
         ));
@@ -364,8 +369,8 @@ impl Two {
         (factory.new_client(2, &self.member()).await, lease)
     }
 
-    fn raw(&self, own: NodeId) -> PeerClient<Channel> {
-        self.peers(own).client(2, &self.addr, Lane::Log)
+    fn raw_client(&self, node_id: NodeId) -> PeerClient<Channel> {
+        self.peers(node_id).client(2, &self.addr, Lane::Log)
     }
 
     async fn admin(&self) -> Channel {
@@ -416,15 +421,16 @@ fn request(from: u64, bodies: &[usize]) -> AppendEntriesRequest<Config> {
 }
 
 fn option() -> RPCOption {
-    RPCOption::new(TIME)
+    RPCOption::new(TIMEOUT)
 }
 
 #[tokio::test]
 async fn appends_are_answered_in_order_and_feed_the_lease() {
-    let two = Two::start().await;
-    let (mut client, lease) = two.client().await;
+    let fixture = Fixture::start().await;
+    let (mut client, lease) = fixture.client().await;
     lease.begin(2, &group());
     assert!(!lease.valid());
+
     let big = limits::APPEND_LEN;
     let requests = vec![
         request(1, &[10, 20]),
@@ -440,6 +446,7 @@ async fn appends_are_answered_in_order_and_feed_the_lease() {
         .map(|a| a.unwrap().unwrap().unwrap().index)
         .collect()
         .await;
+
     assert_eq!(
         answers,
         [2, 2, 3, 4, 5, 6],
@@ -451,8 +458,9 @@ async fn appends_are_answered_in_order_and_feed_the_lease() {
 
 #[tokio::test]
 async fn requests_do_not_wait_for_answers() {
-    let two = Two::start().await;
-    let (mut client, _) = two.client().await;
+    let fixture = Fixture::start().await;
+    let (mut client, _) = fixture.client().await;
+
     // The input gives the second request only once the first has been answered, and never ends: an
     // answer must arrive while the stream is open.
     let (more, input) = mpsc::channel(4);
@@ -460,14 +468,15 @@ async fn requests_do_not_wait_for_answers() {
     let mut answers = client.stream_append(input, option()).await.unwrap();
     for index in 1..4 {
         more.send(request(index, &[1])).await.unwrap();
-        let answer = tokio::time::timeout(TIME, answers.next())
+        let answer = tokio::time::timeout(TIMEOUT, answers.next())
             .await
             .expect("no answer");
         assert_eq!(answer.unwrap().unwrap().unwrap(), Some(id(index)));
     }
+
     drop(more);
     assert!(
-        tokio::time::timeout(TIME, answers.next())
+        tokio::time::timeout(TIMEOUT, answers.next())
             .await
             .expect("no end")
             .is_none()
@@ -475,9 +484,9 @@ async fn requests_do_not_wait_for_answers() {
 }
 
 #[tokio::test]
-async fn a_request_that_waits_for_room_ends_with_the_answers() {
-    let two = Two::start().await;
-    let (mut client, _) = two.client().await;
+async fn dropping_the_replies_cancels_a_request_that_waits_for_the_window() {
+    let fixture = Fixture::start().await;
+    let (mut client, _) = fixture.client().await;
     let (more, input) = mpsc::channel(1);
     let input = tokio_stream::wrappers::ReceiverStream::new(input);
     let answers = client.stream_append(input, option()).await.unwrap();
@@ -485,17 +494,18 @@ async fn a_request_that_waits_for_room_ends_with_the_answers() {
         more.send(request(index + 1, &[1])).await.unwrap();
     }
     drop(answers);
-    tokio::time::timeout(TIME, more.closed())
+    tokio::time::timeout(TIMEOUT, more.closed())
         .await
         .expect("it waits for ever");
 }
 
 #[tokio::test]
 async fn a_conflict_ends_the_stream_and_is_no_acknowledgement() {
-    let two = Two::start().await;
-    two.raft.0.lock().conflict_at = Some(2);
-    let (mut client, lease) = two.client().await;
+    let fixture = Fixture::start().await;
+    fixture.raft.0.lock().conflict_at = Some(2);
+    let (mut client, lease) = fixture.client().await;
     lease.begin(2, &group());
+
     let requests = stream::iter([request(2, &[1]), request(3, &[1])]);
     let answers: Vec<_> = client
         .stream_append(requests, option())
@@ -505,13 +515,15 @@ async fn a_conflict_ends_the_stream_and_is_no_acknowledgement() {
         .await;
     assert_eq!(answers.len(), 1);
     assert!(matches!(answers[0], Ok(Err(StreamAppendError::Conflict(at))) if at == id(2)));
+
     let answer = client
         .append_entries(request(2, &[1]), option())
         .await
         .unwrap();
     assert!(answer.is_conflict());
     assert!(!lease.valid());
-    two.raft.0.lock().conflict_at = None;
+
+    fixture.raft.0.lock().conflict_at = None;
     assert!(
         client
             .append_entries(request(2, &[1]), option())
@@ -524,10 +536,10 @@ async fn a_conflict_ends_the_stream_and_is_no_acknowledgement() {
 
 #[tokio::test]
 async fn a_heartbeat_is_a_request_of_its_own() {
-    let two = Two::start().await;
-    let (mut factory, lease) = two.factory();
+    let fixture = Fixture::start().await;
+    let (mut factory, lease) = fixture.factory();
     lease.begin(2, &group());
-    let mut client = factory.new_heartbeat_client(2, &two.member()).await;
+    let mut client = factory.new_heartbeat_client(2, &fixture.member()).await;
     let answers = client
         .stream_append(stream::iter([request(5, &[])]), option())
         .await
@@ -539,37 +551,53 @@ async fn a_heartbeat_is_a_request_of_its_own() {
 
 #[tokio::test]
 async fn votes_are_answered_and_a_grant_revokes_the_lease() {
-    let two = Two::start().await;
-    let (mut client, _) = two.client().await;
-    two.lease.begin(2, &group());
-    two.lease.acknowledged(1, 2, two.lease.stamp(), 50_000);
-    assert!(two.lease.valid(), "node 2 leads");
-    let ask = VoteRequest::new(Vote::new(3, 1), Some(id(9)));
-    let answer = client.vote(ask.clone(), option()).await.unwrap();
+    let fixture = Fixture::start().await;
+    let (mut client, _) = fixture.client().await;
+    fixture.lease.begin(2, &group());
+    fixture
+        .lease
+        .acknowledged(1, 2, fixture.lease.stamp(), 50_000);
+    assert!(fixture.lease.valid(), "node 2 leads");
+
+    let vote_request = VoteRequest::new(Vote::new(3, 1), Some(id(9)));
+    let answer = client.vote(vote_request.clone(), option()).await.unwrap();
     assert!(!answer.vote_granted && answer.last_log_id == Some(id(9)));
-    assert!(two.lease.valid(), "a refusal changes nothing");
+    assert!(fixture.lease.valid(), "a refusal changes nothing");
     assert!(
         client
-            .pre_vote(ask.clone(), option())
+            .pre_vote(vote_request.clone(), option())
             .await
             .unwrap()
             .vote_granted
     );
-    assert!(two.lease.valid(), "a promise changes nothing");
-    two.raft.0.lock().grant = true;
-    assert!(client.vote(ask, option()).await.unwrap().vote_granted);
-    assert!(!two.lease.valid(), "it granted: the other may lead by now");
+    assert!(fixture.lease.valid(), "a pre-vote changes nothing");
+
+    fixture.raft.0.lock().grant = true;
+    assert!(
+        client
+            .vote(vote_request, option())
+            .await
+            .unwrap()
+            .vote_granted
+    );
+    assert!(
+        !fixture.lease.valid(),
+        "it granted: the other may lead by now"
+    );
 }
 
 #[tokio::test]
 async fn a_message_of_a_newer_leader_ends_the_lease() {
-    let two = Two::start().await;
+    let fixture = Fixture::start().await;
     for streamed in [false, true] {
-        let (mut client, _) = two.client().await;
+        let (mut client, _) = fixture.client().await;
         let term = if streamed { 4 } else { 2 };
-        two.lease.begin(term, &group());
-        two.lease.acknowledged(1, term, two.lease.stamp(), 50_000);
-        assert!(two.lease.valid());
+        fixture.lease.begin(term, &group());
+        fixture
+            .lease
+            .acknowledged(1, term, fixture.lease.stamp(), 50_000);
+        assert!(fixture.lease.valid());
+
         let mut append = request(1, &[1]);
         append.vote = Vote::new_committed(term + 1, 1);
         if streamed {
@@ -581,21 +609,28 @@ async fn a_message_of_a_newer_leader_ends_the_lease() {
         } else {
             client.append_entries(append, option()).await.unwrap();
         }
-        assert!(!two.lease.valid());
+        assert!(!fixture.lease.valid());
     }
 }
 
 #[tokio::test]
 async fn a_node_that_is_not_admitted_takes_neither_votes_nor_entries() {
     let gate = VoteGate::shut(Clock::system());
-    let two = Two::start_gated(|_| gate.clone()).await;
-    two.raft.0.lock().grant = true;
-    let (mut client, _) = two.client().await;
-    let ask = VoteRequest::new(Vote::new(3, 1), None);
-    assert!(client.vote(ask.clone(), option()).await.is_err());
-    assert!(client.pre_vote(ask.clone(), option()).await.is_err());
+    let fixture = Fixture::start_gated(|_| gate.clone()).await;
+    fixture.raft.0.lock().grant = true;
+    let (mut client, _) = fixture.client().await;
+
+    let vote_request = VoteRequest::new(Vote::new(3, 1), None);
+    assert!(client.vote(vote_request.clone(), option()).await.is_err());
+    assert!(
+        client
+            .pre_vote(vote_request.clone(), option())
+            .await
+            .is_err()
+    );
     let append = || request(1, &[1]);
     assert!(client.append_entries(append(), option()).await.is_err());
+
     let mut streamed = client
         .stream_append(stream::iter([append()]), option())
         .await;
@@ -605,24 +640,33 @@ async fn a_node_that_is_not_admitted_takes_neither_votes_nor_entries() {
     };
     assert!(!taken, "an entry was taken");
     drop(streamed);
+
     gate.open_now();
-    assert!(client.vote(ask, option()).await.unwrap().vote_granted);
+    assert!(
+        client
+            .vote(vote_request, option())
+            .await
+            .unwrap()
+            .vote_granted
+    );
     assert!(client.append_entries(append(), option()).await.is_ok());
 }
 
 #[tokio::test]
-async fn who_lost_its_log_learns_it_from_votes_and_heartbeats_and_who_is_new_does_not() {
+async fn votes_and_heartbeats_reveal_a_lost_log_but_not_a_new_one() {
     let gate = VoteGate::shut(Clock::system());
-    let two = Two::start_gated(|_| gate.clone()).await;
-    let (mut factory, lease) = two.factory();
-    let mut client = factory.new_heartbeat_client(2, &two.member()).await;
+    let fixture = Fixture::start_gated(|_| gate.clone()).await;
+    let (mut factory, lease) = fixture.factory();
+    let mut client = factory.new_heartbeat_client(2, &fixture.member()).await;
+
     assert!(
         client
             .append_entries(request(0, &[]), option())
             .await
             .is_err()
     );
-    assert_eq!(gate.remembered_by(), None, "a learner without a word yet");
+    assert_eq!(gate.remembered_by(), None, "a new learner");
+
     assert!(
         client
             .append_entries(request(5, &[]), option())
@@ -630,6 +674,7 @@ async fn who_lost_its_log_learns_it_from_votes_and_heartbeats_and_who_is_new_doe
             .is_err()
     );
     assert_eq!(gate.remembered_by(), Some(1), "a learner that had entries");
+
     gate.note_remembered_by(0);
     lease.begin(2, &group());
     assert!(
@@ -639,23 +684,30 @@ async fn who_lost_its_log_learns_it_from_votes_and_heartbeats_and_who_is_new_doe
             .is_err()
     );
     assert_eq!(gate.remembered_by(), Some(1), "a voter");
+
     gate.note_remembered_by(0);
-    let ask = VoteRequest::new(Vote::new(3, 1), None);
-    assert!(client.pre_vote(ask, option()).await.is_err());
+    let vote_request = VoteRequest::new(Vote::new(3, 1), None);
+    assert!(client.pre_vote(vote_request, option()).await.is_err());
     assert_eq!(gate.remembered_by(), Some(1), "a voter that is asked");
 }
 
 #[tokio::test]
 async fn a_restarted_voter_grants_nothing_for_a_while() {
     let closed = |clock| VoteGate::closed_for(clock, Duration::from_millis(450));
-    let two = Two::start_gated(closed).await;
-    two.raft.0.lock().grant = true;
-    let (mut client, _) = two.client().await;
-    let ask = VoteRequest::new(Vote::new(3, 1), None);
+    let fixture = Fixture::start_gated(closed).await;
+    fixture.raft.0.lock().grant = true;
+    let (mut client, _) = fixture.client().await;
+    let vote_request = VoteRequest::new(Vote::new(3, 1), None);
+
     for _ in 0..2 {
-        assert!(client.vote(ask.clone(), option()).await.is_err());
-        assert!(client.pre_vote(ask.clone(), option()).await.is_err());
-        two.gate_clock.advance(225);
+        assert!(client.vote(vote_request.clone(), option()).await.is_err());
+        assert!(
+            client
+                .pre_vote(vote_request.clone(), option())
+                .await
+                .is_err()
+        );
+        fixture.gate_clock.advance(225);
     }
     assert!(
         client
@@ -664,27 +716,35 @@ async fn a_restarted_voter_grants_nothing_for_a_while() {
             .is_ok(),
         "it follows at once"
     );
-    two.gate_clock.advance(1);
+
+    fixture.gate_clock.advance(1);
     assert!(
         client
-            .pre_vote(ask.clone(), option())
+            .pre_vote(vote_request.clone(), option())
             .await
             .unwrap()
             .vote_granted
     );
-    assert!(client.vote(ask, option()).await.unwrap().vote_granted);
+    assert!(
+        client
+            .vote(vote_request, option())
+            .await
+            .unwrap()
+            .vote_granted
+    );
 }
 
 #[tokio::test]
-async fn a_transfer_revokes_the_lease_before_it_leaves() {
-    let two = Two::start().await;
-    let (mut client, lease) = two.client().await;
+async fn a_transfer_revokes_the_lease_before_it_is_sent() {
+    let fixture = Fixture::start().await;
+    let (mut client, lease) = fixture.client().await;
     lease.begin(2, &group());
     client
         .append_entries(request(1, &[1]), option())
         .await
         .unwrap();
     assert!(lease.valid());
+
     let transfer = TransferLeaderRequest::new(Vote::new_committed(2, 1), 2, Some(id(1)));
     let answer = client.transfer_leader(transfer, option()).await.unwrap();
     assert!(matches!(
@@ -692,6 +752,7 @@ async fn a_transfer_revokes_the_lease_before_it_leaves() {
         Err(TransferLeaderError::LogNotFlushed { .. })
     ));
     assert!(!lease.valid());
+
     client
         .append_entries(request(2, &[1]), option())
         .await
@@ -701,38 +762,42 @@ async fn a_transfer_revokes_the_lease_before_it_leaves() {
 
 #[tokio::test]
 async fn a_read_index_is_asked_of_the_leader() {
-    let two = Two::start().await;
-    let (factory, _) = two.factory();
+    let fixture = Fixture::start().await;
+    let (factory, _) = fixture.factory();
     assert_eq!(
-        factory.read_index(2, &two.member(), TIME).await.unwrap(),
+        factory
+            .read_index(2, &fixture.member(), TIMEOUT)
+            .await
+            .unwrap(),
         id(55)
     );
 }
 
 #[tokio::test]
-async fn each_certificate_opens_its_own_service_alone() {
-    let two = Two::start().await;
-    // A node in its own name, and in another's.
-    let mut own = two.raw(1);
+async fn each_certificate_authorizes_only_its_own_service() {
+    let fixture = Fixture::start().await;
+    // A node may vote in its own name, but not in another node's.
+    let mut client = fixture.raw_client(1);
     let frame = |node| proto::Frame {
         body: wire::encode_vote(&VoteRequest::new(Vote::new(3, node), None)),
     };
-    assert!(own.vote(frame(1)).await.is_ok());
+    assert!(client.vote(frame(1)).await.is_ok());
     assert_eq!(
-        own.vote(frame(3)).await.unwrap_err().code(),
+        client.vote(frame(3)).await.unwrap_err().code(),
         Code::PermissionDenied
     );
     assert_eq!(
-        own.pre_vote(frame(3)).await.unwrap_err().code(),
+        client.pre_vote(frame(3)).await.unwrap_err().code(),
         Code::PermissionDenied
     );
+
     let append = proto::Frame {
         body: wire::encode_append(&request(1, &[1])),
     };
-    let third = two.raw(3).append_once(append.clone()).await;
+    let third = fixture.raw_client(3).append_once(append.clone()).await;
     assert_eq!(third.unwrap_err().code(), Code::PermissionDenied);
-    let mut answers = two
-        .raw(3)
+    let mut answers = fixture
+        .raw_client(3)
         .append(stream::iter([append]))
         .await
         .unwrap()
@@ -741,65 +806,69 @@ async fn each_certificate_opens_its_own_service_alone() {
         answers.message().await.unwrap_err().code(),
         Code::PermissionDenied
     );
-    // Bytes that are no message.
-    let garbage = own
+
+    // A malformed message is rejected.
+    let garbage = client
         .append_once(proto::Frame {
             body: Bytes::from_static(b"\x01\x01..."),
         })
         .await;
     assert_eq!(garbage.unwrap_err().code(), Code::InvalidArgument);
-    // Node and operator at each other's service.
-    let admin = two.admin().await;
+
+    // An admin certificate may call the Admin service, but not the Peer service.
+    let admin = fixture.admin().await;
     let status = AdminClient::new(admin.clone())
         .status(proto::Empty {})
         .await;
     assert_eq!(status.unwrap().into_inner().id, 2);
     let refused = PeerClient::new(admin).vote(frame(1)).await;
     assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
-    let peers = two.peers(1);
-    let relay = peers.open_relay(2, &two.addr).await;
+
+    let peers = fixture.peers(1);
+    let relay = peers.open_relay(2, &fixture.addr).await;
     assert!(relay.is_ok());
-    // Its own certificate comes back to it.
-    let itself = two.raw(2).vote(frame(2)).await;
+    // A node rejects a caller that presents the node's own identity.
+    let itself = fixture.raw_client(2).vote(frame(2)).await;
     assert!(itself.is_err());
 }
 
 #[tokio::test]
 async fn a_node_at_the_admin_service_is_refused() {
-    let two = Two::start().await;
-    let node = Two::node(&two.dir, &two.authority, 1);
-    let channel = two.channel(node).await;
+    let fixture = Fixture::start().await;
+    let node = Fixture::node(&fixture.dir, &fixture.authority, 1);
+    let channel = fixture.channel(node).await;
     let refused = AdminClient::new(channel).status(proto::Empty {}).await;
     assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[tokio::test]
-async fn a_relay_is_a_plain_stream_with_a_name() {
-    let mut two = Two::start().await;
-    let mut near = two.peers(1).open_relay(2, &two.addr).await.unwrap();
-    let mut far = tokio::time::timeout(TIME, two.relays.recv())
+async fn a_relay_is_a_byte_stream_with_an_identity() {
+    let mut fixture = Fixture::start().await;
+    let mut outgoing = fixture.peers(1).open_relay(2, &fixture.addr).await.unwrap();
+    let mut incoming = tokio::time::timeout(TIMEOUT, fixture.relays.recv())
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(far.from, pontoon_net::tls::Identity::Node(1));
-    near.write_all(b"hello").await.unwrap();
+    assert_eq!(incoming.from, pontoon_net::tls::Identity::Node(1));
+    outgoing.write_all(b"hello").await.unwrap();
     let mut got = [0; 5];
-    far.stream.read_exact(&mut got).await.unwrap();
+    incoming.stream.read_exact(&mut got).await.unwrap();
     assert_eq!(&got, b"hello");
-    // To the wrong node it is not even begun.
-    assert!(two.peers(1).open_relay(3, &two.addr).await.is_err());
+    // The handshake fails if another node is at that address.
+    assert!(fixture.peers(1).open_relay(3, &fixture.addr).await.is_err());
 }
 
 #[tokio::test]
 async fn a_restarted_peer_is_reached_at_once() {
-    let mut two = Two::start().await;
-    let (mut client, _) = two.client().await;
+    let mut fixture = Fixture::start().await;
+    let (mut client, _) = fixture.client().await;
     client
         .append_entries(request(1, &[1]), option())
         .await
         .unwrap();
-    two.stop.send(true).unwrap();
-    tokio::time::timeout(TIME, &mut two.served)
+
+    fixture.stop.send(true).unwrap();
+    tokio::time::timeout(TIMEOUT, &mut fixture.served)
         .await
         .expect("it does not stop")
         .unwrap()
@@ -811,8 +880,8 @@ async fn a_restarted_peer_is_reached_at_once() {
             .is_err()
     );
 
-    let (_, _stop) = two.serve(&two.addr, two.service()).await;
-    let back = Instant::now();
+    let (_, _stop) = fixture.serve(&fixture.addr, fixture.service()).await;
+    let restarted_at = Instant::now();
     let mut pauses = client.backoff().unwrap();
     while client
         .append_entries(request(1, &[1]), option())
@@ -820,53 +889,56 @@ async fn a_restarted_peer_is_reached_at_once() {
         .is_err()
     {
         tokio::time::sleep(pauses.next().unwrap()).await;
-        assert!(back.elapsed() < TIME, "never reached again");
+        assert!(restarted_at.elapsed() < TIMEOUT, "never reached again");
     }
-    // 200 ms is the aim on an idle machine; a loaded one must not fail the test for it.
+    // This should take under 200 ms, but the limit allows for a busy machine.
     assert!(
-        back.elapsed() < Duration::from_secs(2),
+        restarted_at.elapsed() < Duration::from_secs(2),
         "{:?}",
-        back.elapsed()
+        restarted_at.elapsed()
     );
 }
 
 #[tokio::test]
-async fn an_unreachable_peer_is_an_error_and_soon() {
-    let two = Two::start().await;
-    let (mut factory, _) = two.factory();
-    // An address of its own: no other test takes the port meanwhile.
+async fn a_request_to_an_unreachable_peer_fails_quickly() {
+    let fixture = Fixture::start().await;
+    let (mut factory, _) = fixture.factory();
+    // Use a dedicated loopback address, so that no other test takes the closed port.
     let closed = TcpListener::bind("127.0.0.4:0").await.unwrap();
     let nobody = Member {
         peer_addr: closed.local_addr().unwrap().to_string(),
-        ..two.member()
+        ..fixture.member()
     };
     drop(closed);
     let mut client = factory.new_client(2, &nobody).await;
-    let begun = Instant::now();
-    let ask = VoteRequest::new(Vote::new(3, 1), None);
-    let answer = client.vote(ask, option()).await;
+
+    let started = Instant::now();
+    let vote_request = VoteRequest::new(Vote::new(3, 1), None);
+    let answer = client.vote(vote_request, option()).await;
     assert!(
         matches!(answer, Err(openraft::error::RPCError::Unreachable(_))),
         "{answer:?}"
     );
-    assert!(begun.elapsed() < TIME / 2);
-    // Raft begins the next stream at once, and pauses only where it is asked for a request, which never happens here.
-    let begun = Instant::now();
+    assert!(started.elapsed() < TIMEOUT / 2);
+
+    // Raft does not back off when a stream fails to open, so the client must.
+    let started = Instant::now();
     for _ in 0..5 {
-        let began = client
+        let opened = client
             .stream_append(stream::iter([request(1, &[1])]), option())
             .await;
-        assert!(began.is_err());
+        assert!(opened.is_err());
     }
     assert!(
-        begun.elapsed() >= Duration::from_millis(100),
-        "streams to nobody are begun without pause: {:?}",
-        begun.elapsed()
+        started.elapsed() >= Duration::from_millis(100),
+        "failed streams were retried without a delay: {:?}",
+        started.elapsed()
     );
+
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mute = Member {
         peer_addr: silent.local_addr().unwrap().to_string(),
-        ..two.member()
+        ..fixture.member()
     };
     let mut client = factory.new_client(2, &mute).await;
     let soon = RPCOption::new(Duration::from_millis(40));
@@ -878,15 +950,16 @@ async fn an_unreachable_peer_is_an_error_and_soon() {
 }
 
 #[tokio::test]
-async fn a_membership_is_counted_before_it_leaves() {
-    let two = Two::start().await;
-    let (mut client, lease) = two.client().await;
+async fn a_membership_counts_before_it_is_sent() {
+    let fixture = Fixture::start().await;
+    let (mut client, lease) = fixture.client().await;
     let alone = vec![BTreeSet::from([1])];
     lease.begin(
         2,
         &StoredMembership::new(Some(id(1)), Membership::new_with_defaults(alone, [])),
     );
     assert!(lease.valid());
+
     let five = Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3, 4, 5])], []);
     let mut append = request(2, &[1]);
     append.entries[0].payload = EntryPayload::Membership(five);

@@ -55,9 +55,10 @@ fn meta() -> SnapshotMeta {
     }
 }
 
-/// One message of every kind, each with what reads it.
-type Read = fn(Bytes) -> Result<String, Error>;
-fn all() -> Vec<(Bytes, Read)> {
+type Decoder = fn(Bytes) -> Result<String, Error>;
+
+/// One message of every kind, each with its decoder.
+fn sample_messages() -> Vec<(Bytes, Decoder)> {
     let vote = Vote::new(5, 2);
     let mut transfer = VoteRequest::new(vote, None);
     transfer.leadership_transfer = true;
@@ -106,12 +107,13 @@ fn all() -> Vec<(Bytes, Read)> {
 }
 
 #[test]
-fn an_append_comes_back_and_bodies_are_not_copied() {
+fn an_append_round_trips_without_copying_bodies() {
     let request = append();
     let bytes = encode_append(&request);
-    let back = decode_append(bytes.clone()).unwrap();
-    assert_eq!(format!("{back:?}"), format!("{request:?}"));
-    let EntryPayload::Normal(Payload(body)) = &back.entries[1].payload else {
+    let decoded = decode_append(bytes.clone()).unwrap();
+    assert_eq!(format!("{decoded:?}"), format!("{request:?}"));
+
+    let EntryPayload::Normal(Payload(body)) = &decoded.entries[1].payload else {
         panic!("kind")
     };
     let from = bytes.as_ptr() as usize;
@@ -123,7 +125,7 @@ fn an_append_comes_back_and_bodies_are_not_copied() {
 }
 
 #[test]
-fn replies_come_back() {
+fn replies_round_trip() {
     let vote = Vote::new_committed(9, 1);
     for reply in [
         AppendEntriesResponse::Success,
@@ -137,6 +139,7 @@ fn replies_come_back() {
             reply
         );
     }
+
     for reply in [
         Ok(None),
         Ok(Some(id(2, 3))),
@@ -148,6 +151,7 @@ fn replies_come_back() {
             reply
         );
     }
+
     for reply in [
         Ok(()),
         Err(TransferLeaderError::VoteChanged {
@@ -164,6 +168,7 @@ fn replies_come_back() {
             reply
         );
     }
+
     for transfer in [false, true] {
         let mut request = VoteRequest::new(vote, Some(id(1, 1)));
         request.leadership_transfer = transfer;
@@ -171,10 +176,12 @@ fn replies_come_back() {
     }
     let reply = VoteResponse::new(vote, None, false);
     assert_eq!(decode_vote_reply(encode_vote_reply(&reply)).unwrap(), reply);
+
     let request = TransferLeaderRequest::new(vote, 3, None);
     assert_eq!(decode_transfer(encode_transfer(&request)).unwrap(), request);
-    let (back_vote, back) = decode_snapshot_header(encode_snapshot_header(&vote, &meta())).unwrap();
-    assert_eq!((back_vote, back), (vote, meta()));
+    let (decoded_vote, decoded) =
+        decode_snapshot_header(encode_snapshot_header(&vote, &meta())).unwrap();
+    assert_eq!((decoded_vote, decoded), (vote, meta()));
     assert_eq!(
         decode_read_index_reply(encode_read_index_reply(&id(4, 5))).unwrap(),
         id(4, 5)
@@ -182,26 +189,29 @@ fn replies_come_back() {
 }
 
 #[test]
-fn every_cut_and_every_tail_is_refused() {
-    for (bytes, read) in all() {
-        read(bytes.clone()).unwrap();
+fn truncated_and_extended_messages_are_rejected() {
+    for (bytes, decode) in sample_messages() {
+        decode(bytes.clone()).unwrap();
         for cut in 0..bytes.len() {
             assert!(
-                read(bytes.slice(..cut)).is_err(),
+                decode(bytes.slice(..cut)).is_err(),
                 "{cut} of {} bytes were read",
                 bytes.len()
             );
         }
+
         let mut longer = bytes.to_vec();
         longer.push(0);
-        assert!(matches!(read(longer.into()), Err(Error::Trailing(1))));
+        assert!(matches!(decode(longer.into()), Err(Error::Trailing(1))));
+
         let mut other = bytes.to_vec();
         other[0] = VERSION + 1;
-        assert!(matches!(read(other.into()), Err(Error::Version(Some(_)))));
+        assert!(matches!(decode(other.into()), Err(Error::Version(Some(_)))));
+
         let mut other = bytes.to_vec();
         other[1] = 200;
         assert!(matches!(
-            read(other.into()),
+            decode(other.into()),
             Err(Error::Kind {
                 found: Some(200),
                 ..
@@ -211,13 +221,13 @@ fn every_cut_and_every_tail_is_refused() {
 }
 
 #[test]
-fn a_declared_number_is_not_believed() {
+fn a_declared_count_is_not_trusted() {
     let mut empty = append();
     empty.entries.clear();
     let mut bytes = encode_append(&empty).to_vec();
     let at = bytes.len() - 4;
     bytes[at..].copy_from_slice(&u32::MAX.to_le_bytes());
-    // It would be 100 GB if it were.
+    // Trusting this count would allocate over 100 GB.
     assert!(matches!(
         decode_append(bytes.into()),
         Err(Error::Length {
@@ -231,19 +241,19 @@ fn a_declared_number_is_not_believed() {
 proptest! {
     #[test]
     fn garbage_never_panics(kind in 0usize..11, bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let (sound, read) = all().swap_remove(kind);
-        let mut with_head = sound[..2].to_vec();
+        let (valid, decode) = sample_messages().swap_remove(kind);
+        let mut with_head = valid[..2].to_vec();
         with_head.extend_from_slice(&bytes);
-        let _ = read(with_head.into());
-        let _ = read(bytes.into());
+        let _ = decode(with_head.into());
+        let _ = decode(bytes.into());
     }
 
     #[test]
     fn a_flipped_byte_never_panics(kind in 0usize..11, at in any::<prop::sample::Index>(), to in any::<u8>()) {
-        let (sound, read) = all().swap_remove(kind);
-        let mut bytes = sound.to_vec();
+        let (valid, decode) = sample_messages().swap_remove(kind);
+        let mut bytes = valid.to_vec();
         let at = at.index(bytes.len());
         bytes[at] = to;
-        let _ = read(bytes.into());
+        let _ = decode(bytes.into());
     }
 }

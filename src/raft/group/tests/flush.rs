@@ -1,4 +1,4 @@
-//! Two replies that openraft before 0.10.2 sends before the log is on disk. Ours must wait.
+//! Tests that two replies wait until the log is on disk. openraft before 0.10.2 sends them earlier.
 
 use std::fs::File;
 use std::io;
@@ -100,7 +100,7 @@ fn a_snapshot_of_committed_entries_is_acknowledged_once_they_are_on_disk() {
         let request = append(Some(first), second, EntryPayload::Blank);
         tokio::spawn(async move { raft.append(request).await });
         let committed = || group.log.committed().is_some_and(|id| id.index == 1);
-        until("the commit", committed).await;
+        wait_until("the commit", committed).await;
 
         let snapshot = Snapshot {
             meta: SnapshotMeta {

@@ -4,22 +4,22 @@ use pontoon_net::tls::peer::ALPN_RELAY;
 
 use super::*;
 
-/// Node 2, and a gateway's certificate.
-async fn met() -> (Two, Arc<Credentials>) {
-    let two = Two::start().await;
-    let issued = two.authority.issue_gateway("c").unwrap();
-    let gateway = two.credentials("gateway", &issued);
-    (two, gateway)
+/// Starts node 2, and issues a gateway certificate.
+async fn start_with_gateway() -> (Fixture, Arc<Credentials>) {
+    let fixture = Fixture::start().await;
+    let issued = fixture.authority.issue_gateway("c").unwrap();
+    let gateway = fixture.credentials("gateway", &issued);
+    (fixture, gateway)
 }
 
 #[tokio::test]
-async fn a_gateway_is_told_the_status_and_nothing_else() {
-    let (two, gateway) = met().await;
-    let channel = two.channel(gateway).await;
+async fn a_gateway_may_only_read_the_status() {
+    let (fixture, gateway) = start_with_gateway().await;
+    let channel = fixture.channel(gateway).await;
     let mut admin = AdminClient::new(channel.clone());
     let status = admin.status(proto::Empty {}).await;
     assert_eq!(status.unwrap().into_inner().id, 2);
-    // It comes to the service, which plays no more than status here.
+    // The request is authorized and reaches the mock, which does not implement it.
     let watched = admin.watch(proto::Empty {}).await.map(drop);
     assert_eq!(watched.unwrap_err().code(), Code::Unimplemented);
 
@@ -66,12 +66,15 @@ async fn a_gateway_is_told_the_status_and_nothing_else() {
 
 #[tokio::test]
 async fn a_gateway_has_no_session() {
-    let (mut two, gateway) = met().await;
-    let tcp = TcpStream::connect(&two.addr).await.unwrap();
+    let (mut fixture, gateway) = start_with_gateway().await;
+    let tcp = TcpStream::connect(&fixture.addr).await.unwrap();
     let mut session = gateway.connect(2, tcp, ALPN_RELAY).await.unwrap();
-    let mut said = String::new();
-    let read = tokio::time::timeout(TIME, session.read_to_string(&mut said));
+    let mut reply = String::new();
+    let read = tokio::time::timeout(TIMEOUT, session.read_to_string(&mut reply));
     read.await.unwrap().unwrap();
-    assert!(said.starts_with("-NOPERM a gateway certificate"), "{said}");
-    assert!(two.relays.try_recv().is_err());
+    assert!(
+        reply.starts_with("-NOPERM a gateway certificate"),
+        "{reply}"
+    );
+    assert!(fixture.relays.try_recv().is_err());
 }

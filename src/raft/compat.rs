@@ -1,0 +1,89 @@
+//! Functions that exist only because a release exported them. Product code does not use them.
+
+use std::path::Path;
+
+use tokio::sync::{mpsc, watch};
+
+use pontoon_keyspace::evict;
+use pontoon_keyspace::rules::{Installed, Replacement};
+use pontoon_net::transport::{Listen, Relayed};
+use pontoon_proto::admin_server::Admin;
+use pontoon_proto::peer_server::Peer;
+use pontoon_store::Store;
+use pontoon_wal as wal;
+
+use crate::force_recover::{ACCEPT_ANY, bootstrap_checked};
+use crate::listener::serve_with_hints;
+use crate::state_machine::{Extra, load_data};
+use crate::types::{Member, NodeId};
+
+/// Like [`bootstrap_with_rules`], but keeps the backup's users and settings.
+pub fn bootstrap_single_node(
+    data_dir: &Path,
+    checkpoint: &Path,
+    at: wal::Id,
+    entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
+    node: (NodeId, Member),
+    cluster: &str,
+) -> anyhow::Result<wal::Id> {
+    let rules = Replacement::default();
+    let (last, _) =
+        bootstrap_with_rules(data_dir, (checkpoint, at), entries, node, cluster, &rules)?;
+    Ok(last)
+}
+
+/// Like [`bootstrap_checked`], but accepts any data.
+pub fn bootstrap_with_rules(
+    data_dir: &Path,
+    checkpoint: (&Path, wal::Id),
+    entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
+    node: (NodeId, Member),
+    cluster: &str,
+    rules: &Replacement,
+) -> anyhow::Result<(wal::Id, Installed)> {
+    bootstrap_checked(
+        data_dir, checkpoint, entries, node, cluster, rules, ACCEPT_ANY,
+    )
+}
+
+/// Like [`serve_with_hints`], but without the service for access hints.
+pub async fn serve<P: Peer, A: Admin>(
+    listener: Box<dyn Listen>,
+    peer: P,
+    admin: A,
+    relays: mpsc::Sender<Relayed>,
+    stop: watch::Receiver<bool>,
+) -> Result<(), tonic::transport::Error> {
+    serve_with_hints(listener, peer, admin, None, relays, stop).await
+}
+
+/// Loads a checkpoint into memory as a node would, using the new directory `dir`. Returns its
+/// digest and number of keys. Blocks.
+///
+/// # Errors
+/// Fails if the checkpoint is corrupt or does not match its recorded digest.
+pub fn prove(dir: &Path, checkpoint: &Path) -> anyhow::Result<(u128, u64)> {
+    let options = pontoon_store::Options::new(dir.join("store"));
+    let (store, _) = Store::open(options, Box::new(|_| ()))?;
+    let position = store.install_blocking(checkpoint)?;
+    anyhow::ensure!(
+        !position.extra.is_empty(),
+        "the checkpoint is from a witness and has no data"
+    );
+
+    let extra: Extra = serde_json::from_slice(&position.extra)?;
+    let load_options = (
+        extra.databases,
+        1,
+        pontoon_keyspace::types::Limits::default(),
+    );
+    let ks = load_data(
+        &store,
+        &position,
+        &extra,
+        load_options,
+        evict::Settings::default(),
+    )?;
+    store.close()?;
+    Ok((ks.digest(), ks.len() as u64))
+}

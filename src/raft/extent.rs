@@ -1,0 +1,76 @@
+//! The `Extent` request, with which one node asks another for its log position, role, cluster time
+//! and supported cluster version.
+//!
+//! Invariant: the reply does not need the engine's lock, so the request also serves as a probe.
+
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::rt::WatchReceiver as _;
+
+use pontoon_keyspace::mutation::version;
+use pontoon_proto::{ExtentReply, ExtentRequest};
+
+use super::group::Group;
+use super::peers::{Lane, Peers};
+use super::types::NodeId;
+
+/// How long a node may take to answer an `Extent` request.
+pub(super) const EXTENT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Requests a node's extent. Returns `None` if the node does not answer in time.
+pub(super) async fn fetch_extent(peers: &Peers, id: NodeId, addr: &str) -> Option<ExtentReply> {
+    request_extent(peers, id, addr, false).await
+}
+
+/// Like [`fetch_extent`]. If `admits` is set, also admits the node as new; see `join_guard.rs`.
+pub(super) async fn request_extent(
+    peers: &Peers,
+    id: NodeId,
+    addr: &str,
+    admits: bool,
+) -> Option<ExtentReply> {
+    let mut client = peers.client(id, addr, Lane::Heartbeat);
+    let request = client.extent(ExtentRequest { admits });
+    let reply = tokio::time::timeout(EXTENT_TIMEOUT, request)
+        .await
+        .ok()?
+        .ok()?;
+    Some(reply.into_inner())
+}
+
+impl Group {
+    /// This node's reply to an `Extent` request from `caller`.
+    pub fn extent(&self, caller: NodeId) -> ExtentReply {
+        let metrics = self.raft.metrics();
+        let m = metrics.borrow_watched().clone();
+        let matched = m
+            .replication
+            .as_ref()
+            .and_then(|r| r.get(&caller)?.as_ref().map(|l| l.index));
+        let first = self.log.first_index();
+
+        let wall_us = self.clock.wall_us();
+        let boot_us = self.clock.boottime_us();
+        let anchor = *self.engine.course.lock();
+        let service_ms = if anchor.known(boot_us) {
+            anchor.resume_ms(0, wall_us, boot_us)
+        } else {
+            0
+        };
+
+        ExtentReply {
+            durable: self.store.durable().map_or(0, |p| p.index),
+            first: first.unwrap_or_else(|| self.log.purged().map_or(0, |id| id.index + 1)),
+            leads: m.state == ServerState::Leader && self.lease.valid(),
+            matched: matched.unwrap_or(0),
+            witness: self.is_witness(),
+            voter: m.membership_config.voter_ids().any(|id| id == caller),
+            blank: self.is_blank(),
+            admitted: !self.gate.is_shut(),
+            service_ms,
+            wall_ms: wall_us / 1000,
+            vocabulary: version::known(),
+        }
+    }
+}

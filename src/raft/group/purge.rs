@@ -1,0 +1,133 @@
+//! Frees a data node's disk space: takes snapshots, purges the log and compacts the store.
+//!
+//! Invariant: only entries that are both in a snapshot and durable in the store are purged.
+
+use std::sync::Arc;
+
+use openraft::RaftMetrics;
+use openraft::rt::WatchReceiver as _;
+
+use pontoon_common::background;
+use pontoon_common::disk_space::Space;
+use pontoon_store::Store;
+
+use super::{Group, PURGE_INTERVAL};
+use crate::log_claims::LogClaims;
+use crate::log_retention::RetentionBounds;
+use crate::types::Config;
+
+impl Group {
+    /// Periodically frees disk space: compacts the store if necessary, and purges a long log.
+    pub(super) async fn purge_periodically(self: Arc<Self>) {
+        let mut interval = tokio::time::interval(PURGE_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut compaction: Option<tokio::task::JoinHandle<bool>> = None;
+        let mut claims = LogClaims::default();
+
+        loop {
+            interval.tick().await;
+            let written = self.log.stats().bytes_written;
+            self.peers
+                .load()
+                .record_bytes_written(written, tokio::time::Instant::now());
+
+            // A compaction's benefit and cost are estimated from the data set, which must be
+            // loaded.
+            if self.store.lacks_room()
+                && !self.engine.loading()
+                && compaction.as_ref().is_none_or(|task| task.is_finished())
+            {
+                let free = match self.log.space() {
+                    Space::Ok => self.log.free_above_mark(),
+                    _ => self.log.spare(),
+                };
+                let data_bytes = self.engine.locked().await.ks.bytes();
+                let reclaim = reclaim_store_space(self.store.clone(), data_bytes, free);
+                compaction = Some(tokio::spawn(reclaim));
+            }
+
+            // If disk space is low, purge even a short log.
+            if self.log.stats().bytes < self.options.log_keep_bytes && self.log.space() == Space::Ok
+            {
+                continue;
+            }
+            if let Err(e) = self.purge_once(&mut claims).await {
+                tracing::warn!("cannot purge the log: {e:#}");
+            }
+        }
+    }
+
+    /// Takes a snapshot, and purges the entries in it that no member and no archive has a claim on.
+    async fn purge_once(&self, claims: &mut LogClaims) -> anyhow::Result<()> {
+        // Copy the metrics. Borrowing the watch twice deadlocks if a writer is waiting.
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let mut snapshot = metrics.snapshot.as_ref().map_or(0, |id| id.index);
+        let purged = self.log.purged().map_or(0, |id| id.index);
+        let bounds = RetentionBounds {
+            durable: self.store.durable().map_or(0, |p| p.index),
+            matched: self.unclaimed_upto(&metrics, claims).await,
+            archived: self.archive.upto(purged),
+            purged,
+            bytes: self.log.stats().bytes,
+            keep: self.options.log_keep_bytes,
+            cap: self.options.log_cap_bytes,
+            is_disk_low: self.log.space() != Space::Ok,
+        };
+
+        // An old snapshot pins compacted files, and leaves its receiver a long log to replay.
+        let is_old = bounds.durable > snapshot
+            && pontoon_wal::bytes_after(&self.log, snapshot) >= bounds.keep;
+        if is_old || bounds.wants_snapshot(snapshot) {
+            self.raft.trigger().snapshot().await?;
+            let newer =
+                |m: &RaftMetrics<Config>| m.snapshot.as_ref().is_some_and(|id| id.index > snapshot);
+            // If the snapshot takes longer, the next round purges the entries that it covers.
+            let built = self
+                .raft
+                .wait(Some(PURGE_INTERVAL))
+                .metrics(newer, "a snapshot")
+                .await;
+            snapshot = built
+                .ok()
+                .and_then(|m| m.snapshot)
+                .map_or(snapshot, |id| id.index);
+        }
+
+        let upto = self.archive.purge_upto(&RetentionBounds {
+            durable: snapshot.min(bounds.durable),
+            ..bounds
+        });
+        if upto > 0 {
+            self.raft.trigger().purge_log(upto).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Compacts the store if that is worthwhile and fits in `free` bytes. Returns whether it did.
+async fn reclaim_store_space(store: Arc<Store>, data_bytes: u64, free: u64) -> bool {
+    let is_worthwhile = background::blocking({
+        let store = store.clone();
+        move || store.is_worth_reclaiming(data_bytes)
+    });
+    if !is_worthwhile.await.unwrap_or(false) {
+        return false;
+    }
+
+    // Until recent deletes are flushed, a compaction would copy their rows and need more space.
+    let data_bytes = match tokio::time::timeout(PURGE_INTERVAL, store.flush()).await {
+        Ok(Ok(_)) => data_bytes,
+        _ => data_bytes.max(store.disk_bytes()),
+    };
+
+    let compaction = background::blocking({
+        let store = store.clone();
+        move || store.reclaim(data_bytes, free)
+    });
+    let compacted = compaction.await.unwrap_or(false);
+    if compacted {
+        // The last snapshot pins the old files. Only a snapshot at a later position replaces it.
+        let _ = store.flush().await;
+    }
+    compacted
+}

@@ -1,0 +1,441 @@
+//! Pipelines appends to one follower over a gRPC stream, with flow control.
+//!
+//! Invariants: replies arrive in the order of their requests. The number and the total size of the
+//! unanswered requests are limited.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use openraft::network::RPCTypes;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::{Status, Streaming};
+
+use pontoon_proto::Frame;
+
+use super::{APPEND_TIMEOUT, BoxStream, RpcError, Shared, invalid_reply, rpc_error};
+use crate::throttle::{CatchUp, Throttle};
+use crate::types::{Config, Entry, NodeId};
+use crate::{limits, wire};
+
+/// How often a stream without replies is checked for [`APPEND_TIMEOUT`].
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a commit notification may wait to be sent with the next entries: the longest time for
+/// which a batch gathers writes, plus one timer tick. A standby applies the commit that much later.
+const COMMIT_WAIT: Duration = Duration::from_millis(4);
+/// The stream is busy if entries follow each other within this time, which allows for large
+/// batches. Otherwise commit notifications are sent at once.
+const BUSY_ENTRY_GAP: Duration = Duration::from_millis(10);
+/// The send window, in KiB.
+const WINDOW_KIB: usize = limits::APPEND_INFLIGHT_BYTES / 1024;
+/// The least that one append uses of the window, which also limits the number of appends in flight.
+const APPEND_KIB_MIN: usize = WINDOW_KIB / limits::APPEND_INFLIGHT;
+
+/// One stream of appends to one follower.
+pub(super) struct Session {
+    shared: Arc<Shared>,
+    target: NodeId,
+    /// The unanswered requests, oldest first.
+    sent: Mutex<VecDeque<InFlight>>,
+    window: Semaphore,
+}
+
+struct InFlight {
+    term: u64,
+    stamp: u64,
+    at: Instant,
+    permits: usize,
+    /// The index of the request's last entry, which the follower syncs before it replies.
+    last_index: Option<u64>,
+}
+
+/// Reads a session's replies, and closes its window when dropped. Otherwise a request could wait
+/// for the window forever. If [`CoalescedRequests`] had already polled Raft for the next request,
+/// that poll would keep Raft from opening a new stream.
+pub(super) struct ReplyReader(pub Arc<Session>);
+
+impl ReplyReader {
+    /// The stream of replies from a follower whose promise is `promise_ms`. It ends at the first
+    /// failure.
+    pub(super) fn replies(
+        self,
+        replies: Streaming<Frame>,
+        promise_ms: u64,
+    ) -> BoxStream<'static, Result<StreamAppendResult<Config>, RpcError>> {
+        let initial = Some((replies, self));
+        Box::pin(stream::unfold(initial, move |state| async move {
+            let (mut replies, reader) = state?;
+            let reply = reader.0.next_reply(&mut replies, promise_ms).await?;
+            let more = matches!(reply, Ok(Ok(_)));
+            Some((reply, more.then_some((replies, reader))))
+        }))
+    }
+}
+
+impl Drop for ReplyReader {
+    fn drop(&mut self) {
+        self.0.window.close();
+    }
+}
+
+/// Splits and encodes Raft's requests, and yields each when the window has room. A follower that is
+/// far behind gets small requests at a limited rate; see [`CatchUp`].
+pub(super) fn request_frames<S>(
+    input: S,
+    session: Arc<Session>,
+) -> impl Stream<Item = Frame> + Send + 'static
+where
+    S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
+{
+    let sender = RequestSender {
+        input: CoalescedRequests::new(input),
+        parts: VecDeque::new(),
+        catch_up: CatchUp::default(),
+        throttle: None,
+        may_throttle: false,
+        session,
+    };
+    stream::unfold(sender, |mut sender| async move {
+        let frame = sender.next_frame().await?;
+        Some((frame, sender))
+    })
+}
+
+/// The state of [`request_frames`].
+struct RequestSender<S> {
+    input: CoalescedRequests<S>,
+    /// The unsent parts of the current request.
+    parts: VecDeque<AppendEntriesRequest<Config>>,
+    catch_up: CatchUp,
+    throttle: Option<Throttle>,
+    /// Whether the current request is sent at the rate of `throttle`.
+    may_throttle: bool,
+    session: Arc<Session>,
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> RequestSender<S> {
+    async fn next_frame(&mut self) -> Option<Frame> {
+        if self.parts.is_empty() {
+            self.split_next_request().await?;
+        }
+        let part = self.parts.pop_front()?;
+
+        if self.may_throttle {
+            let load = self.session.shared.peers.load();
+            let throttle = self
+                .throttle
+                .get_or_insert_with(|| Throttle::for_catch_up(load.clone()));
+            let len = part.entries.iter().map(wire::entry_len).sum();
+            let pause = throttle.pause(len, Instant::now());
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
+        }
+
+        let body = self.session.prepare_request(&part).await?;
+        Some(Frame { body })
+    }
+
+    /// Fills `parts` from Raft's next request. Returns `None` if there are no more requests.
+    async fn split_next_request(&mut self) -> Option<()> {
+        if self.input.is_caught_up {
+            // Raft puts the entries that are proposed during this delay into one request.
+            let delay = &self.session.shared.follower_delay;
+            delay.hold(self.session.target).await;
+        }
+        let request = self.input.next().await?;
+
+        self.may_throttle = match (request.entries.last(), request.leader_commit) {
+            (Some(last), Some(committed)) => self
+                .catch_up
+                .may_throttle(last.log_id.index, committed.index),
+            _ => false,
+        };
+        if !self.catch_up.is_behind() {
+            self.throttle = None;
+        }
+
+        let max_len = if self.may_throttle {
+            limits::CATCH_UP_LEN
+        } else {
+            limits::APPEND_LEN
+        };
+        self.parts = split(request, max_len);
+        Some(())
+    }
+}
+
+/// Raft's requests in order, without the commit notifications that the next entries make redundant.
+///
+/// Raft notifies a follower of each commit at once. The clients that the commit released write
+/// again within milliseconds, so under load each batch would cost two round trips per follower. A
+/// reply to entries also acknowledges all earlier requests.
+struct CoalescedRequests<S> {
+    /// Fused, because it may be polled again after it has ended.
+    input: stream::Fuse<S>,
+    /// When entries were last sent.
+    entries_at: Option<Instant>,
+    /// Whether the last two requests with entries were within [`BUSY_ENTRY_GAP`] of each other.
+    busy: bool,
+    /// Whether the last request reached the end of the log: it had entries, omitted no committed
+    /// one, and was below the size limit.
+    is_caught_up: bool,
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> CoalescedRequests<S> {
+    fn new(input: S) -> Self {
+        Self {
+            input: input.fuse(),
+            entries_at: None,
+            busy: false,
+            is_caught_up: false,
+        }
+    }
+
+    async fn next(&mut self) -> Option<AppendEntriesRequest<Config>> {
+        let mut request = self.input.next().await?;
+        if request.entries.is_empty() && self.busy {
+            let deadline = Instant::now() + COMMIT_WAIT;
+            while request.entries.is_empty()
+                && let Ok(Some(next)) = tokio::time::timeout_at(deadline, self.input.next()).await
+            {
+                request = next;
+            }
+        }
+        if !request.entries.is_empty() {
+            let now = Instant::now();
+            let before = self.entries_at.replace(now);
+            self.busy = before.is_some_and(|before| now - before < BUSY_ENTRY_GAP);
+        }
+
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let len: usize = request.entries.iter().map(wire::entry_len).sum();
+        self.is_caught_up =
+            last.is_some() && last >= request.leader_commit && len < limits::APPEND_LEN;
+        Some(request)
+    }
+}
+
+/// Splits a request into requests of about `max_len` bytes. Raft tracks acknowledgements by log id,
+/// so it accepts the extra replies.
+fn split(
+    request: AppendEntriesRequest<Config>,
+    max_len: usize,
+) -> VecDeque<AppendEntriesRequest<Config>> {
+    let total: usize = request.entries.iter().map(wire::entry_len).sum();
+    if total <= max_len || request.entries.len() < 2 {
+        return VecDeque::from([request]);
+    }
+
+    let vote = request.vote;
+    let leader_commit = request.leader_commit;
+    let mut prev_log_id = request.prev_log_id;
+    let mut parts = VecDeque::new();
+    let mut entries = Vec::new();
+    let mut len = 0;
+
+    for entry in request.entries {
+        let entry_len = wire::entry_len(&entry);
+        if !entries.is_empty() && len + entry_len > max_len {
+            let last = entries.last().map(|e: &Entry| e.log_id);
+            let entries = std::mem::take(&mut entries);
+            parts.push_back(AppendEntriesRequest {
+                vote,
+                prev_log_id,
+                entries,
+                leader_commit,
+            });
+            prev_log_id = last;
+            len = 0;
+        }
+        len += entry_len;
+        entries.push(entry);
+    }
+
+    parts.push_back(AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries,
+        leader_commit,
+    });
+    parts
+}
+
+impl Session {
+    pub(super) fn new(shared: Arc<Shared>, target: NodeId) -> Session {
+        Session {
+            shared,
+            target,
+            sent: Mutex::default(),
+            window: Semaphore::new(WINDOW_KIB),
+        }
+    }
+
+    /// Encodes a request, waits for room in the window, and records the request as sent.
+    async fn prepare_request(&self, request: &AppendEntriesRequest<Config>) -> Option<Bytes> {
+        self.shared.note_memberships(request);
+        let body = wire::encode_append(request);
+        let permits = (body.len() / 1024).clamp(APPEND_KIB_MIN, WINDOW_KIB);
+        self.window
+            .acquire_many(permits as u32)
+            .await
+            .ok()?
+            .forget();
+
+        // Take the timestamp after the wait, so that time spent in the queue does not shorten the
+        // lease.
+        let stamp = self.shared.lease.stamp();
+        let term = request.vote.leader_id.term;
+        self.sent.lock().push_back(InFlight {
+            term,
+            stamp,
+            at: Instant::now(),
+            permits,
+            last_index: request.entries.last().map(|entry| entry.log_id.index),
+        });
+        Some(body)
+    }
+
+    /// Records the reply to the oldest unanswered request.
+    fn record_reply(&self, reply: &StreamAppendResult<Config>, promise_ms: u64) {
+        let Some(sent) = self.sent.lock().pop_front() else {
+            return;
+        };
+        self.window.add_permits(sent.permits);
+        if reply.is_ok() {
+            if let Some(index) = sent.last_index {
+                self.shared.follower_delay.acknowledged(self.target, index);
+                self.shared
+                    .peers
+                    .load()
+                    .note_answer(sent.at, Instant::now());
+            }
+            let lease = &self.shared.lease;
+            lease.acknowledged(self.target, sent.term, sent.stamp, promise_ms);
+        }
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.sent
+            .lock()
+            .front()
+            .is_some_and(|sent| sent.at.elapsed() > APPEND_TIMEOUT)
+    }
+
+    async fn next_reply(
+        &self,
+        replies: &mut Streaming<Frame>,
+        promise_ms: u64,
+    ) -> Option<Result<StreamAppendResult<Config>, RpcError>> {
+        let status = loop {
+            match tokio::time::timeout(STALL_POLL_INTERVAL, replies.message()).await {
+                Err(_) if self.is_stalled() => {
+                    break Status::deadline_exceeded("replication to the follower timed out");
+                }
+                Err(_) => {}
+                Ok(Ok(Some(frame))) => match wire::decode_stream_reply(frame.body) {
+                    Ok(reply) => {
+                        self.record_reply(&reply, promise_ms);
+                        return Some(Ok(reply));
+                    }
+                    Err(error) => break invalid_reply(error),
+                },
+                Ok(Ok(None)) if self.sent.lock().is_empty() => return None,
+                Ok(Ok(None)) => break Status::unavailable("the follower closed the stream"),
+                Ok(Err(status)) => break status,
+            }
+        };
+
+        let node_id = self.shared.node_id;
+        Some(Err(rpc_error(
+            node_id,
+            self.target,
+            RPCTypes::AppendEntries,
+            &status,
+            APPEND_TIMEOUT,
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::types::{LogId, Payload, Vote};
+
+    fn request(lens: &[usize]) -> AppendEntriesRequest<Config> {
+        let id = |index| LogId::new_term_index(4, index);
+        let entry = |(i, len): (usize, &usize)| Entry {
+            log_id: id(10 + i as u64),
+            payload: EntryPayload::Normal(Payload(vec![0; *len].into())),
+        };
+        AppendEntriesRequest {
+            vote: Vote::new_committed(4, 1),
+            prev_log_id: Some(id(9)),
+            leader_commit: Some(id(8)),
+            entries: lens.iter().enumerate().map(entry).collect(),
+        }
+    }
+
+    #[test]
+    fn large_requests_are_split_and_stay_consecutive() {
+        let half = limits::APPEND_LEN / 2;
+        for (lens, parts) in [
+            (vec![], 1),
+            (vec![10], 1),
+            (vec![10; 300], 1),
+            (vec![half, half, half], 3),
+            (vec![half - 100, half - 100, 10, half], 2),
+            (vec![limits::ENTRY_LEN_MAX], 1),
+            (vec![limits::ENTRY_LEN_MAX, 1, 1], 2),
+        ] {
+            let whole = request(&lens);
+            let cut = split(whole.clone(), limits::APPEND_LEN);
+            assert_eq!(cut.len(), parts, "{lens:?}");
+
+            let mut prev = whole.prev_log_id;
+            let mut count = 0;
+            for part in cut {
+                assert_eq!(part.prev_log_id, prev);
+                assert_eq!(
+                    (part.vote, part.leader_commit),
+                    (whole.vote, whole.leader_commit)
+                );
+                count += part.entries.len();
+                prev = part.entries.last().map(|e| e.log_id).or(prev);
+                assert!(wire::encode_append(&part).len() <= limits::PEER_MESSAGE_LEN_MAX);
+            }
+            assert_eq!(count, lens.len());
+        }
+    }
+
+    #[tokio::test]
+    async fn under_load_a_commit_waits_for_the_next_entries() {
+        for (busy, lens, sent) in [
+            (false, vec![vec![], vec![1]], vec![0, 1]),
+            (true, vec![vec![], vec![1]], vec![1]),
+            (true, vec![vec![], vec![], vec![1, 1], vec![]], vec![2, 0]),
+            (true, vec![vec![1], vec![]], vec![1, 0]),
+            // If no entries follow, the notification is still sent.
+            (true, vec![vec![]], vec![0]),
+        ] {
+            let requests: Vec<_> = lens.iter().map(|lens| request(lens)).collect();
+            let mut coalesced =
+                CoalescedRequests::new(stream::iter(requests).chain(stream::pending()));
+            coalesced.busy = busy;
+            for count in sent {
+                assert_eq!(coalesced.next().await.unwrap().entries.len(), count);
+            }
+        }
+
+        let mut ending = CoalescedRequests::new(stream::iter([request(&[])]));
+        ending.busy = true;
+        assert!(ending.next().await.is_some() && ending.next().await.is_none());
+    }
+}

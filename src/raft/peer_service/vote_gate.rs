@@ -1,0 +1,129 @@
+//! The gate that keeps a node from voting while it may have forgotten an earlier promise.
+//!
+//! Invariant: once open, a gate never closes again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tonic::Status;
+
+use pontoon_common::clock::Clock;
+
+use crate::types::NodeId;
+
+/// Withholds a node's votes after a restart, or until the node is admitted.
+///
+/// Raft keeps a voter's promise not to elect another leader only in memory. A restarted voter has
+/// forgotten it, but a leader's lease may still depend on it. The gate is therefore *closed* for
+/// one `election_timeout_max`, in which the node grants no votes or pre-votes and starts no
+/// election. A sole voter has made no promise, and does not wait.
+///
+/// The gate is *shut* while the log is empty and the node has not been admitted (`join_guard.rs`).
+/// The node then refuses entries too.
+#[derive(Clone)]
+pub struct VoteGate {
+    clock: Clock,
+    opens_at: Arc<AtomicU64>,
+    opened: Arc<Notify>,
+    /// A node that knows this node as a former member; 0 = none.
+    remembered_by: Arc<AtomicU64>,
+}
+
+impl VoteGate {
+    /// A gate that is open.
+    pub fn open(clock: Clock) -> Self {
+        Self {
+            clock,
+            opens_at: Arc::default(),
+            opened: Arc::default(),
+            remembered_by: Arc::default(),
+        }
+    }
+
+    /// A gate that opens `time` from now.
+    pub fn closed_for(clock: Clock, time: Duration) -> Self {
+        // Add a millisecond, because the clock rounds down.
+        let opens_at = clock.boottime_ms() + time.as_millis() as u64 + 1;
+        Self {
+            clock,
+            opens_at: Arc::new(opens_at.into()),
+            opened: Arc::default(),
+            remembered_by: Arc::default(),
+        }
+    }
+
+    /// A gate that waits for [`VoteGate::open_now`].
+    pub fn shut(clock: Clock) -> Self {
+        Self {
+            clock,
+            opens_at: Arc::new(u64::MAX.into()),
+            opened: Arc::default(),
+            remembered_by: Arc::default(),
+        }
+    }
+
+    /// The time until the gate opens, or zero if it is open.
+    pub fn remaining(&self) -> Duration {
+        let opens_at = self.opens_at.load(Ordering::Relaxed);
+        Duration::from_millis(opens_at.saturating_sub(self.clock.boottime_ms()))
+    }
+
+    /// Whether the gate waits for [`VoteGate::open_now`].
+    pub fn is_shut(&self) -> bool {
+        self.opens_at.load(Ordering::Relaxed) == u64::MAX
+    }
+
+    /// A node whose vote request or heartbeat showed that this node's log was not always empty.
+    pub fn remembered_by(&self) -> Option<NodeId> {
+        Some(self.remembered_by.load(Ordering::Relaxed)).filter(|id| *id != 0)
+    }
+
+    /// Sets [`VoteGate::remembered_by`].
+    pub fn note_remembered_by(&self, node: NodeId) {
+        self.remembered_by.store(node, Ordering::Relaxed);
+    }
+
+    /// Opens a shut gate. The caller must know that this node has made no promise to a leader.
+    pub fn open_now(&self) {
+        self.opens_at.store(0, Ordering::Relaxed);
+        self.opened.notify_waiters();
+    }
+
+    /// Waits until the gate is open.
+    pub async fn opened(&self) {
+        loop {
+            let opened = self.opened.notified();
+            if !self.is_shut() {
+                break;
+            }
+            opened.await;
+        }
+        tokio::time::sleep(self.remaining()).await;
+    }
+
+    pub(super) fn check_admitted(&self) -> Result<(), Status> {
+        if self.is_shut() {
+            Err(Status::unavailable(
+                "this node has an empty log and has not been admitted yet",
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn check_may_vote(&self, candidate: NodeId) -> Result<(), Status> {
+        // Only voters are asked for votes, and every voter has written to its log
+        // (`join_guard.rs`).
+        self.note_remembered_by(candidate);
+        self.check_admitted()?;
+        match self.remaining() {
+            Duration::ZERO => Ok(()),
+            left => Err(Status::unavailable(format!(
+                "this node restarted and cannot vote for another {} ms",
+                left.as_millis()
+            ))),
+        }
+    }
+}
