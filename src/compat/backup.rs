@@ -6,7 +6,8 @@ pub use pontoon_backup::{
     time_of,
 };
 pub use pontoon_common::time::{millis, stamp};
-pub use pontoon_node::restore::{Restored, Target, restore};
+pub use pontoon_node::compat::restore;
+pub use pontoon_node::restore::{Restored, Target};
 pub use pontoon_node::verify::verify as prove;
 pub mod format {
     pub use pontoon_backup::format::{entry, file_head, read_entry, unpack};

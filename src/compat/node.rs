@@ -1,6 +1,7 @@
 //! The released names under `pontoon::node`.
 
-pub use pontoon_node::{check, run, run_on};
+pub use pontoon_node::compat::run;
+pub use pontoon_node::{check, run_on};
 pub mod corruption {
     pub use pontoon_node::corruption::{damage_in, note, refuse, scrub};
 }
@@ -24,7 +25,8 @@ pub mod process {
     pub use pontoon_node::process::prepare;
 }
 pub mod restore {
-    pub use pontoon_node::restore::{Restored, Target, restore, restore_with};
+    pub use pontoon_node::compat::{restore, restore_with};
+    pub use pontoon_node::restore::{Restored, Target};
 }
 pub mod verify {
     pub use pontoon_node::verify::verify;

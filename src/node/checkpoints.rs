@@ -10,26 +10,28 @@ use pontoon_server::replicas::{Checkpoint, Checkpoints, Cursor};
 use pontoon_store::{Reader, Store};
 
 /// The checkpoints of a store in RocksDB.
-pub(crate) struct OfStore(pub Weak<Store>);
+pub(crate) struct StoreCheckpoints(pub Weak<Store>);
 
-impl Checkpoints for OfStore {
+impl Checkpoints for StoreCheckpoints {
     fn begin(&self, dir: &Path, done: Box<dyn FnOnce(io::Result<u128>) + Send>) {
         let Some(store) = self.0.upgrade() else {
             return done(Err(io::Error::other("the node is stopping")));
         };
-        store.begin_exact_checkpoint(dir, move |made| {
-            done(made.map(|at| at.digest).map_err(io::Error::other));
+        store.begin_exact_checkpoint(dir, move |result| {
+            done(result.map(|at| at.digest).map_err(io::Error::other));
         });
     }
 
     fn open(&self, dir: &Path) -> io::Result<Box<dyn Checkpoint>> {
-        Ok(Box::new(Open(Reader::open(dir).map_err(io::Error::other)?)))
+        Ok(Box::new(OpenCheckpoint(
+            Reader::open(dir).map_err(io::Error::other)?,
+        )))
     }
 }
 
-struct Open(Reader);
+struct OpenCheckpoint(Reader);
 
-impl Checkpoint for Open {
+impl Checkpoint for OpenCheckpoint {
     fn cursor(&self) -> Box<dyn Cursor + '_> {
         Box::new(Rows(self.0.cursor()))
     }

@@ -15,45 +15,48 @@ use pontoon_common::{background, fs};
 use pontoon_engine::Engine;
 use pontoon_engine::clock::ClockAnchor;
 
-/// The file in a node's data folder.
+/// The name of the file in the data directory.
 const FILE: &str = "course.json";
-/// How often it is written.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Kept {
+struct SavedAnchor {
     boot: String,
     course: ClockAnchor,
 }
 
-/// What was kept on this boot. A file that cannot be read is as good as none.
+/// The anchor that was saved during boot `boot`. An unreadable file counts as missing.
 pub fn read(dir: &Path, boot: &str) -> Option<ClockAnchor> {
-    let kept: Kept = serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()?;
-    (kept.boot == boot).then_some(kept.course)
+    let saved: SavedAnchor = serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()?;
+    (saved.boot == boot).then_some(saved.course)
 }
 
-fn write(dir: &Path, boot: String, course: ClockAnchor) -> std::io::Result<()> {
-    let text = serde_json::to_vec(&Kept { boot, course })?;
+fn write(dir: &Path, boot: String, anchor: ClockAnchor) -> std::io::Result<()> {
+    let text = serde_json::to_vec(&SavedAnchor {
+        boot,
+        course: anchor,
+    })?;
     fs::replace_unsynced(&dir.join(FILE), &text, 0o644)
 }
 
-/// Keeps it until the engine ends. One that cannot be written is said once.
-pub async fn keep(engine: Weak<Engine>, dir: PathBuf, boot: String) {
-    let mut said = false;
+/// Saves the anchor periodically until the engine is dropped. Logs only the first failure.
+pub async fn save_periodically(engine: Weak<Engine>, dir: PathBuf, boot: String) {
+    let mut warned = false;
     loop {
         tokio::time::sleep(SAVE_INTERVAL).await;
         let Some(engine): Option<Arc<Engine>> = engine.upgrade() else {
             return;
         };
-        let course = *engine.course.lock();
+        let anchor = *engine.course.lock();
         drop(engine);
+
         let dir = dir.clone();
         let boot = boot.clone();
-        let written = background::blocking(move || write(&dir, boot, course)).await;
+        let written = background::blocking(move || write(&dir, boot, anchor)).await;
         if let Ok(Err(error)) = written
-            && !said
+            && !warned
         {
-            said = true;
+            warned = true;
             tracing::warn!(%error, "cannot save the clock anchor");
         }
     }
@@ -67,10 +70,10 @@ mod tests {
     fn only_this_boot_counts() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read(dir.path(), "b").is_none());
-        let mut course = ClockAnchor::default();
-        course.saw(7_000, 9);
-        write(dir.path(), "b".into(), course).unwrap();
-        assert_eq!(read(dir.path(), "b"), Some(course));
+        let mut anchor = ClockAnchor::default();
+        anchor.saw(7_000, 9);
+        write(dir.path(), "b".into(), anchor).unwrap();
+        assert_eq!(read(dir.path(), "b"), Some(anchor));
         assert!(read(dir.path(), "c").is_none());
         std::fs::write(dir.path().join(FILE), "{").unwrap();
         assert!(read(dir.path(), "b").is_none());

@@ -16,13 +16,15 @@ use anyhow::{Context as _, bail};
 use pontoon_common::background;
 use pontoon_common::data_dir::CORRUPT_MARKER;
 use pontoon_common::fs::sync_dir;
+use pontoon_config as config;
+use pontoon_raft::group::Group;
 use pontoon_store::{self as store, Store};
 use pontoon_wal::{self as wal, Log};
 
-/// What the copy of the store is called that is read.
-const COPY: &str = "scrub";
+/// The directory of the checkpoint that a scrub verifies.
+const CHECKPOINT_DIR: &str = "scrub";
 
-/// What is wrong, where an error says that a disk lost something.
+/// Returns the error's message if it reports corruption of the log or the store.
 pub fn damage_in(error: &anyhow::Error) -> Option<String> {
     let found = error.chain().any(|cause| {
         matches!(
@@ -36,15 +38,16 @@ pub fn damage_in(error: &anyhow::Error) -> Option<String> {
     found.then(|| format!("{error:#}"))
 }
 
-/// Notes that a data folder's disk lost something, where that is what an error says. Never replaced.
+/// Marks a data directory as corrupt, if `error` reports corruption. An existing marker is kept.
 pub fn note(data_dir: &Path, error: &anyhow::Error) {
     let path = data_dir.join(CORRUPT_MARKER);
     let write = |what: String| -> std::io::Result<()> {
         std::fs::write(&path, what + "\n")?;
-        // The node ends now, and its machine may follow.
+        // Sync the marker, because the node is about to exit and the machine may fail too.
         File::open(&path)?.sync_all()?;
         sync_dir(data_dir)
     };
+
     if let Some(what) = damage_in(error)
         && !path.exists()
         && let Err(e) = write(what)
@@ -53,17 +56,18 @@ pub fn note(data_dir: &Path, error: &anyhow::Error) {
     }
 }
 
-/// Refuses a data folder that was found damaged.
+/// Checks that a data directory is not marked as corrupt.
 ///
 /// # Errors
-/// What was found.
+/// Describes the corruption that the marker records.
 pub fn refuse(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(CORRUPT_MARKER);
     let what = match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
-        // The disk is a damaged one: that the file is there says enough.
+        // The marker itself may be unreadable on a corrupt disk. Its existence is enough.
         read => read.unwrap_or_else(|e| format!("cannot read the details ({e})")),
     };
+
     bail!(
         "this node's disk is marked as corrupt: {}. Replace the node with one that has a new id. \
          To start it on the remaining data anyway, delete {}",
@@ -72,41 +76,54 @@ pub fn refuse(data_dir: &Path) -> anyhow::Result<()> {
     );
 }
 
-/// Reads everything on the disk again and again, and returns what was found damaged.
+/// Runs [`scrub`] at the configured interval. Never returns if scrubbing is disabled.
+pub(crate) async fn scrub_if_enabled(config: &config::Node, group: &Group) -> anyhow::Error {
+    if config.scrub_interval_s == 0 {
+        return std::future::pending().await;
+    }
+
+    let data_dir = config.data_dir.clone();
+    let interval = Duration::from_secs(config.scrub_interval_s);
+    scrub(group.log.clone(), group.store.clone(), data_dir, interval).await
+}
+
+/// Verifies the log and the store periodically. Returns only when it finds corruption.
 pub async fn scrub(
     log: Log,
     store: Arc<Store>,
     data_dir: PathBuf,
-    every: Duration,
+    interval: Duration,
 ) -> anyhow::Error {
-    // What a node that was killed left holds the store's old files.
-    let _ = std::fs::remove_dir_all(data_dir.join(COPY));
+    // A checkpoint from before a crash would pin the store's obsolete files.
+    let _ = std::fs::remove_dir_all(data_dir.join(CHECKPOINT_DIR));
+
     loop {
-        tokio::time::sleep(every).await;
+        tokio::time::sleep(interval).await;
         let log = log.clone();
         let store = store.clone();
         let dir = data_dir.clone();
-        let looked = background::blocking(move || look(&log, &store, &dir)).await;
-        let looked = looked.map_err(anyhow::Error::from).and_then(|l| l);
-        match looked {
+        let result = background::blocking(move || scrub_once(&log, &store, &dir)).await;
+        let result = result.map_err(anyhow::Error::from).and_then(|l| l);
+        match result {
             Ok(bytes) => tracing::info!(bytes, "scrub found no corruption"),
             Err(error) if damage_in(&error).is_some() => return error,
-            // It may be full, or the node is about to stop: the next look says more.
+            // The disk may be full or the node may be stopping. The next scrub tries again.
             Err(error) => tracing::warn!("scrub did not complete: {error:#}"),
         }
     }
 }
 
-/// One look at log and store. How many bytes of log were read.
-fn look(log: &Log, store: &Store, data_dir: &Path) -> anyhow::Result<u64> {
+/// Verifies the log and the store once. Returns the bytes of log that were read.
+fn scrub_once(log: &Log, store: &Store, data_dir: &Path) -> anyhow::Result<u64> {
     let bytes = log.scrub().context("scrub of the log failed")?;
-    let copy = data_dir.join(COPY);
-    let _ = std::fs::remove_dir_all(&copy);
-    let seen = store
-        .checkpoint_blocking(&copy)
-        .and_then(|_| store.base().verify(&copy).map(drop));
-    let removed = std::fs::remove_dir_all(&copy);
-    seen.context("scrub of the store failed")?;
+
+    let checkpoint = data_dir.join(CHECKPOINT_DIR);
+    let _ = std::fs::remove_dir_all(&checkpoint);
+    let verified = store
+        .checkpoint_blocking(&checkpoint)
+        .and_then(|_| store.base().verify(&checkpoint).map(drop));
+    let removed = std::fs::remove_dir_all(&checkpoint);
+    verified.context("scrub of the store failed")?;
     removed.context("cannot delete the scrub's checkpoint")?;
     Ok(bytes)
 }
@@ -116,11 +133,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_was_found_damaged_is_not_started_on() {
+    fn a_directory_that_is_marked_as_corrupt_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         refuse(dir.path()).unwrap();
         note(dir.path(), &anyhow::anyhow!("no room"));
         refuse(dir.path()).unwrap();
+
         let damage = wal::Error::Damage {
             file: "7.log".into(),
             offset: 9,
@@ -130,6 +148,7 @@ mod tests {
         let why = refuse(dir.path()).unwrap_err().to_string();
         assert!(why.contains("7.log is corrupt at byte 9"), "{why}");
         assert!(why.contains("anyway, delete"), "{why}");
+
         std::fs::write(dir.path().join(CORRUPT_MARKER), b"\xff").unwrap();
         let why = refuse(dir.path()).unwrap_err().to_string();
         assert!(why.contains("cannot read the details"), "{why}");

@@ -52,7 +52,7 @@ pub(crate) fn store_backend(
     let floors = SpaceFloors::of(log);
     let dir = config.data_dir.clone();
     let reserve = Reserve {
-        // The log reports a disk that cannot be measured.
+        // Ignore errors here, because the log already warns if the disk cannot be measured.
         free: Arc::new(move || estimate(&dir).unwrap_or(u64::MAX)),
         automatic: floors.background,
         requested: floors.reclaim,
@@ -62,7 +62,8 @@ pub(crate) fn store_backend(
 
 /// The size of the log above which nothing is retained for the archive or for lagging members.
 pub(crate) fn log_cap(config: &config::Node) -> u64 {
-    // Printed configurations and supervisors of earlier releases spell out the default.
+    // The default value counts as unset, because printed configurations and earlier supervisors
+    // write it explicitly.
     if config.log_disk_cap_bytes != LOG_CAP {
         return config.log_disk_cap_bytes;
     }

@@ -20,44 +20,47 @@ use pontoon_server::{Server, handoff, tls_policy};
 use pontoon_store::{Backend, Rocks};
 use pontoon_wal::disk::{self, Disk};
 
-/// The ground under one node.
+/// The environment in which a node runs.
 pub trait Env: Send + Sync {
-    /// Its clocks.
+    /// The node's clocks.
     fn clock(&self) -> Clock;
-    /// What tells this boot of the machine from others, where a clock goes on across restarts of the node.
+    /// An id of the machine's current boot, if its boot clock keeps running across restarts of the
+    /// node.
     fn boot(&self) -> Option<String> {
         None
     }
     /// The log's disk.
     fn disk(&self) -> Arc<dyn Disk>;
-    /// What keeps the store's rows.
+    /// The store's backend.
     fn base(&self) -> Arc<dyn Backend>;
-    /// See [`SimulatedLatency`]; none where there are threads.
+    /// The simulated disk latency, or `None` on a real machine, where the log and the store use
+    /// threads.
     fn pace(&self) -> Option<SimulatedLatency>;
-    /// Reaches the other nodes.
+    /// Creates the dialer for connections to other nodes.
     ///
     /// # Errors
     /// The node's certificate cannot be used.
     fn dial(&self, config: &config::Node) -> anyhow::Result<Arc<dyn Dial>>;
-    /// Where the other nodes reach this one.
+    /// Opens the peer port.
     fn listen<'a>(
         &'a self,
         config: &'a config::Node,
     ) -> BoxFuture<'a, anyhow::Result<Box<dyn Listen>>>;
-    /// Begins to listen to clients, and names those who serve them.
+    /// Opens the client ports, and returns the thread pool that serves them.
     fn clients<'a>(
         &'a self,
         config: &'a config::Node,
         server: &'a Arc<Server>,
     ) -> BoxFuture<'a, anyhow::Result<Pool>>;
-    /// The node serves: told once, for whoever watches it.
+    /// Called once when the node has started, so that the environment can observe it.
     fn serving(&self, _group: &Arc<Group>, _server: &Arc<Server>) {}
 }
 
-/// The backend of [`SystemEnv`]. One instance, so that a node can tell it from a caller's own.
+/// The backend of [`SystemEnv`]. It is a single instance, so that it can be distinguished from a
+/// custom backend by its address.
 pub(crate) static SYSTEM_BACKEND: LazyLock<Arc<dyn Backend>> = LazyLock::new(|| Arc::new(Rocks));
 
-/// This machine.
+/// The environment of a real machine.
 #[derive(Default)]
 pub struct SystemEnv {
     credentials: OnceLock<Arc<tls::peer::Credentials>>,
@@ -68,6 +71,7 @@ impl SystemEnv {
         if let Some(opened) = self.credentials.get() {
             return Ok(opened.clone());
         }
+
         let credentials = tls::peer::Credentials::open(
             &config.cluster_id,
             tls::peer::Files {
@@ -138,10 +142,12 @@ impl Env for SystemEnv {
             let listener = tls_policy::Listener::new(config.client_addr.ip(), pair, &certificate)?;
             server.live.tls.set_listener(listener);
             tls::files::watch(&certificate, tls::files::POLL_EVERY);
+
             let acceptor = tokio_rustls::TlsAcceptor::from(certificate.server_config()?);
             let pool = Pool::start(config.client_threads(), server.clone(), acceptor)?;
             let tcp = bind(config.client_addr)?;
             tokio::spawn(pool.clone().accept(tcp, false));
+
             match fd_passing::listen(&config.cluster_id, config.node_id) {
                 Ok(gateways) => drop(tokio::spawn(handoff::accept(pool.clone(), gateways))),
                 Err(e) => {

@@ -58,8 +58,16 @@ pub fn inspect(config: &config::Node, purpose: Purpose) -> Findings {
     inspection.found
 }
 
+/// Fails if `config` restricts a command that does not exist.
+pub fn check(config: &config::Node) -> anyhow::Result<()> {
+    match unknown_commands(config).next() {
+        Some(problem) => anyhow::bail!("{problem}"),
+        None => Ok(()),
+    }
+}
+
 /// The restricted commands that do not exist. A misspelled one would stay allowed.
-pub(crate) fn unknown_commands(config: &config::Node) -> impl Iterator<Item = Problem> {
+fn unknown_commands(config: &config::Node) -> impl Iterator<Item = Problem> {
     let names = config.restricted_commands.iter();
     let unknown = names.filter(|name| by_full_name(name.as_bytes()).is_none());
     unknown.map(|name| {
@@ -114,6 +122,7 @@ impl Inspection<'_> {
         if !self.require("data_dir", preflight::directory(&config.data_dir)) {
             return;
         }
+
         // A start reports corruption itself, before it reads anything else in the directory.
         if let Err(error) = corruption::refuse(&config.data_dir) {
             if self.purpose == Purpose::Check {
@@ -123,6 +132,7 @@ impl Inspection<'_> {
             }
             return;
         }
+
         let claimed = data_dir::is_claimed(&config.data_dir, &config.cluster_id);
         let with_fix = |error| format!("{error:#}; check data_dir and cluster_id");
         self.require("data_dir", claimed.map_err(with_fix));
@@ -172,6 +182,7 @@ impl Inspection<'_> {
                 config.insecure_plaintext.filter(|_| has_clients),
             ),
         ];
+
         let mut earlier: Vec<(&str, SocketAddr)> = Vec::new();
         for (key, addr) in all.into_iter().filter_map(|(key, addr)| Some((key, addr?))) {
             if let Some((other, _)) = earlier.iter().find(|e| preflight::overlap(e.1, addr)) {
@@ -196,6 +207,7 @@ impl Inspection<'_> {
             let with_fix = |error| format!("{error:#}; use the same key file as the gateways");
             self.require("proxy_key_file", Key::read(path).map_err(with_fix));
         }
+
         let password = config.password.expose();
         if input::trim(password) != password {
             let key = match config.password_file {

@@ -32,19 +32,19 @@ pub struct NewNode {
     pub capacity: Option<Capacity>,
 }
 
-/// How far a restore goes.
+/// The point to restore to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// All that the archive has.
+    /// The end of the archive.
     Newest,
-    /// Up to that log index.
+    /// Up to and including this log index.
     Index(u64),
-    /// Up to that service time, Unix milliseconds: entries of that millisecond included.
+    /// Up to and including this cluster time, in Unix milliseconds.
     Time(u64),
 }
 
 impl Target {
-    /// Whether it ends before an entry of that log index and service time.
+    /// Whether the target is before an entry with this log index and cluster time.
     fn is_before(self, index: u64, time_ms: u64) -> bool {
         match self {
             Target::Newest => false,
@@ -53,15 +53,17 @@ impl Target {
         }
     }
 
-    /// Whether a part does not go beyond it.
-    fn has_all_of(self, m: &Manifest) -> bool {
-        !self.is_before(m.part.last.index, m.part.last_time_ms)
+    /// Whether all entries of a backup file are at or before the target.
+    fn includes(self, manifest: &Manifest) -> bool {
+        !self.is_before(manifest.part.last.index, manifest.part.last_time_ms)
     }
 }
 
-/// Bytes of parts, as stored, for which one entry shifts the keys' expiry: what one changes is in memory at once.
+/// Expiry times are shifted by one log entry for this many bytes of backup files. All changes of
+/// one entry must fit in memory.
 const SHIFT_LEN: u64 = 4 * 1024 * 1024;
-/// The least and the most such entries. A small backup may hold much data that compresses well.
+/// The limits on the number of those entries. A small backup may hold much data that compresses
+/// well.
 const SHIFTS_MIN: u64 = 16;
 const SHIFTS_MAX: u64 = 256;
 
@@ -71,60 +73,30 @@ const BATCH_LEN: usize = 256 * 1024;
 /// Log entries on their way to the state machine. An error ends the restore.
 type Batch = Vec<anyhow::Result<Entry>>;
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// The last entry.
+    /// The index of the last restored entry.
     pub index: u64,
-    /// Its term.
+    /// The term of that entry.
     pub term: u64,
-    /// Its service time, Unix milliseconds.
+    /// The cluster time of that entry, in Unix milliseconds.
     pub time_ms: u64,
-    /// The last entry of the base that it begins with.
+    /// The last index of the full backup from which the restore started.
     pub base: u64,
-    /// By how much later keys expire than they did, where that was asked for, milliseconds.
+    /// The milliseconds by which expiry times were postponed, if that was requested.
     pub shifted_ms: Option<u64>,
 }
 
-/// Restores the archive to `target` as the disk of node `id`, in the new folder `data_dir`, the only voter of `cluster`. Keys expire
-/// when they did, or, where `shift_expiry` is given, with as much time left as they had at the target.
+/// Restores the archive to `target` as the data of `node`, in the new directory `data_dir`. Keys
+/// keep their expiry times. If the flag beside the target is set, they instead keep the time to
+/// live that they had at the target.
 ///
 /// # Errors
-/// When the archive does not reach the target, a part is not what was written, or the disk fails.
-pub async fn restore(
-    vault: &Repository,
-    target: (Target, bool),
-    data_dir: &Path,
-    node: (NodeId, Member),
-    cluster: &str,
-) -> Result<Restored, Error> {
-    let rules = Replacement::default();
-    let (restored, _) = restore_with(vault, target, data_dir, node, cluster, &rules).await?;
-    Ok(restored)
-}
-
-/// The same, with other rules than those in the backup.
-pub async fn restore_with(
-    vault: &Repository,
-    target: (Target, bool),
-    data_dir: &Path,
-    (id, member): (NodeId, Member),
-    cluster: &str,
-    rules: &Replacement,
-) -> Result<(Restored, Installed), Error> {
-    let node = NewNode {
-        id,
-        member,
-        cluster: cluster.into(),
-        rules: rules.clone(),
-        capacity: None,
-    };
-    restore_node(vault, target, data_dir, &node).await
-}
-
-/// Like [`restore_with`], but also fails if the data does not fit into the node.
+/// Fails if the archive does not reach the target, a backup file is corrupt, the data does not fit
+/// into the node, or the disk fails.
 pub async fn restore_node(
-    vault: &Repository,
+    repository: &Repository,
     target: (Target, bool),
     data_dir: &Path,
     node: &NewNode,
@@ -132,11 +104,12 @@ pub async fn restore_node(
     if let Target::Time(ms) = target.0 {
         pontoon_backup::check_restore_time(ms).map_err(Error::Reach)?;
     }
-    let mut chain = vault.chain(0).await?;
+
+    let mut chain = repository.chain(0).await?;
     let mut attempts = 1;
     loop {
-        match attempt(vault, &chain, target, data_dir, node.clone()).await {
-            Err(error) => chain = vault.after_pruning(error, 0, &mut attempts).await?,
+        match try_restore(repository, &chain, target, data_dir, node.clone()).await {
+            Err(error) => chain = repository.after_pruning(error, 0, &mut attempts).await?,
             done => return done,
         }
     }
@@ -144,17 +117,19 @@ pub async fn restore_node(
 
 /// Restores from the backup files that `chain` lists. After a failure it can be repeated in the
 /// same directory.
-async fn attempt(
-    vault: &Repository,
+async fn try_restore(
+    repository: &Repository,
     chain: &[Manifest],
     (target, shift_expiry): (Target, bool),
     data_dir: &Path,
     node: NewNode,
 ) -> Result<(Restored, Installed), Error> {
-    let base = newest_base(chain, target)?;
-    let logs = logs_after(chain, base.part.last.index).filter(|m| target.has_all_of(m));
-    let needed = base.part.len + logs.map(|m| m.part.len).sum::<u64>();
-    vault.expect(needed);
+    let full_backup = newest_full_backup(chain, target)?;
+    let logs =
+        logs_after(chain, full_backup.part.last.index).filter(|manifest| target.includes(manifest));
+    let needed = full_backup.part.len + logs.map(|manifest| manifest.part.len).sum::<u64>();
+    repository.expect(needed);
+
     std::fs::create_dir_all(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
     let scratch =
         tempfile::tempdir_in(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
@@ -162,16 +137,16 @@ async fn attempt(
 
     let to = unpacked.clone();
     let unpack = move |backup: &mut dyn Read| format::unpack(backup, &to);
-    read_part(vault, &base.part, chain, unpack).await?;
+    read_part(repository, &full_backup.part, chain, unpack).await?;
 
     // Entries are applied on another thread as they are decrypted.
     let at = Id {
-        term: base.part.last.term,
-        index: base.part.last.index,
+        term: full_backup.part.last.term,
+        index: full_backup.part.last.index,
     };
     let (out, entries) = sync_channel::<Batch>(1);
     let dir = data_dir.to_path_buf();
-    let making = tokio::task::spawn_blocking(move || {
+    let bootstrap = tokio::task::spawn_blocking(move || {
         bootstrap_checked(
             &dir,
             (&unpacked, at),
@@ -185,110 +160,134 @@ async fn attempt(
             },
         )
     });
-    let full_backup = Restored {
+
+    let start = Restored {
         index: at.index,
         term: at.term,
-        time_ms: base.part.last_time_ms,
+        time_ms: full_backup.part.last_time_ms,
         base: at.index,
         shifted_ms: None,
     };
-    let replayed = replay(vault, chain, target, full_backup, &out).await;
-    let (mut last, read) = match replayed {
+    let replayed = replay(repository, chain, target, start, &out).await;
+    let (mut last, bytes_read) = match replayed {
         Ok(replayed) => replayed,
         Err(error) => {
-            // Whoever writes the log hears of it, and marks nothing as a node.
+            // Pass the error to the bootstrap thread, so that it does not mark the directory as
+            // complete.
             let why = anyhow::anyhow!("{error}");
-            let told = tokio::task::spawn_blocking(move || out.send(vec![Err(why)]).is_ok()).await;
-            return Err(match (told, making.await) {
-                // It had failed before, on a full disk say: all else came of that.
+            let sent = tokio::task::spawn_blocking(move || out.send(vec![Err(why)]).is_ok()).await;
+            return Err(match (sent, bootstrap.await) {
+                // That thread had already failed, for example on a full disk, so its error is the
+                // cause.
                 (Ok(false), Ok(Err(cause))) => Error::Content(format!("{cause:#}")),
                 _ => error,
             });
         }
     };
+
     if shift_expiry {
-        last.shifted_ms = Some(shift(&last, base.part.len + read, out).await?);
+        last.shifted_ms =
+            Some(shift_expiry_times(&last, full_backup.part.len + bytes_read, out).await?);
     } else {
         drop(out);
     }
-    let made = making.await.map_err(|e| Error::Content(e.to_string()))?;
-    let (_, installed) = made.map_err(|e| Error::Content(format!("{e:#}")))?;
+
+    let result = bootstrap.await.map_err(|e| Error::Content(e.to_string()))?;
+    let (_, installed) = result.map_err(|e| Error::Content(format!("{e:#}")))?;
     Ok((last, installed))
 }
 
-/// The last entry of an archive.
-fn end_of(chain: &[Manifest]) -> u64 {
-    chain.iter().map(|m| m.part.last.index).max().unwrap_or(0)
+/// The last log index in an archive.
+fn last_index(chain: &[Manifest]) -> u64 {
+    chain
+        .iter()
+        .map(|manifest| manifest.part.last.index)
+        .max()
+        .unwrap_or(0)
 }
 
-/// The parts of the log that have entries behind an index.
+/// The archived log files that have entries after `index`.
 fn logs_after(chain: &[Manifest], index: u64) -> impl Iterator<Item = &Manifest> {
-    let logs = chain.iter().filter(|m| m.part.kind == Kind::Log);
-    logs.filter(move |m| m.part.last.index > index)
+    let logs = chain
+        .iter()
+        .filter(|manifest| manifest.part.kind == Kind::Log);
+    logs.filter(move |manifest| manifest.part.last.index > index)
 }
 
-/// The base that a restore begins with.
-fn newest_base(chain: &[Manifest], target: Target) -> Result<&Manifest, Error> {
-    let bases = || chain.iter().filter(|m| m.part.kind == Kind::Base);
-    let within = bases().filter(|m| target.has_all_of(m));
-    let Some(base) = within.max_by_key(|m| m.part.last.index) else {
-        return Err(Error::Reach(match bases().next() {
-            Some(m) => format!(
+/// The newest full backup that ends at or before the target.
+fn newest_full_backup(chain: &[Manifest], target: Target) -> Result<&Manifest, Error> {
+    let full_backups = || {
+        chain
+            .iter()
+            .filter(|manifest| manifest.part.kind == Kind::Base)
+    };
+    let within = full_backups().filter(|manifest| target.includes(manifest));
+    let Some(full_backup) = within.max_by_key(|manifest| manifest.part.last.index) else {
+        return Err(Error::Reach(match full_backups().next() {
+            Some(manifest) => format!(
                 "the oldest full backup ends at log index {} ({}); nothing earlier can be \
                  restored",
-                m.part.last.index,
-                stamp(m.part.last_time_ms)
+                manifest.part.last.index,
+                stamp(manifest.part.last_time_ms)
             ),
             None => "the archive has no full backup".into(),
         }));
     };
-    match (target, end_of(chain)) {
+
+    match (target, last_index(chain)) {
         (Target::Index(index), end) if index > end => Err(Error::Reach(format!(
             "the archive ends at log index {end}, before the requested index {index}"
         ))),
-        _ => Ok(base),
+        _ => Ok(full_backup),
     }
 }
 
-/// Gives the log behind `last` to `out`, up to the target. Says what is restored then, and how long the parts
-/// were, bytes.
+/// Sends the log entries after `last` to `out`, up to the target. Returns the new position, and the
+/// bytes of the backup files that were read.
 async fn replay(
-    vault: &Repository,
+    repository: &Repository,
     chain: &[Manifest],
     target: Target,
     mut last: Restored,
     out: &SyncSender<Batch>,
 ) -> Result<(Restored, u64), Error> {
-    let mut read = 0;
+    let mut bytes_read = 0;
     let mut stopped = false;
     for log in logs_after(chain, last.index) {
-        // Time never goes back from one entry to the next.
+        // Cluster time never decreases, so this file's entries are at `last.time_ms` or later.
         if target.is_before(log.part.first.index, last.time_ms) {
             stopped = true;
             break;
         }
         if log.part.first.index > last.index + 1 {
-            // What is in between is in no part.
+            // The archive has a gap here.
             break;
         }
-        read += log.part.len;
+
+        bytes_read += log.part.len;
         let out = out.clone();
         let apply = move |part: &mut dyn Read| replay_part(part, target, last, &out);
-        (last, stopped) = read_part(vault, &log.part, chain, apply).await?;
+        (last, stopped) = read_part(repository, &log.part, chain, apply).await?;
         if stopped {
             break;
         }
     }
-    let end = end_of(chain);
+
+    let end = last_index(chain);
     let reached = match target {
         Target::Index(index) => last.index == index,
         Target::Newest | Target::Time(_) => stopped || last.index >= end,
     };
     if reached {
-        return Ok((last, read));
+        return Ok((last, bytes_read));
     }
-    let later = chain.iter().filter(|m| m.part.last.index > last.index);
-    let next = later.min_by_key(|m| m.part.first.index).map(|m| &m.part);
+
+    let later = chain
+        .iter()
+        .filter(|manifest| manifest.part.last.index > last.index);
+    let next = later
+        .min_by_key(|manifest| manifest.part.first.index)
+        .map(|manifest| &manifest.part);
     Err(Error::Reach(format!(
         "the archive has a gap in the log between index {} ({}) and index {}; no point in between \
          can be restored",
@@ -298,7 +297,8 @@ async fn replay(
     )))
 }
 
-/// The same for one part. Says what is restored then, and whether it has more than the target.
+/// Like [`replay`], for one backup file. Returns the new position, and whether the target was
+/// passed.
 fn replay_part(
     part: &mut dyn Read,
     target: Target,
@@ -317,12 +317,12 @@ fn replay_part(
         let time = time_of(&entry).map_err(io::Error::other)?;
         let time = time.unwrap_or(last.time_ms);
         if target.is_before(entry.id.index, time) {
-            // The rest is read, so that all of the part is authenticated.
+            // Read the rest, so that the whole file is authenticated.
             io::copy(part, &mut io::sink())?;
             stopped = true;
             break;
         }
-        // A standby's base may end within a part.
+        // A full backup from a standby may end in the middle of this file.
         if entry.id.index <= last.index {
             continue;
         }
@@ -342,21 +342,26 @@ fn replay_part(
     Ok((last, stopped))
 }
 
-/// Ends the log with entries by which keys expire later, by as much as its last one is ago: so many milliseconds. `stored`: the bytes of
-/// the parts that were restored.
-async fn shift(last: &Restored, stored: u64, out: SyncSender<Batch>) -> Result<u64, Error> {
+/// Appends entries that postpone all expiry times by the age of the last restored entry. Returns
+/// that age in milliseconds. `stored_bytes` is the size of the restored backup files.
+async fn shift_expiry_times(
+    last: &Restored,
+    stored_bytes: u64,
+    out: SyncSender<Batch>,
+) -> Result<u64, Error> {
     let by_ms = pontoon_backup::now_ms().saturating_sub(last.time_ms);
     let mut end = Id {
         term: last.term,
         index: last.index,
     };
-    let of = (stored / SHIFT_LEN).clamp(SHIFTS_MIN, SHIFTS_MAX);
-    let shifts = (0..of).map(move |slice| {
-        let entry = shift_after(end, by_ms, (slice, of));
+    let slices = (stored_bytes / SHIFT_LEN).clamp(SHIFTS_MIN, SHIFTS_MAX);
+    let shifts = (0..slices).map(move |slice| {
+        let entry = shift_after(end, by_ms, (slice, slices));
         end = entry.id;
         entry
     });
-    // Where nobody takes them the log failed, and its writer says so.
+
+    // If the receiver is gone, the bootstrap thread has failed and reports its own error.
     let sent = tokio::task::spawn_blocking(move || out.send(shifts.map(Ok).collect()).is_ok());
     sent.await.map_err(|e| Error::Content(e.to_string()))?;
     Ok(by_ms)

@@ -58,7 +58,7 @@ impl StoppedNode {
         logged.max(self.stored)
     }
 
-    /// The digest of the data after that entry. Blocks.
+    /// The digest of the data after the entry [`Self::last`]. Blocks.
     pub fn digest(&self) -> anyhow::Result<Option<u128>> {
         let index_of = |position: Option<LogPosition>| position.map_or(0, |at| at.index);
 
@@ -74,7 +74,7 @@ impl StoppedNode {
         Ok(self.stored_digest)
     }
 
-    /// Adds what the archive lacks, and returns the new backups.
+    /// Adds the entries that the archive lacks, and returns the new backups.
     pub async fn archive(&self, repository: &Repository) -> anyhow::Result<Vec<Manifest>> {
         let mut added = Vec::from_iter(offline::archive(repository, &self.log).await?);
         let chain = repository.chain(0).await?;

@@ -15,7 +15,7 @@ use pontoon_keyspace::Keys;
 const MIB: u64 = 1 << 20;
 /// How far a transaction or an unfinished eviction may take a full cache above its limit.
 const OVERSHOOT_PERCENT: u64 = 3;
-/// How far one large key may do so in addition.
+/// How far one large key may exceed the limit in addition to that.
 const LARGE_KEY_PERCENT_MAX: u64 = 25;
 
 /// The size of the node that a restore creates.
@@ -50,7 +50,8 @@ impl Capacity {
             return Ok(());
         }
 
-        // Earlier releases counted less for some types, and a node evicts nothing for that.
+        // Earlier releases counted less memory for some types, and the difference causes no
+        // eviction.
         let newly_counted = keyspace.bytes().saturating_sub(keyspace.classic_bytes());
         let keys = (0..keyspace.databases()).flat_map(|db| keyspace.keys(db));
         let largest_key = keys.map(|key| key.bytes()).max().unwrap_or(0);
@@ -99,7 +100,7 @@ impl Capacity {
         }
     }
 
-    /// The most bytes that are taken for a full cache of this size.
+    /// The most bytes that a full cache with this `limit` could plausibly hold.
     fn accepted(self, limit: u64, largest_key: u64, newly_counted: u64) -> u64 {
         let percent = limit / 100;
         let last_write = largest_key.min(percent * LARGE_KEY_PERCENT_MAX);

@@ -18,7 +18,7 @@ use pontoon_keyspace::rows;
 use pontoon_keyspace::system::Table;
 use pontoon_store::sst::{Checkpoint, Rows};
 
-/// Bytes of keys that are sorted in memory. Beyond: sorted runs go to the spool.
+/// The bytes of keys that are sorted in memory. Beyond that, sorted runs are written to the spool.
 const SORT_LEN_MAX: usize = 48 << 20;
 const AFTER_ELEMENTS: &[u8] = &[rows::ELEMENT + 1];
 

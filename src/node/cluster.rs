@@ -1,0 +1,153 @@
+//! Makes a node a member of its cluster: starts Raft, opens the peer port and joins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
+
+use pontoon_common::clock::Clock;
+use pontoon_config as config;
+use pontoon_engine::Engine;
+use pontoon_net::transport::Relayed;
+use pontoon_raft::access_hints::HintService;
+use pontoon_raft::group::{Group, Options};
+use pontoon_raft::peers::Peers;
+use pontoon_raft::types::Member;
+use pontoon_raft::{admin, follower_delay, listener, peer_service};
+use pontoon_server::Server;
+use pontoon_server::listener::{Job, Pool};
+
+use crate::disk_limits;
+use crate::env::Env;
+use crate::limits::RELAYS_QUEUED_MAX;
+use crate::server::certificates;
+use crate::storage::Storage;
+
+pub(crate) async fn start_raft(
+    env: &impl Env,
+    config: &config::Node,
+    engine: &Arc<Engine>,
+    storage: Storage,
+) -> anyhow::Result<Arc<Group>> {
+    let peers = Peers::new(env.dial(config)?)?;
+    Group::start(
+        group_options(config, env.clock()),
+        storage.log,
+        storage.state_machine,
+        engine.clone(),
+        storage.store,
+        peers,
+        config.data_dir.join("incoming"),
+    )
+    .await
+}
+
+fn group_options(config: &config::Node, clock: Clock) -> Options {
+    Options {
+        id: config.node_id,
+        cluster_id: config.cluster_id.clone(),
+        heartbeat: Duration::from_millis(config.heartbeat_ms),
+        election_timeout_min: Duration::from_millis(config.election_timeout_min_ms),
+        election_timeout_max: Duration::from_millis(config.election_timeout_max_ms),
+        log_keep_bytes: (config.log_segment_bytes * 4).min(config.log_disk_cap_bytes / 2),
+        log_cap_bytes: disk_limits::log_cap(config),
+        witness: config.role == config::Role::Witness,
+        certificates: certificates(config).into_iter().map(|c| c.1).collect(),
+        clock,
+    }
+}
+
+/// Joins or bootstraps the cluster. Returns only if that fails.
+pub(crate) async fn join(config: &config::Node, group: &Group, is_new: bool) -> anyhow::Error {
+    let members = admin::members(config.members.iter().map(member_of));
+    match group.enter(members, config.bootstrap, is_new).await {
+        Ok(()) => std::future::pending().await,
+        Err(error) => error,
+    }
+}
+
+/// Converts a configured member to its id and its entry in Raft's membership.
+pub fn member_of(configured: &config::Member) -> (u64, Member) {
+    let member = Member {
+        peer_addr: configured.peer_addr.clone(),
+        client_addr: configured.client_addr.clone(),
+        announced: configured.announced().to_string(),
+        data: configured.data,
+    };
+    (configured.id, member)
+}
+
+/// The open port for other nodes, operators and gateways.
+pub(crate) struct PeerPort {
+    task: AbortHandle,
+    stop: watch::Sender<bool>,
+}
+
+impl PeerPort {
+    /// Opens the port. `pool` serves the client sessions that arrive on it.
+    pub(crate) async fn open(
+        env: &impl Env,
+        config: &config::Node,
+        group: &Arc<Group>,
+        server: &Server,
+        pool: Option<Pool>,
+    ) -> anyhow::Result<PeerPort> {
+        let socket = env.listen(config).await?;
+        let service = peer_service::Service::new(
+            group.raft.clone(),
+            group.lease.clone(),
+            group.gate.clone(),
+            group.incoming.clone(),
+        )?
+        .refusing_entries_on_a_full(server.disk.clone())
+        .watched_by(group.watchdog.clone())
+        .keeping_for(group.archive.clone())
+        .checking_with((!group.is_witness()).then(|| group.store.base()))
+        .telling({
+            let group = group.clone();
+            move |caller, request| {
+                if request.admits {
+                    group.admitted.notify_one();
+                }
+                group.extent(caller)
+            }
+        });
+
+        let (session_sender, sessions) = mpsc::channel(RELAYS_QUEUED_MAX);
+        let (stop, stopping) = watch::channel(false);
+        let task = tokio::spawn(listener::serve_with_hints(
+            socket,
+            follower_delay::attach(service, group),
+            admin::Service(group.clone()),
+            Some(HintService(group.engine.clone())),
+            session_sender,
+            stopping,
+        ));
+        tokio::spawn(dispatch_sessions(sessions, pool));
+
+        Ok(PeerPort {
+            task: task.abort_handle(),
+            stop,
+        })
+    }
+
+    /// Stops accepting connections, and starts to close the open gRPC connections.
+    pub(crate) fn begin_shutdown(&self) {
+        let _ = self.stop.send(true);
+    }
+
+    /// Stops the listener without waiting for its remaining connections.
+    pub(crate) fn abort(&self) {
+        self.task.abort();
+    }
+}
+
+/// Passes forwarded sessions to the client threads. A witness has none, and drops the sessions.
+async fn dispatch_sessions(mut sessions: mpsc::Receiver<Relayed>, pool: Option<Pool>) {
+    while let Some(session) = sessions.recv().await {
+        if let Some(pool) = &pool {
+            pool.hand(Job::Relayed(Box::new(session)));
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Functions that exist only because a release exported them. Product code does not use them.
+
+use std::path::Path;
+
+use pontoon_backup::rules::{Installed, Replacement};
+use pontoon_backup::{Error, Repository};
+use pontoon_config as config;
+use pontoon_raft::types::{Member, NodeId};
+
+use crate::env::SystemEnv;
+use crate::restore::{NewNode, Restored, Target, restore_node};
+use crate::run_on;
+
+/// Like [`run_on`], on this machine.
+pub async fn run(config: config::Node, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
+    run_on(&SystemEnv::default(), config, shutdown).await
+}
+
+/// Like [`restore_with`], but keeps the backup's users and settings.
+pub async fn restore(
+    repository: &Repository,
+    target: (Target, bool),
+    data_dir: &Path,
+    node: (NodeId, Member),
+    cluster: &str,
+) -> Result<Restored, Error> {
+    let rules = Replacement::default();
+    let (restored, _) = restore_with(repository, target, data_dir, node, cluster, &rules).await?;
+    Ok(restored)
+}
+
+/// Like [`restore_node`], but accepts data of any size.
+pub async fn restore_with(
+    repository: &Repository,
+    target: (Target, bool),
+    data_dir: &Path,
+    (id, member): (NodeId, Member),
+    cluster: &str,
+    rules: &Replacement,
+) -> Result<(Restored, Installed), Error> {
+    let node = NewNode {
+        id,
+        member,
+        cluster: cluster.into(),
+        rules: rules.clone(),
+        capacity: None,
+    };
+    restore_node(repository, target, data_dir, &node).await
+}

@@ -1,0 +1,71 @@
+//! Creates a node's engine from its configuration, and starts the engine's background work.
+
+use std::sync::Arc;
+
+use pontoon_config as config;
+use pontoon_engine::Engine;
+use pontoon_engine::command::Settings;
+use pontoon_engine::durability::{self, Durability};
+use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Keyspace, evict};
+
+use crate::clock_anchor;
+use crate::env::Env;
+
+/// Returns an engine that has no data yet.
+pub(crate) fn start(
+    env: &impl Env,
+    config: &config::Node,
+    extras: &config::Extras,
+) -> anyhow::Result<Arc<Engine>> {
+    let keyspace = Keyspace::new(config.databases as u32, Seed::default());
+    let engine = Engine::with_clock(keyspace, settings(config), env.clock());
+    apply_extras(&engine, extras);
+
+    // The simulation has no memory budget, and must have no thread that depends on real time.
+    if pontoon_common::memory::is_planned() {
+        pontoon_engine::defrag::spawn(Arc::downgrade(&engine))?;
+    }
+
+    if let Some(boot) = env.boot()
+        && config.role != config::Role::Witness
+    {
+        let dir = config.data_dir.clone();
+        if let Some(anchor) = clock_anchor::read(&dir, &boot) {
+            *engine.course.lock() = anchor;
+        }
+        tokio::spawn(clock_anchor::save_periodically(
+            Arc::downgrade(&engine),
+            dir,
+            boot,
+        ));
+    }
+    Ok(engine)
+}
+
+fn settings(config: &config::Node) -> Settings {
+    let policy = evict::Policy::parse(config.maxmemory_policy.name()).unwrap_or_default();
+    Settings {
+        maxmemory: config.maxmemory(),
+        eviction: evict::Settings {
+            policy,
+            ..Default::default()
+        },
+        ..Settings::default()
+    }
+}
+
+/// Sets the initial values, which the service's replicated settings override.
+fn apply_extras(engine: &Engine, extras: &config::Extras) {
+    let core = &mut *engine.lock();
+    let mode = match extras.durability {
+        config::Durability::Sync => Durability::Sync,
+        config::Durability::Async => Durability::Async,
+    };
+    durability::set_mode(core, mode);
+    durability::set_lag_limit_ms(core, extras.async_lag_ms);
+
+    if let Some(name) = extras.s3fifo_policy {
+        evict::select(&mut core.ks, &mut core.settings.eviction, name);
+    }
+}

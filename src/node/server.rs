@@ -1,0 +1,122 @@
+//! Creates a node's client-facing server from its configuration, and starts its background tasks.
+//!
+//! The server exists before the Raft group does, so that it can reply `LOADING` during startup.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use anyhow::Context as _;
+use tokio::sync::watch;
+
+use pontoon_config as config;
+use pontoon_engine::Engine;
+use pontoon_net::tls::proxy::Key;
+use pontoon_server::{
+    Clients, ClusterView, Options, RaftStats, Server, client_eviction, durability, forward,
+    metrics, replicaof, replicas, staleness,
+};
+
+use crate::bridge::{self, GroupDialer, GroupSlot};
+use crate::env::Env;
+
+/// Returns the server, and the channel that updates its view of the cluster. Opens no port.
+pub(crate) fn create(
+    env: &impl Env,
+    config: &config::Node,
+    engine: &Arc<Engine>,
+    group: &GroupSlot,
+) -> anyhow::Result<(Arc<Server>, watch::Sender<ClusterView>)> {
+    let (view_sender, view) = watch::channel(ClusterView {
+        node_id: config.node_id,
+        cluster_id: config.cluster_id.clone(),
+        ..ClusterView::default()
+    });
+    let options = options(config)?;
+    let clients = Clients::new(config.node_id);
+    let dialer = Arc::new(GroupDialer(group.clone()));
+
+    let server = Arc::new(Server {
+        freshness: Arc::new(staleness::Freshness::by(env.clock())),
+        facts: {
+            let group = group.clone();
+            Arc::new(move || match group.get() {
+                Some(group) => bridge::raft_stats(group),
+                None => RaftStats::default(),
+            })
+        },
+        reload: {
+            let group = group.clone();
+            Arc::new(move || match group.get() {
+                Some(group) => group.reload(),
+                None => Err("the node has not started yet".into()),
+            })
+        },
+        ..Server::new(engine.clone(), options, clients, view, dialer)
+    });
+
+    server.live.timeout_s.store(config.idle_timeout_s, Relaxed);
+    server.listen_to_engine();
+    Ok((server, view_sender))
+}
+
+/// Opens the metrics port, if one is configured.
+pub(crate) async fn open_metrics_port(
+    config: &config::Node,
+    server: &Arc<Server>,
+) -> anyhow::Result<()> {
+    if !config.metrics_addr.is_empty() {
+        let addr = config.metrics_addr.parse()?;
+        let listening = metrics::listen(addr, server.clone()).await;
+        listening.with_context(|| format!("metrics_addr: cannot listen on {addr}"))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn spawn_tasks(config: &config::Node, server: &Arc<Server>) {
+    let weak = || Arc::downgrade(server);
+    tokio::spawn(forward::wake_on_change(weak()));
+    tokio::spawn(client_eviction::watch(weak()));
+    tokio::spawn(durability::close_unused_window(weak()));
+    tokio::spawn(replicas::ping(weak()));
+    tokio::spawn(replicaof::run(weak(), config.data_dir.clone()));
+    tokio::spawn(staleness::renew(weak()));
+}
+
+fn options(config: &config::Node) -> anyhow::Result<Options> {
+    let proxy_key_file = config.proxy_key_file.as_deref();
+    let proxy_key = proxy_key_file.map(Key::read).transpose()?;
+    let restricted = if config.unrestricted {
+        BTreeSet::new()
+    } else {
+        config.restricted_commands.iter().cloned().collect()
+    };
+
+    Ok(Options {
+        password: config.password.expose().as_bytes().to_vec(),
+        restricted,
+        maxclients: config::open_files::clients(config.memory_mib) as usize,
+        redirect: config.redirect,
+        staleness_ms: config.standby_staleness_ms,
+        linearizable: config.standby_reads == config::StandbyReads::Linearizable,
+        port: config.client_addr.port(),
+        scripting: config.lua_scripting || config.unrestricted,
+        functions: config.functions || config.unrestricted,
+        proxy_key,
+        certificates: certificates(config),
+    })
+}
+
+/// The purpose and path of each of a node's certificates.
+pub(crate) fn certificates(config: &config::Node) -> Vec<(&'static str, PathBuf)> {
+    [
+        ("clients", &config.tls_cert),
+        ("peers", &config.peer_cert),
+        ("ca", &config.peer_ca),
+    ]
+    .into_iter()
+    .filter(|(_, path)| !path.as_os_str().is_empty())
+    .map(|(purpose, path)| (purpose, path.clone()))
+    .collect()
+}
