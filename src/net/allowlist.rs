@@ -25,6 +25,7 @@ fn parse_block(text: &str) -> Result<IpNet, String> {
             "'{text}' is neither an IP address nor a CIDR block such as 10.0.0.0/8 or 2001:db8::/32"
         )
     })?;
+
     if block != block.trunc() {
         return Err(format!("'{text}' has host bits set; use {}", block.trunc()));
     }
@@ -49,6 +50,7 @@ impl Allow {
                 blocks.push(block);
             }
         }
+
         if blocks.len() > ALLOWED_MAX {
             return Err(format!(
                 "the allow-list has {} entries; at most {ALLOWED_MAX} are allowed",
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_hold_what_they_name() {
+    fn allows_only_the_listed_addresses_and_blocks() {
         let allow = Allow::parse("10.1.0.0/16, 192.168.1.7\n2001:db8::/32").unwrap();
         for inside in [
             "10.1.255.9",
@@ -112,9 +114,11 @@ mod tests {
             assert!(!allow.holds(ip(outside)), "{outside}");
         }
         assert_eq!(allow.to_string(), "10.1.0.0/16 192.168.1.7 2001:db8::/32");
+
         assert!(Allow::default().holds(ip("8.8.8.8")));
         let all = Allow::parse("0.0.0.0/0").unwrap();
         assert!(all.holds(ip("8.8.8.8")) && !all.holds(ip("2001:db8::1")));
+
         let mapped = Allow::parse("::ffff:10.0.0.1").unwrap();
         assert!(
             mapped.holds(ip("10.0.0.1")),
@@ -123,22 +127,23 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_known_by_address_and_port() {
+    fn client_addresses_include_a_port() {
         let allow = Allow::parse("127.0.0.1 ::1").unwrap();
         assert!(allow.holds_client("127.0.0.1:6379") && allow.holds_client("[::1]:9"));
         assert!(!allow.holds_client("127.0.0.2:6379") && !allow.holds_client("what"));
     }
 
     #[test]
-    fn what_is_no_block_is_refused_with_what_would_be_right() {
-        let why = |text: &str| Allow::parse(text).unwrap_err();
-        assert!(why("10.0.0.0/33").contains("10.0.0.0/8"));
-        assert!(why("localhost").contains("neither an IP address"));
-        assert!(why("10.0.0.5/8").contains("host bits set; use 10.0.0.0/8"));
-        assert!(why("2001:db8::1/32").contains("host bits set; use 2001:db8::/32"));
+    fn invalid_entries_are_rejected_with_a_suggestion() {
+        let parse_error = |text: &str| Allow::parse(text).unwrap_err();
+        assert!(parse_error("10.0.0.0/33").contains("10.0.0.0/8"));
+        assert!(parse_error("localhost").contains("neither an IP address"));
+        assert!(parse_error("10.0.0.5/8").contains("host bits set; use 10.0.0.0/8"));
+        assert!(parse_error("2001:db8::1/32").contains("host bits set; use 2001:db8::/32"));
+
         let many: Vec<String> = (0..=ALLOWED_MAX)
             .map(|n| format!("10.0.{}.{}", n / 256, n % 256))
             .collect();
-        assert!(why(&many.join(" ")).contains("at most"));
+        assert!(parse_error(&many.join(" ")).contains("at most"));
     }
 }

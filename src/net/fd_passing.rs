@@ -18,39 +18,39 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
 
-/// Bytes of a number on the wire.
+/// The encoded length of a socket's number, in bytes.
 pub const NUMBER_LEN: usize = 8;
 
-/// Where a node takes sockets.
+/// The abstract address at which a node receives sockets.
 fn address(cluster: &str, node: u64) -> OsString {
     format!("\0pontoon/{cluster}/{node}").into()
 }
 
-fn same_user(stream: &UnixStream) -> io::Result<()> {
-    let there = stream.peer_cred()?.uid();
-    if there == rustix::process::geteuid().as_raw() {
+fn check_same_user(stream: &UnixStream) -> io::Result<()> {
+    let peer_uid = stream.peer_cred()?.uid();
+    if peer_uid == rustix::process::geteuid().as_raw() {
         return Ok(());
     }
-    let why = format!("the peer runs as a different user (uid {there})");
-    Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+    let message = format!("the peer runs as a different user (uid {peer_uid})");
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
 }
 
-/// Begins to take sockets for a node of a cluster.
+/// Listens for socket handoffs to the given node.
 ///
 /// # Errors
-/// When another process does so already.
+/// When another process already listens at the node's address.
 pub fn listen(cluster: &str, node: u64) -> io::Result<UnixListener> {
     UnixListener::bind(address(cluster, node))
 }
 
-/// The next process that hands sockets over. Those of other users are sent away.
+/// Accepts the next connection from a sending process. Processes of other users are refused.
 ///
 /// # Errors
 /// When the listener fails.
 pub async fn accept(listener: &UnixListener) -> io::Result<UnixStream> {
     loop {
         let (stream, _) = listener.accept().await?;
-        match same_user(&stream) {
+        match check_same_user(&stream) {
             Ok(()) => return Ok(stream),
             Err(e) => tracing::warn!(error = %e, "socket handoff connection refused"),
         }
@@ -60,17 +60,18 @@ pub async fn accept(listener: &UnixListener) -> io::Result<UnixStream> {
 /// Connects to a node of a cluster.
 ///
 /// # Errors
-/// When it is not here, or belongs to another user.
+/// When the node does not run on this machine, or runs as another user.
 pub async fn connect(cluster: &str, node: u64) -> io::Result<UnixStream> {
     let stream = UnixStream::connect(address(cluster, node)).await?;
-    same_user(&stream)?;
+    check_same_user(&stream)?;
     Ok(stream)
 }
 
-/// Hands a socket over, under a number. Whoever sends keeps its own descriptor of it. Nothing was sent where this is given up.
+/// Sends a socket, identified by `number`. The sender keeps its own descriptor. If the future is
+/// cancelled, nothing was sent.
 ///
 /// # Errors
-/// When the other end is gone, or the kernel has too many sockets under way.
+/// When the receiver has disconnected, or the kernel has too many descriptors in flight.
 pub async fn send(stream: &UnixStream, number: u64, socket: BorrowedFd<'_>) -> io::Result<()> {
     let sockets = [socket];
     let number = number.to_le_bytes();
@@ -86,16 +87,17 @@ pub async fn send(stream: &UnixStream, number: u64, socket: BorrowedFd<'_>) -> i
             SendFlags::NOSIGNAL,
         )?)
     });
+
     match sent.await? {
         NUMBER_LEN => Ok(()),
         _ => Err(io::ErrorKind::WriteZero.into()),
     }
 }
 
-/// The next socket that is handed over, and its number; none when the other end is gone.
+/// Receives the next socket and its number. Returns `None` when the sender has disconnected.
 ///
 /// # Errors
-/// When what comes is something else.
+/// When the message is malformed.
 pub async fn receive(stream: &UnixStream) -> io::Result<Option<(u64, OwnedFd)>> {
     let mut number = [0; NUMBER_LEN];
     let received = stream.async_io(Interest::READABLE, || {
@@ -110,6 +112,7 @@ pub async fn receive(stream: &UnixStream) -> io::Result<Option<(u64, OwnedFd)>> 
         });
         Ok((read, socket))
     });
+
     match received.await? {
         (0, _) => Ok(None),
         (NUMBER_LEN, Some(socket)) => Ok(Some((u64::from_le_bytes(number), socket))),

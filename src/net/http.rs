@@ -22,43 +22,45 @@ use pontoon_common::limits::HTTP_IDLE_MAX;
 /// The pause after a connection that could not be accepted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Answers what is asked on one connection until it ends, or is `idle`; once `stop` is ready, what is being answered is the last.
-/// Each request has `about` among its extensions.
+/// Serves requests on one connection until it closes or is idle for `idle_timeout`. Once `stop`
+/// resolves, the current request is the last. `extension` is added to every request.
 pub async fn answer<S, T>(
     stream: S,
     app: Router,
-    about: T,
-    idle: Duration,
+    extension: T,
+    idle_timeout: Duration,
     stop: impl Future<Output = ()>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     T: Clone + Send + Sync + 'static,
 {
-    // Of HTTP/2 one connection would have hundreds of requests.
+    // HTTP/2 would let one connection run hundreds of requests at once.
     let mut http = Builder::new(TokioExecutor::new()).http1_only();
     http.http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(idle);
-    let service = TowerToHyperService::new(Extension(about).layer(app));
+        .header_read_timeout(idle_timeout);
+    let service = TowerToHyperService::new(Extension(extension).layer(app));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+
     tokio::select! {
-        // How it ended is its client's affair.
+        // A connection error concerns only that client, so it is ignored.
         _ = connection.as_mut() => return,
         () = stop => connection.as_mut().graceful_shutdown(),
     }
     let _ = connection.await;
 }
 
-/// Answers whoever connects, `most` of them at once, until it is dropped. Others wait in the listen backlog.
-pub async fn serve(listener: TcpListener, app: Router, most: usize) {
-    let places = Arc::new(Semaphore::new(most));
-    while let Ok(place) = places.clone().acquire_owned().await {
+/// Serves up to `connections_max` connections at once, until the future is dropped. Further clients
+/// wait in the listen backlog.
+pub async fn serve(listener: TcpListener, app: Router, connections_max: usize) {
+    let permits = Arc::new(Semaphore::new(connections_max));
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((tcp, _)) => {
                 let app = app.clone();
                 tokio::spawn(async move {
                     answer(tcp, app, (), HTTP_IDLE_MAX, std::future::pending()).await;
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -78,45 +80,51 @@ mod tests {
 
     use super::*;
 
-    const ASKED: &[u8] = b"GET / HTTP/1.1\r\nHost: test\r\n\r\n";
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: test\r\n\r\n";
 
     fn app() -> Router {
         Router::new().route("/", get(|| async { "here" }))
     }
 
     #[tokio::test]
-    async fn who_asks_for_nothing_more_is_closed() {
+    async fn an_idle_connection_is_closed() {
         let (mut near, far) = tokio::io::duplex(1 << 16);
-        let idle = Duration::from_millis(50);
-        tokio::spawn(answer(far, app(), (), idle, std::future::pending()));
-        near.write_all(ASKED).await.unwrap();
-        // And then a part of a request.
+        let idle_timeout = Duration::from_millis(50);
+        tokio::spawn(answer(far, app(), (), idle_timeout, std::future::pending()));
+
+        near.write_all(REQUEST).await.unwrap();
+        // Follow it with an incomplete request.
         near.write_all(b"GET").await.unwrap();
-        let mut said = String::new();
-        let ended = tokio::time::timeout(Duration::from_secs(10), near.read_to_string(&mut said));
+
+        let mut response = String::new();
+        let ended =
+            tokio::time::timeout(Duration::from_secs(10), near.read_to_string(&mut response));
         ended.await.unwrap().unwrap();
         assert!(
-            said.starts_with("HTTP/1.1 200") && said.contains("here"),
-            "{said}"
+            response.starts_with("HTTP/1.1 200") && response.contains("here"),
+            "{response}"
         );
     }
 
     #[tokio::test]
-    async fn no_more_are_answered_at_once_than_may_be() {
+    async fn connections_beyond_the_limit_wait() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         tokio::spawn(serve(listener, app(), 1));
+
         let mut first = TcpStream::connect(addr).await.unwrap();
         let mut next = TcpStream::connect(addr).await.unwrap();
-        next.write_all(ASKED).await.unwrap();
-        let mut said = [0; 1024];
+        next.write_all(REQUEST).await.unwrap();
+
+        let mut response = [0; 1024];
         for _ in 0..20 {
-            first.write_all(ASKED).await.unwrap();
-            assert!(first.read(&mut said).await.unwrap() > 0);
+            first.write_all(REQUEST).await.unwrap();
+            assert!(first.read(&mut response).await.unwrap() > 0);
         }
-        let early = next.read(&mut said).now_or_never();
+        let early = next.read(&mut response).now_or_never();
         assert!(early.is_none(), "{early:?}");
+
         drop(first);
-        assert!(next.read(&mut said).await.unwrap() > 0);
+        assert!(next.read(&mut response).await.unwrap() > 0);
     }
 }

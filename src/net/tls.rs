@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 pub use identity::Identity;
 
-/// What can be wrong with certificates, keys and the names in them.
+/// An error in a certificate, a key, or a name in a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file could not be read or written.
@@ -25,36 +25,36 @@ pub enum Error {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// A file is not the PEM that it should be.
+    /// A file does not have the expected PEM content.
     #[error("{path}: {reason}; expected a PEM file with {wanted}")]
     Pem {
         /// The file.
         path: PathBuf,
-        /// What the parser met.
+        /// The parser's error.
         reason: String,
-        /// What the file should hold.
+        /// The expected content.
         wanted: &'static str,
     },
-    /// Certificate and key do not go together, or cannot be used.
+    /// The certificate and key do not match, or cannot be used.
     #[error("{path}: {source}")]
     Unusable {
         /// The certificate's file.
         path: PathBuf,
-        /// What rustls said.
+        /// The error from rustls.
         source: rustls::Error,
     },
-    /// A certificate does not say which node or operator it belongs to.
+    /// A certificate has no valid identity in this cluster.
     #[error("the certificate is not valid for cluster {cluster}: {reason}")]
     Identity {
         /// The cluster that was expected.
         cluster: String,
-        /// What the certificate lacks.
+        /// Why the identity is invalid.
         reason: String,
     },
-    /// A cluster id that cannot stand in a DNS name.
+    /// A cluster id that is not a valid DNS label.
     #[error(
         "invalid cluster id {0:?}: use 1 to 63 characters from a-z, 0-9 and '-', with no '-' at \
          the start or end"
@@ -65,13 +65,13 @@ pub enum Error {
     Name {
         /// The name.
         name: String,
-        /// Why.
+        /// Why the name is not allowed.
         reason: String,
     },
     /// The authority could not sign.
     #[error("the certificate authority failed: {0}")]
     Authority(#[from] rcgen::Error),
-    /// rustls refused the configuration or the other side.
+    /// rustls rejected the configuration or the peer.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
     /// The list of trusted roots cannot be used.
@@ -79,7 +79,7 @@ pub enum Error {
     Roots(String),
 }
 
-/// The one provider of primitives. Explicit everywhere, so that no process-wide default is needed.
+/// The cryptography provider. It is always passed explicitly, so no process-wide default is needed.
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     static PROVIDER: std::sync::OnceLock<Arc<rustls::crypto::CryptoProvider>> =
         std::sync::OnceLock::new();
@@ -88,7 +88,7 @@ pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
         .clone()
 }
 
-/// A client's side, as drivers have it: any server whose certificate one of `roots` signed, under its name.
+/// An ordinary client configuration: it verifies the server's name, and its chain against `roots`.
 pub fn trusting(roots: rustls::RootCertStore) -> Result<rustls::ClientConfig, Error> {
     let config = rustls::ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?

@@ -21,13 +21,13 @@ use crate::socket::tune;
 use crate::tls::Identity;
 use crate::tls::peer::{ALPN_GRPC, ALPN_RELAY, Credentials};
 
-/// A future as the traits here return it.
+/// The future type that this module's traits return.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Bytes both ways between two nodes.
+/// A bidirectional byte stream between two nodes.
 pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send {
-    /// Moves it from the runtime that accepted it to the one that calls. Otherwise the thread that accepts would poll
-    /// for all of them and wake the others for each request.
+    /// Registers the socket with the calling runtime. Otherwise the accepting thread would poll
+    /// every connection, and wake another thread for each request.
     fn rehome(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -46,58 +46,59 @@ impl PeerStream for tokio_rustls::server::TlsStream<TcpStream> {
 
 /// See [`PeerStream::rehome`].
 pub fn rehome(tcp: &mut TcpStream) -> io::Result<()> {
-    let own = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);
-    *tcp = TcpStream::from_std(own)?;
+    let duplicate = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);
+    *tcp = TcpStream::from_std(duplicate)?;
     Ok(())
 }
 
 /// A connection to another node, or from one.
 pub type Stream = Box<dyn PeerStream>;
 
-/// What a connection carries.
+/// The protocol of a connection between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     /// gRPC.
     Grpc,
-    /// A client's session.
+    /// A forwarded client session.
     Relay,
 }
 
-/// Connects to other nodes. Bounded in time.
+/// Connects to other nodes. Every attempt has a timeout.
 pub trait Dial: Send + Sync + 'static {
-    /// A connection to node `target`, and no other, at `addr` (host:port).
+    /// Connects to `addr` (host:port) and verifies that the peer is node `target`.
     fn dial(
         &self,
         target: NodeId,
         addr: String,
-        carries: Protocol,
+        protocol: Protocol,
     ) -> BoxFuture<'static, io::Result<Stream>>;
 }
 
-/// A connection whose other end is known.
+/// An incoming connection whose peer is authenticated.
 pub struct Accepted {
-    /// Its bytes.
+    /// The stream after the handshake.
     pub stream: Stream,
-    /// Who is there.
+    /// The peer's identity.
     pub identity: Identity,
-    /// What it carries.
+    /// The negotiated protocol.
     pub carries: Protocol,
 }
 
-/// Under way; to be awaited in a task of its own.
+/// A pending handshake. Await it in a separate task, so that it does not delay other connections.
 pub type Handshake = BoxFuture<'static, io::Result<Accepted>>;
 
-/// Where others connect to this node.
+/// Accepts connections from peers.
 pub trait Listen: Send + Sync + 'static {
-    /// The next connection, and where it comes from.
+    /// Returns the next connection and its remote address.
     fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>>;
 }
 
-/// Mutual TLS over TCP, outwards.
+/// Opens outgoing connections with mutual TLS over TCP.
 pub struct TlsDial {
-    /// Of this node.
+    /// This node's credentials.
     pub credentials: Arc<Credentials>,
-    /// Bounds TCP and TLS together; `election_timeout_max` is a good choice.
+    /// The timeout for the TCP and TLS handshakes together. `election_timeout_max` is a good
+    /// choice.
     pub time: Duration,
 }
 
@@ -106,25 +107,27 @@ impl Dial for TlsDial {
         &self,
         target: NodeId,
         addr: String,
-        carries: Protocol,
+        protocol: Protocol,
     ) -> BoxFuture<'static, io::Result<Stream>> {
         let credentials = self.credentials.clone();
-        let time = self.time;
-        let alpn = match carries {
+        let timeout = self.time;
+        let alpn = match protocol {
             Protocol::Grpc => ALPN_GRPC,
             Protocol::Relay => ALPN_RELAY,
         };
+
         Box::pin(async move {
-            let connected = tokio::time::timeout(time, async {
+            let connected = tokio::time::timeout(timeout, async {
                 let tcp = TcpStream::connect(&addr).await?;
                 tune(&tcp, PEER_SILENCE_SECONDS)?;
                 let mut stream = credentials.connect(target, tcp, alpn).await?;
-                if carries == Protocol::Grpc {
+                if protocol == Protocol::Grpc {
                     let session = stream.get_mut().1;
                     session.set_buffer_limit(Some(PEER_WRITE_LEN));
                 }
                 Ok::<_, io::Error>(stream)
             });
+
             match connected.await {
                 Ok(Ok(stream)) => Ok(Box::new(stream) as Stream),
                 Ok(Err(e)) => Err(io::Error::new(
@@ -134,7 +137,7 @@ impl Dial for TlsDial {
                 Err(_) => {
                     let text = format!(
                         "node {target} at {addr}: connection timed out after {} ms",
-                        time.as_millis()
+                        timeout.as_millis()
                     );
                     Err(io::Error::new(io::ErrorKind::TimedOut, text))
                 }
@@ -143,11 +146,11 @@ impl Dial for TlsDial {
     }
 }
 
-/// Mutual TLS over TCP, inwards.
+/// Accepts incoming connections with mutual TLS over TCP.
 pub struct TlsListen {
-    /// Where it listens.
+    /// The listening socket.
     pub tcp: TcpListener,
-    /// Of this node.
+    /// This node's credentials.
     pub credentials: Arc<Credentials>,
 }
 
@@ -156,13 +159,15 @@ impl Listen for TlsListen {
         Box::pin(async move {
             let (tcp, addr) = self.tcp.accept().await?;
             let credentials = self.credentials.clone();
+
             let handshake: Handshake = Box::pin(async move {
                 tune(&tcp, PEER_SILENCE_SECONDS)?;
                 let accepted = credentials.accept(tcp).await?;
                 if accepted.identity == credentials.own() {
-                    let why = "the peer presented this node's own certificate";
-                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+                    let message = "the peer presented this node's own certificate";
+                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
                 }
+
                 Ok(Accepted {
                     stream: Box::new(accepted.stream),
                     identity: accepted.identity,
@@ -178,14 +183,14 @@ impl Listen for TlsListen {
     }
 }
 
-/// A client's session that another node relays to this one, or an operator's own.
+/// A client session that another node forwards to this one, or an operator's admin session.
 pub struct Relayed {
-    /// The relay's bytes, after TLS.
+    /// The stream after the TLS handshake.
     pub stream: Stream,
-    /// The node that relays, or an operator.
+    /// The forwarding node, or an operator.
     pub from: Identity,
-    /// Where its connection comes from.
+    /// The peer's address.
     pub addr: SocketAddr,
-    /// Its place among the relays; keep it as long as the stream.
+    /// Counts the session toward the limit on forwarded sessions. Keep it as long as the stream.
     pub slot: tokio::sync::OwnedSemaphorePermit,
 }

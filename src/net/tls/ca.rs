@@ -24,8 +24,9 @@ use super::identity::{Identity, check_cluster_id, is_reserved};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a CA is valid.
-const CA_VALID: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
-/// How long a leaf is valid. Below the 825 days beyond which Apple's TLS refuses a server's certificate.
+const CA_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
+/// How long a leaf certificate is valid. Apple's TLS rejects server certificates that are valid for
+/// more than 825 days.
 pub const LEAF_VALID: Duration = Duration::from_secs(820 * 24 * 60 * 60);
 
 /// The CA's certificate within its directory; clients and peers are given this file.
@@ -40,7 +41,7 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate and its key, PEM.
+/// A certificate and its key, in PEM format.
 pub struct Issued {
     /// The certificate.
     pub cert_pem: String,
@@ -49,36 +50,40 @@ pub struct Issued {
 }
 
 impl Issued {
-    /// Writes `<name>.pem` and `<name>.key` (mode 0600) into `dir`; answers both paths. The key goes
-    /// first: a reader that sees the new certificate finds its key.
+    /// Writes `<name>.pem` and `<name>.key` (mode 0600) into `dir`, and returns both paths. The key
+    /// is replaced first, so a reader that sees the new certificate also finds its key.
     pub fn write(&self, dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), Error> {
         let cert = dir.join(format!("{name}.pem"));
         let key = dir.join(format!("{name}.key"));
-        // Both are written before either takes its place: a full disk leaves the pair that was there, which belongs together.
-        let new_key = write_beside(&key, self.key_pem.as_bytes(), 0o600).map_err(at(&key))?;
-        let new_cert = write_beside(&cert, self.cert_pem.as_bytes(), 0o644).map_err(at(&cert))?;
-        put(&new_key, &key).map_err(at(&key))?;
-        put(&new_cert, &cert).map_err(at(&cert))?;
+
+        // Write both files before renaming either, so that a full disk leaves the old pair intact.
+        let new_key =
+            write_beside(&key, self.key_pem.as_bytes(), 0o600).map_err(with_path(&key))?;
+        let new_cert =
+            write_beside(&cert, self.cert_pem.as_bytes(), 0o644).map_err(with_path(&cert))?;
+        put(&new_key, &key).map_err(with_path(&key))?;
+        put(&new_cert, &cert).map_err(with_path(&cert))?;
         Ok((cert, key))
     }
 }
 
 impl Authority {
-    /// Makes a CA whose common name is `name` and writes its files into `dir`, which is made if
-    /// needed. Fails if there is one already: everything it signed would become worthless.
+    /// Creates a CA with the common name `name` in `dir`, which is created if needed. Fails if a CA
+    /// exists there, because replacing it would invalidate every certificate that it signed.
     pub fn create(dir: &Path, name: &str) -> Result<Self, Error> {
         let cert_path = dir.join(CA_CERT);
         let key_path = dir.join(CA_KEY);
-        std::fs::create_dir_all(dir).map_err(at(dir))?;
+        std::fs::create_dir_all(dir).map_err(with_path(dir))?;
         if cert_path.exists() {
             let source = std::io::Error::new(
                 std::io::ErrorKind::AlreadyExists,
                 "a CA already exists; use it instead of creating another",
             );
-            return Err(at(&cert_path)(source));
+            return Err(with_path(&cert_path)(source));
         }
+
         let mut params = CertificateParams::default();
-        valid_for(&mut params, CA_VALID);
+        set_validity(&mut params, CA_LIFETIME);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -87,10 +92,12 @@ impl Authority {
             KeyUsagePurpose::CrlSign,
             KeyUsagePurpose::DigitalSignature,
         ];
+
         let key = KeyPair::generate()?;
         let cert_pem = params.self_signed(&key)?.pem();
-        replace(&key_path, key.serialize_pem().as_bytes(), 0o600).map_err(at(&key_path))?;
-        replace(&cert_path, cert_pem.as_bytes(), 0o644).map_err(at(&cert_path))?;
+        replace(&key_path, key.serialize_pem().as_bytes(), 0o600).map_err(with_path(&key_path))?;
+        replace(&cert_path, cert_pem.as_bytes(), 0o644).map_err(with_path(&cert_path))?;
+
         Ok(Self {
             dir: dir.to_owned(),
             cert_pem,
@@ -110,7 +117,7 @@ impl Authority {
         })
     }
 
-    /// The CA's certificate, PEM: what clients verify with.
+    /// The CA's certificate in PEM format, with which clients verify servers.
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
     }
@@ -120,10 +127,11 @@ impl Authority {
         self.dir.join(CA_CERT)
     }
 
-    /// A certificate for the listener that clients meet. `localhost`, 127.0.0.1 and ::1 are always
-    /// in it; `names` adds host names and IP addresses (as text).
+    /// Issues a certificate for the client listener. It always covers `localhost`, 127.0.0.1 and
+    /// ::1; `names` adds host names and IP addresses.
     pub fn issue_server(&self, names: &[String]) -> Result<Issued, Error> {
-        let mut all: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(String::from).to_vec();
+        let mut alt_names: Vec<String> =
+            ["localhost", "127.0.0.1", "::1"].map(String::from).to_vec();
         for name in names {
             if is_reserved(name) {
                 let reason = "names under .pontoon are reserved for nodes and operators".into();
@@ -132,18 +140,19 @@ impl Authority {
                     reason,
                 });
             }
-            if !all.contains(name) {
-                all.push(name.clone());
+            if !alt_names.contains(name) {
+                alt_names.push(name.clone());
             }
         }
+
         self.issue(
-            &all,
+            &alt_names,
             "pontoon server",
             &[ExtendedKeyUsagePurpose::ServerAuth],
         )
     }
 
-    /// A node's certificate: it serves and connects under `node-<id>.<cluster>.pontoon`.
+    /// Issues a node's server and client certificate, for `node-<id>.<cluster>.pontoon`.
     pub fn issue_node(&self, cluster: &str, id: u64) -> Result<Issued, Error> {
         self.issue_identity(
             cluster,
@@ -155,7 +164,7 @@ impl Authority {
         )
     }
 
-    /// An operator's certificate: it only connects, as `admin.<cluster>.pontoon`.
+    /// Issues an operator's client certificate, for `admin.<cluster>.pontoon`.
     pub fn issue_admin(&self, cluster: &str) -> Result<Issued, Error> {
         self.issue_identity(
             cluster,
@@ -164,7 +173,7 @@ impl Authority {
         )
     }
 
-    /// A gateway's certificate: it only connects, as `gateway.<cluster>.pontoon`.
+    /// Issues a gateway's client certificate, for `gateway.<cluster>.pontoon`.
     pub fn issue_gateway(&self, cluster: &str) -> Result<Issued, Error> {
         self.issue_identity(
             cluster,
@@ -186,6 +195,7 @@ impl Authority {
                 reason: "node ids start at 1".into(),
             });
         }
+
         self.issue(&[identity.dns_name(cluster)], &identity.to_string(), usage)
     }
 
@@ -196,7 +206,7 @@ impl Authority {
         usage: &[ExtendedKeyUsagePurpose],
     ) -> Result<Issued, Error> {
         let mut params = CertificateParams::new(names.to_vec())?;
-        valid_for(&mut params, LEAF_VALID);
+        set_validity(&mut params, LEAF_VALID);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params
             .distinguished_name
@@ -206,6 +216,7 @@ impl Authority {
         params.extended_key_usages = usage.to_vec();
         // Python 3.13 and OpenSSL's strict mode refuse a leaf that does not name its issuer's key.
         params.use_authority_key_identifier_extension = true;
+
         let key = KeyPair::generate()?;
         let cert = params.signed_by(&key, &self.issuer)?;
         Ok(Issued {
@@ -215,15 +226,15 @@ impl Authority {
     }
 }
 
-/// Valid from a day ago, so that a host whose clock is behind accepts it.
-fn valid_for(params: &mut CertificateParams, time: Duration) {
+/// Starts the validity period a day ago, for hosts whose clock is behind.
+fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     let now = SystemTime::now();
     params.not_before = (now - DAY).into();
-    params.not_after = (now + time).into();
+    params.not_after = (now + lifetime).into();
 }
 
-/// Names the file that an error is about.
-fn at(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+/// Adds the file's path to an I/O error.
+fn with_path(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
     move |source| Error::Io {
         path: path.to_owned(),
         source,

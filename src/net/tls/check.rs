@@ -34,6 +34,7 @@ pub fn pair(pair: &Pair) -> anyhow::Result<()> {
     certificate(&pair.cert)?;
     let cert = pair.cert.display();
     let key = pair.key.display();
+
     match pair.load() {
         Ok(_) => Ok(()),
         Err(Error::Unusable {
@@ -59,12 +60,16 @@ pub fn validity(path: &Path) -> anyhow::Result<()> {
 fn validity_at(path: &Path, now: u64) -> anyhow::Result<()> {
     let (start, end) = period(&files::certificates(path).map_err(explain)?[0]);
     let path = path.display();
-    let at = |seconds: u64| stamp(seconds * 1000);
-    ensure!(now <= end, "{path} expired at {}; renew it", at(end));
+    let format_time = |seconds: u64| stamp(seconds * 1000);
+    ensure!(
+        now <= end,
+        "{path} expired at {}; renew it",
+        format_time(end)
+    );
     ensure!(
         now >= start,
         "{path} is not valid before {}; check this host's clock",
-        at(start)
+        format_time(start)
     );
     Ok(())
 }
@@ -74,7 +79,8 @@ pub fn peer_issuer(cert: &Path, ca: &Path) -> anyhow::Result<()> {
     let chain = files::certificates(cert).map_err(explain)?;
     let roots = Arc::new(files::roots(ca).map_err(explain)?);
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
-    let verified = verifier.verify_client_cert(&chain[0], &chain[1..], while_valid(&chain[0]));
+    let verified =
+        verifier.verify_client_cert(&chain[0], &chain[1..], nearest_valid_time(&chain[0]));
     verified.map(drop).map_err(|error| {
         let cert = cert.display();
         let ca = ca.display();
@@ -89,8 +95,9 @@ pub fn server_issuer(cert: &Path, ca: &Path, host: &str) -> anyhow::Result<()> {
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
     let name = ServerName::try_from(host.trim_matches(['[', ']']))
         .with_context(|| format!("invalid host {host:?}"))?;
-    let at = while_valid(&chain[0]);
-    let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], at);
+
+    let now = nearest_valid_time(&chain[0]);
+    let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], now);
     verified.map(drop).map_err(|error| {
         anyhow!(
             "clients may reject {} ({error}); use a certificate that {} issued for {host}",
@@ -107,7 +114,7 @@ fn period(der: &CertificateDer<'_>) -> (u64, u64) {
 }
 
 /// The time closest to now at which a certificate is valid.
-fn while_valid(der: &CertificateDer<'_>) -> UnixTime {
+fn nearest_valid_time(der: &CertificateDer<'_>) -> UnixTime {
     let (start, end) = period(der);
     let seconds = UnixTime::now().as_secs().min(end).max(start);
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
@@ -140,7 +147,7 @@ mod tests {
         (authority, server, node)
     }
 
-    fn refused(result: anyhow::Result<()>, reason: &str) {
+    fn assert_rejected(result: anyhow::Result<()>, reason: &str) {
         let error = result.unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
@@ -158,16 +165,16 @@ mod tests {
 
         let cert = server.cert.clone();
         let key = node.key.clone();
-        refused(pair(&Pair { cert, key }), "node.key is not the private key");
-        refused(certificate(&dir.path().join("missing.pem")), "cannot read");
-        refused(certificate(&server.key), "no certificate found");
-        refused(validity_at(&ca, u64::from(u32::MAX)), "expired at");
-        refused(validity_at(&ca, 0), "is not valid before");
-        refused(
+        assert_rejected(pair(&Pair { cert, key }), "node.key is not the private key");
+        assert_rejected(certificate(&dir.path().join("missing.pem")), "cannot read");
+        assert_rejected(certificate(&server.key), "no certificate found");
+        assert_rejected(validity_at(&ca, u64::from(u32::MAX)), "expired at");
+        assert_rejected(validity_at(&ca, 0), "is not valid before");
+        assert_rejected(
             peer_issuer(&node.cert, &other.cert_path()),
             "does not accept",
         );
-        refused(server_issuer(&server.cert, &ca, "cache.test"), "may reject");
+        assert_rejected(server_issuer(&server.cert, &ca, "cache.test"), "may reject");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Sessions cached for TLS 1.2 clients that do not use tickets.
 pub const SESSION_CACHE_LEN: usize = 256;
 
-/// The listener's certificate, replaceable while connections run.
+/// The client listener's certificate, which can be replaced without closing connections.
 pub struct Certificate {
     pair: Pair,
     current: ArcSwap<CertifiedKey>,
@@ -33,8 +33,8 @@ impl Certificate {
         }))
     }
 
-    /// The configuration for `tokio_rustls::TlsAcceptor`. Make it once: its tickets are accepted by
-    /// this configuration alone.
+    /// The configuration for `tokio_rustls::TlsAcceptor`. Create it only once, because a session
+    /// ticket is accepted only by the configuration that issued it.
     pub fn server_config(self: &Arc<Self>) -> Result<Arc<rustls::ServerConfig>, Error> {
         self.server_config_for(rustls::DEFAULT_VERSIONS)
     }
@@ -48,15 +48,16 @@ impl Certificate {
             .with_protocol_versions(versions)?
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(Resolver(self.clone())));
-        // Tickets keep resumption state at the client: nothing here grows with the number of clients.
-        // They serve both versions (RFC 5077 for 1.2, RFC 8446 §4.6.1 for 1.3).
+
+        // Tickets keep resumption state at the client: nothing here grows with the number of
+        // clients. They serve both versions (RFC 5077 for 1.2, RFC 8446 §4.6.1 for 1.3).
         config.ticketer = rustls::crypto::ring::Ticketer::new()?;
         config.session_storage = ServerSessionMemoryCache::new(SESSION_CACHE_LEN);
         config.max_early_data_size = 0;
         Ok(Arc::new(config))
     }
 
-    /// The certificate in use, DER, leaf first.
+    /// The current certificate chain, leaf first, and its key.
     pub fn current(&self) -> Arc<CertifiedKey> {
         self.current.load_full()
     }
@@ -65,14 +66,15 @@ impl Certificate {
 impl Reload for Certificate {
     fn reload(&self) -> Result<bool, Error> {
         let mut seen = self.seen.lock();
-        let now = Stamps::of(&[&self.pair.cert, &self.pair.key]);
-        if now == *seen {
+        let stamps = Stamps::of(&[&self.pair.cert, &self.pair.key]);
+        if stamps == *seen {
             return Ok(false);
         }
-        // `seen` moves on success only, so that a half-replaced pair is tried again.
+
+        // `seen` is updated only on success, so a half-replaced pair is tried again.
         let key = self.pair.load()?;
         self.current.store(Arc::new(key));
-        *seen = now;
+        *seen = stamps;
         Ok(true)
     }
 
@@ -81,8 +83,8 @@ impl Reload for Certificate {
     }
 }
 
-/// Gives rustls whatever is current. A type of its own, since the trait wants `Debug` and a key must
-/// never be printed.
+/// Supplies the current certificate to rustls. It is a separate type because the trait requires
+/// `Debug`, and the key must never be printed.
 struct Resolver(Arc<Certificate>);
 
 impl std::fmt::Debug for Resolver {

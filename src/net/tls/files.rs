@@ -21,9 +21,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use x509_parser::extensions::GeneralName;
 
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 pub const POLL_EVERY: Duration = Duration::from_secs(2);
-/// A certificate that ends sooner should have been renewed, however long it was valid, s.
+/// A certificate with more than this many seconds left is never overdue for renewal.
 const OVERDUE_MAX_S: i64 = 14 * 24 * 3600;
 
 /// A certificate chain (leaf first) and its private key, both PEM.
@@ -36,7 +36,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Reads both and checks that they belong together.
+    /// Reads both files and checks that the key matches the certificate.
     pub fn load(&self) -> Result<CertifiedKey, Error> {
         let chain = certificates(&self.cert)?;
         let key =
@@ -52,24 +52,25 @@ impl Pair {
     }
 }
 
-/// All certificates of a PEM file; at least one.
+/// Reads all certificates of a PEM file. Fails if there are none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let text = read(path)?;
-    let wrong = |reason: String| Error::Pem {
+    let pem_error = |reason: String| Error::Pem {
         path: path.to_owned(),
         reason,
         wanted: "certificates",
     };
+
     let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|e| wrong(e.to_string()))?;
+        .map_err(|e| pem_error(e.to_string()))?;
     if found.is_empty() {
-        return Err(wrong("no certificate found".into()));
+        return Err(pem_error("no certificate found".into()));
     }
     Ok(found)
 }
 
-/// The certificates of a PEM file as those that are trusted to sign others.
+/// Reads the certificates of a PEM file as trusted roots.
 pub fn roots(path: &Path) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     for root in certificates(path)? {
@@ -78,34 +79,37 @@ pub fn roots(path: &Path) -> Result<RootCertStore, Error> {
     Ok(roots)
 }
 
-/// When the first certificate of a PEM file ends, Unix seconds; `None` where it cannot be read.
+/// The earliest expiry among a PEM file's certificates, in Unix seconds. `None` if the file cannot
+/// be read.
 pub fn ends(path: &Path) -> Option<i64> {
-    let all = certificates(path).ok()?;
-    all.iter().filter_map(validity).map(|(_, end)| end).min()
+    let chain = certificates(path).ok()?;
+    chain.iter().filter_map(validity).map(|(_, end)| end).min()
 }
 
-/// When the first certificate of a PEM file ends that should have been renewed by `now_s`, Unix seconds; `None` where there is none.
+/// The earliest expiry, in Unix seconds, among a PEM file's certificates that should have been
+/// renewed by `now_s`. `None` if none is overdue.
 pub fn overdue(path: &Path, now_s: i64) -> Option<i64> {
-    let all = certificates(path).ok()?;
-    let valid = all.iter().filter_map(validity);
+    let chain = certificates(path).ok()?;
+    let valid = chain.iter().filter_map(validity);
     let overdue = valid.filter(|&valid| is_overdue(valid, now_s));
     overdue.map(|(_, end)| end).min()
 }
 
-/// That is done when a third of its time is left: where half of that is over nobody did. Of those that are valid for long two weeks
-/// are enough to do it.
-fn is_overdue((begin, end): (i64, i64), now: i64) -> bool {
-    end - now < ((end - begin) / 6).min(OVERDUE_MAX_S)
+/// Certificates are renewed with a third of their lifetime left, so one with less than a sixth left
+/// was missed. For long-lived certificates, two weeks of warning are enough.
+fn is_overdue((start, end): (i64, i64), now: i64) -> bool {
+    end - now < ((end - start) / 6).min(OVERDUE_MAX_S)
 }
 
-/// When a third of the time is left that the first certificate of a PEM file is valid for, Unix seconds; `None` where it cannot be read.
+/// When a PEM file's first certificate is due for renewal, in Unix seconds: with a third of its
+/// lifetime left. `None` if the file cannot be read.
 pub fn renewal(path: &Path) -> Option<i64> {
-    let all = certificates(path).ok()?;
-    let (begin, end) = validity(all.first()?)?;
-    Some(end - (end - begin) / 3)
+    let chain = certificates(path).ok()?;
+    let (start, end) = validity(chain.first()?)?;
+    Some(end - (end - start) / 3)
 }
 
-/// From when until when a certificate is valid, Unix seconds; `None` where it cannot be read.
+/// The start and end of a certificate's validity, in Unix seconds. `None` if it cannot be parsed.
 pub(super) fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let valid = certificate.validity();
@@ -123,7 +127,7 @@ pub fn pem(der: &CertificateDer<'_>) -> String {
     )
 }
 
-/// Those of `roots` that a chain of certificates ends at: whose name its last one was issued by.
+/// The roots whose subject is the issuer of the chain's last certificate.
 pub fn roots_of<'a>(
     chain: &[CertificateDer<'_>],
     roots: &'a [CertificateDer<'_>],
@@ -134,6 +138,7 @@ pub fn roots_of<'a>(
     let Some((_, last)) = last else {
         return Vec::new();
     };
+
     let is_issuer = |root: &&CertificateDer<'_>| {
         let root = x509_parser::parse_x509_certificate(root);
         root.is_ok_and(|(_, root)| root.subject().as_raw() == last.issuer().as_raw())
@@ -141,22 +146,24 @@ pub fn roots_of<'a>(
     roots.iter().filter(is_issuer).collect()
 }
 
-/// The host names and addresses that the first certificate of a PEM file is for.
+/// The host names and IP addresses in a PEM file's first certificate.
 ///
 /// # Errors
-/// When it cannot be read.
+/// When the file cannot be read or parsed.
 pub fn names(path: &Path) -> Result<Vec<String>, Error> {
-    let wrong = |reason: String| Error::Pem {
+    let pem_error = |reason: String| Error::Pem {
         path: path.to_owned(),
         reason,
         wanted: "a certificate with names",
     };
-    let all = certificates(path)?;
+
+    let chain = certificates(path)?;
     let (_, leaf) =
-        x509_parser::parse_x509_certificate(&all[0]).map_err(|e| wrong(e.to_string()))?;
+        x509_parser::parse_x509_certificate(&chain[0]).map_err(|e| pem_error(e.to_string()))?;
     let found = leaf
         .subject_alternative_name()
-        .map_err(|e| wrong(e.to_string()))?;
+        .map_err(|e| pem_error(e.to_string()))?;
+
     let name = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_string()),
         GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
@@ -177,6 +184,7 @@ pub(super) fn read(path: &Path) -> Result<String, Error> {
         path: path.to_owned(),
         source,
     })?;
+
     // Comments between the certificates may be in any encoding.
     let text = input::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
     Ok(text
@@ -185,46 +193,49 @@ pub(super) fn read(path: &Path) -> Result<String, Error> {
         .collect())
 }
 
-/// What a file looked like: time of the inode's change in ns (ctime), length, inode. `None`: it was not there.
+/// A file's ctime in nanoseconds, length and inode. `None` if the file is missing.
 type Stamp = Option<(i128, u64, u64)>;
 
-/// The looks of some files, to be compared later.
+/// A snapshot of some files' metadata, for detecting changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamps(Vec<Stamp>);
 
 impl Stamps {
-    /// Takes them now. Take them *before* reading, so that a change during the reading is seen later.
+    /// Takes the snapshot. Call this *before* reading the files, so that a change during the read
+    /// is detected later.
     pub fn of(paths: &[&Path]) -> Self {
         Self(
             paths
                 .iter()
-                .map(|p| {
-                    let m = std::fs::metadata(p).ok()?;
-                    let ctime = i128::from(m.ctime()) * 1_000_000_000 + i128::from(m.ctime_nsec());
-                    Some((ctime, m.len(), m.ino()))
+                .map(|path| {
+                    let metadata = std::fs::metadata(path).ok()?;
+                    let ctime = i128::from(metadata.ctime()) * 1_000_000_000
+                        + i128::from(metadata.ctime_nsec());
+                    Some((ctime, metadata.len(), metadata.ino()))
                 })
                 .collect(),
         )
     }
 }
 
-/// Something made from files that can be made anew.
+/// A value that is loaded from files and can be reloaded when they change.
 pub trait Reload: Send + Sync + 'static {
-    /// Reads again if a file changed since the last success. True: something new is in use.
-    /// An error leaves what was in use.
+    /// Reloads if a file has changed since the last successful load, and returns whether it did.
+    /// After an error the previous value stays in use.
     fn reload(&self) -> Result<bool, Error>;
     /// The name for log lines.
     fn what(&self) -> String;
 }
 
-/// Looks at the files every `every` until the value is dropped. Must be called within a Tokio runtime.
-/// One log line per new error, not one per look.
-pub fn watch<R: Reload>(value: &Arc<R>, every: Duration) -> tokio::task::JoinHandle<()> {
+/// Polls the files at `interval` until the value is dropped. A repeated error is logged only once.
+/// Must be called within a Tokio runtime.
+pub fn watch<R: Reload>(value: &Arc<R>, interval: Duration) -> tokio::task::JoinHandle<()> {
     let weak: Weak<R> = Arc::downgrade(value);
     tokio::spawn(async move {
-        let mut tick = tokio::time::interval(every);
+        let mut tick = tokio::time::interval(interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut last_error = String::new();
+
         loop {
             tick.tick().await;
             let Some(value) = weak.upgrade() else { return };
@@ -258,13 +269,14 @@ mod tests {
     use crate::tls::ca::Authority;
 
     #[test]
-    fn a_certificate_that_was_not_renewed_is_found_however_long_it_is_valid() {
+    fn an_overdue_renewal_is_detected_for_any_lifetime() {
         const DAY: i64 = 24 * 3600;
-        // One of six days has two left when it is renewed.
+        // A six-day certificate is renewed with two days left.
         for (valid, in_time, late) in [(6, 2, 0), (90, 15, 13), (820, 15, 13)] {
             let overdue = |left: i64| is_overdue((0, valid * DAY), (valid - left) * DAY);
             assert!(!overdue(in_time) && overdue(late), "{valid} days");
         }
+
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "one").unwrap();
         let end = ends(&authority.cert_path()).unwrap();
@@ -275,13 +287,13 @@ mod tests {
     #[test]
     fn a_chain_ends_at_the_root_that_issued_it() {
         let dir = tempfile::tempdir().unwrap();
-        let made = ["one", "other"].map(|name| {
-            let own = dir.path().join(name);
-            let authority = Authority::create(&own, name).unwrap();
+        let issued = ["one", "other"].map(|name| {
+            let ca_dir = dir.path().join(name);
+            let authority = Authority::create(&ca_dir, name).unwrap();
             let (leaf, _) = authority
                 .issue_server(&[])
                 .unwrap()
-                .write(&own, "s")
+                .write(&ca_dir, "s")
                 .unwrap();
             let root = certificates(&authority.cert_path()).unwrap().remove(0);
             (
@@ -290,8 +302,9 @@ mod tests {
                 authority.cert_pem().to_string(),
             )
         });
-        let roots = made.clone().map(|(_, root, _)| root);
-        for (chain, root, text) in &made {
+
+        let roots = issued.clone().map(|(_, root, _)| root);
+        for (chain, root, text) in &issued {
             let found = roots_of(chain, &roots);
             assert_eq!(found, [root]);
             let plain = |t: &str| t.split_whitespace().collect::<String>();

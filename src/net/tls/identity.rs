@@ -10,14 +10,14 @@ use rustls::pki_types::CertificateDer;
 /// The suffix of all identity names. Not a registered top-level domain, so no public CA signs it.
 const SUFFIX: &str = ".pontoon";
 
-/// Whom a verified certificate stands for.
+/// The owner of a verified certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Identity {
     /// The node with this id.
     Node(u64),
     /// An operator.
     Admin,
-    /// A gateway: it may ask who leads, and nothing else.
+    /// A gateway, which may only ask which node is the primary.
     Gateway,
 }
 
@@ -32,7 +32,7 @@ impl std::fmt::Display for Identity {
 }
 
 impl Identity {
-    /// The DNS name that says this identity in `cluster`.
+    /// The DNS name that encodes this identity in `cluster`.
     pub fn dns_name(self, cluster: &str) -> String {
         match self {
             Self::Node(id) => format!("node-{id}.{cluster}{SUFFIX}"),
@@ -43,24 +43,26 @@ impl Identity {
 
     /// Reads the identity in `cluster` out of a certificate that is already verified.
     pub fn of(certificate: &CertificateDer<'_>, cluster: &str) -> Result<Self, Error> {
-        let wrong = |reason: String| Error::Identity {
+        let invalid = |reason: String| Error::Identity {
             cluster: cluster.to_owned(),
             reason,
         };
         let parsed =
-            webpki::EndEntityCert::try_from(certificate).map_err(|e| wrong(e.to_string()))?;
+            webpki::EndEntityCert::try_from(certificate).map_err(|e| invalid(e.to_string()))?;
+
         let mut found = None;
         for name in parsed.valid_dns_names().filter(|n| n.ends_with(SUFFIX)) {
             let identity = Self::from_dns_name(name, cluster).ok_or_else(|| {
-                wrong(format!(
+                invalid(format!(
                     "it was issued for {name}; expected node-<id>.{cluster}{SUFFIX}"
                 ))
             })?;
             if found.replace(identity).is_some() {
-                return Err(wrong("it has more than one identity".into()));
+                return Err(invalid("it has more than one identity".into()));
             }
         }
-        found.ok_or_else(|| wrong(format!("it has no DNS name node-<id>.{cluster}{SUFFIX}")))
+
+        found.ok_or_else(|| invalid(format!("it has no DNS name node-<id>.{cluster}{SUFFIX}")))
     }
 
     fn from_dns_name(name: &str, cluster: &str) -> Option<Self> {
@@ -73,28 +75,29 @@ impl Identity {
             "gateway" => return Some(Self::Gateway),
             _ => {}
         }
+
         let id: u64 = label.strip_prefix("node-")?.parse().ok()?;
-        // One spelling for each id: neither "+1" nor "01".
+        // Accept only the canonical spelling of an id, not "+1" or "01".
         (id > 0 && Self::Node(id).dns_name(cluster) == name).then_some(Self::Node(id))
     }
 }
 
-/// Checks that a cluster id can stand in a DNS name.
+/// Checks that a cluster id is a valid DNS label.
 pub fn check_cluster_id(id: &str) -> Result<(), Error> {
-    let fits = (1..=63).contains(&id.len())
+    let is_valid = (1..=63).contains(&id.len())
         && id
             .bytes()
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !id.starts_with('-')
         && !id.ends_with('-');
-    if fits {
+    if is_valid {
         Ok(())
     } else {
         Err(Error::ClusterId(id.to_owned()))
     }
 }
 
-/// True for names that are kept for identities and must not be given to a client listener.
+/// Whether a name is reserved for identities, and so not allowed for a client listener.
 pub fn is_reserved(name: &str) -> bool {
     name.trim_end_matches('.')
         .to_ascii_lowercase()
@@ -106,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back_and_nothing_else_is() {
+    fn only_canonical_identity_names_are_parsed() {
         let nodes = [1, u64::MAX].map(Identity::Node);
         let others = [Identity::Admin, Identity::Gateway];
         for identity in nodes.into_iter().chain(others) {
@@ -119,6 +122,7 @@ mod tests {
                 None
             );
         }
+
         for name in [
             "node-01.c.pontoon",
             "node-+1.c.pontoon",

@@ -23,26 +23,26 @@ use tokio::net::TcpStream;
 
 /// ALPN of gRPC (RFC 9113).
 pub const ALPN_GRPC: &[u8] = b"h2";
-/// ALPN of a client's session that a standby relays to the leader.
+/// ALPN of a client session that a standby forwards to the primary.
 pub const ALPN_RELAY: &[u8] = b"pontoon-relay/1";
 
-/// Where the credentials of a node, an operator or a gateway are.
+/// The credential files of a node, an operator or a gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
     /// The cluster's CA, PEM; several certificates while a CA is being replaced.
     pub ca: PathBuf,
-    /// The own certificate and key.
+    /// This process's certificate and key.
     pub pair: Pair,
 }
 
-/// The two configurations that come from one reading of the files.
+/// The identity and TLS configurations from one read of the files.
 struct Loaded {
     own: Identity,
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
 }
 
-/// Own credentials in the cluster, replaceable while connections run.
+/// This process's credentials in the cluster. They can be replaced without closing connections.
 pub struct Credentials {
     cluster: Arc<str>,
     files: Files,
@@ -50,18 +50,18 @@ pub struct Credentials {
     seen: Mutex<Stamps>,
 }
 
-/// An accepted connection: the stream, who is there, and what was agreed to be spoken.
+/// An accepted connection, with the peer's identity and the negotiated protocol.
 pub struct Accepted {
-    /// The stream, handshake done.
+    /// The stream after the handshake.
     pub stream: tokio_rustls::server::TlsStream<TcpStream>,
     /// The client's identity.
     pub identity: Identity,
-    /// True: `ALPN_RELAY`; false: `ALPN_GRPC`. Nothing else is accepted.
+    /// Whether the protocol is `ALPN_RELAY`. Otherwise it is `ALPN_GRPC`.
     pub relay: bool,
 }
 
 impl Credentials {
-    /// Reads the files. Fails if they cannot be used or are not of `cluster`.
+    /// Reads the files. Fails if they cannot be used or belong to another cluster.
     pub fn open(cluster: &str, files: Files) -> Result<Arc<Self>, Error> {
         check_cluster_id(cluster)?;
         let cluster: Arc<str> = cluster.into();
@@ -80,30 +80,32 @@ impl Credentials {
         &self.cluster
     }
 
-    /// Where the own certificate and key are.
+    /// The paths of this process's certificate and key.
     pub fn pair(&self) -> &Pair {
         &self.files.pair
     }
 
-    /// Who the own certificate says that we are.
+    /// The identity in this process's certificate.
     pub fn own(&self) -> Identity {
         self.loaded.load().own
     }
 
-    /// Takes a TCP connection through the server's side of the handshake. The caller bounds the time.
+    /// Performs the server side of the handshake. The caller must apply a timeout.
     pub async fn accept(&self, tcp: TcpStream) -> std::io::Result<Accepted> {
         let server = self.loaded.load().server.clone();
         let stream = tokio_rustls::TlsAcceptor::from(server).accept(tcp).await?;
+
         let session = stream.get_ref().1;
         let relay = match session.alpn_protocol() {
             Some(p) if p == ALPN_GRPC => false,
             Some(p) if p == ALPN_RELAY => true,
             _ => {
-                return Err(refused(
+                return Err(permission_denied(
                     "the peer must use ALPN h2 or pontoon-relay/1".into(),
                 ));
             }
         };
+
         let identity = self.identity_of(session.peer_certificates())?;
         Ok(Accepted {
             stream,
@@ -112,8 +114,8 @@ impl Credentials {
         })
     }
 
-    /// Takes a TCP connection through the client's side of the handshake, to node `target`. The
-    /// caller bounds the time.
+    /// Performs the client side of the handshake with node `target`. The caller must apply a
+    /// timeout.
     pub async fn connect(
         &self,
         target: u64,
@@ -124,17 +126,19 @@ impl Credentials {
             .await
     }
 
-    /// The same to whichever node of the cluster listens there; answers its id. For operators, who
-    /// know an address and not yet the id.
+    /// Like [`Credentials::connect`], but accepts any node of the cluster and returns its id.
+    /// Operators use this when they know only an address.
     pub async fn connect_any(
         &self,
         tcp: TcpStream,
         alpn: &'static [u8],
     ) -> std::io::Result<(tokio_rustls::client::TlsStream<TcpStream>, u64)> {
-        let stream = self.connect_as(&any_node(&self.cluster), tcp, alpn).await?;
+        let stream = self
+            .connect_as(&any_node_name(&self.cluster), tcp, alpn)
+            .await?;
         match self.identity_of(stream.get_ref().1.peer_certificates())? {
             Identity::Node(id) => Ok((stream, id)),
-            Identity::Admin | Identity::Gateway => Err(refused(
+            Identity::Admin | Identity::Gateway => Err(permission_denied(
                 "the server did not present a node certificate".into(),
             )),
         }
@@ -146,14 +150,16 @@ impl Credentials {
         tcp: TcpStream,
         alpn: &'static [u8],
     ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-        let name = ServerName::try_from(name.to_owned()).map_err(|e| refused(e.to_string()))?;
+        let name =
+            ServerName::try_from(name.to_owned()).map_err(|e| permission_denied(e.to_string()))?;
         let mut config = rustls::ClientConfig::clone(&self.loaded.load().client);
         config.alpn_protocols = vec![alpn.to_vec()];
+
         let stream = tokio_rustls::TlsConnector::from(Arc::new(config))
             .connect(name, tcp)
             .await?;
         if stream.get_ref().1.alpn_protocol() != Some(alpn) {
-            return Err(refused(format!(
+            return Err(permission_denied(format!(
                 "the peer does not support {}",
                 String::from_utf8_lossy(alpn)
             )));
@@ -167,8 +173,8 @@ impl Credentials {
     ) -> std::io::Result<Identity> {
         let leaf = certificates
             .and_then(<[_]>::first)
-            .ok_or_else(|| refused("no certificate".into()))?;
-        Identity::of(leaf, &self.cluster).map_err(|e| refused(e.to_string()))
+            .ok_or_else(|| permission_denied("no certificate".into()))?;
+        Identity::of(leaf, &self.cluster).map_err(|e| permission_denied(e.to_string()))
     }
 
     fn stamps(files: &Files) -> Stamps {
@@ -185,7 +191,7 @@ impl Credentials {
             .map_err(|e| Error::Roots(e.to_string()))?;
         let mut server = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(Arc::new(FromCluster {
+            .with_client_cert_verifier(Arc::new(ClusterClientVerifier {
                 inner,
                 cluster: cluster.clone(),
             }))
@@ -200,12 +206,13 @@ impl Credentials {
         let mut client = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(ToNode {
+            .with_custom_certificate_verifier(Arc::new(NodeVerifier {
                 inner,
                 cluster: cluster.clone(),
             }))
             .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(key)));
         client.resumption = rustls::client::Resumption::disabled();
+
         Ok(Loaded {
             own,
             server: Arc::new(server),
@@ -217,10 +224,11 @@ impl Credentials {
 impl Reload for Credentials {
     fn reload(&self) -> Result<bool, Error> {
         let mut seen = self.seen.lock();
-        let now = Self::stamps(&self.files);
-        if now == *seen {
+        let stamps = Self::stamps(&self.files);
+        if stamps == *seen {
             return Ok(false);
         }
+
         let loaded = Self::load(&self.cluster, &self.files)?;
         let own = self.own();
         if loaded.own != own {
@@ -232,8 +240,9 @@ impl Reload for Credentials {
                 ),
             });
         }
+
         self.loaded.store(Arc::new(loaded));
-        *seen = now;
+        *seen = stamps;
         Ok(true)
     }
 
@@ -242,24 +251,24 @@ impl Reload for Credentials {
     }
 }
 
-/// The server name that `ToNode` takes for "any node". Not a name that a certificate can bear, since
-/// `Identity` does not read it.
-fn any_node(cluster: &str) -> String {
+/// The server name for which `NodeVerifier` accepts any node. It is not a valid [`Identity`], so a
+/// certificate with this name is rejected.
+fn any_node_name(cluster: &str) -> String {
     format!("any-node.{cluster}.pontoon")
 }
 
-fn refused(reason: String) -> std::io::Error {
+fn permission_denied(reason: String) -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::PermissionDenied, reason)
 }
 
-/// Verifies a server as a node of this cluster: the chain, its use as a server, and the name.
+/// Verifies that a server is a node of this cluster, by its chain, key usage and name.
 #[derive(Debug)]
-struct ToNode {
+struct NodeVerifier {
     inner: Arc<WebPkiServerVerifier>,
     cluster: Arc<str>,
 }
 
-impl ServerCertVerifier for ToNode {
+impl ServerCertVerifier for NodeVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -268,15 +277,20 @@ impl ServerCertVerifier for ToNode {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let identity = Identity::of(end_entity, &self.cluster).map_err(application)?;
-        let wanted = if server_name.to_str() == any_node(&self.cluster) {
-            // The chain and the use are still webpki's to check, under the name that it does bear.
-            ServerName::try_from(identity.dns_name(&self.cluster)).map_err(application)?
+        let identity = Identity::of(end_entity, &self.cluster).map_err(verification_error)?;
+        let expected_name = if server_name.to_str() == any_node_name(&self.cluster) {
+            // webpki still checks the chain and key usage, under the certificate's own name.
+            ServerName::try_from(identity.dns_name(&self.cluster)).map_err(verification_error)?
         } else {
             server_name.to_owned()
         };
-        self.inner
-            .verify_server_cert(end_entity, intermediates, &wanted, ocsp_response, now)
+        self.inner.verify_server_cert(
+            end_entity,
+            intermediates,
+            &expected_name,
+            ocsp_response,
+            now,
+        )
     }
 
     fn verify_tls12_signature(
@@ -302,14 +316,14 @@ impl ServerCertVerifier for ToNode {
     }
 }
 
-/// Verifies a client as one of this cluster: the chain, its use as a client, and an identity.
+/// Verifies that a client belongs to this cluster, by its chain, key usage and identity.
 #[derive(Debug)]
-struct FromCluster {
+struct ClusterClientVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     cluster: Arc<str>,
 }
 
-impl ClientCertVerifier for FromCluster {
+impl ClientCertVerifier for ClusterClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }
@@ -323,7 +337,7 @@ impl ClientCertVerifier for FromCluster {
         let verified = self
             .inner
             .verify_client_cert(end_entity, intermediates, now)?;
-        Identity::of(end_entity, &self.cluster).map_err(application)?;
+        Identity::of(end_entity, &self.cluster).map_err(verification_error)?;
         Ok(verified)
     }
 
@@ -350,7 +364,7 @@ impl ClientCertVerifier for FromCluster {
     }
 }
 
-fn application<E: std::fmt::Display>(error: E) -> rustls::Error {
+fn verification_error<E: std::fmt::Display>(error: E) -> rustls::Error {
     tracing::warn!(%error, "peer certificate rejected");
     rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)
 }

@@ -16,22 +16,22 @@ use ring::hmac;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-/// How a header begins. No TLS client begins so.
+/// The first bytes of a header. A TLS handshake never starts with them.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2, a proxied connection.
+/// Protocol version 2 with the command PROXY.
 const PROXIED: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
-/// The type of the proof, in the range for applications.
+/// The type of the TLV that holds the HMAC, from the range reserved for applications.
 const HMAC_TLV_TYPE: u8 = 0xE1;
-/// The time, Unix milliseconds, and the HMAC.
+/// The length of that TLV's value: a timestamp in Unix milliseconds, then the HMAC.
 const HMAC_TLV_LEN: usize = 8 + 32;
-/// How far a header's time may be from this host's.
-const SKEW: Duration = Duration::from_secs(60);
-/// A header beyond that is none of ours.
+/// How far a header's timestamp may differ from this host's clock.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+/// The longest header body that is accepted, in bytes.
 const LEN_MAX: usize = 256;
 
-/// What gateways and nodes share.
+/// The HMAC key that gateways and nodes share.
 #[derive(Clone)]
 pub struct Key(hmac::Key);
 
@@ -42,7 +42,7 @@ impl std::fmt::Debug for Key {
 }
 
 impl Key {
-    /// From its bytes.
+    /// Creates a key from raw bytes.
     pub fn of(bytes: &[u8; 32]) -> Key {
         Key(hmac::Key::new(hmac::HMAC_SHA256, bytes))
     }
@@ -50,20 +50,20 @@ impl Key {
     /// Reads a file of 64 hexadecimal digits.
     ///
     /// # Errors
-    /// When it cannot be read or is none.
+    /// When the file cannot be read or does not contain a key.
     pub fn read(path: &Path) -> anyhow::Result<Key> {
-        let at = || path.display().to_string();
-        let text = pontoon_common::input::read_token(path).with_context(at)?;
+        let context = || path.display().to_string();
+        let text = pontoon_common::input::read_token(path).with_context(context)?;
         let mut bytes = [0; 32];
         hex::decode_to_slice(text, &mut bytes)
             // The decoder's own message quotes a character of the key.
             .ok()
             .context("expected 64 hexadecimal digits (openssl rand -hex 32)")
-            .with_context(at)?;
+            .with_context(context)?;
         Ok(Key::of(&bytes))
     }
 
-    /// A key as a file has it.
+    /// Generates a random key, in the format of a key file.
     pub fn make() -> String {
         hex::encode(rand::random::<[u8; 32]>())
     }
@@ -73,13 +73,15 @@ impl Key {
         self.header_at(from, to, now_ms())
     }
 
-    /// The same for a node whose clock says `now_ms`, Unix milliseconds: that is what it holds the header against.
+    /// Like [`Key::header`], with a timestamp in Unix milliseconds. The node compares it with its
+    /// own clock.
     pub fn header_at(&self, from: SocketAddr, to: SocketAddr, now_ms: u64) -> Vec<u8> {
         let (from_ip, to_ip) = match (from.ip().to_canonical(), to.ip().to_canonical()) {
             (IpAddr::V4(a), IpAddr::V4(b)) => (IpAddr::V4(a), IpAddr::V4(b)),
-            // Of two families both are written as the longer.
-            (a, b) => (IpAddr::V6(wide(a)), IpAddr::V6(wide(b))),
+            // If either address is IPv6, both are written as IPv6.
+            (a, b) => (IpAddr::V6(to_ipv6(a)), IpAddr::V6(to_ipv6(b))),
         };
+
         let mut body = Vec::with_capacity(128);
         for ip in [from_ip, to_ip] {
             match ip {
@@ -92,22 +94,25 @@ impl Key {
         body.push(HMAC_TLV_TYPE);
         body.extend((HMAC_TLV_LEN as u16).to_be_bytes());
         body.extend(now_ms.to_be_bytes());
+
         let mut header = SIGNATURE.to_vec();
         header.extend([PROXIED, if from_ip.is_ipv4() { TCP4 } else { TCP6 }]);
         header.extend(((body.len() + 32) as u16).to_be_bytes());
         header.extend(body);
-        let proof = hmac::sign(&self.0, &header);
-        header.extend(proof.as_ref());
+
+        let tag = hmac::sign(&self.0, &header);
+        header.extend(tag.as_ref());
         header
     }
 
-    /// Who the client is by a whole header.
-    fn client(&self, header: &[u8], now_ms: u64) -> Result<SocketAddr, &'static str> {
-        let (signed, proof) = header
+    /// Verifies a complete header and returns the client's address.
+    fn verify_header(&self, header: &[u8], now_ms: u64) -> Result<SocketAddr, &'static str> {
+        let (signed, tag) = header
             .split_at_checked(header.len() - 32)
             .ok_or("too short")?;
-        // The proof before anything of it is looked at.
-        hmac::verify(&self.0, signed, proof).map_err(|_| "invalid signature")?;
+        // Verify the HMAC before parsing anything.
+        hmac::verify(&self.0, signed, tag).map_err(|_| "invalid signature")?;
+
         let (head, body) = signed.split_at_checked(16).ok_or("too short")?;
         let width = match head[13] {
             TCP4 => 4,
@@ -117,14 +122,16 @@ impl Key {
         if head[12] != PROXIED || body.len() != 2 * width + 4 + 3 + 8 {
             return Err("unexpected format");
         }
+
         let ip: IpAddr = match width {
             4 => <[u8; 4]>::try_from(&body[..4]).map(IpAddr::from),
             _ => <[u8; 16]>::try_from(&body[..16]).map(IpAddr::from),
         }
         .map_err(|_| "too short")?;
         let port = u16::from_be_bytes([body[2 * width], body[2 * width + 1]]);
+
         let time = <[u8; 8]>::try_from(&body[body.len() - 8..]).map_err(|_| "too short")?;
-        if u64::from_be_bytes(time).abs_diff(now_ms) > SKEW.as_millis() as u64 {
+        if u64::from_be_bytes(time).abs_diff(now_ms) > CLOCK_SKEW_MAX.as_millis() as u64 {
             return Err(
                 "the timestamp is off by more than a minute; the clocks differ or the header was \
                  replayed",
@@ -133,41 +140,48 @@ impl Key {
         Ok(SocketAddr::new(ip.to_canonical(), port))
     }
 
-    /// Takes the header from a connection that begins with one; `None` where it does not. The connection's own bytes stay.
+    /// Consumes the header at the start of a connection and returns the client's address, or `None`
+    /// if there is no header. The client's own bytes are left unread.
     ///
     /// # Errors
-    /// When a header is not one of a gateway with this key, or the connection ends.
+    /// When the header is invalid or not signed with this key, or the connection closes.
     pub async fn take(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-        let wrong = |why: &str| {
-            let text = format!("PROXY header rejected: {why}");
+        let rejected = |reason: &str| {
+            let text = format!("PROXY header rejected: {reason}");
             io::Error::new(io::ErrorKind::InvalidData, text)
         };
+
         let mut head = [0; 16];
         loop {
-            let seen = tcp.peek(&mut head).await?;
-            let same = seen.min(SIGNATURE.len());
-            if seen == 0 || head[..same] != SIGNATURE[..same] {
+            let peeked = tcp.peek(&mut head).await?;
+            let compared = peeked.min(SIGNATURE.len());
+            if peeked == 0 || head[..compared] != SIGNATURE[..compared] {
                 return Ok(None);
             }
-            if seen >= SIGNATURE.len() {
+            if peeked >= SIGNATURE.len() {
                 break;
             }
-            // A few bytes of it, and no event when more come: a gateway writes it at once.
+            // `peek` cannot wait for more bytes, so poll. This is rare, because a gateway sends the
+            // header in one write.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+
         tcp.read_exact(&mut head).await?;
         let len = usize::from(u16::from_be_bytes([head[14], head[15]]));
         if !(32..=LEN_MAX).contains(&len) {
-            return Err(wrong("invalid length"));
+            return Err(rejected("invalid length"));
         }
+
         let mut header = head.to_vec();
         header.resize(16 + len, 0);
         tcp.read_exact(&mut header[16..]).await?;
-        self.client(&header, now_ms()).map(Some).map_err(wrong)
+        self.verify_header(&header, now_ms())
+            .map(Some)
+            .map_err(rejected)
     }
 }
 
-fn wide(ip: IpAddr) -> std::net::Ipv6Addr {
+fn to_ipv6(ip: IpAddr) -> std::net::Ipv6Addr {
     match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
@@ -190,60 +204,73 @@ mod tests {
     }
 
     #[test]
-    fn a_header_says_who_the_client_is() {
+    fn a_header_carries_the_client_address() {
         let key = Key::of(&[7; 32]);
         let to = addr("10.0.0.9:6379");
-        for (from, told) in [
+        for (from, expected) in [
             ("192.0.2.1:4711", "192.0.2.1:4711"),
             ("[2001:db8::1]:9", "[2001:db8::1]:9"),
             ("[::ffff:192.0.2.1]:9", "192.0.2.1:9"),
         ] {
             let header = key.header_at(addr(from), to, 1_000_000);
-            assert_eq!(key.client(&header, 1_000_500), Ok(addr(told)), "{from}");
+            assert_eq!(
+                key.verify_header(&header, 1_000_500),
+                Ok(addr(expected)),
+                "{from}"
+            );
         }
     }
 
     #[test]
-    fn what_is_forged_changed_or_old_is_refused() {
+    fn forged_modified_and_expired_headers_are_rejected() {
         let key = Key::of(&[7; 32]);
         let from = addr("192.0.2.1:4711");
         let to = addr("10.0.0.9:6379");
         let header = key.header_at(from, to, 1_000_000);
+
         let other = Key::of(&[8; 32]).header_at(from, to, 1_000_000);
         assert!(
-            key.client(&other, 1_000_000)
+            key.verify_header(&other, 1_000_000)
                 .unwrap_err()
                 .contains("signature")
         );
+
         for at in 0..header.len() {
             let mut changed = header.clone();
             changed[at] ^= 1;
-            assert!(key.client(&changed, 1_000_000).is_err(), "byte {at}");
+            assert!(key.verify_header(&changed, 1_000_000).is_err(), "byte {at}");
         }
+
         for now in [1_000_000 + 60_001, 1_000_000 - 60_001] {
-            assert!(key.client(&header, now).unwrap_err().contains("clocks"));
+            assert!(
+                key.verify_header(&header, now)
+                    .unwrap_err()
+                    .contains("clocks")
+            );
         }
-        assert!(key.client(&header[..40], 1_000_000).is_err());
+        assert!(key.verify_header(&header[..40], 1_000_000).is_err());
     }
 
     #[tokio::test]
-    async fn the_connection_goes_on_after_its_header_and_without_one() {
+    async fn client_data_is_preserved_with_or_without_a_header() {
         let key = Key::of(&[7; 32]);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let to = listener.local_addr().unwrap();
         let from = addr("192.0.2.1:4711");
-        for (header, told) in [(key.header(from, at), Some(from)), (Vec::new(), None)] {
-            let mut client = TcpStream::connect(at).await.unwrap();
+
+        for (header, expected) in [(key.header(from, to), Some(from)), (Vec::new(), None)] {
+            let mut client = TcpStream::connect(to).await.unwrap();
             client.write_all(&header).await.unwrap();
             client.write_all(b"\x16\x03\x01hello").await.unwrap();
             let (mut tcp, _) = listener.accept().await.unwrap();
-            assert_eq!(key.take(&mut tcp).await.unwrap(), told);
+            assert_eq!(key.take(&mut tcp).await.unwrap(), expected);
             let mut rest = [0; 8];
             tcp.read_exact(&mut rest).await.unwrap();
             assert_eq!(&rest, b"\x16\x03\x01hello");
         }
-        let mut client = TcpStream::connect(at).await.unwrap();
-        let mut forged = key.header(from, at);
+
+        let mut client = TcpStream::connect(to).await.unwrap();
+        let mut forged = key.header(from, to);
         forged.truncate(28);
         forged[14..16].copy_from_slice(&12u16.to_be_bytes());
         client.write_all(&forged).await.unwrap();

@@ -48,6 +48,7 @@ impl Echo {
         let authority = Authority::create(dir.path(), "test CA").unwrap();
         let pair = pair(dir.path(), "server", &authority.issue_server(&[]).unwrap());
         let certificate = Certificate::open(pair.clone()).unwrap();
+
         let acceptor = tokio_rustls::TlsAcceptor::from(certificate.server_config().unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -63,6 +64,7 @@ impl Echo {
                 });
             }
         });
+
         Self {
             _dir: dir,
             authority,
@@ -117,28 +119,29 @@ fn leaf(tls: &TlsStream<TcpStream>) -> CertificateDer<'static> {
 #[tokio::test]
 async fn clients_of_both_versions_verify_names_and_resume() {
     let echo = Echo::start().await;
-    for (versions, wanted) in [
+    for (versions, expected) in [
         (TLS12, ProtocolVersion::TLSv1_2),
         (TLS13, ProtocolVersion::TLSv1_3),
     ] {
         let client = echo.client(versions);
         for name in ["localhost", "127.0.0.1", "::1"] {
             let mut tls = echo.connect(&client, name).await.unwrap();
-            assert_eq!(tls.get_ref().1.protocol_version(), Some(wanted));
+            assert_eq!(tls.get_ref().1.protocol_version(), Some(expected));
             assert_eq!(tls.get_ref().1.handshake_kind(), Some(HandshakeKind::Full));
             assert!(echoes(&mut tls).await);
         }
         assert!(
             echo.connect(&client, "elsewhere").await.is_err(),
-            "a name it does not bear"
+            "the name is not in the certificate"
         );
-        // The echo above has brought the tickets.
+
+        // The client received session tickets during the exchanges above.
         let mut again = echo.connect(&client, "localhost").await.unwrap();
         assert!(echoes(&mut again).await);
         assert_eq!(
             again.get_ref().1.handshake_kind(),
             Some(HandshakeKind::Resumed),
-            "{wanted:?}"
+            "{expected:?}"
         );
     }
 }
@@ -153,10 +156,12 @@ async fn a_certificate_is_renewed_under_live_connections() {
             .unwrap();
         let before = leaf(&live);
         assert!(!echo.certificate.reload().unwrap(), "nothing has changed");
+
         echo.renew();
         assert!(echo.certificate.reload().unwrap());
         assert!(!echo.certificate.reload().unwrap(), "once is enough");
         assert!(echoes(&mut live).await, "the connection lives on");
+
         let mut new = echo
             .connect(&echo.client(versions), "localhost")
             .await
@@ -167,7 +172,7 @@ async fn a_certificate_is_renewed_under_live_connections() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_used_leaves_what_there_was() {
+async fn an_unusable_file_keeps_the_previous_certificate() {
     let echo = Echo::start().await;
     let client = echo.client(TLS13);
     let before = leaf(&echo.connect(&client, "localhost").await.unwrap());
@@ -189,10 +194,13 @@ async fn what_cannot_be_used_leaves_what_there_was() {
     assert_eq!(leaf(&tls), before);
 
     std::fs::write(&echo.pair.key, &other.key_pem).unwrap();
-    assert!(echo.certificate.reload().unwrap(), "complete, it is taken");
+    assert!(
+        echo.certificate.reload().unwrap(),
+        "the complete pair is loaded"
+    );
 }
 
-/// As a copy by tar or rsync leaves it: nothing but the content differs.
+/// Simulates a copy by tar or rsync, which changes only the content.
 #[test]
 fn a_copy_that_keeps_length_and_time_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
@@ -200,6 +208,7 @@ fn a_copy_that_keeps_length_and_time_is_noticed() {
     let issue = |name| pair(dir.path(), name, &authority.issue_server(&[]).unwrap());
     let ours = issue("server");
     let certificate = Certificate::open(ours.clone()).unwrap();
+
     let len = |pair: &Pair| [&pair.cert, &pair.key].map(|f| std::fs::metadata(f).unwrap().len());
     let new = std::iter::repeat_with(|| issue("new"))
         .find(|new| len(new) == len(&ours))
@@ -210,17 +219,19 @@ fn a_copy_that_keeps_length_and_time_is_noticed() {
         let file = std::fs::File::options().write(true).open(to).unwrap();
         file.set_modified(time).unwrap();
     }
-    assert!(certificate.reload().unwrap(), "it is not noticed");
+
+    assert!(certificate.reload().unwrap(), "the change was not detected");
 }
 
 #[tokio::test]
-async fn the_watch_renews_by_itself() {
+async fn the_watcher_reloads_a_renewed_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::create(dir.path(), "test CA").unwrap();
     let issue = || pair(dir.path(), "server", &authority.issue_server(&[]).unwrap());
     let certificate = Certificate::open(issue()).unwrap();
     let before = certificate.current();
     let watch = watch(&certificate, Duration::from_millis(5));
+
     issue();
     let renewed = async {
         while Arc::ptr_eq(&before, &certificate.current()) {
@@ -229,15 +240,16 @@ async fn the_watch_renews_by_itself() {
     };
     tokio::time::timeout(Duration::from_secs(10), renewed)
         .await
-        .expect("it is never renewed");
+        .expect("the certificate is reloaded");
+
     drop(certificate);
     tokio::time::timeout(Duration::from_secs(10), watch)
         .await
-        .expect("it never ends")
+        .expect("the watcher exits")
         .unwrap();
 }
 
-/// Credentials of all kinds, signed by one CA.
+/// A CA that issues credentials for nodes and operators.
 struct Cluster {
     dir: TempDir,
     authority: Authority,
@@ -278,20 +290,20 @@ async fn tcp() -> (TcpStream, TcpStream) {
     (a.unwrap(), b.unwrap().0)
 }
 
-type Ends = (io::Result<TlsStream<TcpStream>>, io::Result<Accepted>);
+type HandshakeResults = (io::Result<TlsStream<TcpStream>>, io::Result<Accepted>);
 
-async fn meet(
+async fn handshake(
     client: &Credentials,
     target: u64,
     server: &Credentials,
     alpn: &'static [u8],
-) -> Ends {
+) -> HandshakeResults {
     let (a, b) = tcp().await;
     tokio::join!(client.connect(target, a, alpn), server.accept(b))
 }
 
 #[tokio::test]
-async fn peers_know_each_other() {
+async fn peers_identify_each_other() {
     let cluster = Cluster::new();
     let one = cluster.node("c", 1);
     let two = cluster.node("c", 2);
@@ -299,58 +311,63 @@ async fn peers_know_each_other() {
         (one.own(), two.own()),
         (Identity::Node(1), Identity::Node(2))
     );
+
     for (alpn, relay) in [(ALPN_GRPC, false), (ALPN_RELAY, true)] {
-        let (client, server) = meet(&one, 2, &two, alpn).await;
+        let (client, server) = handshake(&one, 2, &two, alpn).await;
         let server = server.unwrap();
         assert!(client.is_ok());
         assert_eq!((server.identity, server.relay), (Identity::Node(1), relay));
     }
+
     let admin = cluster.admin("c");
-    let (_, server) = meet(&admin, 2, &two, ALPN_GRPC).await;
+    let (_, server) = handshake(&admin, 2, &two, ALPN_GRPC).await;
     assert_eq!(server.unwrap().identity, Identity::Admin);
+
     let (a, b) = tcp().await;
     let (found, _server) = tokio::join!(admin.connect_any(a, ALPN_GRPC), two.accept(b));
-    assert_eq!(found.unwrap().1, 2, "the operator learns whom it met");
+    assert_eq!(found.unwrap().1, 2, "the node's id is returned");
 }
 
 #[tokio::test]
-async fn strangers_are_refused() {
+async fn peers_with_the_wrong_identity_are_rejected() {
     let cluster = Cluster::new();
     let one = cluster.node("c", 1);
     let two = cluster.node("c", 2);
 
-    let (client, _) = meet(&one, 3, &two, ALPN_GRPC).await;
-    assert!(client.is_err(), "another node than was meant");
+    let (client, _) = handshake(&one, 3, &two, ALPN_GRPC).await;
+    assert!(client.is_err(), "the wrong node");
 
-    // Each side refuses a cluster that is not its own, though one CA signed for both.
+    // Each side rejects a peer of another cluster, even if the same CA signed both certificates.
     let other = cluster.node("d", 1);
-    let (_, server) = meet_any_server(&other, &two).await;
+    let (_, server) = handshake_unverified(&other, &two).await;
     assert!(server.is_err(), "a node of another cluster");
-    let (client, _) = meet(&one, 1, &other, ALPN_GRPC).await;
+    let (client, _) = handshake(&one, 1, &other, ALPN_GRPC).await;
     assert!(client.is_err(), "to a node of another cluster");
 
     let foreign = Cluster::new();
-    let (client, server) = meet(&foreign.node("c", 1), 2, &two, ALPN_GRPC).await;
+    let (client, server) = handshake(&foreign.node("c", 1), 2, &two, ALPN_GRPC).await;
     assert!(client.is_err() && server.is_err(), "another CA");
-    let (_, server) = meet_any_server(&foreign.node("c", 1), &two).await;
+    let (_, server) = handshake_unverified(&foreign.node("c", 1), &two).await;
     assert!(
         server.is_err(),
-        "another CA, whatever the client thinks of the server"
+        "another CA, even if the client trusts the server"
     );
 
-    // The client listener's certificate is of the same CA; it is for serving, and nobody's.
+    // The client listener's certificate has the same CA, but no identity.
     let listener = cluster.files("listener", cluster.authority.issue_server(&[]).unwrap());
     assert!(matches!(
         Credentials::open("c", listener),
         Err(Error::Identity { .. })
     ));
-    // An operator's certificate is for connecting only.
+
+    // An operator's certificate is valid only for clients.
     let admin = cluster.admin("c");
     let (a, b) = tcp().await;
     let (client, _) = tokio::join!(one.connect_any(a, ALPN_GRPC), admin.accept(b));
     assert!(client.is_err(), "an operator cannot serve");
-    let (client, server) = meet(&one, 2, &two, b"http/1.1").await;
-    assert!(client.is_err() && server.is_err(), "nothing else is spoken");
+
+    let (client, server) = handshake(&one, 2, &two, b"http/1.1").await;
+    assert!(client.is_err() && server.is_err(), "an unknown ALPN");
     assert!(
         Credentials::open(
             "d",
@@ -360,8 +377,8 @@ async fn strangers_are_refused() {
     );
 }
 
-/// A client that believes any server: what the server does by itself.
-async fn meet_any_server(
+/// Connects with a client that trusts any server, so that only the server's checks apply.
+async fn handshake_unverified(
     client: &Credentials,
     server: &Credentials,
 ) -> (io::Result<()>, io::Result<Accepted>) {
@@ -370,13 +387,13 @@ async fn meet_any_server(
         .with_protocol_versions(TLS13)
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Believes))
+        .with_custom_certificate_verifier(Arc::new(TrustAnyServer))
         .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certificate)));
     config.alpn_protocols = vec![ALPN_GRPC.to_vec()];
-    bare(config, server).await
+    handshake_with_config(config, server).await
 }
 
-async fn bare(
+async fn handshake_with_config(
     config: rustls::ClientConfig,
     server: &Credentials,
 ) -> (io::Result<()>, io::Result<Accepted>) {
@@ -388,47 +405,49 @@ async fn bare(
 }
 
 #[tokio::test]
-async fn without_a_certificate_nobody_enters() {
+async fn a_peer_needs_a_certificate_and_tls_1_3() {
     let cluster = Cluster::new();
     let two = cluster.node("c", 2);
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(TLS13)
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Believes))
+        .with_custom_certificate_verifier(Arc::new(TrustAnyServer))
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN_GRPC.to_vec()];
-    assert!(bare(config.clone(), &two).await.1.is_err());
-    // With a certificate it is let in: the refusal is for its lack.
+    assert!(handshake_with_config(config.clone(), &two).await.1.is_err());
+
+    // The same client is accepted once it has a certificate.
     let key = cluster.authority.issue_node("c", 1).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(key.cert_pem.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(key.key_pem.as_bytes()).unwrap();
     let certified = rustls::sign::CertifiedKey::from_der(chain, key, &provider()).unwrap();
     config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(certified));
-    assert!(bare(config.clone(), &two).await.1.is_ok());
-    // Nodes speak 1.3 alone.
+    assert!(handshake_with_config(config.clone(), &two).await.1.is_ok());
+
+    // Nodes accept only TLS 1.3.
     let old = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(TLS12)
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Believes))
+        .with_custom_certificate_verifier(Arc::new(TrustAnyServer))
         .with_client_cert_resolver(config.client_auth_cert_resolver.clone());
-    assert!(bare(old, &two).await.1.is_err());
+    assert!(handshake_with_config(old, &two).await.1.is_err());
 }
 
 #[tokio::test]
-async fn a_nodes_certificate_is_renewed_and_stays_its_own() {
+async fn a_renewed_node_certificate_must_keep_its_identity() {
     let cluster = Cluster::new();
     let one = cluster.node("c", 1);
     let two = cluster.node("c", 2);
-    let (live, accepted) = meet(&one, 2, &two, ALPN_RELAY).await;
+    let (live, accepted) = handshake(&one, 2, &two, ALPN_RELAY).await;
     let mut live = live.unwrap();
     let mut accepted = accepted.unwrap().stream;
     let before = leaf(&live);
 
     cluster.files("c-2", cluster.authority.issue_node("c", 2).unwrap());
     assert!(two.reload().unwrap());
-    let (new, accepted_new) = meet(&one, 2, &two, ALPN_GRPC).await;
+    let (new, accepted_new) = handshake(&one, 2, &two, ALPN_GRPC).await;
     assert!(accepted_new.is_ok());
     assert_ne!(leaf(&new.unwrap()), before);
     live.write_all(b"alive").await.unwrap();
@@ -439,18 +458,19 @@ async fn a_nodes_certificate_is_renewed_and_stays_its_own() {
     cluster.files("c-2", cluster.authority.issue_node("c", 3).unwrap());
     assert!(
         matches!(two.reload(), Err(Error::Identity { .. })),
-        "it is another node's"
+        "the certificate belongs to another node"
     );
     assert_eq!(two.own(), Identity::Node(2));
-    assert!(meet(&one, 2, &two, ALPN_GRPC).await.1.is_ok());
+    assert!(handshake(&one, 2, &two, ALPN_GRPC).await.1.is_ok());
 }
 
 #[tokio::test]
-async fn another_ca_takes_the_place_of_the_first_while_nodes_serve() {
+async fn the_ca_can_be_rotated_while_nodes_run() {
     let cluster = Cluster::new();
     let next = Cluster::new();
     let one = cluster.node("c", 1);
     let two = cluster.node("c", 2);
+
     let ca = cluster.authority.cert_path();
     let old = cluster.authority.cert_pem();
     let both = format!("{}{old}", next.authority.cert_pem());
@@ -459,35 +479,37 @@ async fn another_ca_takes_the_place_of_the_first_while_nodes_serve() {
     std::fs::copy(key(&next), key(&cluster)).unwrap();
     assert!(one.reload().unwrap() && two.reload().unwrap());
 
-    // The first in the file issues. One node has a certificate of it before the other.
+    // The first CA in the file is the issuer. Node 1 gets its new certificate before node 2.
     let opened = Authority::open(cluster.dir.path()).unwrap();
     cluster.files("c-1", opened.issue_node("c", 1).unwrap());
     assert!(one.reload().unwrap());
     for (from, to, id) in [(&one, &two, 2), (&two, &one, 1)] {
-        let (client, server) = meet(from, id, to, ALPN_GRPC).await;
+        let (client, server) = handshake(from, id, to, ALPN_GRPC).await;
         assert!(client.is_ok() && server.is_ok());
     }
+
     cluster.files("c-2", opened.issue_node("c", 2).unwrap());
     std::fs::write(&ca, next.authority.cert_pem()).unwrap();
     assert!(one.reload().unwrap() && two.reload().unwrap());
-    let (client, server) = meet(&one, 2, &two, ALPN_GRPC).await;
+    let (client, server) = handshake(&one, 2, &two, ALPN_GRPC).await;
     assert!(client.is_ok() && server.is_ok());
 
     let stolen = cluster.node("c", 3);
-    assert!(meet(&stolen, 2, &two, ALPN_GRPC).await.1.is_err());
+    assert!(handshake(&stolen, 2, &two, ALPN_GRPC).await.1.is_err());
 }
 
 #[test]
-fn the_authority_keeps_its_word() {
+fn the_authority_protects_its_keys_and_rejects_invalid_names() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
-    let made = Authority::create(dir.path(), "CA of a test").unwrap();
+    let created = Authority::create(dir.path(), "CA of a test").unwrap();
     assert!(
         Authority::create(dir.path(), "another").is_err(),
-        "it would void what the first signed"
+        "an existing CA must not be replaced"
     );
+
     let opened = Authority::open(dir.path()).unwrap();
-    assert_eq!(made.cert_pem(), opened.cert_pem());
+    assert_eq!(created.cert_pem(), opened.cert_pem());
     let pair = pair(dir.path(), "n", &opened.issue_node("c", 7).unwrap());
     let files = Files {
         ca: opened.cert_path(),
@@ -497,10 +519,12 @@ fn the_authority_keeps_its_word() {
         Credentials::open("c", files).unwrap().own(),
         Identity::Node(7)
     );
+
     for key in [&pair.key, &dir.path().join(super::ca::CA_KEY)] {
         let mode = std::fs::metadata(key).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{}", key.display());
     }
+
     for name in [
         "node-1.c.pontoon",
         "admin.c.pontoon",
@@ -520,11 +544,11 @@ fn the_authority_keeps_its_word() {
     assert!(opened.issue_node("c", 0).is_err() && opened.issue_node("Not A Label", 1).is_err());
 }
 
-/// Accepts every server certificate: a stranger that does not care whom it talks to.
+/// Accepts every server certificate.
 #[derive(Debug)]
-struct Believes;
+struct TrustAnyServer;
 
-impl rustls::client::danger::ServerCertVerifier for Believes {
+impl rustls::client::danger::ServerCertVerifier for TrustAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
