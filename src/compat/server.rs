@@ -58,7 +58,7 @@ pub mod commands {
         pub use pontoon_server::commands::functions::{COMMANDS, write_stats};
     }
     pub mod help {
-        pub use pontoon_server::commands::help::reply;
+        pub use pontoon_engine::command::help::reply;
     }
     pub mod info {
         pub use pontoon_server::commands::info::{
@@ -116,9 +116,10 @@ pub mod follow {
     }
 }
 pub mod forward {
+    pub use pontoon_server::compat::carry;
     pub use pontoon_server::forward::{
-        After, Dial, Framed, Preamble, Primary, Returned, StateSender, accept, carry, forward,
-        operate, primary, primary_now, wake_on_change,
+        After, Dial, Framed, Preamble, Primary, Returned, StateSender, accept, forward, operate,
+        primary, primary_now, wake_on_change,
     };
 }
 pub mod freshness {
@@ -173,9 +174,10 @@ pub mod pubsub {
     pub use pontoon_server::pubsub::{Kind, PubSub as Hub, PubSub};
 }
 pub mod relay {
+    pub use pontoon_server::compat::carry;
     pub use pontoon_server::forward::{
         After, Dial, Framed, Preamble, Primary, Returned, StateSender, StateSender as Teller,
-        accept, carry, forward, operate, primary, primary_now, wake_on_change,
+        accept, forward, operate, primary, primary_now, wake_on_change,
     };
 }
 pub mod replicaof {

@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use crate::limits::{ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, log_bytes_max};
 
-/// Within this time refusals that are alike are counted in one entry, milliseconds.
-const ALIKE_MS: u64 = 60_000;
-/// Newest entries among which one that is alike is looked for.
+/// Identical denials within this time share one entry.
+const MERGE_WINDOW_MS: u64 = 60_000;
+/// How many of the newest entries are searched for an identical denial.
 const MERGE_SEARCH_DEPTH: usize = 10;
 
-/// What was refused.
+/// The kind of access that was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum Reason {
@@ -25,13 +25,13 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// As ACL LOG names it.
+    /// The name that ACL LOG shows.
     pub fn name(self) -> &'static str {
         self.into()
     }
 }
 
-/// Where the refused request came from.
+/// Where the denied command was run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum Context {
@@ -42,13 +42,13 @@ pub enum Context {
 }
 
 impl Context {
-    /// As ACL LOG names it.
+    /// The name that ACL LOG shows.
     pub fn name(self) -> &'static str {
         self.into()
     }
 }
 
-/// Refusals that are alike.
+/// One denial, or several identical ones.
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub id: u64,
@@ -58,9 +58,9 @@ pub struct Entry {
     /// The command, key or channel.
     pub object: Vec<u8>,
     pub user: Bytes,
-    /// The last client's line of CLIENT LIST.
+    /// The CLIENT LIST line of the most recently denied client.
     pub client: String,
-    /// Milliseconds since 1970 of the first and the last refusal.
+    /// The times of the first and the latest denial, in Unix milliseconds.
     pub created_ms: u64,
     pub updated_ms: u64,
 }
@@ -71,42 +71,48 @@ impl Entry {
     }
 }
 
-/// The refusals of one node.
+/// The denials of one node.
 #[derive(Debug, Default)]
 pub struct AclLog {
     entries: VecDeque<Entry>,
-    next: u64,
+    next_id: u64,
     pub(crate) bytes: usize,
 }
 
 impl AclLog {
-    /// Notes a refusal; its id is given here. Keeps at most `max` entries.
+    /// Records a denial and assigns its id. Keeps at most `max` entries.
     pub fn add(&mut self, mut new: Entry, max: usize) {
-        // Copied: what is only cut short keeps all of its memory, and a key may have 512 MB.
+        // Copy the prefix, because truncating would keep the whole allocation of up to 512 MB.
         if new.object.len() > ACL_LOG_OBJECT_LEN_MAX {
             new.object = new.object[..ACL_LOG_OBJECT_LEN_MAX].to_vec();
         }
         if new.user.len() > ACL_LOG_OBJECT_LEN_MAX {
             new.user = Bytes::copy_from_slice(&new.user[..ACL_LOG_OBJECT_LEN_MAX]);
         }
-        let alike = |e: &Entry| {
+
+        let is_identical = |e: &Entry| {
             e.reason == new.reason
                 && e.context == new.context
-                && e.updated_ms.abs_diff(new.updated_ms) <= ALIKE_MS
+                && e.updated_ms.abs_diff(new.updated_ms) <= MERGE_WINDOW_MS
                 && e.object == new.object
                 && e.user == new.user
         };
-        let found = self.entries.iter().take(MERGE_SEARCH_DEPTH).position(alike);
+        let found = self
+            .entries
+            .iter()
+            .take(MERGE_SEARCH_DEPTH)
+            .position(is_identical);
+
         self.bytes += new.bytes();
-        if let Some(mut known) = found.and_then(|at| self.entries.remove(at)) {
-            self.bytes -= known.bytes();
-            known.count += 1;
-            known.client = new.client;
-            known.updated_ms = new.updated_ms;
-            self.entries.push_front(known);
+        if let Some(mut existing) = found.and_then(|at| self.entries.remove(at)) {
+            self.bytes -= existing.bytes();
+            existing.count += 1;
+            existing.client = new.client;
+            existing.updated_ms = new.updated_ms;
+            self.entries.push_front(existing);
         } else {
-            new.id = self.next;
-            self.next += 1;
+            new.id = self.next_id;
+            self.next_id += 1;
             self.entries.push_front(new);
         }
 
@@ -119,12 +125,12 @@ impl AclLog {
         }
     }
 
-    /// Newest first.
+    /// The entries, newest first.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
     }
 
-    /// Forgets all entries; ids go on.
+    /// Removes all entries. Their ids are not reused.
     pub fn clear(&mut self) {
         self.entries.clear();
         self.bytes = 0;
@@ -140,6 +146,7 @@ mod tests {
         let object = vec![b'k'; 1 << 20];
         let user = Bytes::from(vec![b'u'; 1 << 20]);
         let mut log = AclLog::default();
+
         log.add(
             Entry {
                 id: 0,
@@ -154,6 +161,7 @@ mod tests {
             },
             128,
         );
+
         let kept = log.iter().next().expect("an entry");
         assert_eq!(kept.object.len(), ACL_LOG_OBJECT_LEN_MAX);
         assert_eq!(kept.object.capacity(), ACL_LOG_OBJECT_LEN_MAX);

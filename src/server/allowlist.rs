@@ -24,12 +24,12 @@ impl Server {
         Ok(())
     }
 
-    /// Whether someone from there may connect.
+    /// Whether the allow-list permits connections from `addr`.
     pub fn lets_in(&self, addr: IpAddr) -> bool {
         self.live.allow.load().holds(addr)
     }
 
-    /// Disconnects clients that the allow-list does not hold any more, those whom this node relays too.
+    /// Disconnects the clients that the allow-list no longer permits, including forwarded ones.
     pub fn cut_off(&self) {
         let allow = self.live.allow.load();
         for client in self.clients.list() {

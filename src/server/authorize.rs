@@ -4,16 +4,14 @@
 //! have changed. For an unrestricted user the cost is one comparison per request.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 
-use pontoon_common::background;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::acl::{Denied, User, Users, Why};
-use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
 
@@ -23,19 +21,17 @@ use super::dispatch::wall_us;
 use super::pubsub::Kind;
 use super::{Server, Session, commands};
 
-/// A version that no table of users has.
-const NEVER: u64 = u64::MAX;
-/// How long clients are told of what has committed before other tasks of the thread go elsewhere.
-const TELL_MAX: Duration = Duration::from_millis(1);
+/// Differs from every real version of the user table.
+const NO_VERSION: u64 = u64::MAX;
 
-/// Who a session speaks for.
+/// The user that a session runs as.
 pub struct Identity {
     user: Bytes,
-    /// The user's rules as of `read_at`.
+    /// The user's rules, cached from version `rules_version` of the user table.
     rules: Option<Arc<User>>,
-    read_at: u64,
-    /// The version of the users by which this one may do everything.
-    free_at: u64,
+    rules_version: u64,
+    /// The version of the user table in which this user was found to be unrestricted.
+    unrestricted_version: u64,
 }
 
 impl Default for Identity {
@@ -45,13 +41,13 @@ impl Default for Identity {
 }
 
 impl Identity {
-    /// A user by its name.
+    /// The identity of the named user.
     pub fn of(user: Bytes) -> Identity {
         Identity {
             user,
             rules: None,
-            read_at: NEVER,
-            free_at: NEVER,
+            rules_version: NO_VERSION,
+            unrestricted_version: NO_VERSION,
         }
     }
 
@@ -60,18 +56,19 @@ impl Identity {
         &self.user
     }
 
-    /// The rules that a command of it must heed by itself; `None`: it may do everything.
+    /// The rules for commands that check permissions themselves, such as SORT. `None` if the user
+    /// is unrestricted.
     pub fn rules(&self) -> Option<Arc<User>> {
-        if self.free_at == self.read_at {
+        if self.unrestricted_version == self.rules_version {
             return None;
         }
         self.rules.clone()
     }
 
-    /// Whether it may send a request, by the users as they are now.
+    /// Checks a request against the user's current rules.
     #[inline]
     pub fn check(&mut self, users: &Users, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
-        if self.free_at == users.version() {
+        if self.unrestricted_version == users.version() {
             return Ok(());
         }
         self.check_rules(users, spec, args)
@@ -79,9 +76,9 @@ impl Identity {
 
     /// The user's current rules; `None` if the user was deleted.
     pub(crate) fn current(&mut self, users: &Users) -> Option<&User> {
-        if self.read_at != users.version() {
+        if self.rules_version != users.version() {
             self.rules = users.get(&self.user).cloned();
-            self.read_at = users.version();
+            self.rules_version = users.version();
         }
         self.rules.as_deref()
     }
@@ -90,7 +87,7 @@ impl Identity {
         match self.current(users) {
             None => Err(Denied::COMMAND),
             Some(user) if user.unrestricted() => {
-                self.free_at = self.read_at;
+                self.unrestricted_version = self.rules_version;
                 Ok(())
             }
             Some(user) => user.check(spec, args),
@@ -99,21 +96,21 @@ impl Identity {
 }
 
 impl Session {
-    /// The session speaks for a user from now on.
+    /// Authenticates the session as `user`.
     pub fn log_in(&mut self, user: &Bytes) {
         self.authenticated = true;
         self.speak_for(user.clone());
     }
 
-    /// Sets the user without a word on whether it has logged in.
+    /// Sets the session's user without changing whether it is authenticated.
     pub fn speak_for(&mut self, user: Bytes) {
         self.client.about.lock().user = user.clone();
         self.identity = Identity::of(user);
     }
 }
 
-/// Whether a session may send a request; a refusal is counted and noted. While a transaction is executed each of its
-/// commands is asked about again.
+/// Checks that a session may run a request, and logs a denial. EXEC calls this again for each
+/// queued command.
 pub fn check(
     server: &Server,
     core: &mut EngineState,
@@ -124,24 +121,27 @@ pub fn check(
     if session.operator {
         return Ok(());
     }
+
     core.refresh_users();
     let denied = match session.identity.check(&core.users, spec, args) {
         Ok(()) => return Ok(()),
         Err(denied) => denied,
     };
-    // Within a transaction the command is EXEC.
+
+    // Inside a transaction, the last command stays EXEC.
     if !session.in_exec {
         session.last_command = spec.full_name;
     }
     note_denied(server, core, session, spec, args, denied);
-    // Deleted under its session: as a rule the session has ended already.
+
+    // The user was deleted. Usually that has closed the session already.
     if core.users.get(session.identity.user()).is_none() {
         session.closing = true;
     }
     Err(denied)
 }
 
-/// Counts and notes a refusal.
+/// Counts a denied command and records it in ACL LOG.
 pub fn note_denied(
     server: &Server,
     core: &EngineState,
@@ -159,7 +159,7 @@ pub fn note_denied(
     note(server, core, session, reason, object, user);
 }
 
-/// Notes a refusal in ACL LOG, and counts it: once, where what is refused is done anew.
+/// Counts a denial and records it in ACL LOG, unless a restarted script is merely repeating it.
 pub fn note(
     server: &Server,
     core: &EngineState,
@@ -171,14 +171,16 @@ pub fn note(
     if !session.counts() {
         return;
     }
-    let c = &server.counters;
+
+    let counters = &server.counters;
     let counter = match reason {
-        Reason::Command => &c.denied_command,
-        Reason::Key => &c.denied_key,
-        Reason::Channel => &c.denied_channel,
-        Reason::Auth => &c.denied_auth,
+        Reason::Command => &counters.denied_command,
+        Reason::Key => &counters.denied_key,
+        Reason::Channel => &counters.denied_channel,
+        Reason::Auth => &counters.denied_auth,
     };
     counter.fetch_add(1, Relaxed);
+
     let in_transaction = session.multi.is_some() || session.in_exec;
     session.show();
     let now = wall_us() / 1000;
@@ -212,41 +214,8 @@ pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
 }
 
 impl Server {
-    /// From now on clients are told what is committed; and they are disconnected when their user goes, or loses a
-    /// channel that they are subscribed to, whatever changed the users, at whichever node.
-    pub fn listen_to_engine(self: &Arc<Self>) {
-        let server: Weak<Server> = Arc::downgrade(self);
-        let mut core = self.engine.lock();
-        core.set_operator(&self.options.password);
-        self.users.store(Arc::new(core.users.clone()));
-        let events = server.clone();
-        core.set_sink(Box::new(move |told| {
-            if let Some(server) = events.upgrade() {
-                server.tell_all(told);
-            }
-        }));
-        let stats = server.clone();
-        core.set_latency_sink(Box::new(move |event, ms| {
-            if let Some(server) = stats.upgrade() {
-                server.stats.event(event, ms, wall_us() / 1_000_000);
-            }
-        }));
-        let settings = server.clone();
-        let mut own = commands::config::Own::default();
-        core.set_settings_sink(Box::new(move |core| {
-            if let Some(server) = settings.upgrade() {
-                commands::config::take(&mut own, core, &server);
-            }
-        }));
-        let sink = move |before: &Users, now: &Users| {
-            if let Some(server) = server.upgrade() {
-                server.users_changed(before, now);
-            }
-        };
-        core.set_users_sink(Box::new(sink));
-    }
-
-    /// Notes whether a client is let in by the node's configuration, before the users of the service are known.
+    /// Records whether a client was authenticated by the node's configuration alone, before the
+    /// service's users were loaded.
     pub fn note_early(&self, client: &Client, early: bool) {
         client.about.lock().early = early.then(Instant::now);
         if early {
@@ -254,55 +223,34 @@ impl Server {
         }
     }
 
-    /// Raft's thread tells what has committed, and its heartbeats are not to wait while thousands listen.
-    fn tell_all(&self, told: Vec<Event>) {
-        let mut told = told.into_iter();
-        let begun = Instant::now();
-        for event in told.by_ref() {
-            self.tell(event);
-            if begun.elapsed() > TELL_MAX {
-                break;
-            }
-        }
-        if !told.as_slice().is_empty() {
-            background::in_place(|| told.for_each(|event| self.tell(event)));
-        }
-    }
+    /// Publishes a new user table, and disconnects the clients that it no longer permits.
+    pub(crate) fn users_changed(&self, before: &Users, after: &Users) {
+        self.users.store(Arc::new(after.clone()));
 
-    fn tell(&self, event: Event) {
-        match event {
-            Event::Invalidate(told) => self.invalidate(&told),
-            Event::Propagate(unit) => self.replicas.release(&unit),
-            Event::StreamEnds => {
-                self.replicas.end();
-                self.monitors.end();
-            }
-            event => self.hub.release(event),
-        }
-    }
-
-    fn users_changed(&self, before: &Users, now: &Users) {
-        self.users.store(Arc::new(now.clone()));
-        let mut gone = BTreeSet::new();
-        let mut lost = BTreeSet::new();
+        let mut deleted = BTreeSet::new();
+        let mut restricted = BTreeSet::new();
         for old in before.iter() {
-            match now.get(&old.name) {
+            match after.get(&old.name) {
                 None => {
-                    gone.insert(&old.name);
+                    deleted.insert(&old.name);
                 }
                 Some(new) if !Arc::ptr_eq(old, new) && new.lost_channels(old) => {
-                    lost.insert(&old.name);
+                    restricted.insert(&old.name);
                 }
                 Some(_) => {}
             }
         }
-        if !gone.is_empty() {
-            self.disconnect(|user| gone.contains(user), None);
+
+        if !deleted.is_empty() {
+            self.disconnect(|user| deleted.contains(user), None);
         }
-        // The configured password may have been taken from `default` long ago. Who is logged in when that happens stays, as in
-        // Redis: what changes at a node that leads is new, and so is what comes to one that caught up since it let them in.
-        let is_old = before.version() == 0 && !self.engine.leading();
-        if is_old && now.login(b"default", &self.options.password).is_none() {
+
+        // The configured password may have been removed from `default` long ago, and then the
+        // clients that it admitted early must go. As in Redis, clients stay if it is removed after
+        // their login. That is the case at a primary, and at a standby that has caught up since the
+        // login.
+        let is_initial_load = before.version() == 0 && !self.engine.leading();
+        if is_initial_load && after.login(b"default", &self.options.password).is_none() {
             for client in self.clients.list() {
                 let early = client.about.lock().early;
                 if early.is_some_and(|at| !self.freshness.covers(at)) {
@@ -310,12 +258,13 @@ impl Server {
                 }
             }
         }
-        if !lost.is_empty() {
+
+        if !restricted.is_empty() {
             self.hub.each(|kind, name, client| {
                 let about = client.about.lock();
-                let user = Some(&about.user).filter(|u| lost.contains(u) && !about.relayed);
+                let user = Some(&about.user).filter(|u| restricted.contains(u) && !about.relayed);
                 let allowed = user
-                    .and_then(|user| now.get(user))
+                    .and_then(|user| after.get(user))
                     .is_none_or(|user| user.allows_channel(name, kind == Kind::Pattern));
                 drop(about);
                 if !allowed {
@@ -325,12 +274,12 @@ impl Server {
         }
     }
 
-    /// Disconnects the clients of some users, but for one client. Those that are leaving anyway still get their
-    /// replies; a relayed client's user is for the primary to know.
-    pub fn disconnect(&self, of: impl Fn(&Bytes) -> bool, spared: Option<u64>) {
+    /// Disconnects the clients whose user `matches`, except the client `spared`. Clients that are
+    /// closing still get their replies, and forwarded clients are left to the primary.
+    pub fn disconnect(&self, matches: impl Fn(&Bytes) -> bool, spared: Option<u64>) {
         for client in self.clients.list() {
             let about = client.about.lock();
-            let stays = about.closing || about.relayed || !of(&about.user);
+            let stays = about.closing || about.relayed || !matches(&about.user);
             drop(about);
             if !stays && spared != Some(client.id) {
                 self.clients.end(&client);

@@ -16,32 +16,36 @@ use super::Server;
 use super::clients::{Client, Clients};
 use crate::limits::CLIENTS_MEMORY_LEAST;
 
-/// How often clients are looked at, and how often while `maxmemory-clients` is set.
+/// How often clients are checked, without and with `maxmemory-clients`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL_WITH_LIMIT: Duration = Duration::from_millis(100);
 
-/// Looks at the clients for as long as there is the server.
+/// Checks the clients periodically for as long as the server exists.
 pub async fn watch(server: Weak<Server>) {
     if memory::is_planned() {
         tokio::spawn(crate::memory_guard::run(server.clone()));
     }
-    let mut most = None;
+
+    let mut limit = None;
     loop {
-        tokio::time::sleep(most.map_or(POLL_INTERVAL, |_| POLL_INTERVAL_WITH_LIMIT)).await;
+        tokio::time::sleep(limit.map_or(POLL_INTERVAL, |_| POLL_INTERVAL_WITH_LIMIT)).await;
         let Some(server) = server.upgrade() else {
             return;
         };
+
         server.clients.end_late();
-        // While a script has the engine the setting is what it was.
+
+        // While a script holds the engine lock, keep the previous limit.
         if let Some(core) = server.engine.locked_soon().await {
-            most = bound(&core.settings);
+            limit = bound(&core.settings);
         }
-        let evicted = most.map_or(0, |most| evict(&server.clients, most));
+        let evicted = limit.map_or(0, |limit| evict(&server.clients, limit));
         server.counters.evicted.fetch_add(evicted, Relaxed);
     }
 }
 
-/// What all clients together must stay below, bytes; none where that is not set, or is a share of a maxmemory that is not.
+/// The value of `maxmemory-clients` in bytes. `None` if it is unset, or is a percentage of an
+/// unlimited maxmemory.
 pub fn bound(settings: &Settings) -> Option<usize> {
     let text = settings.shown.get("maxmemory-clients")?;
     let bytes = match text.strip_suffix('%') {
@@ -54,32 +58,35 @@ pub fn bound(settings: &Settings) -> Option<usize> {
 
 /// The bytes that all clients hold, and the clients that may be evicted, the largest last.
 fn candidates(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
-    let mut held = 0;
-    let mut may_go = Vec::new();
+    let mut total = 0;
+    let mut evictable = Vec::new();
     for client in clients.list() {
         let about = client.about.lock();
-        let is_apart = about.replica || client.operator;
-        let stays = about.no_evict;
+        let is_exempt = about.replica || client.operator;
+        let no_evict = about.no_evict;
         drop(about);
-        if is_apart || client.killed() {
+        if is_exempt || client.killed() {
             continue;
         }
+
         let bytes = client.memory();
-        held += bytes;
-        if !stays {
-            may_go.push((bytes, client));
+        total += bytes;
+        if !no_evict {
+            evictable.push((bytes, client));
         }
     }
-    may_go.sort_by_key(|(bytes, _)| *bytes);
-    (held, may_go)
+
+    evictable.sort_by_key(|(bytes, _)| *bytes);
+    (total, evictable)
 }
 
-/// Disconnects clients, the largest first, until all hold less than `most` bytes. How many.
-fn evict(clients: &Clients, most: usize) -> u64 {
-    let (mut held, mut may_go) = candidates(clients);
+/// Disconnects the largest clients until the total is below `limit` bytes. Returns their number.
+fn evict(clients: &Clients, limit: usize) -> u64 {
+    let (mut total, mut evictable) = candidates(clients);
     let mut evicted = 0;
-    while held >= most
-        && let Some((bytes, client)) = may_go.pop()
+
+    while total >= limit
+        && let Some((bytes, client)) = evictable.pop()
     {
         let id = client.id;
         let addr = &client.addr;
@@ -90,7 +97,7 @@ fn evict(clients: &Clients, most: usize) -> u64 {
             "client evicted: maxmemory-clients exceeded"
         );
         clients.end(&client);
-        held -= bytes;
+        total -= bytes;
         evicted += 1;
     }
     evicted
@@ -103,8 +110,8 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn the_bound_is_bytes_or_a_share_of_maxmemory() {
-        let of = |text: &str, maxmemory| {
+    fn the_limit_is_bytes_or_a_percentage_of_maxmemory() {
+        let limit_for = |text: &str, maxmemory| {
             let mut settings = Settings {
                 maxmemory,
                 ..Settings::default()
@@ -114,18 +121,23 @@ mod tests {
                 .insert("maxmemory-clients".into(), text.into());
             bound(&settings)
         };
+
         assert_eq!(bound(&Settings::default()), None);
         assert_eq!(
-            [of("0", 1 << 30), of("50%", 0), of("0%", 1 << 30)],
+            [
+                limit_for("0", 1 << 30),
+                limit_for("50%", 0),
+                limit_for("0%", 1 << 30)
+            ],
             [None; 3]
         );
-        assert_eq!(of("1048576", 0), Some(MIB));
-        assert_eq!(of("25%", 8 << 20), Some(2 * MIB));
-        assert_eq!(of("1", 0), Some(CLIENTS_MEMORY_LEAST));
+        assert_eq!(limit_for("1048576", 0), Some(MIB));
+        assert_eq!(limit_for("25%", 8 << 20), Some(2 * MIB));
+        assert_eq!(limit_for("1", 0), Some(CLIENTS_MEMORY_LEAST));
     }
 
     #[test]
-    fn the_largest_go_until_the_rest_is_below_the_bound() {
+    fn the_largest_clients_are_evicted_until_below_the_limit() {
         let clients = Clients::new(1);
         let [small, middle, large, spared, replica] = [1, 2, 3, 4, 50].map(|mib| {
             let client = clients.add("a".into(), "b".into(), -1, 10).unwrap();
@@ -134,9 +146,11 @@ mod tests {
         });
         spared.about.lock().no_evict = true;
         replica.about.lock().replica = true;
+
         assert_eq!(evict(&clients, 11 * MIB), 0);
         assert_eq!(evict(&clients, 8 * MIB), 1);
         assert!(large.killed() && !middle.killed() && !small.killed());
+
         assert_eq!(evict(&clients, MIB), 2);
         assert!(small.killed() && !spared.killed() && !replica.killed());
     }

@@ -1,4 +1,4 @@
-//! The connected clients, as other clients see and reach them.
+//! The registry of connected clients, with the state of each that other connections can access.
 
 pub(crate) mod footprint;
 mod names;
@@ -19,48 +19,48 @@ use self::names::Names;
 use crate::durability::ClientDurability;
 use crate::limits::{OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
 
-/// One client: what CLIENT LIST says of it, and its inbox.
+/// The shared part of a connection: its CLIENT LIST fields and its inbox of pushed messages.
 pub struct Client {
     pub id: u64,
     pub addr: String,
     pub laddr: String,
-    /// An operator's, by certificate: no list of clients' addresses concerns it.
+    /// An admin session or the replication source. The allow-list does not apply to these.
     pub operator: bool,
-    /// The socket's number; -1 where the session is relayed.
+    /// The socket's file descriptor, or -1 for a forwarded session.
     pub fd: i32,
     pub since: Instant,
-    /// 2 or 3.
+    /// The RESP version: 2 or 3.
     pub proto: AtomicU8,
     pub about: Mutex<About>,
     inbox: Mutex<Inbox>,
-    /// Shared with who serves its waiting requests.
+    /// Shared with the engine, which must not serve the blocked request of a killed client.
     pub(super) killed: Arc<AtomicBool>,
     bounds: Arc<Bounds>,
-    /// The memory of its subscriptions and watched keys.
+    /// Accounts for the memory of the client's subscriptions and watched keys.
     pub(crate) names: Arc<Names>,
     pub(crate) footprint: Footprint,
-    /// What it announced with REPLCONF.
-    pub(crate) announced: Mutex<crate::replicas::Announced>,
-    /// It has sent CLIENT CAPA REDIRECT. Nothing takes that back, not even RESET.
+    /// The capabilities that the client announced with REPLCONF.
+    pub(crate) announced: Mutex<crate::replicas::ReplicaCapabilities>,
+    /// The client has sent CLIENT CAPA REDIRECT. Not even RESET clears this.
     pub(crate) capa_redirect: AtomicBool,
     pub(crate) durability: ClientDurability,
 }
 
-/// What a connection costs besides its buffers, bytes: its task, session and parser.
+/// The memory of a connection apart from its buffers: its task, session and parser.
 const FIXED_BYTES: usize = 1800;
 
-/// Messages that an empty inbox keeps room for.
-const INBOX_KEPT: usize = 128;
+/// The capacity that an empty inbox keeps, in messages.
+const INBOX_IDLE_CAPACITY: usize = 128;
 
-/// client-output-buffer-limit until it is set.
+/// The default of client-output-buffer-limit.
 pub const OUTPUT_LIMITS: &str =
     "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
 
-/// How much a subscriber may leave unread: client-output-buffer-limit's class pubsub.
+/// The limits on a subscriber's unread messages: the class pubsub of client-output-buffer-limit.
 pub struct Bounds {
-    /// Bytes; beyond: disconnected at once.
+    /// A client with more unread bytes is disconnected at once.
     hard: AtomicUsize,
-    /// Bytes; beyond for `seconds`: disconnected. 0: no such bound.
+    /// A client with more unread bytes for `seconds` is disconnected. 0 disables this limit.
     soft: AtomicUsize,
     seconds: AtomicU64,
 }
@@ -78,7 +78,7 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// Takes a value of client-output-buffer-limit, as it is shown.
+    /// Applies a value of client-output-buffer-limit, in the format that CONFIG GET shows.
     pub fn set(&self, text: &str) {
         let words: Vec<&str> = text.split_whitespace().collect();
         let class = words.chunks(4).find(|c| c[0] == "pubsub");
@@ -86,19 +86,21 @@ impl Bounds {
         let (Some(hard), Some(soft), Some(seconds)) = (number(1), number(2), number(3)) else {
             return;
         };
+
         let hard = usize::try_from(hard).unwrap_or(usize::MAX);
         let hard = match hard {
             0 => SUBSCRIBER_BACKLOG_MAX,
             n => n.min(SUBSCRIBER_BACKLOG_MAX),
         };
         self.hard.store(hard, Ordering::Relaxed);
+
         let soft = usize::try_from(soft).unwrap_or(usize::MAX);
         self.soft.store(soft, Ordering::Relaxed);
         self.seconds.store(seconds, Ordering::Relaxed);
     }
 }
 
-/// What changes about a client, for CLIENT LIST and INFO.
+/// The mutable details of a client, for CLIENT LIST and INFO.
 #[derive(Debug, Clone, Default)]
 pub struct About {
     pub name: String,
@@ -107,7 +109,7 @@ pub struct About {
     pub user: Bytes,
     pub db: u32,
     pub last_command: &'static str,
-    /// Milliseconds after `since` of the last request.
+    /// The time of the last request, in milliseconds after [`Client::since`].
     pub last_ms: u64,
     pub subscriptions: usize,
     pub patterns: usize,
@@ -119,29 +121,33 @@ pub struct About {
     pub closing: bool,
     pub blocked: bool,
     pub monitor: bool,
-    /// It reads the replication stream.
+    /// The client is a Redis replica of this service.
     pub replica: bool,
-    /// The Redis that the service follows.
+    /// The client represents the source of REPLICAOF.
     pub source: bool,
     pub readonly: bool,
-    /// Bytes of the transaction's queue, of the request that is run, of the input buffer, free in
-    /// it, of held replies, and kept for replies.
+    /// Bytes queued in MULTI.
     pub multi_bytes: usize,
+    /// Bytes of the running request's arguments.
     pub args_bytes: usize,
+    /// Used and free bytes of the input buffer.
     pub input: usize,
     pub input_free: usize,
+    /// Bytes of pending replies.
     pub output: usize,
+    /// The capacity of the reply buffer.
     pub room: usize,
     pub no_evict: bool,
     pub no_touch: bool,
     pub relayed: bool,
-    /// When it was let in by the node's configuration, if that was before the users of the service were known.
+    /// When the client was authenticated, if that was before the service's users were loaded.
     pub early: Option<Instant>,
-    /// It is told what to forget; in broadcasting mode; another client (-1 where it does not track, 0: none) is told
-    /// instead; and that one is gone.
+    /// CLIENT TRACKING is on.
     pub tracking: bool,
     pub broadcast: bool,
+    /// The client that receives the invalidations: 0 without a redirect, -1 without tracking.
     pub redirect: i64,
+    /// The redirect's target has disconnected.
     pub redirect_broken: bool,
 }
 
@@ -163,46 +169,49 @@ struct Inbox {
     messages: VecDeque<Bytes>,
     bytes: usize,
     waker: Option<Waker>,
-    /// Since when it holds more than the soft bound.
-    over: Option<Instant>,
+    /// When the inbox went above the soft limit.
+    over_limit_since: Option<Instant>,
 }
 
 impl Client {
-    /// Sends bytes to the client outside of its replies. A client that does not read is disconnected at the bound.
+    /// Queues a pushed message. A client that exceeds its output buffer limits is disconnected.
     pub fn send(&self, message: Bytes) {
         let hard = &self.bounds.hard;
         let soft = &self.bounds.soft;
         let soft = soft.load(Ordering::Relaxed);
-        self.put(message, hard.load(Ordering::Relaxed), soft);
+        self.enqueue(message, hard.load(Ordering::Relaxed), soft);
     }
 
-    /// Likewise, with a bound of its own, bytes.
+    /// Like [`Client::send`], with a hard limit of `max` bytes and no soft limit.
     pub fn send_within(&self, message: Bytes, max: usize) {
-        self.put(message, max, 0);
+        self.enqueue(message, max, 0);
     }
 
-    /// `soft`: what may be exceeded for a while only; 0: nothing is.
-    fn put(&self, message: Bytes, max: usize, soft: usize) {
+    /// Queues a message, or kills the client if it is above a limit. A `soft` limit of 0 is
+    /// disabled.
+    fn enqueue(&self, message: Bytes, max: usize, soft: usize) {
         pressure::note_growth(MESSAGE_OVERHEAD + message.len());
         let mut inbox = self.inbox.lock();
         inbox.bytes += message.len();
-        let late = soft > 0 && inbox.bytes > soft && {
+
+        let overdue = soft > 0 && inbox.bytes > soft && {
             let seconds = self.bounds.seconds.load(Ordering::Relaxed);
-            let since = inbox.over.get_or_insert_with(Instant::now);
+            let since = inbox.over_limit_since.get_or_insert_with(Instant::now);
             since.elapsed().as_secs() >= seconds.max(1)
         };
-        if inbox.bytes > max || late {
+        if inbox.bytes > max || overdue {
             self.killed.store(true, Ordering::Release);
             inbox.messages.clear();
         } else {
             inbox.messages.push_back(message);
         }
+
         if let Some(waker) = inbox.waker.take() {
             waker.wake();
         }
     }
 
-    /// Takes what was sent; otherwise the task is woken when something is.
+    /// Takes the next pushed message. If there is none, `waker` is woken when one arrives.
     pub fn receive(&self, waker: &Waker) -> Option<Bytes> {
         let mut inbox = self.inbox.lock();
         let message = inbox.messages.pop_front();
@@ -210,28 +219,28 @@ impl Client {
             Some(m) => {
                 inbox.bytes -= m.len().min(inbox.bytes);
                 if inbox.bytes <= self.bounds.soft.load(Ordering::Relaxed) {
-                    inbox.over = None;
+                    inbox.over_limit_since = None;
                 }
             }
             None => {
-                inbox.messages.shrink_to(INBOX_KEPT);
-                self.wait(&mut inbox, waker);
+                inbox.messages.shrink_to(INBOX_IDLE_CAPACITY);
+                self.register_waker(&mut inbox, waker);
             }
         }
         message
     }
 
-    /// Has the task woken when the client is disconnected, though what was sent is not taken yet.
+    /// Registers `waker` to be woken when the client is killed, without taking a message.
     pub fn wake_at_end(&self, waker: &Waker) {
-        self.wait(&mut self.inbox.lock(), waker);
+        self.register_waker(&mut self.inbox.lock(), waker);
     }
 
-    /// The task is woken by the next message, and by the end.
-    fn wait(&self, inbox: &mut Inbox, waker: &Waker) {
+    /// Registers `waker` for the next message or kill.
+    fn register_waker(&self, inbox: &mut Inbox, waker: &Waker) {
         if !inbox.waker.as_ref().is_some_and(|w| w.will_wake(waker)) {
             inbox.waker = Some(waker.clone());
         }
-        // Killed since the task looked, with nobody there to wake: nobody else would.
+        // A kill that came before the waker was registered has woken nothing.
         if self.killed() {
             waker.wake_by_ref();
         }
@@ -243,32 +252,34 @@ impl Client {
         self.wake();
     }
 
-    /// Has the client's task look again at what it waits for.
+    /// Wakes the client's task, so that it rechecks the condition that it waits for.
     pub fn wake(&self) {
         if let Some(waker) = self.inbox.lock().waker.take() {
             waker.wake();
         }
     }
 
-    /// Messages that were sent and not taken yet, and their bytes.
+    /// The number and total bytes of the messages in the inbox.
     pub fn unread(&self) -> (usize, usize) {
         let inbox = self.inbox.lock();
         (inbox.messages.len(), inbox.bytes)
     }
 
-    /// Bytes that it holds in all: `tot-mem` of CLIENT LIST.
+    /// The client's total memory in bytes: `tot-mem` of CLIENT LIST.
     pub fn memory(&self) -> usize {
         let buffers = self.about.lock().buffers();
         FIXED_BYTES + buffers + self.unread().1 + self.names.bytes()
     }
 
-    /// Whether it has left more than the soft bound unread for too long.
-    fn is_late(&self) -> bool {
+    /// Whether the inbox has been above the soft limit for too long.
+    fn is_overdue(&self) -> bool {
         let soft = self.bounds.soft.load(Ordering::Relaxed);
         let seconds = self.bounds.seconds.load(Ordering::Relaxed);
         let inbox = self.inbox.lock();
-        let over = inbox.over.filter(|_| soft > 0 && inbox.bytes > soft);
-        over.is_some_and(|since| since.elapsed().as_secs() >= seconds.max(1))
+        let over_limit_since = inbox
+            .over_limit_since
+            .filter(|_| soft > 0 && inbox.bytes > soft);
+        over_limit_since.is_some_and(|since| since.elapsed().as_secs() >= seconds.max(1))
     }
 
     pub fn killed(&self) -> bool {
@@ -283,11 +294,11 @@ impl Client {
 /// All clients of this node.
 pub struct Clients {
     all: Mutex<hashbrown::HashMap<u64, Arc<Client>>>,
-    next: AtomicU64,
+    next_id: AtomicU64,
     node: u64,
     /// The bytes that all clients' subscriptions and watched keys take.
     names: Arc<AtomicUsize>,
-    /// How much each of them may leave unread.
+    /// The output buffer limits, which all clients share.
     pub bounds: Arc<Bounds>,
 }
 
@@ -296,7 +307,7 @@ impl Clients {
     pub fn new(node: u64) -> Self {
         Clients {
             all: Mutex::default(),
-            next: AtomicU64::new(1),
+            next_id: AtomicU64::new(1),
             node,
             names: Arc::default(),
             bounds: Arc::default(),
@@ -305,33 +316,35 @@ impl Clients {
 
     /// Admits a client, unless there are `max` already.
     pub fn add(&self, addr: String, laddr: String, fd: i32, max: usize) -> Option<Arc<Client>> {
-        self.insert(self.fresh(), (addr, laddr), fd, false, max)
+        self.insert(self.allocate_id(), (addr, laddr), fd, false, max)
     }
 
-    fn fresh(&self) -> u64 {
-        // A session that this node began before it was started anew may be here, by way of others, under its old id.
+    fn allocate_id(&self) -> u64 {
+        // A session from before this node's restart may have been forwarded back here with its old
+        // id.
         loop {
-            let id = (self.node << 40) | self.next.fetch_add(1, Ordering::Relaxed);
+            let id = (self.node << 40) | self.next_id.fetch_add(1, Ordering::Relaxed);
             if !self.all.lock().contains_key(&id) {
                 return id;
             }
         }
     }
 
-    /// Admits an operator, beyond maxclients.
+    /// Admits an admin session, which does not count toward maxclients.
     pub fn add_operator(&self, addr: String) -> Option<Arc<Client>> {
         let operators = self.all.lock().values().filter(|c| c.operator).count();
         if operators >= OPERATORS_MAX {
             return None;
         }
-        let id = self.fresh();
+        let id = self.allocate_id();
         self.insert(id, (addr, String::new()), -1, true, usize::MAX)
     }
 
-    /// The Redis that the service follows, which no bound and no list of clients' addresses concerns.
+    /// Adds the client that represents the source of REPLICAOF. No limit or allow-list applies to
+    /// it.
     pub fn add_source(&self, addr: String) -> Arc<Client> {
         loop {
-            let id = self.fresh();
+            let id = self.allocate_id();
             let addr = (addr.clone(), String::new());
             if let Some(client) = self.insert(id, addr, -1, true, usize::MAX) {
                 return client;
@@ -339,7 +352,8 @@ impl Clients {
         }
     }
 
-    /// Admits a client under the id that another node gave it; `None` too where there is one of that id.
+    /// Admits a client with the id that another node gave it. Returns `None` if that id is in use
+    /// or there are `max` clients already.
     pub fn add_as(
         &self,
         id: u64,
@@ -360,11 +374,12 @@ impl Clients {
         max: usize,
     ) -> Option<Arc<Client>> {
         let mut all = self.all.lock();
-        // Near the bound alone it matters who they are.
+        // Admin sessions do not count. Scan for them only when the limit seems to be reached.
         let full = all.len() >= max && all.values().filter(|c| !c.operator).count() >= max;
         if full || all.contains_key(&id) {
             return None;
         }
+
         let client = Arc::new(Client {
             id,
             addr,
@@ -393,23 +408,24 @@ impl Clients {
         Some(client)
     }
 
-    /// Wakes the tasks of all clients: something that they may wait for changed.
+    /// Wakes every client's task, after a change that they may be waiting for.
     pub fn wake_all(&self) {
         let mut all: Vec<_> = self.all.lock().values().cloned().collect();
-        // In an order that is the same in each run of a simulation.
+        // A fixed order keeps simulations deterministic.
         all.sort_unstable_by_key(|c| c.id);
         all.iter().for_each(|c| c.wake());
     }
 
-    /// Disconnects those that have left too much unread for too long, though nothing more is sent to them.
+    /// Disconnects the clients that have been above the soft limit for too long, even if they get
+    /// no further messages.
     pub fn end_late(&self) {
         let all = self.all.lock();
-        let late: Vec<_> = all.values().filter(|c| c.is_late()).cloned().collect();
+        let overdue: Vec<_> = all.values().filter(|c| c.is_overdue()).cloned().collect();
         drop(all);
-        late.iter().for_each(|c| c.kill());
+        overdue.iter().for_each(|c| c.kill());
     }
 
-    /// Disconnects a client. It is gone for CLIENT LIST at once; its task follows.
+    /// Disconnects a client. It leaves CLIENT LIST at once, and its task exits later.
     pub fn end(&self, client: &Client) {
         client.kill();
         self.remove(client.id);
@@ -419,7 +435,7 @@ impl Clients {
         self.all.lock().remove(&id);
     }
 
-    /// How many there are, operators among them.
+    /// The number of clients, including admin sessions.
     pub fn len(&self) -> usize {
         self.all.lock().len()
     }
@@ -428,7 +444,7 @@ impl Clients {
         self.len() == 0
     }
 
-    /// All clients by id.
+    /// All clients, sorted by id.
     pub fn list(&self) -> Vec<Arc<Client>> {
         let mut list: Vec<_> = self.all.lock().values().cloned().collect();
         list.sort_by_key(|c| c.id);
@@ -445,7 +461,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_that_a_session_of_before_a_restart_still_has_is_passed_over() {
+    fn an_id_still_in_use_from_before_a_restart_is_skipped() {
         let clients = Clients::new(2);
         let add = |clients: &Clients| clients.add("a".into(), "b".into(), -1, 10).unwrap().id;
         let first = (2 << 40) | 1;
@@ -457,13 +473,13 @@ mod tests {
     }
 
     #[test]
-    fn who_is_killed_while_nobody_is_there_to_wake_learns_of_it() {
+    fn a_kill_before_the_waker_is_registered_is_not_missed() {
         let clients = Clients::new(1);
         let client = clients.add("a".into(), "b".into(), -1, 10).unwrap();
         client.kill();
-        let begun = Instant::now();
+        let started = Instant::now();
         assert!(client.receive(&pontoon_engine::unparks()).is_none());
         std::thread::park_timeout(std::time::Duration::from_secs(10));
-        assert!(begun.elapsed().as_secs() < 10);
+        assert!(started.elapsed().as_secs() < 10);
     }
 }

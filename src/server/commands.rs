@@ -10,7 +10,6 @@ pub mod config;
 pub mod connection;
 pub mod debug;
 pub mod functions;
-pub use pontoon_engine::command::help;
 pub mod info;
 pub mod latency;
 pub mod memory;
@@ -25,8 +24,6 @@ pub mod transaction;
 
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod tests_additions;
 
 use std::sync::LazyLock;
 
@@ -59,12 +56,13 @@ static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
     ])
 });
 
-/// The handler of a command that is not about data.
+/// The handler of a connection or server command. The engine has those of the data commands.
 pub fn handler(id: table::CommandId) -> Option<Handler> {
     HANDLERS[id as usize]
 }
 
-/// Whether a command says who speaks and how, and whether a standby may answer: what comes before a session has its place.
+/// Whether a command sets up or ends a session: its user, protocol or read mode. A standby runs
+/// these itself instead of forwarding the session.
 pub fn is_of_handshake(name: &str) -> bool {
     matches!(
         name,
@@ -72,10 +70,11 @@ pub fn is_of_handshake(name: &str) -> bool {
     )
 }
 
-/// Whether a node that does not lead can answer a command itself: it is about the connection or the node, not data.
+/// Whether a standby can run a command itself, because it concerns the connection or node, not
+/// data.
 pub fn is_local(name: &str) -> bool {
     let top = name.split('|').next().unwrap_or(name);
-    // What is set is the service's, and goes through the log.
+    // Settings belong to the whole service, so they go through the primary's log.
     name != "config|set"
         && matches!(
             top,

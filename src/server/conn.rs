@@ -42,29 +42,29 @@ const ROUNDS_MAX: usize = 8;
 const READ_LEN: usize = 64 * 1024;
 
 thread_local! {
-    /// Reading goes through one buffer a thread: an idle connection owns none.
+    /// All connections of a thread read through this buffer, so an idle connection needs none.
     static SCRATCH: std::cell::RefCell<Vec<u8>> = std::cell::RefCell::new(vec![0; READ_LEN]);
 }
 
 /// Why `drive` returned.
 enum Event {
     Closed,
-    /// The next request in the buffer needs something first.
+    /// The session cannot continue without another node.
     Needs(Need),
 }
 
-/// What a request needs that this node does not have.
+/// Why a session needs another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// The primary, and this node is not it.
+    /// The next request can run only at the primary.
     Primary,
-    /// The primary, or this node where that is not there.
+    /// The next request should run at the primary, but runs here if that is unreachable.
     PrimaryOrHere,
-    /// The primary, if it is reachable, for an idle session that had one before.
+    /// An idle session lost its primary, and moves to the new one if that is reachable.
     Rejoin,
-    /// The node that relays the session here: it can serve what follows.
-    Relay,
-    /// The primary's word on how far this standby must be.
+    /// The standby that forwards the session can serve the following requests itself.
+    ForwardingNode,
+    /// This standby needs a read index from the primary.
     ReadIndex,
 }
 
@@ -76,76 +76,78 @@ pub struct Conn<S> {
     parser: Parser,
     input: BytesMut,
     intake: Intake,
-    held: PendingReplies,
+    replies: PendingReplies,
     early: EarlyReplies,
-    /// The rest of a large pushed message, which is copied to `held` piece by piece.
+    /// The rest of a large pushed message, which is copied to `replies` piece by piece.
     pushing: Bytes,
     eof: bool,
-    /// Requests were read that can run only once the client has read replies.
-    behind: bool,
-    /// Nobody has looked at what is in the buffer: the engine was not to be had.
-    unseen: bool,
+    /// The input has requests that could not run when they were read.
+    has_backlog: bool,
+    /// The input has not been examined, because the engine was locked or paused.
+    input_unexamined: bool,
     flushing: bool,
-    /// The last request waits for a key.
-    blocked: Option<Waiting>,
-    /// It did, and is the next one in the buffer again: its leader led no more.
-    again: Option<Again>,
-    /// The next request is run by the thread of long scripts, which has the session; and its length.
-    long: Option<(oneshot::Receiver<worker::Done>, usize)>,
-    /// The engine is yet to be told what replies wait for.
-    untold: bool,
-    /// Commands that waited and are answered, and are yet to be counted.
+    /// The request that is blocked, such as BLPOP or WAIT.
+    blocked: Option<BlockedRequest>,
+    /// A blocked request that was put back at the front of the input when its primary stepped down.
+    requeued: Option<RequeuedRequest>,
+    /// The result and length of the request that the slow-script worker is running. The worker owns
+    /// the session meanwhile.
+    worker_job: Option<(oneshot::Receiver<worker::Done>, usize)>,
+    /// `sync_with_engine` could not get the engine lock, and must be retried.
+    needs_engine_sync: bool,
+    /// Blocked commands that have their reply, but are not in the statistics yet.
     uncounted: Vec<(CommandId, BlockedReply)>,
-    /// The next request is held back until then; see `dispatch::Step::Held`.
-    paused: Option<Instant>,
-    /// Counted among the blocked clients.
-    counted: bool,
+    /// When the next request is tried again; see [`dispatch::DispatchResult::Held`].
+    paused_until: Option<Instant>,
+    /// The client is included in the gauge of blocked clients.
+    counted_as_blocked: bool,
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
     /// When a connection that waits for the log is released; see `stall`.
     stall: Option<Pin<Box<tokio::time::Sleep>>>,
-    /// When the client was last heard or answered, but for what `active` says.
+    /// The time of the last read or write, unless `active` is set.
     active_at: Instant,
-    /// It was heard or answered, and the clock not yet asked when.
+    /// There was a read or write since `active_at`. This flag saves reading the clock each time.
     active: bool,
-    /// The request in the buffer was found to need something first.
-    stuck: Option<Need>,
-    /// This much of the buffer was there before the primary was asked for the read index that follows.
-    asked: (usize, u64),
-    /// Bytes that were read in all.
-    taken: u64,
-    /// Tells the node that relays this session what becomes of it.
-    teller: Option<forward::StateSender>,
-    /// Bytes were sent since it was told last.
-    unnoted: bool,
+    /// Why the session cannot continue on this node for now.
+    need: Option<Need>,
+    /// The number of input bytes that arrived before the last read index was requested, and that
+    /// index. The index covers only those bytes.
+    read_index: (usize, u64),
+    /// The total number of input bytes received.
+    bytes_received: u64,
+    /// For a session that another node forwards here, reports its state to that node.
+    state_sender: Option<forward::StateSender>,
+    /// Replies were written since the last such report.
+    has_unreported_replies: bool,
     forwarding: forwarding::State,
 }
 
-/// A request that waits, and until when.
-struct Waiting {
-    parcel: Arc<ReplySlot>,
+/// A blocked request and its timeout.
+struct BlockedRequest {
+    reply_slot: Arc<ReplySlot>,
     command: CommandId,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
-/// A request that waits on, at the front of the buffer.
-struct Again {
+/// A blocked request that is back at the front of the input, to block again at the next primary.
+struct RequeuedRequest {
     request: UnservedRequest,
     until: Option<tokio::time::Instant>,
-    /// Its bytes there. A node that relays the session has it as taken.
+    /// The request's length in the input. A forwarding node already counts these bytes as consumed.
     len: usize,
 }
 
 impl Conn<forward::Framed> {
-    /// A session that another node relays to this one. `takes_back`: see [`relay::Preamble`].
+    /// A session that another node forwards to this one. See [`forward::Preamble::takes_back`].
     pub fn relayed(
         stream: Stream,
         server: Arc<Server>,
         session: Session,
         takes_back: bool,
     ) -> Self {
-        let (stream, teller) = forward::Framed::new(stream, takes_back);
+        let (stream, state_sender) = forward::Framed::new(stream, takes_back);
         let mut conn = Conn::new(stream, server, session);
-        conn.teller = Some(teller);
+        conn.state_sender = Some(state_sender);
         conn
     }
 }
@@ -164,46 +166,47 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             parser: Parser::new(),
             input: BytesMut::new(),
             intake: Intake::default(),
-            held: PendingReplies::new(proto),
+            replies: PendingReplies::new(proto),
             early: EarlyReplies::default(),
             pushing: Bytes::new(),
             eof: false,
-            behind: false,
-            unseen: false,
+            has_backlog: false,
+            input_unexamined: false,
             flushing: false,
             blocked: None,
-            again: None,
-            long: None,
-            untold: false,
+            requeued: None,
+            worker_job: None,
+            needs_engine_sync: false,
             uncounted: Vec::new(),
-            paused: None,
-            counted: false,
+            paused_until: None,
+            counted_as_blocked: false,
             timer: None,
             stall: None,
             active_at: Instant::now(),
             active: false,
-            stuck: None,
-            asked: (0, 0),
-            taken: 0,
-            teller: None,
-            unnoted: false,
+            need: None,
+            read_index: (0, 0),
+            bytes_received: 0,
+            state_sender: None,
+            has_unreported_replies: false,
             forwarding: forwarding::State::default(),
         }
     }
 
-    /// Serves the client until it leaves.
+    /// Serves the client until the connection closes, and then releases its session.
     pub async fn run(mut self) {
         loop {
             match poll_fn(|cx| self.next_event(cx)).await {
                 Event::Closed => break,
                 Event::Needs(Need::ReadIndex) => {
-                    self.stuck = None;
-                    // A request that arrives from here on may follow a write that the answer does not cover.
-                    let asked = self.input.len();
+                    self.need = None;
+                    // A request that arrives later may follow a write that this read index does not
+                    // cover.
+                    let covered_len = self.input.len();
                     match staleness::ask(&self.server).await {
-                        Ok(index) => self.asked = (asked, index),
-                        Err(why) => self.refuse_next(&format!(
-                            "STALE this standby cannot confirm with the primary that its data is recent enough: {why}"
+                        Ok(index) => self.read_index = (covered_len, index),
+                        Err(reason) => self.refuse_next(&format!(
+                            "STALE this standby cannot confirm with the primary that its data is recent enough: {reason}"
                         )),
                     }
                 }
@@ -214,11 +217,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 }
             }
         }
-        if let Some((done, _)) = self.long.take()
+
+        if let Some((done, _)) = self.worker_job.take()
             && let Ok(done) = done.await
         {
             self.session = done.session;
         }
+
         if self.blocked.is_some() {
             let id = self.session.client.id;
             self.server.engine.locked().await.blocking.remove(id);
@@ -235,113 +240,129 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 .replicas
                 .remove(&mut core, self.session.client.id);
         }
+
         self.count_blocked(false);
         self.server.clients.remove(self.session.client.id);
         if self.session.client.killed() {
             // Closing waits for the client, which may have been evicted for these buffers.
             self.input = BytesMut::new();
-            self.held = PendingReplies::new(self.held.out.proto());
+            self.replies = PendingReplies::new(self.replies.out.proto());
             self.session.multi = None;
             self.session.unwatch();
             self.intake.release();
         }
+
         self.close().await;
     }
 
-    /// So much of the buffer is answered, or waits.
+    /// Removes `len` bytes of answered or blocked requests from the input.
     fn consume(&mut self, len: usize) {
         self.input.advance(len);
-        self.asked.0 = self.asked.0.saturating_sub(len);
+        self.read_index.0 = self.read_index.0.saturating_sub(len);
         if len > 0 {
-            self.again = None;
+            self.requeued = None;
             self.release_input(len);
         }
     }
 
-    /// What the next request needs was not had in time: it is refused, so that the client learns of it. MULTI never is, as in
-    /// Redis: what a client has sent behind it must not run without it. Its EXEC is.
+    /// Replies to the next request with an error, because the primary could not be reached in time.
+    ///
+    /// As in Redis, MULTI itself never fails, since the commands pipelined behind it would then run
+    /// outside a transaction. Its EXEC fails instead.
     fn refuse_next(&mut self, error: &str) {
         let authenticated = self.session.authenticated || self.server.users.load().open();
         let request = match self.parser.next(&self.input, authenticated) {
             Ok(Some(request)) => request,
             Ok(None) => return,
-            // Whoever reads it next finds its fault again.
+            // The next parse finds the protocol error again and reports it.
             Err(_) => return self.parser.restart(),
         };
+
         let consumed = request.consumed;
         let bytes = request.unquoted.unwrap_or(&self.input[..]);
         let is = |name: &[u8]| {
             let first = request.args.first().map(|a| &bytes[a.range()]);
             first.is_some_and(|a| a.eq_ignore_ascii_case(name))
         };
-        let begins = is(b"multi");
-        let ends = is(b"exec") || is(b"discard");
-        let from = self.held.out.len();
+        let starts_multi = is(b"multi");
+        let ends_multi = is(b"exec") || is(b"discard");
+
+        let from = self.replies.out.len();
         match &mut self.session.multi {
-            None if begins => {
+            None if starts_multi => {
                 self.session.multi = Some(Multi {
                     aborted: true,
                     ..Multi::default()
                 });
-                self.held.out.ok();
+                self.replies.out.ok();
             }
-            Some(_) if ends => {
+            Some(_) if ends_multi => {
                 self.session.multi = None;
                 self.session.unwatch();
-                self.held.out.error(error);
+                self.replies.out.error(error);
             }
             Some(multi) => {
                 multi.aborted = true;
-                self.held.out.error(error);
+                self.replies.out.error(error);
             }
-            None => self.held.out.error(error),
+            None => self.replies.out.error(error),
         }
-        dispatch::suppress_reply(&mut self.session, &mut self.held.out, from);
+
+        dispatch::suppress_reply(&mut self.session, &mut self.replies.out, from);
         self.consume(consumed);
-        self.held.mark(0, 0);
+        self.replies.mark(0, 0);
     }
 
+    /// The connection's event loop. Each round collects messages and finished requests, sends the
+    /// committed replies, and then runs or reads more requests.
     fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         for _ in 0..ROUNDS_MAX {
             if self.session.client.killed() {
                 return Poll::Ready(Event::Closed);
             }
-            if self.held.is_cut() {
-                // Where the client does not read what is left, it can be disconnected still.
+            if self.replies.is_cut() {
+                // A client that does not read the remaining replies can still be killed.
                 self.session.client.wake_at_end(cx.waker());
-                // As when a primary's process dies, which every driver knows: an error of ours it would take for an answer.
+                // Close without an error, as if the primary had crashed. Drivers handle that, but
+                // would take an error for the command's result.
                 return self.write(cx).map(|_| Event::Closed);
             }
             if self.server.engine.holds_up(cx.waker()) {
                 return Poll::Pending;
             }
+
             // While the memory guard makes room, replies are still sent, because that frees memory.
             let lacks_memory = pressure::is_paused(cx.waker());
             let mut progress = !lacks_memory && self.push_messages(cx);
             if self.pushing.is_empty() {
-                progress |= self.unblock(cx);
-                progress |= self.long_done(cx);
+                progress |= self.poll_blocked(cx);
+                progress |= self.poll_worker(cx);
             }
-            if self.untold {
-                self.tell(cx);
+            if self.needs_engine_sync {
+                self.sync_with_engine(cx);
             }
-            let full = self.held.len() >= REPLY_BACKLOG_MAX;
+
+            let full = self.replies.len() >= REPLY_BACKLOG_MAX;
             if full {
                 self.session.client.wake_at_end(cx.waker());
             }
+
             let engine = &self.server.engine;
-            if !self.held.is_empty() || self.early.is_exposed() {
-                // What became of a reply's batch may not be told while a script has the engine.
+            if !self.replies.is_empty() || self.early.is_exposed() {
+                // A batch's outcome may be unavailable while a script holds the engine lock, so ask
+                // to be woken when the script ends.
                 engine.long.holds(cx.waker());
             }
-            self.held.release(|era, batch| engine.outcome(era, batch));
+            self.replies
+                .release(|era, batch| engine.outcome(era, batch));
             if self.saw_undone_writes() {
                 return Poll::Ready(Event::Closed);
             }
-            if self.held.is_cut() {
+            if self.replies.is_cut() {
                 continue;
             }
-            let deferred = self.held.defers();
+
+            let deferred = self.replies.defers();
             match self.write(cx) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => return Poll::Ready(Event::Closed),
@@ -351,30 +372,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 self.session.client.wake_at_end(cx.waker());
                 return Poll::Pending;
             }
-            progress |= full && self.held.len() < REPLY_BACKLOG_MAX;
-            progress |= deferred && !self.held.defers();
+
+            progress |= full && self.replies.len() < REPLY_BACKLOG_MAX;
+            progress |= deferred && !self.replies.defers();
             // Nothing may be written into the middle of a message.
             match (self.pushing.is_empty(), progress) {
                 (true, _) => {}
                 (false, true) => continue,
-                (false, false) => return self.rest(cx),
+                (false, false) => return self.poll_idle(cx),
             }
-            let gone = self.eof && self.blocked.is_some();
-            let behind = (self.behind || self.unseen) && !self.input.is_empty();
+
+            let left_while_blocked = self.eof && self.blocked.is_some();
+            let has_backlog = (self.has_backlog || self.input_unexamined) && !self.input.is_empty();
             // A client that asked for the copy alone is closed once that has been sent.
             let copying = self.session.copy_alone && self.blocked.is_some();
-            let ends =
-                self.session.closing && !copying || self.eof && self.long.is_none() && !behind;
-            if ends && self.held.is_empty() && !self.flushing || gone {
+            let is_finished = self.session.closing && !copying
+                || self.eof && self.worker_job.is_none() && !has_backlog;
+            if is_finished && self.replies.is_empty() && !self.flushing || left_while_blocked {
                 return Poll::Ready(Event::Closed);
             }
-            let waits = self.blocked.is_some() || self.long.is_some();
-            if self.session.tied() && !waits && !self.server.engine.leading() {
-                // Nothing would reach it here any more.
-                self.stuck = Some(Need::Primary);
+
+            let is_waiting = self.blocked.is_some() || self.worker_job.is_some();
+            if self.session.tied() && !is_waiting && !self.server.engine.leading() {
+                // Subscribers get no messages at a standby.
+                self.need = Some(Need::Primary);
             }
-            if let Some(need) = self.stuck
-                && self.held.is_empty()
+            if let Some(need) = self.need
+                && self.replies.is_empty()
                 && !self.flushing
             {
                 // Another node would take the rest of a refused request for commands.
@@ -384,14 +408,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     Event::Needs(need)
                 });
             }
+
             // Nothing runs before the client has read its replies, or while the log is behind.
-            let crowded = !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker());
-            let unread = self.stuck.is_some() || self.held.len() >= self.backlog_max() || crowded;
+            let log_is_behind =
+                !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker());
+            let is_backlogged =
+                self.need.is_some() || self.replies.len() >= self.backlog_max() || log_is_behind;
             if !self.session.closing {
-                if !unread && !self.input.is_empty() && !waits {
+                if !is_backlogged && !self.input.is_empty() && !is_waiting {
                     let ran = self.execute(cx);
-                    progress |= ran || std::mem::take(&mut self.behind);
-                    if self.stuck.is_some() {
+                    progress |= ran || std::mem::take(&mut self.has_backlog);
+                    if self.need.is_some() {
                         continue;
                     }
                     // The other ready connections execute before this one writes. Each phase then
@@ -400,21 +427,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                         break;
                     }
                 }
-                // Who waits is read from to notice that it left, and as much as it has pipelined: many a driver sends all its
-                // requests before it reads the first reply.
-                let held_up = self.paused.is_some() || self.unseen;
-                let waits = held_up || self.blocked.is_some() || self.long.is_some();
-                let room = !waits && !unread || self.input.len() < self.pipeline_len_max();
-                let backlog = if waits || self.stuck.is_some() {
+
+                // Keep reading from a waiting client, to notice a disconnect and because many
+                // drivers send a whole pipeline before they read the first reply.
+                let is_stalled = self.paused_until.is_some() || self.input_unexamined;
+                let is_waiting = is_stalled || self.blocked.is_some() || self.worker_job.is_some();
+                let has_room =
+                    !is_waiting && !is_backlogged || self.input.len() < self.pipeline_len_max();
+                let backlog = if is_waiting || self.need.is_some() {
                     Backlog::Command
-                } else if self.held.len() >= self.backlog_max() {
+                } else if self.replies.len() >= self.backlog_max() {
                     Backlog::Replies
-                } else if crowded {
+                } else if log_is_behind {
                     Backlog::Log
                 } else {
                     Backlog::None
                 };
-                let admission = if !progress && !self.eof && room {
+
+                let admission = if !progress && !self.eof && has_room {
                     self.admit(cx, backlog)
                 } else {
                     Admission::Wait
@@ -427,8 +457,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                         Poll::Ready(Ok(len)) => {
                             self.eof = len == 0;
                             self.received(len);
-                            if unread {
-                                self.behind = true;
+                            if is_backlogged {
+                                self.has_backlog = true;
                                 self.session.memory.input = self.input.len();
                                 self.session.show();
                             }
@@ -439,32 +469,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     }
                 }
             }
+
             if !progress {
-                return self.rest(cx);
+                return self.poll_idle(cx);
             }
         }
+
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// Moves pushed messages behind the replies that are on their way. Returns whether it did.
+    /// Appends pushed messages to the pending replies. Returns whether there were any.
     fn push_messages(&mut self, cx: &mut Context<'_>) -> bool {
         let mut pushed = false;
-        // What does not fit stays where its bound is: a client that does not read is disconnected there.
-        while self.held.len() < REPLY_BACKLOG_MAX {
+        // The rest stays in the inbox, whose limit disconnects a client that does not read.
+        while self.replies.len() < REPLY_BACKLOG_MAX {
             if self.pushing.is_empty() {
                 let Some(message) = self.session.client.receive(cx.waker()) else {
                     break;
                 };
-                // Who waited was served before it was told of the commit of what served it.
-                self.unblock(cx);
-                self.long_done(cx);
+                // A blocked request's reply must precede the messages of the commit that served it.
+                self.poll_blocked(cx);
+                self.poll_worker(cx);
                 self.pushing = message;
             }
+
             // All subscribers share the message; each copies one piece of it at a time.
             let len = self.pushing.len().min(REPLY_BACKLOG_MAX);
-            self.held.out.raw(&self.pushing[..len]);
-            self.held.mark(0, 0);
+            self.replies.out.raw(&self.pushing[..len]);
+            self.replies.mark(0, 0);
             self.pushing.advance(len);
             if self.pushing.is_empty() {
                 self.pushing = Bytes::new();
@@ -474,31 +507,39 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         pushed
     }
 
-    /// Nothing is to be done now: comes back when a pause ends, and closes a client that was idle too long.
-    fn rest(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        let mut deadline = self.paused;
+    /// Called when there is nothing to do. Sets the timer for the end of a pause, and closes a
+    /// client that has been idle or unauthenticated for too long.
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+        let mut deadline = self.paused_until;
         let timeout = self.server.live.timeout_s.load(Relaxed);
-        let waits =
-            self.session.subscriptions() > 0 || self.blocked.is_some() || self.long.is_some();
-        let exempt = waits || self.session.monitor || self.session.replica;
-        // Replies that may leave, and do not, the client leaves unread.
-        let commits = self.held.ready.is_empty() && !self.held.is_empty();
-        if !commits && std::mem::take(&mut self.active) {
+        let is_waiting =
+            self.session.subscriptions() > 0 || self.blocked.is_some() || self.worker_job.is_some();
+        let exempt = is_waiting || self.session.monitor || self.session.replica;
+
+        // Waiting for a commit is not idleness, but leaving ready replies unread is.
+        let awaits_commit = self.replies.ready.is_empty() && !self.replies.is_empty();
+        if !awaits_commit && std::mem::take(&mut self.active) {
             self.active_at = Instant::now();
         }
-        if timeout > 0 && !exempt && deadline.is_none() && !commits {
+
+        if timeout > 0 && !exempt && deadline.is_none() && !awaits_commit {
             let idle_until = self.active_at + Duration::from_secs(timeout);
             if idle_until <= Instant::now() {
                 return Poll::Ready(Event::Closed);
             }
             deadline = Some(idle_until);
         }
-        if let Some(until) = self.login_until().filter(|_| self.paused.is_none()) {
+
+        if let Some(until) = self
+            .login_deadline()
+            .filter(|_| self.paused_until.is_none())
+        {
             if until <= Instant::now() {
                 return Poll::Ready(Event::Closed);
             }
             deadline = Some(deadline.map_or(until, |idle| idle.min(until)));
         }
+
         let Some(deadline) = deadline else {
             self.timer = None;
             return Poll::Pending;
@@ -517,10 +558,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         Poll::Pending
     }
 
-    /// Counts the client among those that wait, or no longer.
+    /// Adds the client to the gauge of blocked clients, or removes it.
     fn count_blocked(&mut self, blocked: bool) {
-        if self.counted != blocked {
-            self.counted = blocked;
+        if self.counted_as_blocked != blocked {
+            self.counted_as_blocked = blocked;
             self.session.client.about.lock().blocked = blocked;
             if blocked {
                 self.server.counters.blocked.fetch_add(1, Relaxed);
@@ -531,26 +572,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     fn write(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        while !self.held.ready.is_empty() {
-            match Pin::new(&mut self.stream).poll_write(cx, &self.held.ready) {
+        while !self.replies.ready.is_empty() {
+            match Pin::new(&mut self.stream).poll_write(cx, &self.replies.ready) {
                 Poll::Ready(Ok(0)) => {
                     return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into()));
                 }
                 Poll::Ready(Ok(n)) => {
-                    // As in Redis: who was answered after a long wait is not idle.
+                    // As in Redis, a reply restarts the idle timeout, even after a long wait.
                     self.active = true;
                     self.stall = None;
                     self.server.counters.writes.fetch_add(1, Relaxed);
-                    self.held.ready.advance(n);
-                    if self.held.ready.is_empty() {
-                        self.held.sent();
-                        // What is shown of a large reply is what the client may be evicted for.
+                    self.replies.ready.advance(n);
+                    if self.replies.ready.is_empty() {
+                        self.replies.sent();
+                        // Update the published size, or the client could be evicted for a reply
+                        // that it has read.
                         if self.session.memory.output > READ_LEN {
-                            self.session.memory.output = self.held.len();
+                            self.session.memory.output = self.replies.len();
                             self.session.show();
                         }
                     }
-                    self.unnoted = true;
+
+                    self.has_unreported_replies = true;
                     let counters = &self.server.counters;
                     counters.bytes_out.fetch_add(n as u64, Relaxed);
                     if self.session.replica {
@@ -562,7 +605,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        self.note();
+
+        self.report_state();
         if self.flushing {
             match Pin::new(&mut self.stream).poll_flush(cx) {
                 Poll::Ready(Ok(())) => self.flushing = false,
@@ -584,7 +628,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                         .fetch_add(filled.len() as u64, Relaxed);
                     self.server.counters.reads.fetch_add(1, Relaxed);
                     self.active = true;
-                    self.taken += filled.len() as u64;
+                    self.bytes_received += filled.len() as u64;
                     self.input.extend_from_slice(filled);
                     Poll::Ready(Ok(filled.len()))
                 }
@@ -598,14 +642,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         })
     }
 
-    /// Looks whether a request that waits has its reply, or its time is over. Says whether it waits no more.
-    fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(waiting) = &mut self.blocked else {
+    /// Checks whether the blocked request has a reply or has timed out. Returns whether it was
+    /// unblocked.
+    fn poll_blocked(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(blocked) = &mut self.blocked else {
             return false;
         };
-        let mut delivery = waiting.parcel.take(cx.waker());
-        let late = |sleep: &mut Pin<Box<tokio::time::Sleep>>| sleep.as_mut().poll(cx).is_ready();
-        if delivery.is_none() && waiting.deadline.as_mut().is_some_and(late) {
+
+        let mut delivery = blocked.reply_slot.take(cx.waker());
+        let has_expired =
+            |sleep: &mut Pin<Box<tokio::time::Sleep>>| sleep.as_mut().poll(cx).is_ready();
+        if delivery.is_none() && blocked.deadline.as_mut().is_some_and(has_expired) {
             let Some(mut core) = self.server.engine.try_lock() else {
                 if !self.server.engine.long.holds(cx.waker()) {
                     cx.waker().wake_by_ref();
@@ -613,19 +660,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 return false;
             };
             self.server.end_wait(&mut core, self.session.client.id);
-            // In the parcel now in any case: from here, or from who served it in this very moment.
-            delivery = waiting.parcel.take(cx.waker());
+            // The slot is filled now, by the timeout or by a client that has just served the
+            // request.
+            delivery = blocked.reply_slot.take(cx.waker());
         }
+
         let Some(mut delivery) = delivery else {
             return false;
         };
-        let command = waiting.command;
-        let until = waiting.deadline.as_ref().map(|sleep| sleep.deadline());
+        let command = blocked.command;
+        let until = blocked.deadline.as_ref().map(|sleep| sleep.deadline());
         self.blocked = None;
         self.session.client.footprint.blocked.set(0);
-        if let Some(request) = delivery.unserved.take().filter(|_| self.may_wait_on()) {
+
+        if let Some(request) = delivery
+            .unserved
+            .take()
+            .filter(|_| self.can_requeue_blocked())
+        {
             let len = 0;
-            self.wait_on(Again {
+            self.requeue_blocked(RequeuedRequest {
                 request,
                 until,
                 len,
@@ -633,42 +687,51 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.count_blocked(false);
             return true;
         }
+
         match self.session.reply {
-            // An error is read again when it is counted.
-            ReplyMode::On if delivery.reply.starts_with(b"-") => self.held.out.raw(&delivery.reply),
-            ReplyMode::On => self.held.out.adopt(std::mem::take(&mut delivery.reply)),
-            // This was the one.
+            // Copy an error, because the statistics read it again.
+            ReplyMode::On if delivery.reply.starts_with(b"-") => {
+                self.replies.out.raw(&delivery.reply)
+            }
+            ReplyMode::On => self.replies.out.adopt(std::mem::take(&mut delivery.reply)),
+            // This is the reply that CLIENT REPLY SKIP suppresses.
             ReplyMode::Skip => self.session.reply = ReplyMode::On,
             _ => {}
         }
+
         // Only a command that waited for a key may reply early, unlike WAIT and MIGRATE.
         let may_leave_early =
             self.early.was_async() && pontoon_engine::command::handler(command).is_some();
-        self.held
+        self.replies
             .mark_as(delivery.era, delivery.wait, may_leave_early);
         self.uncounted.push((command, delivery));
-        self.tell(cx);
+        self.sync_with_engine(cx);
         self.count_blocked(false);
         true
     }
 
-    /// Tells the engine what replies wait for, so that this task is woken; and counts who waited, which takes the engine, too:
-    /// who is served by a long script is answered while that still has it.
-    fn tell(&mut self, cx: &mut Context<'_>) {
-        self.untold = false;
+    /// Registers this task for the commits that its replies wait for, and counts the unblocked
+    /// commands. Both need the engine lock, so they are postponed while a slow script holds it.
+    fn sync_with_engine(&mut self, cx: &mut Context<'_>) {
+        self.needs_engine_sync = false;
         let Some(mut core) = self.server.engine.try_lock() else {
-            self.untold = true;
+            self.needs_engine_sync = true;
             if !self.server.engine.long.holds(cx.waker()) {
                 cx.waker().wake_by_ref();
             }
             return;
         };
+
         for (command, delivery) in std::mem::take(&mut self.uncounted) {
             dispatch::served(&self.server, &core, &self.session, command, &delivery);
         }
-        self.early
-            .release(&self.server, &mut core, &mut self.session, &mut self.held);
-        for batch in self.held.waits_for(core.era()) {
+        self.early.release(
+            &self.server,
+            &mut core,
+            &mut self.session,
+            &mut self.replies,
+        );
+        for batch in self.replies.waits_for(core.era()) {
             core.wait(batch, cx.waker());
         }
     }

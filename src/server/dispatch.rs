@@ -33,44 +33,46 @@ use super::session::{Multi, Progress, ReplyMode};
 use super::{Server, Session, authorize, commands, invalidation, replicaof, scripts, wait};
 use crate::limits::QUEUED_COMMANDS_MAX;
 
-/// What is to become of the connection after a command.
+/// The outcome of dispatching a request.
 #[derive(Debug, Clone)]
 pub enum DispatchResult {
-    /// The reply is in `out`; it waits for this batch (0: for none).
+    /// The reply is in `out`, and waits for the commit of batch `wait` unless that is 0.
     Replied { wait: u64 },
-    /// Only the primary can answer this: nothing was done.
+    /// Not executed: only the primary can run the command.
     NeedsPrimary,
-    /// It is for the primary, as all of the session is; this node answers it where that cannot be reached: nothing was done.
+    /// Not executed: the command should run at the primary, but can run here if that is
+    /// unreachable.
     WantsPrimary,
-    /// The command waits for a key: the client stands in line, and its reply will be in the parcel.
+    /// The command has blocked. Its reply will arrive in the reply slot.
     Blocked(Blocked),
-    /// Nothing was done: the command may run at that time, or earlier where the pause is ended.
+    /// Not executed: try again at `until`, or earlier if the pause is lifted.
     Held { until: Instant },
-    /// The primary must be asked first how far this standby has to be: nothing was done.
+    /// Not executed: this standby first needs a read index from the primary.
     NeedsReadIndex,
-    /// A script of it takes long: nothing was done, and the command is for the thread of long scripts.
+    /// Rolled back: the command has a slow script, and must restart on the worker thread.
     Long,
 }
 
-/// A session's side of a command that waits.
+/// The connection's handle on a blocked command.
 #[derive(Debug, Clone)]
 pub struct Blocked {
+    /// The slot in which the reply arrives.
     pub parcel: Arc<ReplySlot>,
     pub command: CommandId,
-    /// Milliseconds; 0: for ever.
+    /// 0 means no timeout.
     pub timeout_ms: u64,
 }
 
-/// The world of a command about the connection or the server.
+/// The execution context of connection and server commands.
 pub struct Exec<'a> {
     pub server: &'a Server,
     pub core: &'a mut EngineState,
     pub session: &'a mut Session,
     /// The batch that the reply waits for.
     pub wait: u64,
-    /// The command wrote no reply: it will be here once a task is done with it.
+    /// Set instead of writing a reply: the slot in which a background task delivers it.
     pub parcel: Option<Arc<ReplySlot>>,
-    /// What of the standbys the command, which then has written no reply, waits for.
+    /// Set instead of writing a reply: the acknowledgements that WAIT or WAITAOF needs first.
     pub acks: Option<wait::WaitTarget>,
 }
 
@@ -84,7 +86,7 @@ const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const SMALL_ENTRY_LEN: usize = 4096;
 
 impl Exec<'_> {
-    /// Changes a table beside the databases; the reply waits for it.
+    /// Changes a system table, and makes the reply wait for the commit.
     pub fn change_system(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.server.disk.for_commands() == Space::Full {
             return Err(DISK_FULL);
@@ -123,43 +125,48 @@ pub fn run(
 ) -> DispatchResult {
     let from = out.len();
     let errors = out.error_count();
-    let mut step = gates(server, core, session, args, out);
-    match step {
+    let mut result = check_and_execute(server, core, session, args, out);
+    match result {
         DispatchResult::Long => {
             session.progress.again();
             session.errors_counted = 0;
         }
-        // It is tried again here.
+        // The request will be retried, so it keeps its progress.
         DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
         _ => session.progress = Progress::default(),
     }
-    let ahead = std::mem::take(&mut session.told_ahead);
+
+    let evicted_keys = std::mem::take(&mut session.told_ahead);
     if session.tracking.caching
         && matches!(
-            step,
+            result,
             DispatchResult::Replied { .. } | DispatchResult::Blocked(_)
         )
     {
-        // CLIENT CACHING is about the next command, be it refused, or about the transaction.
+        // CLIENT CACHING applies to the next command, even a rejected one, or to a whole
+        // transaction.
         let spec = table::resolve(args);
-        let of_client = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
-        session.tracking.caching = session.multi.is_some() || of_client;
+        let is_client_command = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
+        session.tracking.caching = session.multi.is_some() || is_client_command;
     }
-    if let DispatchResult::Replied { wait } = &mut step {
-        // Whether it was allowed is part of every reply.
+
+    if let DispatchResult::Replied { wait } = &mut result {
+        // Every reply depends on the ACL rules, so it waits for uncommitted changes to them.
         *wait = (*wait).max(core.gate.system());
         session.memory.args = 0;
-        // Of a transaction each counts; what a script's error counted where it arose is not counted again.
+
+        // Count every error in the reply, except those that a script has counted already.
         let counted = std::mem::take(&mut session.errors_counted);
-        let more = (out.error_count() - errors).saturating_sub(counted);
-        if more > 0 {
-            server.counters.errors.fetch_add(more, Relaxed);
+        let uncounted = (out.error_count() - errors).saturating_sub(counted);
+        if uncounted > 0 {
+            server.counters.errors.fetch_add(uncounted, Relaxed);
         }
-        // Confirmations of subscriptions are pushed: they come through whatever CLIENT REPLY says.
-        let pushed = || session.last_command.ends_with("subscribe");
+
+        // Subscription confirmations are pushed messages, which CLIENT REPLY does not suppress.
+        let is_push = || session.last_command.ends_with("subscribe");
         match session.reply {
             ReplyMode::On => {}
-            ReplyMode::Off | ReplyMode::Skip if pushed() && out.error_count() == errors => {
+            ReplyMode::Off | ReplyMode::Skip if is_push() && out.error_count() == errors => {
                 if session.reply == ReplyMode::Skip {
                     session.reply = ReplyMode::On;
                 }
@@ -171,23 +178,24 @@ pub fn run(
                 out.truncate(from);
             }
         }
-        if !ahead.is_empty() {
+
+        if !evicted_keys.is_empty() {
             let reply = out.as_slice()[from..].to_vec();
             out.truncate(from);
-            ahead
+            evicted_keys
                 .iter()
                 .for_each(|key| out.raw(&invalidation::forget(key)));
             out.raw(&reply);
-            // Nobody is told of an eviction that is not committed.
+            // An eviction must not be revealed before it is committed.
             *wait = (*wait).max(core.unsettled().unwrap_or(0));
         }
-    } else if !ahead.is_empty() {
+    } else if !evicted_keys.is_empty() {
         core.publish(Event::Invalidate(Invalidation {
-            keys: Some(ahead),
+            keys: Some(evicted_keys),
             to: vec![(session.client.id, 0)],
         }));
     }
-    step
+    result
 }
 
 const NO_AUTH: CommandError = CommandError::new("NOAUTH Authentication required.");
@@ -195,11 +203,11 @@ const NOT_IN_MULTI: CommandError =
     CommandError::new("ERR Command not allowed inside a transaction");
 const NO_REPLICAS: CommandError =
     CommandError::new("NOREPLICAS Not enough good replicas to write.");
-/// To who reads the replication stream, or monitors.
+/// The error for a data command from a replica or a monitor.
 const STREAM_ONLY: CommandError = CommandError::new("ERR Replica can't interact with the keyspace");
 const REPLIED: DispatchResult = DispatchResult::Replied { wait: 0 };
 
-/// What was written from `from` on is a reply, which CLIENT REPLY may keep back.
+/// Discards the reply that starts at offset `from`, if CLIENT REPLY says so.
 pub fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize) {
     match session.reply {
         ReplyMode::On => return,
@@ -209,38 +217,41 @@ pub fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize)
     out.truncate(from);
 }
 
-/// Refuses a command before it runs: the transaction that it is part of will not be executed.
+/// Rejects a command before it runs, and aborts the open transaction, if any.
 pub fn refuse(
     server: &Server,
     session: &mut Session,
     spec: Option<&Spec>,
     out: &mut ReplyBuffer,
-    fail: &CommandError,
+    error: &CommandError,
 ) -> DispatchResult {
     if let Some(spec) = spec {
-        server.counters.calls.of(spec.id)[3].fetch_add(1, Relaxed);
+        server.counters.calls.count_rejected(spec.id);
     }
-    // As Redis answers it, within MULTI or not.
+
+    // Redis answers a rejected EXEC with EXECABORT, even outside MULTI.
     if spec.is_some_and(|spec| spec.full_name == "exec") {
         session.multi = None;
         session.unwatch();
-        let why = fail.as_str();
-        let why = why.strip_prefix("ERR ").unwrap_or(why);
-        let text = format!("EXECABORT Transaction discarded because of: {why}");
+        let reason = error.as_str();
+        let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
+        let text = format!("EXECABORT Transaction discarded because of: {reason}");
         server.stats.error(text.as_bytes());
         out.error(&text);
         return REPLIED;
     }
-    server.stats.error(fail.as_str().as_bytes());
+
+    server.stats.error(error.as_str().as_bytes());
     if let Some(multi) = &mut session.multi {
         multi.aborted = true;
     }
-    out.error(fail.as_str());
+    out.error(error.as_str());
     REPLIED
 }
 
-/// The flags of a command: of EXEC, those of what it will run; of what calls a script, what the script declares.
-fn flags_of(
+/// A command's effective flags. EXEC adds those of its queued commands, and a script call has those
+/// that the script declares.
+fn effective_flags(
     server: &Server,
     core: &EngineState,
     session: &Session,
@@ -254,7 +265,8 @@ fn flags_of(
     }
 }
 
-fn gates(
+/// Applies every check to a request, and then queues or executes it.
+fn check_and_execute(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
@@ -275,39 +287,45 @@ fn gates(
             &CommandError::text(table::wrong_arity(spec)),
         );
     }
+
     if needs_auth && !spec.has(Flags::NO_AUTH) {
         return refuse(server, session, Some(spec), out, &NO_AUTH);
     }
     if session.multi.is_some() && spec.has(Flags::NO_MULTI) {
         return refuse(server, session, Some(spec), out, &NOT_IN_MULTI);
     }
-    if let Some(fail) = restricted(server, core, session, spec, args) {
-        return refuse(server, session, Some(spec), out, &fail);
+    if let Some(error) = restricted(server, core, session, spec, args) {
+        return refuse(server, session, Some(spec), out, &error);
     }
-    // What a standby passes on, the primary checks: it knows the rules of now.
+
+    // A standby leaves the ACL check of forwarded requests to the primary, which has the latest
+    // rules.
     let leading = core.leading_role();
     if leading && let Err(denied) = authorize::check(server, core, session, spec, args) {
-        let fail = authorize::fail(denied, session, spec);
-        return refuse(server, session, Some(spec), out, &fail);
+        let error = authorize::fail(denied, session, spec);
+        return refuse(server, session, Some(spec), out, &error);
     }
+
     if core.role == Role::Loading && !spec.has(Flags::LOADING) {
         return refuse(server, session, Some(spec), out, &CommandError::LOADING);
     }
     if server.live.redirects()
-        && let Some(fail) = cross_slot(spec, args)
+        && let Some(error) = check_cross_slot(spec, args)
     {
-        return refuse(server, session, Some(spec), out, &fail);
+        return refuse(server, session, Some(spec), out, &error);
     }
+
     if !leading {
-        if let Some(step) = at_standby(server, core, session, spec, args, out) {
-            return step;
+        if let Some(result) = route_at_standby(server, core, session, spec, args, out) {
+            return result;
         }
         if let Err(denied) = authorize::check(server, core, session, spec, args) {
-            let fail = authorize::fail(denied, session, spec);
-            return refuse(server, session, Some(spec), out, &fail);
+            let error = authorize::fail(denied, session, spec);
+            return refuse(server, session, Some(spec), out, &error);
         }
     }
-    let transaction_word = matches!(
+
+    let controls_transaction = matches!(
         spec.id,
         CommandId::Exec
             | CommandId::Discard
@@ -316,12 +334,14 @@ fn gates(
             | CommandId::Quit
             | CommandId::Reset
     );
-    let flags = flags_of(server, core, session, spec, args);
+    let flags = effective_flags(server, core, session, spec, args);
     if let Some(until) = server.live.asleep() {
         return DispatchResult::Held { until };
     }
-    // Whatever the command: the one before may have grown beyond the bound. What is queued takes memory too.
-    let queues = session.multi.is_some() && !transaction_word;
+
+    // Evict before every command, because the previous one may have exceeded maxmemory. Queuing a
+    // command takes memory too.
+    let queues = session.multi.is_some() && !controls_transaction;
     let grows = queues && !budget::frees_memory(spec) || flags.intersects(Flags::DENYOOM);
     let mut fits = !leading || core.make_room();
     if leading && fits && pressure::is_exhausted() {
@@ -332,28 +352,31 @@ fn gates(
         fits = false;
     }
     session.full = !fits;
+
     if session.tracking.on && out.proto() == Proto::Resp3 {
         session.told_ahead = core.tracking.take_own(session.client.id);
     }
     if !fits && grows {
         return refuse(server, session, Some(spec), out, &CommandError::OOM);
     }
-    if let Some(fail) = no_room(server.disk.for_commands(), flags) {
-        return refuse(server, session, Some(spec), out, &fail);
+
+    if let Some(error) = no_room(server.disk.for_commands(), flags) {
+        return refuse(server, session, Some(spec), out, &error);
     }
-    if let Some(fail) = no_replicas(server, core, flags) {
-        return refuse(server, session, Some(spec), out, &fail);
+    if let Some(error) = no_replicas(server, core, flags) {
+        return refuse(server, session, Some(spec), out, &error);
     }
-    let lacks = match &session.multi {
+    let missing_flags = match &session.multi {
         Some(multi) if spec.full_name == "exec" => multi.lacks,
         _ => flags.missing(),
     };
-    if let Some(fail) = replicaof::refusal(server, core, spec, flags, lacks) {
-        return refuse(server, session, Some(spec), out, &fail);
+    if let Some(error) = replicaof::refusal(server, core, spec, flags, missing_flags) {
+        return refuse(server, session, Some(spec), out, &error);
     }
+
     if session.subscriptions() > 0
         && out.proto() == Proto::Resp2
-        && !while_subscribed(spec.full_name)
+        && !is_allowed_while_subscribed(spec.full_name)
     {
         let text = format!(
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
@@ -361,16 +384,19 @@ fn gates(
         );
         return refuse(server, session, Some(spec), out, &CommandError::text(text));
     }
-    let about_data = Flags::READONLY
+
+    let data_flags = Flags::READONLY
         .union(Flags::WRITE)
         .union(Flags::MAY_REPLICATE);
-    if (session.replica || session.monitor) && flags.intersects(about_data) {
+    if (session.replica || session.monitor) && flags.intersects(data_flags) {
         return refuse(server, session, Some(spec), out, &STREAM_ONLY);
     }
-    // Whatever is refused does not wait for the end of a pause.
+
+    // This check is last, so that a rejected command does not wait for the pause to end.
     if let Some(until) = held_back(core, flags) {
         return DispatchResult::Held { until };
     }
+
     if queues {
         return queue(server, session, spec, flags, args, out);
     }
@@ -380,15 +406,15 @@ fn gates(
     execute(server, core, session, spec, args, out)
 }
 
-/// Why a command cannot run for lack of standbys, where min-replicas-to-write asks for some.
+/// The error for a write while fewer standbys are reachable than min-replicas-to-write requires.
 pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<CommandError> {
-    let wanted = core.settings.replicas_wanted();
-    let asked = wanted > 0 && flags.intersects(Flags::WRITE) && !core.settings.follows;
-    let too_few = asked && server.followers_reachable() < wanted;
+    let required = core.settings.replicas_wanted();
+    let applies = required > 0 && flags.intersects(Flags::WRITE) && !core.settings.follows;
+    let too_few = applies && server.followers_reachable() < required;
     too_few.then_some(NO_REPLICAS)
 }
 
-/// Why a command cannot run for lack of disk.
+/// The error for a command that cannot run for lack of disk space.
 pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
     match space {
         Space::Low if flags.intersects(Flags::DENYOOM) => Some(CommandError::new(
@@ -399,19 +425,19 @@ pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
     }
 }
 
-/// Until when a command waits for the end of CLIENT PAUSE.
+/// When CLIENT PAUSE ends, if it applies to a command with these flags.
 pub fn held_back(core: &EngineState, flags: Flags) -> Option<Instant> {
-    let left = core.settings.paused_until.saturating_sub(core.now_ms());
-    if left == 0 {
+    let remaining_ms = core.settings.paused_until.saturating_sub(core.now_ms());
+    if remaining_ms == 0 {
         return None;
     }
     let writes = Flags::WRITE.union(Flags::MAY_REPLICATE);
     let held = core.settings.pause_all || flags.intersects(writes);
-    held.then(|| Instant::now() + Duration::from_millis(left))
+    held.then(|| Instant::now() + Duration::from_millis(remaining_ms))
 }
 
-/// In redirect mode clients see a cluster: all keys of a command are in one slot.
-fn cross_slot(spec: &Spec, args: Args<'_>) -> Option<CommandError> {
+/// Redirect mode emulates a cluster, so all keys of a command must be in one slot.
+fn check_cross_slot(spec: &Spec, args: Args<'_>) -> Option<CommandError> {
     let keys = table::routed_keys(spec, args);
     let first = slot::of(args[keys.first()?.at]);
     keys.iter()
@@ -419,8 +445,8 @@ fn cross_slot(spec: &Spec, args: Args<'_>) -> Option<CommandError> {
         .then_some(CROSS_SLOT)
 }
 
-/// In redirect mode clients reach database 0 alone: none may put keys into another, or that one out of reach.
-fn out_of_reach(
+/// In redirect mode clients can reach only database 0, so they may not move keys to another one.
+fn check_cross_database(
     server: &Server,
     session: &Session,
     spec: &Spec,
@@ -430,6 +456,7 @@ fn out_of_reach(
         let mut pairs = args[3..].windows(2);
         pairs.any(|pair| is(pair[0], "db") && pair[1] != b"0")
     };
+
     let text = match spec.id {
         CommandId::Move => "ERR MOVE is not allowed in cluster mode",
         CommandId::Swapdb => "ERR SWAPDB is not allowed in cluster mode",
@@ -438,7 +465,7 @@ fn out_of_reach(
         }
         _ => return None,
     };
-    // A Redis that the service follows has its own mind.
+    // The replication source may use any database.
     (server.live.redirects() && !session.source).then_some(CommandError::new(text))
 }
 
@@ -456,32 +483,38 @@ fn queue(
     let Some(multi) = &mut session.multi else {
         return REPLIED;
     };
-    // It will not run: it takes no memory, and what it is does not have EXEC refused for another reason.
+
+    // EXEC is certain to fail. Do not store the command, or its flags, which could change EXEC's
+    // error.
     if multi.aborted || session.watch.dirty() {
         out.simple("QUEUED");
         return REPLIED;
     }
+
     multi.flags = multi.flags.union(flags);
     multi.lacks = multi.lacks.union(flags.missing());
     let before = multi.bytes;
     multi.bytes += args.iter().map(|a| a.len() + 32).sum::<usize>();
+
     let refusal = if multi.queue.len() >= QUEUED_COMMANDS_MAX || multi.bytes > QUEUED_BYTES_MAX {
         Some(CommandError::new(
             "ERR the transaction is too large; send fewer or smaller commands between MULTI and EXEC",
         ))
     } else {
         // EXEC copies the queue twice: into the keyspace and into the log entry.
-        let asks = memory::crosses_step(before, multi.bytes);
+        let checks_budget = memory::crosses_step(before, multi.bytes);
         let exempt = budget::exempt(spec).filter(|_| !multi.flags.intersects(Flags::DENYOOM));
-        if asks && exempt.is_some() {
+        if checks_budget && exempt.is_some() {
             session.client.footprint.spare();
         }
-        (asks && !memory::fits(2 * multi.bytes)).then_some(CommandError::NO_MEMORY)
+        (checks_budget && !memory::fits(2 * multi.bytes)).then_some(CommandError::NO_MEMORY)
     };
-    if let Some(fail) = refusal {
-        (multi.queue, multi.bytes) = (Vec::new(), 0);
-        return refuse(server, session, Some(spec), out, &fail);
+    if let Some(error) = refusal {
+        multi.queue = Vec::new();
+        multi.bytes = 0;
+        return refuse(server, session, Some(spec), out, &error);
     }
+
     multi
         .queue
         .push(args.iter().map(|a| Bytes::copy_from_slice(a)).collect());
@@ -489,17 +522,17 @@ fn queue(
     REPLIED
 }
 
-/// Whether a session at a standby is the primary's with all that it says: then it finds itself among the service's clients, and
-/// is told what it is told there, once. One that reads here, by READONLY, is this node's.
-fn is_primarys(server: &Server, session: &Session, spec: &Spec) -> bool {
-    let is_here = session.readonly || session.operator || server.live.redirects();
+/// Whether a standby should forward a command that it could run itself. The session then appears
+/// among the primary's clients, and gets its notifications from there. READONLY sessions stay here.
+fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
+    let stays_here = session.readonly || session.operator || server.live.redirects();
     let view = server.view.borrow();
-    let other_leads = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
-    !is_here && other_leads && !commands::is_of_handshake(spec.full_name)
+    let has_other_primary = view.leader.as_ref().is_some_and(|l| l.id != view.node_id);
+    !stays_here && has_other_primary && !commands::is_of_handshake(spec.full_name)
 }
 
-/// What a node that does not lead does with a command; `None`: run it here.
-fn at_standby(
+/// Routes a command at a node that is not the primary. `None` means that it runs here.
+fn route_at_standby(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
@@ -510,19 +543,22 @@ fn at_standby(
     if core.role == Role::Loading {
         return None;
     }
+
     if commands::is_local(spec.full_name) {
-        let alone = std::mem::take(&mut session.alone);
-        if !alone && is_primarys(server, session, spec) {
+        let primary_unreachable = std::mem::take(&mut session.alone);
+        if !primary_unreachable && should_forward(server, session, spec) {
             return Some(DispatchResult::WantsPrimary);
         }
-        // A user that was made, or given a password, a moment ago may not be known here yet.
+
+        // A new user or password may not have been replicated to this node yet.
         core.refresh_users();
         let stale = session.read_index.is_none_or(|i| core.applied.0 < i);
-        let wrong = commands::connection::credentials(spec.full_name, args)
+        let login_fails = commands::connection::credentials(spec.full_name, args)
             .is_some_and(|(user, password)| core.users.login(user, password).is_none());
-        return (wrong && stale).then_some(DispatchResult::NeedsReadIndex);
+        return (login_fails && stale).then_some(DispatchResult::NeedsReadIndex);
     }
-    // Where another client is told, only the primary can reach it.
+
+    // Only the primary can reach the target of a tracking redirect.
     let redirects = session.tracking.redirects;
     let reads = !redirects
         && spec.has(Flags::READONLY)
@@ -530,13 +566,14 @@ fn at_standby(
         && command::handler(spec.id).is_some();
     if session.readonly && reads && session.multi.is_none() {
         if server.options.linearizable {
-            // Looked at again here: the data may have been loaded anew from an earlier point since.
+            // Check again, because the data may have been reloaded from an earlier point since.
             if session.read_index.is_none_or(|i| core.applied.0 < i) {
                 return Some(DispatchResult::NeedsReadIndex);
             }
             core.tick();
             return None;
         }
+
         let age = server.freshness.age_ms(core.applied.0);
         let allowed = server.options.staleness_ms;
         if age > allowed && session.read_index.is_none_or(|i| core.applied.0 < i) {
@@ -548,6 +585,7 @@ fn at_standby(
         core.tick();
         return None;
     }
+
     if !server.live.redirects() {
         return Some(DispatchResult::NeedsPrimary);
     }
@@ -557,7 +595,7 @@ fn at_standby(
             let slot = table::routed_keys(spec, args)
                 .first()
                 .map_or(0, |key| slot::of(args[key.at]));
-            // As Redis writes it, an IPv6 address without its brackets.
+            // Redis writes an IPv6 address without brackets.
             let text = format!("MOVED {slot} {}", leader.announced.replace(['[', ']'], ""));
             drop(view);
             Some(refuse(
@@ -572,8 +610,8 @@ fn at_standby(
     }
 }
 
-/// Policy: the restricted list. In redirect mode the subcommands of CLUSTER and COMMAND that only read are allowed.
-/// A refusal is noted.
+/// The error for a restricted command, which is also recorded in ACL LOG. Admin sessions are
+/// exempt.
 pub fn restricted(
     server: &Server,
     core: &EngineState,
@@ -589,10 +627,11 @@ pub fn restricted(
     Some(authorize::fail(Denied::COMMAND, session, spec))
 }
 
-/// Whether policy refuses a command to everybody.
+/// Whether the configuration denies a command to all users. Redirect mode always allows COMMAND and
+/// the read-only subcommands of CLUSTER.
 pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     let top = spec.container.map_or(spec, |id| id.spec());
-    let closed = match top.id {
+    let is_disabled = match top.id {
         CommandId::Script
         | CommandId::Eval
         | CommandId::EvalRo
@@ -603,9 +642,10 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
         }
         _ => false,
     };
-    if closed {
+    if is_disabled {
         return true;
     }
+
     if !server.live.restricted.has(spec) {
         return false;
     }
@@ -618,7 +658,7 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     !(server.live.redirects() && reads)
 }
 
-fn while_subscribed(name: &str) -> bool {
+fn is_allowed_while_subscribed(name: &str) -> bool {
     matches!(
         name,
         "subscribe"
@@ -640,7 +680,7 @@ fn refuse_unknown(
     unknown: Unknown,
     args: Args<'_>,
 ) -> DispatchResult {
-    // An HTTP request that a browser was made to send: what lies behind it are somebody else's commands.
+    // A web page can make a browser send an HTTP request whose body contains commands.
     if is(args[0], "post") || is(args[0], "host:") {
         tracing::debug!(
             addr = session.client.addr,
@@ -649,6 +689,7 @@ fn refuse_unknown(
         session.closing = true;
         return REPLIED;
     }
+
     let text = unknown.message(args);
     server.stats.error(&text);
     if let Some(multi) = &mut session.multi {

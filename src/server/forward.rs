@@ -37,53 +37,55 @@ use crate::durability::Choice;
 use crate::limits::{RELAY_TRY_MAX, RELAY_WAIT_SECONDS_MAX};
 
 pub use frames::{Framed, StateSender};
-pub use proxy::{After, Returned, carry};
+pub use proxy::{After, Returned, forward};
 
 pub(crate) use close::{CLOSE_TIMEOUT, close, disconnect};
-pub use proxy::forward;
 pub(crate) use retry::starts_with_blocking;
 
-/// Reaches other nodes.
+/// The server's access to other nodes.
 pub trait Dial: Send + Sync {
     /// Connects to a node.
     fn dial(&self, node: u64)
     -> Pin<Box<dyn Future<Output = std::io::Result<Stream>> + Send + '_>>;
 
-    /// Asks the primary for an index that makes a read linearizable, and waits until this node has applied it. The
-    /// error says why there is none.
+    /// Requests a read index from the primary, and waits until this node has applied it. A read is
+    /// linearizable after that.
     fn read_index(&self) -> Pin<Box<dyn Future<Output = Result<u64, String>> + Send + '_>>;
 }
 
 /// Where the primary is.
 pub enum Primary {
-    /// This node leads now.
+    /// This node is the primary.
     Here,
-    /// At this node.
+    /// Another node is the primary: its id and a connection to it.
     At(u64, Stream),
-    /// None was found in time.
+    /// No primary was found in time.
     None,
 }
 
-/// Finds the primary, waiting for one to be elected up to a bound.
+/// Finds the primary, waiting up to `RELAY_WAIT_SECONDS_MAX` for an election.
 pub async fn primary(server: &Server) -> Primary {
     let search = async {
         let mut view = server.view.clone();
-        let own = view.borrow().node_id;
+        let own_id = view.borrow().node_id;
         loop {
             if server.engine.leading() {
                 return Primary::Here;
             }
-            // One look at a time: a second one waits behind a writer that waits for the first, for ever.
+            // Hold one borrow at a time: a second one deadlocks with a writer that waits for the
+            // first.
             let leader = view.borrow_and_update().leader.as_ref().map(|l| l.id);
-            if let Some(id) = leader.filter(|&id| id != own)
+            if let Some(id) = leader.filter(|&id| id != own_id)
                 && let Some(stream) = dial_primary(server, id).await
             {
                 return Primary::At(id, stream);
             }
-            // Woken by a change of leader; the pause is for a leader that does not answer yet, or for this node's own epoch.
+            // Wait for a change of primary. The timeout covers a primary that is not reachable yet,
+            // and this node while it opens its epoch.
             let _ = tokio::time::timeout(Duration::from_millis(20), view.changed()).await;
         }
     };
+
     tokio::time::timeout(Duration::from_secs(RELAY_WAIT_SECONDS_MAX), search)
         .await
         .unwrap_or(Primary::None)
@@ -103,7 +105,7 @@ async fn dial_primary(server: &Server, id: u64) -> Option<Stream> {
     }
 }
 
-/// The primary, if it is known and answers at once.
+/// Finds the primary without waiting for an election.
 pub async fn primary_now(server: &Server) -> Primary {
     if server.engine.leading() {
         return Primary::Here;
@@ -118,12 +120,12 @@ pub async fn primary_now(server: &Server) -> Primary {
     }
 }
 
-/// Has clients look where they are when this node begins or ceases to lead: a subscriber hears nothing at a standby.
+/// Wakes all connections when this node's role changes, so that subscribers move to the primary.
 pub async fn wake_on_change(server: Weak<Server>) {
-    let Some(mut leads) = server.upgrade().map(|s| s.engine.follow_role()) else {
+    let Some(mut role) = server.upgrade().map(|s| s.engine.follow_role()) else {
         return;
     };
-    while leads.changed().await.is_ok() {
+    while role.changed().await.is_ok() {
         let Some(server) = server.upgrade() else {
             return;
         };
@@ -131,8 +133,8 @@ pub async fn wake_on_change(server: Weak<Server>) {
     }
 }
 
-/// What the primary is told of a relayed client.
-/// What a node of an earlier version does not say is as it was then.
+/// The session state that a standby sends to the primary ahead of a forwarded client's bytes.
+/// Fields that an older node omits have their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Preamble {
@@ -141,7 +143,7 @@ pub struct Preamble {
     pub addr: String,
     pub laddr: String,
     pub authenticated: bool,
-    /// The user's name; the primary knows what it may do.
+    /// The user's name. The primary looks up its rules.
     pub user: Vec<u8>,
     pub db: u32,
     pub resp3: bool,
@@ -150,15 +152,15 @@ pub struct Preamble {
     pub lib_name: String,
     pub lib_ver: String,
     pub no_touch: bool,
-    /// Keys were watched: nobody guarded them on the way here.
+    /// The session watches keys. Changes during the move would be missed, so its next EXEC fails.
     pub watching: bool,
-    /// A MULTI was open: what it had queued stays behind.
+    /// A MULTI is open. Its queue is not transferred, so its EXEC fails.
     pub multi: bool,
-    /// How it tracks.
+    /// The options of CLIENT TRACKING.
     pub tracking: Option<Options>,
-    /// The replies shall come in frames, with notes.
+    /// The sender expects the replies in frames, with state updates.
     pub framed: bool,
-    /// With the session this node takes back a request that waited, and has it wait on at the next primary.
+    /// The sender can take back a blocked request and resume it at the next primary.
     pub takes_back: bool,
     /// CLIENT REPLY OFF.
     pub silent: bool,
@@ -168,7 +170,7 @@ pub struct Preamble {
     pub caching: bool,
     /// CLIENT NO-EVICT.
     pub no_evict: bool,
-    /// What it subscribed to: channels, patterns, shard channels.
+    /// The subscribed channels, patterns and shard channels.
     pub names: [Vec<Bytes>; 3],
 }
 
@@ -193,7 +195,7 @@ impl Capabilities {
         }
     }
 
-    /// Adds these to a client's. An older node sends none, which must not clear them.
+    /// Applies these capabilities to a client. An older node sends none, which must not clear them.
     fn grant(self, client: &Client) {
         client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
         if let Some(choice) = self.durability {
@@ -217,13 +219,13 @@ impl Capabilities {
     }
 }
 
-/// A preamble longer than this is refused, bytes.
+/// The longest preamble that is accepted, in bytes.
 const PREAMBLE_MAX: u32 = 512 * 1024;
 
 const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 
 impl Preamble {
-    /// What a session has set.
+    /// Captures a session's state.
     pub fn of(session: &Session, proto: Proto) -> Preamble {
         let about = session.client.about.lock();
         let names = |set: &BTreeSet<Bytes>| set.iter().cloned().collect();
@@ -257,8 +259,8 @@ impl Preamble {
         }
     }
 
-    /// Whether it is what a session has set, but for its subscriptions.
-    fn shows(&self, session: &Session, proto: Proto) -> bool {
+    /// Whether this still describes the session. Subscriptions are not compared.
+    fn matches_session(&self, session: &Session, proto: Proto) -> bool {
         let about = session.client.about.lock();
         self.authenticated == session.authenticated
             && self.user[..] == session.identity.user()[..]
@@ -278,7 +280,7 @@ impl Preamble {
             && self.tracking == session.tracked
     }
 
-    /// Length and JSON.
+    /// Encodes the preamble as length-prefixed JSON.
     pub fn encode(&self) -> Vec<u8> {
         length_prefixed(self)
     }
@@ -292,7 +294,7 @@ fn length_prefixed(message: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-/// Reads the first message. Returns `None` if it opens no session and has been carried out.
+/// Reads the first message. A disconnect request is carried out, and gives `None`.
 async fn read_preamble(
     server: &Server,
     stream: &mut Stream,
@@ -303,18 +305,20 @@ async fn read_preamble(
             "the forwarding preamble has {len} bytes; the limit is {PREAMBLE_MAX}"
         )));
     }
+
     let mut json = vec![0; len as usize];
     stream.read_exact(&mut json).await?;
     if let Ok(message) = serde_json::from_slice::<close::Disconnect>(&json) {
         message.apply(server);
         return Ok(None);
     }
+
     let preamble = serde_json::from_slice(&json).map_err(std::io::Error::other)?;
     let capabilities = serde_json::from_slice(&json).map_err(std::io::Error::other)?;
     Ok(Some((preamble, capabilities)))
 }
 
-/// Turns a forwarded session away with `reply`, which may be empty.
+/// Rejects a forwarded session with `reply`, which may be empty.
 async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
     let _ = if framed {
         stream.write_all(&frames::refusal(reply)).await
@@ -324,18 +328,20 @@ async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
     close(&mut stream).await;
 }
 
-/// Serves an operator, known by certificate: as the user `default`, and policy refuses it nothing.
+/// Serves an admin session, which is authenticated by certificate. It runs as the user `default`
+/// and may use restricted commands.
 pub async fn operate(server: Arc<Server>, stream: Stream, addr: std::net::SocketAddr) {
     let Some(client) = server.clients.add_operator(addr.to_string()) else {
         return tracing::warn!(%addr, "admin connection refused: too many admin connections");
     };
     client.about.lock().name = "operator".into();
     let mut session = Session::new(client);
-    (session.authenticated, session.operator) = (true, true);
+    session.authenticated = true;
+    session.operator = true;
     Conn::new(stream, server, session).run().await;
 }
 
-/// Serves a session that another node relays to this one.
+/// Serves a session that another node forwards to this one.
 pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let read = tokio::time::timeout(
         Duration::from_secs(RELAY_WAIT_SECONDS_MAX),
@@ -348,18 +354,21 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         Ok(Err(e)) => return tracing::warn!(error = %e, "forwarded connection refused"),
         Err(_) => return tracing::warn!("forwarded connection timed out before its preamble"),
     };
+
     let max = crate::memory_guard::client_limit(&server);
     let addr = preamble.addr.clone();
     let laddr = preamble.laddr.clone();
     let clients = &server.clients;
-    // A node that was started anew counts from the beginning: its client may have the id of one that is about to be
-    // noticed as gone. Then it gets another, here.
-    let known = clients.add_as(preamble.id, addr.clone(), laddr.clone(), -1, max);
-    let Some(client) = known.or_else(|| clients.add(addr, laddr, -1, max)) else {
+    // A restarted node reuses ids, so this one may still belong to a dead session. The client then
+    // gets a new id.
+    let with_same_id = clients.add_as(preamble.id, addr.clone(), laddr.clone(), -1, max);
+    let Some(client) = with_same_id.or_else(|| clients.add(addr, laddr, -1, max)) else {
         server.counters.rejected.fetch_add(1, Relaxed);
         return refuse(stream, preamble.framed, super::listener::TOO_MANY).await;
     };
-    // The other node may not have heard of the newest list yet. From here on a new one finds the client.
+
+    // The forwarding node's allow-list may be out of date. The client is registered by now, so
+    // later changes apply to it too.
     if !server.live.allow.load().holds_client(&client.addr) {
         clients.remove(client.id);
         tracing::debug!(
@@ -368,6 +377,7 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         );
         return refuse(stream, preamble.framed, b"").await;
     }
+
     capabilities.grant(&client);
     let mut session = Session::new(client);
     let framed = preamble.framed;
@@ -383,45 +393,50 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
 }
 
 impl Session {
-    /// Takes over what another node says of the session of this client.
-    pub async fn become_that_of(&mut self, server: &Server, told: Preamble) {
-        let proto = if told.resp3 { 3 } else { 2 };
+    /// Restores the session from the state that another node sent.
+    pub async fn become_that_of(&mut self, server: &Server, preamble: Preamble) {
+        let proto = if preamble.resp3 { 3 } else { 2 };
         self.client.proto.store(proto, Relaxed);
         {
             let mut about = self.client.about.lock();
-            about.name = told.name;
-            about.lib_name = told.lib_name;
-            about.lib_ver = told.lib_ver;
-            about.no_evict = told.no_evict;
+            about.name = preamble.name;
+            about.lib_name = preamble.lib_name;
+            about.lib_ver = preamble.lib_ver;
+            about.no_evict = preamble.no_evict;
         }
-        self.authenticated = told.authenticated;
-        self.speak_for(told.user.into());
-        self.db = told.db;
-        self.readonly = told.readonly;
-        self.no_touch = told.no_touch;
-        self.reply = match (told.silent, told.skips) {
+
+        self.authenticated = preamble.authenticated;
+        self.speak_for(preamble.user.into());
+        self.db = preamble.db;
+        self.readonly = preamble.readonly;
+        self.no_touch = preamble.no_touch;
+        self.reply = match (preamble.silent, preamble.skips) {
             (true, _) => ReplyMode::Off,
             (_, true) => ReplyMode::Skip,
             _ => ReplyMode::On,
         };
-        self.tracking.caching = told.caching;
-        if told.tracking.is_some() || self.tracking.on {
-            self.track(&mut *server.engine.locked().await, told.tracking);
+
+        self.tracking.caching = preamble.caching;
+        if preamble.tracking.is_some() || self.tracking.on {
+            self.track(&mut *server.engine.locked().await, preamble.tracking);
         }
-        for (kind, names) in KINDS.into_iter().zip(told.names) {
+
+        for (kind, names) in KINDS.into_iter().zip(preamble.names) {
             for name in names {
                 server.hub.subscribe(kind, &name, &self.client);
                 self.names(kind).insert(name);
             }
         }
-        // The next EXEC is refused: for the watch by a null reply, for the lost queue by EXECABORT.
+
+        // The next EXEC fails: with a null reply after WATCH, or with EXECABORT for the lost queue.
         self.unwatch();
-        self.watch.dirty.store(told.watching, Relaxed);
-        self.multi = told.multi.then(|| Multi {
+        self.watch.dirty.store(preamble.watching, Relaxed);
+        self.multi = preamble.multi.then(|| Multi {
             aborted: true,
             ..Multi::default()
         });
-        // Nobody watched over what those have cached for whom it listens.
+
+        // This client receives invalidations for others, and may have missed some during the move.
         if self.channels.contains(invalidation::CHANNEL) {
             let proto = if self.client.resp3() {
                 Proto::Resp3
@@ -430,7 +445,9 @@ impl Session {
             };
             self.client.send(invalidation::forget_all(proto));
         }
-        // Whoever looks for subscribers, or lists clients, finds what it is before it sends anything.
+
+        // Publish the state now, because CLIENT LIST and invalidations need it before the first
+        // request.
         self.show();
         self.leave_unless_welcome(server);
     }
@@ -441,16 +458,17 @@ impl Session {
         if self.operator || !server.engine.leading() {
             return;
         }
+
         let users = server.users.load();
         let user = users.get(self.identity.user());
-        let may = |names: &BTreeSet<Bytes>, is_pattern: bool| {
+        let allows_all = |names: &BTreeSet<Bytes>, is_pattern: bool| {
             let mut names = names.iter();
             names.all(|name| user.is_some_and(|u| u.allows_channel(name, is_pattern)))
         };
         if user.is_none()
-            || !may(&self.channels, false)
-            || !may(&self.shards, false)
-            || !may(&self.patterns, true)
+            || !allows_all(&self.channels, false)
+            || !allows_all(&self.shards, false)
+            || !allows_all(&self.patterns, true)
         {
             self.client.kill();
         }

@@ -17,24 +17,24 @@ use pontoon_net::fd_passing;
 
 use super::listener::{Job, Pool};
 
-/// A connection's place at the gateway that handed it over. Given back when dropped.
+/// A connection's slot at the gateway that passed it here. Dropping it notifies the gateway.
 pub struct GatewayPermit {
     number: u64,
-    // Unbounded: it holds a number for each connection that ended, and those are counted.
-    ended: mpsc::UnboundedSender<u64>,
+    // The channel can be unbounded, because it holds at most one number per connection.
+    closed: mpsc::UnboundedSender<u64>,
 }
 
 impl Drop for GatewayPermit {
     fn drop(&mut self) {
-        let _ = self.ended.send(self.number);
+        let _ = self.closed.send(self.number);
     }
 }
 
-/// Takes what gateways hand over until the task is dropped.
+/// Accepts sockets from local gateways until the task is dropped.
 pub async fn accept(pool: Pool, listener: UnixListener) {
     loop {
         match fd_passing::accept(&listener).await {
-            Ok(gateway) => drop(tokio::spawn(take(gateway, pool.clone()))),
+            Ok(gateway) => drop(tokio::spawn(serve_gateway(gateway, pool.clone()))),
             Err(e) => {
                 tracing::warn!(error = %e, "cannot accept a local gateway");
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -43,9 +43,9 @@ pub async fn accept(pool: Pool, listener: UnixListener) {
     }
 }
 
-/// One gateway's, for as long as it is there.
-async fn take(mut gateway: UnixStream, pool: Pool) {
-    let (ended, mut numbers) = mpsc::unbounded_channel();
+/// Receives sockets from one gateway until it disconnects.
+async fn serve_gateway(mut gateway: UnixStream, pool: Pool) {
+    let (closed, mut numbers) = mpsc::unbounded_channel();
     loop {
         tokio::select! {
             received = fd_passing::receive(&gateway) => {
@@ -54,13 +54,15 @@ async fn take(mut gateway: UnixStream, pool: Pool) {
                     Ok(None) => return,
                     Err(e) => return tracing::warn!(error = %e, "local gateway disconnected"),
                 };
-                let place = GatewayPermit { number, ended: ended.clone() };
-                let Some(room) = pool.room() else {
+
+                let gateway_permit = GatewayPermit { number, closed: closed.clone() };
+                let Some(permit) = pool.room() else {
                     tracing::warn!("open file limit for clients reached; closed a new connection");
                     continue;
                 };
-                match client(socket) {
-                    Ok((tcp, addr)) => pool.hand(Job::Client(tcp, addr, (room, Some(place)))),
+
+                match to_tcp_stream(socket) {
+                    Ok((tcp, addr)) => pool.hand(Job::Client(tcp, addr, (permit, Some(gateway_permit)))),
                     Err(e) => tracing::debug!(error = %e, "client closed during socket handoff"),
                 }
             }
@@ -73,7 +75,7 @@ async fn take(mut gateway: UnixStream, pool: Pool) {
     }
 }
 
-fn client(socket: OwnedFd) -> std::io::Result<(TcpStream, std::net::SocketAddr)> {
+fn to_tcp_stream(socket: OwnedFd) -> std::io::Result<(TcpStream, std::net::SocketAddr)> {
     let tcp = std::net::TcpStream::from(socket);
     let addr = tcp.peer_addr()?;
     Ok((TcpStream::from_std(tcp)?, addr))

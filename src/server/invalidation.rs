@@ -14,21 +14,21 @@ use super::clients::footprint::indexed_bytes;
 use super::session::Tracks;
 use super::{Server, Session};
 
-/// Where clients of RESP2 listen.
+/// The channel on which RESP2 clients receive invalidations.
 pub const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// A message by protocol, encoded when first asked for.
+/// A message that is encoded lazily, once per protocol version.
 #[derive(Default)]
 struct Message {
-    two: Option<Bytes>,
-    three: Option<Bytes>,
+    resp2: Option<Bytes>,
+    resp3: Option<Bytes>,
 }
 
 impl Message {
-    fn of(&mut self, proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
+    fn encoded(&mut self, proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
         let slot = match proto {
-            Proto::Resp2 => &mut self.two,
-            Proto::Resp3 => &mut self.three,
+            Proto::Resp2 => &mut self.resp2,
+            Proto::Resp3 => &mut self.resp3,
         };
         slot.get_or_insert_with(|| encode(proto, keys)).clone()
     }
@@ -47,6 +47,7 @@ fn encode(proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
             out.bulk(b"invalidate");
         }
     }
+
     match keys {
         Some(keys) => {
             out.array(keys.len());
@@ -57,49 +58,51 @@ fn encode(proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
     out.take().freeze()
 }
 
-/// The message that a key must be forgotten, for a client that is told directly.
+/// The RESP3 message that invalidates one key.
 pub fn forget(key: &Bytes) -> Bytes {
     encode(Proto::Resp3, Some(std::slice::from_ref(key)))
 }
 
-/// The message that all keys must be forgotten, for a client that is told directly, or that listens for others.
+/// The message that invalidates all keys.
 pub fn forget_all(proto: Proto) -> Bytes {
     encode(proto, None)
 }
 
 impl Server {
-    /// Tells clients what to forget.
-    pub fn invalidate(&self, told: &Invalidation) {
+    /// Sends an invalidation to its clients, or to their redirect targets.
+    pub fn invalidate(&self, invalidation: &Invalidation) {
         let mut message = Message::default();
-        for &(id, redirect) in &told.to {
+        for &(id, redirect) in &invalidation.to {
             let Some(client) = self.clients.get(id) else {
                 continue;
             };
             if !client.about.lock().tracking {
                 continue;
             }
+
             let mut target = client;
             if redirect != 0 {
-                // One whose session the primary has cannot be told from here.
+                // A client that is forwarded to the primary cannot be notified from here.
                 let other = self.clients.get(redirect);
                 match other.filter(|c| !c.about.lock().relayed) {
                     Some(other) => target = other,
                     None => {
-                        redirect_is_broken(&target, redirect);
+                        report_broken_redirect(&target, redirect);
                         continue;
                     }
                 }
             }
+
             if target.resp3() {
-                target.send(message.of(Proto::Resp3, told.keys.as_deref()));
+                target.send(message.encoded(Proto::Resp3, invalidation.keys.as_deref()));
             } else if redirect != 0 && target.about.lock().all_subscriptions() > 0 {
-                target.send(message.of(Proto::Resp2, told.keys.as_deref()));
+                target.send(message.encoded(Proto::Resp2, invalidation.keys.as_deref()));
             }
         }
     }
 }
 
-fn redirect_is_broken(client: &Client, redirect: u64) {
+fn report_broken_redirect(client: &Client, redirect: u64) {
     client.about.lock().redirect_broken = true;
     if client.resp3() {
         let mut out = ReplyBuffer::new(Proto::Resp3);
@@ -111,7 +114,7 @@ fn redirect_is_broken(client: &Client, redirect: u64) {
 }
 
 impl Session {
-    /// Tracks in this way from now on; `None`: not at all.
+    /// Turns tracking on with these options, or off for `None`.
     pub fn track(&mut self, core: &mut EngineState, options: Option<Options>) {
         let id = self.client.id;
         let mut about = self.client.about.lock();
@@ -120,6 +123,7 @@ impl Session {
         about.redirect = options.as_ref().map_or(-1, |o| o.redirect as i64);
         about.redirect_broken = false;
         drop(about);
+
         self.tracking = Tracks {
             on: options.is_some(),
             redirects: options.as_ref().is_some_and(|o| o.redirect != 0),
@@ -129,7 +133,7 @@ impl Session {
             Some(options) => core.tracking.enable(id, options),
             None => core.tracking.disable(id),
         }
-        // With the prefixes that it had before.
+        // The engine has merged these options with the client's earlier prefixes.
         self.tracked = core.tracking.options(id).cloned();
 
         let prefixes = self.tracked.iter().flat_map(|options| &options.prefixes);

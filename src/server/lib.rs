@@ -16,9 +16,12 @@ pub mod authorize;
 pub mod client_eviction;
 pub mod clients;
 pub mod commands;
+#[doc(hidden)]
+pub mod compat;
 pub mod conn;
 pub mod dispatch;
 pub mod durability;
+mod engine_events;
 pub mod forward;
 pub mod handoff;
 pub mod invalidation;
@@ -37,25 +40,9 @@ pub mod session;
 pub mod staleness;
 pub mod stats;
 #[cfg(test)]
-pub mod testing;
+mod testing;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod tests_acl;
-#[cfg(test)]
-mod tests_durability;
-#[cfg(test)]
-mod tests_long;
-#[cfg(test)]
-mod tests_relay;
-#[cfg(test)]
-mod tests_replicas;
-#[cfg(test)]
-mod tests_scripts;
-#[cfg(test)]
-mod tests_tracking;
-#[cfg(test)]
-mod tests_waiting;
 pub mod tls_policy;
 pub mod wait;
 
@@ -72,19 +59,19 @@ pub use runtime_config::RuntimeConfig;
 pub use session::Session;
 pub use stats::Stats;
 
-/// What the cluster looks like from here; the raft module keeps it up to date.
+/// This node's view of the cluster, which follows Raft's state.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterView {
     pub node_id: u64,
     pub cluster_id: String,
-    /// The leader, if one is known; this node's own id where it leads.
+    /// The primary, if one is known. It may be this node.
     pub leader: Option<Peer>,
-    /// All members with data.
+    /// All members that hold data, which excludes witnesses.
     pub members: Vec<Peer>,
     pub term: u64,
 }
 
-/// A member as clients may be told of it.
+/// A cluster member as it is reported to clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peer {
     pub id: u64,
@@ -93,69 +80,73 @@ pub struct Peer {
     pub voter: bool,
 }
 
-/// Settings of the front end as its node's configuration has them; those of `RuntimeConfig` begin with them.
+/// The server's settings from the node's configuration. They also initialize [`RuntimeConfig`].
 pub struct Options {
     pub password: Vec<u8>,
-    /// Commands that policy refuses, lower case.
+    /// The names of the restricted commands, in lower case.
     pub restricted: std::collections::BTreeSet<String>,
     pub maxclients: usize,
-    /// Standbys answer `-MOVED` instead of relaying.
+    /// Standbys reply with `-MOVED` instead of forwarding.
     pub redirect: bool,
-    /// The most that a standby's data may lag for a READONLY read, milliseconds.
+    /// How far a standby's data may lag for a READONLY read, in milliseconds.
     pub staleness_ms: u64,
-    /// A READONLY read at a standby asks the primary how far it must be, and is linearizable.
+    /// Makes READONLY reads at a standby linearizable, by asking the primary for a read index.
     pub linearizable: bool,
     /// Port of the RESP listener, for INFO.
     pub port: u16,
-    /// Whether EVAL and its kin are open.
+    /// Whether SCRIPT and the EVAL family are enabled.
     pub scripting: bool,
-    /// Whether FUNCTION, FCALL and FCALL_RO are open.
+    /// Whether FUNCTION, FCALL and FCALL_RO are enabled.
     pub functions: bool,
-    /// With it a gateway says who its clients are.
+    /// The key that verifies a gateway's PROXY headers.
     pub proxy_key: Option<pontoon_net::tls::proxy::Key>,
-    /// The files of its certificates, with what each is for: their ends are among the metrics.
+    /// The purpose and path of each certificate whose expiry is exported as a metric.
     pub certificates: Vec<(&'static str, std::path::PathBuf)>,
 }
 
-/// Everything that connections share.
+/// The state that all connections share.
 pub struct Server {
     pub engine: Arc<Engine>,
     pub options: Options,
     pub clients: Clients,
+    /// The publish/subscribe subscriptions.
     pub hub: Arc<PubSub>,
     pub view: tokio::sync::watch::Receiver<ClusterView>,
+    /// Connects to other nodes, to forward sessions.
     pub relay: Arc<dyn forward::Dial>,
     pub started: Instant,
     pub counters: Counters,
     pub stats: Stats,
+    /// The settings that CONFIG SET can change at run time.
     pub live: RuntimeConfig,
     pub monitors: Monitors,
-    /// The Redis that the service follows.
+    /// The state of REPLICAOF, with which this service replicates a Redis server.
     pub follow: replicaof::Follow,
     /// Clients that read the replication stream.
     pub replicas: replicas::Replicas,
-    /// The users as they were last told of: for when a script has the engine.
+    /// A copy of the engine's users that can be read while a script holds the engine lock.
     pub users: arc_swap::ArcSwap<pontoon_engine::command::acl::Users>,
     pub acl_log: parking_lot::Mutex<acllog::AclLog>,
     pub scripts: scripts::Scripts,
     pub slowlog: parking_lot::Mutex<commands::slowlog::Slowlog>,
-    /// Facts for INFO that other modules own: `section -> lines`.
+    /// Returns the current statistics of the log, the store and Raft.
     pub facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
-    /// Clients that wait for standbys.
+    /// The clients that are blocked in WAIT or WAITAOF.
     pub acks: wait::Acks,
-    /// How fresh this node's data certainly is, where it does not lead.
+    /// The proven age of this node's data while it is a standby.
     pub freshness: Arc<staleness::Freshness>,
-    /// How much room the disk has.
+    /// The free disk space.
     pub disk: Arc<pontoon_common::disk_space::DiskSpace>,
-    /// Does what DEBUG RELOAD asks: drop memory and load it from store and log.
+    /// Implements DEBUG RELOAD: discards the data in memory and loads it from the store and the
+    /// log.
     pub reload: Arc<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
-/// How old what is known of the standbys may be for a write that needs some.
-const REACHABLE_FOR: Duration = Duration::from_millis(100);
+/// How long the number of reachable standbys is cached for min-replicas-to-write.
+const REACHABLE_CACHE_TTL: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// A front end that has seen no client yet. What log, store and Raft say and do for it, its node puts into `facts` and `reload`.
+    /// Creates a server without clients. `facts` and `reload` are stubs, which the node replaces.
     pub fn new(
         engine: Arc<Engine>,
         options: Options,
@@ -189,22 +180,28 @@ impl Server {
         }
     }
 
-    /// Standbys that answer this primary, as of a moment ago: each write may ask, and holds the engine meanwhile.
+    /// The number of standbys that this primary can reach. It is cached briefly, because every
+    /// write may ask while holding the engine lock.
     pub fn followers_reachable(&self) -> usize {
-        let mut seen = self.acks.reachable.lock();
-        if let Some((at, count)) = *seen
-            && at.elapsed() < REACHABLE_FOR
+        let mut cached = self.acks.reachable.lock();
+        if let Some((at, count)) = *cached
+            && at.elapsed() < REACHABLE_CACHE_TTL
         {
             return count;
         }
-        let facts = (self.facts)();
-        let count = facts.followers.iter().filter(|f| f.2).count();
-        *seen = Some((Instant::now(), count));
+
+        let raft_stats = (self.facts)();
+        let count = raft_stats
+            .followers
+            .iter()
+            .filter(|(_, _, reachable)| *reachable)
+            .count();
+        *cached = Some((Instant::now(), count));
         count
     }
 }
 
-/// What the log, the store and Raft have to say in INFO.
+/// Statistics of the log, the store and Raft, for INFO and the metrics.
 #[derive(Debug, Clone, Default)]
 pub struct RaftStats {
     pub last_log: u64,
@@ -218,17 +215,17 @@ pub struct RaftStats {
     pub store_backlog_bytes: u64,
     pub store_disk_bytes: u64,
     pub term: u64,
-    /// How long the log's fdatasyncs took, microseconds.
+    /// The durations of the log's fdatasync calls, in microseconds.
     pub sync_us: Option<hdrhistogram::Histogram<u64>>,
-    /// Free space of the log's disk, bytes.
+    /// Free space on the log's disk, in bytes.
     pub disk_free: u64,
-    /// So many standbys have all that is committed, whichever they are.
+    /// The number of standbys that are certain to have an entry once it is committed.
     pub sure: usize,
     /// Per other member: announced address, matched log index, reachable.
     pub followers: Vec<(String, u64, bool)>,
 }
 
-/// Counters of INFO that connections move.
+/// The INFO counters that connections update.
 #[derive(Default)]
 pub struct Counters {
     pub connections: AtomicU64,
@@ -238,30 +235,32 @@ pub struct Counters {
     pub commands: AtomicU64,
     pub bytes_in: AtomicU64,
     pub bytes_out: AtomicU64,
-    /// Bytes from the Redis that the service follows, and, of `bytes_out`, those to readers of the replication stream.
+    /// Bytes received from the replication source.
     pub source_bytes: AtomicU64,
+    /// The part of `bytes_out` that was sent to Redis replicas.
     pub replica_bytes: AtomicU64,
     pub errors: AtomicU64,
     pub relayed: AtomicU64,
-    /// Relayed sessions that went on when their primary was one no more.
+    /// Forwarded sessions that came back to this node, for example after losing their primary.
     pub returned: AtomicU64,
     /// Reads and writes of sockets.
     pub reads: AtomicU64,
     pub writes: AtomicU64,
-    /// Copies that were made for readers of the replication stream; those of them who had asked to go on where they were.
+    /// Full syncs for Redis replicas.
     pub full_syncs: AtomicU64,
+    /// Requests for a partial sync, which always get a full sync instead.
     pub refused_syncs: AtomicU64,
-    /// Refused passwords, and commands, keys and channels refused by policy or by the user's rules.
+    /// Failed logins, and the commands, keys and channels denied by ACLs or as restricted.
     pub denied_auth: AtomicU64,
     pub denied_command: AtomicU64,
     pub denied_key: AtomicU64,
     pub denied_channel: AtomicU64,
-    /// Clients that wait: held back by CLIENT PAUSE, or in a blocking command. A gauge.
+    /// A gauge of the clients that wait in a blocking command or for the end of CLIENT PAUSE.
     pub blocked: AtomicU64,
     pub calls: CommandCounters,
 }
 
-/// Calls per command, by its dense number: calls, microseconds, failures, refusals.
+/// The counters of INFO commandstats, indexed by command id.
 pub struct CommandCounters(Vec<[AtomicU64; 4]>);
 
 impl Default for CommandCounters {
@@ -280,18 +279,23 @@ impl CommandCounters {
         &self.0[id as usize]
     }
 
+    fn count_rejected(&self, id: pontoon_engine::command::table::CommandId) {
+        let [.., rejected] = self.of(id);
+        rejected.fetch_add(1, Relaxed);
+    }
+
     fn reset(&self) {
         self.0.iter().flatten().for_each(|n| n.store(0, Relaxed));
     }
 }
 
 impl Counters {
-    /// Commands, bytes in and bytes out: what rates are made of.
+    /// The counters from which rates are computed: commands, bytes in and bytes out.
     pub fn rated(&self) -> [u64; 3] {
         [&self.commands, &self.bytes_in, &self.bytes_out].map(|n| n.load(Relaxed))
     }
 
-    /// Back to zero, as CONFIG RESETSTAT does; the gauge stays, and so does what was refused, as in Redis.
+    /// Resets the counters for CONFIG RESETSTAT. As in Redis, `blocked` and the denial counts stay.
     pub fn reset(&self) {
         let all = [
             &self.connections,
@@ -310,6 +314,7 @@ impl Counters {
             &self.full_syncs,
             &self.refused_syncs,
         ];
+
         all.into_iter().for_each(|n| n.store(0, Relaxed));
         self.calls.reset();
     }

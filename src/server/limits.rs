@@ -27,8 +27,8 @@ pub const LOGIN_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
 /// Seconds that a command at a standby waits for a primary to forward to. Beyond: "CLUSTERDOWN".
 pub const RELAY_WAIT_SECONDS_MAX: u64 = 5;
-/// How long a standby tries to reach the primary for a command that it can answer itself. Beyond:
-/// it answers.
+/// How long a standby tries to reach the primary for a command that it can run itself. Beyond: the
+/// standby runs the command.
 pub const RELAY_TRY_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 /// Bytes of a forwarded client's unanswered requests that a standby keeps. Beyond: while that much
 /// is outstanding, the connection does not survive a failover.
@@ -49,9 +49,9 @@ pub const LATENCY_SAMPLES_MAX: usize = 160;
 pub const DEBUG_SLEEP_LOCKED_MAX: std::time::Duration = std::time::Duration::from_millis(100);
 /// Keys that one DEBUG POPULATE makes. Beyond: refused.
 pub const DEBUG_POPULATE_MAX: u64 = 10_000_000;
-/// MIGRATE commands under way at once. Beyond: refused.
+/// Concurrent MIGRATE commands. Beyond: further ones are refused.
 pub const MIGRATIONS_MAX: usize = 16;
-/// Clients that MONITOR at once. Beyond: refused.
+/// Concurrent MONITOR clients. Beyond: further ones are refused.
 pub const MONITORS_MAX: usize = 64;
 /// Clients that read the replication stream or a copy of the data at once. Beyond: SYNC and PSYNC
 /// are refused.
@@ -87,7 +87,7 @@ pub const FOLLOW_PIECE_LEN: usize = 512 * 1024;
 /// How far a source's data may exceed maxmemory here, in percent; the source does its own eviction.
 /// Beyond: replication fails.
 pub const FOLLOW_EXCESS_PERCENT: u64 = 25;
-/// The longest name of a user, bytes. Beyond: ACL SETUSER is refused.
+/// Bytes of a user's name. Beyond: ACL SETUSER is refused.
 pub const USER_NAME_LEN_MAX: usize = 1024;
 /// Bytes of a client's name, and of its library's. Beyond: refused. Slow log entries, ACL LOG
 /// entries and the forwarding node each keep a copy.
@@ -119,7 +119,7 @@ pub const SCRIPTS_MAX: usize = 10_000;
 pub const SCRIPTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Libraries of functions that a service keeps. Beyond: refused.
 pub const LIBRARIES_MAX: usize = 1000;
-/// Bytes of their code. Beyond: refused.
+/// Total bytes of the function libraries' code. Beyond: loading a library is refused.
 pub const LIBRARIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How long an already accepted library may take to load again, possibly on a slower node. Beyond:
 /// its functions are unavailable.

@@ -30,15 +30,15 @@ use crate::clients::footprint::CONNECTION_BYTES;
 use crate::limits::HANDSHAKES_MAX;
 use crate::memory_guard;
 
-/// What a client beyond maxclients is told.
+/// The reply to a client that exceeds maxclients.
 pub const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// That a client's socket is open, one of those that may be. Given back when dropped.
+/// Counts an open client socket toward the file limit until it is dropped.
 pub type ConnectionPermit = OwnedSemaphorePermit;
 
 /// Work for a thread that serves connections.
 pub enum Job {
-    /// With its place at a gateway, where one handed it over.
+    /// A TLS client. It has a gateway permit if a gateway passed its socket here.
     Client(
         TcpStream,
         SocketAddr,
@@ -46,9 +46,9 @@ pub enum Job {
     ),
     Plain(TcpStream, SocketAddr, ConnectionPermit),
     Relayed(Box<Relayed>),
-    /// Something that belongs with what the thread does: see [`Pool::run`].
+    /// A background task; see [`Pool::run`].
     Task(Pin<Box<dyn Future<Output = ()> + Send>>),
-    /// A simulated client's.
+    /// A simulated client.
     Piped(Stream, SocketAddr),
 }
 
@@ -57,12 +57,12 @@ pub enum Job {
 pub struct Pool {
     threads: Arc<Vec<mpsc::UnboundedSender<Job>>>,
     next: Arc<std::sync::atomic::AtomicUsize>,
-    /// The sockets of clients that may yet be open.
+    /// Limits the number of open client sockets.
     sockets: Arc<Semaphore>,
 }
 
-/// As many sockets of clients as leave a node its own files. Anybody can open one, and a node that is out of files cannot write
-/// its log.
+/// Permits for as many client sockets as the file limit allows after the node's reserve. Anyone can
+/// open a socket, and a node without free descriptors cannot write its log.
 fn sockets() -> Arc<Semaphore> {
     let files = open_files_limit().saturating_sub(FILES_RESERVED);
     let files = usize::try_from(files.max(CLIENTS_RESERVED)).unwrap_or(usize::MAX);
@@ -74,7 +74,8 @@ impl Pool {
     pub fn start(threads: usize, server: Arc<Server>, tls: TlsAcceptor) -> std::io::Result<Pool> {
         let mut senders = Vec::new();
         for i in 0..threads.max(1) {
-            // Bounded by the sockets and the relays that may be open: a job is a connection.
+            // A job is a connection, so the limits on sockets and forwarded sessions bound this
+            // channel.
             let (tx, rx) = mpsc::unbounded_channel();
             let server = server.clone();
             let tls = tls.clone();
@@ -86,10 +87,11 @@ impl Pool {
                 .stack_size(THREAD_STACK_LEN)
                 .spawn(move || {
                     let local = tokio::task::LocalSet::new();
-                    local.block_on(&runtime, work(rx, server, Some(tls)));
+                    local.block_on(&runtime, run_worker(rx, server, Some(tls)));
                 })?;
             senders.push(tx);
         }
+
         Ok(Pool {
             threads: Arc::new(senders),
             next: Arc::default(),
@@ -97,10 +99,11 @@ impl Pool {
         })
     }
 
-    /// Tasks of the caller's local set in place of threads. For a simulation, whose clients speak no TLS.
+    /// A pool that runs on the caller's `LocalSet` instead of threads, without TLS. For
+    /// simulations.
     pub fn local(server: Arc<Server>) -> Pool {
         let (tx, rx) = mpsc::unbounded_channel();
-        tokio::task::spawn_local(work(rx, server, None));
+        tokio::task::spawn_local(run_worker(rx, server, None));
         Pool {
             threads: Arc::new(vec![tx]),
             next: Arc::default(),
@@ -108,13 +111,13 @@ impl Pool {
         }
     }
 
-    /// Room for one more client's socket, unless as many are open as may be.
+    /// A permit for one more client socket, or `None` at the limit.
     pub fn room(&self) -> Option<ConnectionPermit> {
         self.sockets.clone().try_acquire_owned().ok()
     }
 
-    /// The same, waited for.
-    async fn next_room(&self) -> Option<ConnectionPermit> {
+    /// Like [`Pool::permit`], but waits for a permit.
+    async fn acquire_permit(&self) -> Option<ConnectionPermit> {
         let free = self.room();
         if free.is_some() {
             return free;
@@ -123,25 +126,25 @@ impl Pool {
         self.sockets.clone().acquire_owned().await.ok()
     }
 
-    /// Hands a connection to the next thread.
+    /// Assigns a connection to the next thread, round-robin.
     pub fn hand(&self, job: Job) {
         let i = self.next.fetch_add(1, Relaxed) % self.threads.len();
         let _ = self.threads[i].send(job);
     }
 
-    /// Runs a task between the requests that the first thread serves.
+    /// Runs a task on the first thread, between its clients' requests.
     pub fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
         let _ = self.threads[0].send(Job::Task(Box::pin(task)));
     }
 
     /// Accepts clients on a listener until the task is dropped.
     pub async fn accept(self, listener: TcpListener, plain: bool) {
-        while let Some(room) = self.next_room().await {
+        while let Some(permit) = self.acquire_permit().await {
             match listener.accept().await {
                 Ok((tcp, addr)) => self.hand(if plain {
-                    Job::Plain(tcp, addr, room)
+                    Job::Plain(tcp, addr, permit)
                 } else {
-                    Job::Client(tcp, addr, (room, None))
+                    Job::Client(tcp, addr, (permit, None))
                 }),
                 Err(e) => {
                     tracing::warn!(error = %e, "cannot accept a client");
@@ -152,15 +155,16 @@ impl Pool {
     }
 }
 
-/// Serves what comes, until nobody is left who could hand something over.
-async fn work(
+/// Serves jobs until every sender has been dropped.
+async fn run_worker(
     mut jobs: mpsc::UnboundedReceiver<Job>,
     server: Arc<Server>,
     tls: Option<TlsAcceptor>,
 ) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(job) = jobs.recv().await {
-        // Sockets that are still in their handshake take memory too. Each task holds the semaphore.
+        // Sockets in their handshake take memory too. Each task holds a clone of `handshakes`, so
+        // its reference count is the number of connections.
         pressure::note_growth(CONNECTION_BYTES);
         if matches!(job, Job::Client(..) | Job::Plain(..))
             && pressure::headroom() < pressure::CRITICAL
@@ -192,6 +196,7 @@ async fn serve(
         );
         return;
     }
+
     match job {
         Job::Task(task) => task.await,
         Job::Relayed(relayed) => {
@@ -201,36 +206,37 @@ async fn serve(
                 from,
                 addr,
             } = *relayed;
-            let slotted = Box::new(Slotted {
+            let stream = Box::new(PermitStream {
                 stream,
-                _slot: slot,
+                _permit: slot,
             });
             match from {
-                Identity::Node(_) => forward::accept(server, slotted).await,
-                Identity::Admin => forward::operate(server, slotted, addr).await,
-                // It has no session: the port of peers refuses it.
+                Identity::Node(_) => forward::accept(server, stream).await,
+                Identity::Admin => forward::operate(server, stream, addr).await,
+                // The peer port does not accept sessions from gateways.
                 Identity::Gateway => {}
             }
         }
         Job::Plain(_, addr, _) if !server.lets_in(addr.ip()) => {
             tracing::debug!(%addr, "connection refused: not on the allow-list");
         }
-        Job::Plain(tcp, addr, _room) => {
+        Job::Plain(tcp, addr, _permit) => {
             let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
             let fd = tcp.as_raw_fd();
             let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
             admit(tcp, addr, laddr, fd, None, server).await;
         }
         Job::Piped(stream, addr) => admit(stream, addr, String::new(), -1, None, server).await,
-        // Its places are given back at the end of all this.
-        Job::Client(mut tcp, mut addr, _places) => {
+        // The permits are held until the connection closes.
+        Job::Client(mut tcp, mut addr, _permits) => {
             let Some(tls) = tls else {
                 return;
             };
-            let patience = Duration::from_secs(HANDSHAKE_SECONDS_MAX);
-            // A gateway says first whose connection it is. Nothing is answered before that.
+            let timeout = Duration::from_secs(HANDSHAKE_SECONDS_MAX);
+
+            // A gateway first sends the client's address, which the allow-list check needs.
             if let Some(key) = &server.options.proxy_key {
-                match tokio::time::timeout(patience, key.take(&mut tcp)).await {
+                match tokio::time::timeout(timeout, key.take(&mut tcp)).await {
                     Ok(Ok(Some(client))) => addr = client,
                     Ok(Ok(None)) => {}
                     Ok(Err(e)) => {
@@ -242,20 +248,26 @@ async fn serve(
             if !server.lets_in(addr.ip()) {
                 return tracing::debug!(%addr, "connection refused: not on the allow-list");
             }
+
             let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
             let fd = tcp.as_raw_fd();
             let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
-            // Who says nothing takes no turn from those who do.
-            if !matches!(tokio::time::timeout(patience, greets(&tcp)).await, Ok(true)) {
+
+            // A client that sends nothing must not occupy a handshake permit.
+            if !matches!(
+                tokio::time::timeout(timeout, starts_tls_handshake(&tcp)).await,
+                Ok(true)
+            ) {
                 return tracing::debug!(%addr, "connection closed: no TLS handshake");
             }
             let Ok(permit) = handshakes.acquire().await else {
                 return;
             };
             let tls = server.live.tls.restricted_acceptor().unwrap_or(&tls);
-            let shaken = tokio::time::timeout(patience, tls.accept(tcp)).await;
+            let handshake = tokio::time::timeout(timeout, tls.accept(tcp)).await;
             drop(permit);
-            match shaken {
+
+            match handshake {
                 Ok(Ok(stream)) => {
                     let version = stream.get_ref().1.protocol_version();
                     admit(stream, addr, laddr, fd, version, server).await;
@@ -269,14 +281,14 @@ async fn serve(
     }
 }
 
-/// The first byte of what a client says that speaks TLS: a record of the handshake.
-const HANDSHAKE: u8 = 22;
+/// The TLS record type of a handshake, which is the first byte that a TLS client sends.
+const TLS_HANDSHAKE_RECORD: u8 = 22;
 
-/// Whether a client begins a handshake, once it says something. Who speaks no TLS is cut off without a word: an alert would be a
-/// reply that cannot be read.
-async fn greets(tcp: &TcpStream) -> bool {
+/// Waits for the client's first byte, and returns whether it starts a TLS handshake. Other clients
+/// are closed without a TLS alert, which they would misread as a reply.
+async fn starts_tls_handshake(tcp: &TcpStream) -> bool {
     let mut first = [0];
-    matches!(tcp.peek(&mut first).await, Ok(1)) && first[0] == HANDSHAKE
+    matches!(tcp.peek(&mut first).await, Ok(1)) && first[0] == TLS_HANDSHAKE_RECORD
 }
 
 async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
@@ -295,7 +307,9 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
         let _ = stream.shutdown().await;
         return;
     };
-    // The list may have changed during the handshake. From here on a new one finds the client.
+
+    // The allow-list may have changed during the handshake. The client is registered by now, so
+    // later changes apply to it too.
     if !server.lets_in(addr.ip()) {
         server.clients.remove(client.id);
         return tracing::debug!(%addr, "connection refused: no longer on the allow-list");
@@ -309,24 +323,27 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
         server.clients.remove(client.id);
         return tracing::debug!(%addr, ?version, "tls-protocols does not allow this version");
     }
+
     let mut session = Session::new(client);
-    // Not the engine's own users: a script may have it, and this thread has other connections.
+    // Use the server's copy of the users: waiting for the engine lock would stall this whole
+    // thread.
     let is_open = || server.users.load().open();
-    // While the data loads that is by the configuration alone. Noted first: the users may change in between.
+    // While the data loads, only the configuration admits the client. Record that first, because
+    // the users may change between these two lines.
     server.note_early(&session.client, is_open() && server.engine.era() == 0);
     session.authenticated = is_open();
     Conn::new(stream, server, session).run().await;
 }
 
-/// A relayed stream with its place among the relays.
-struct Slotted {
+/// A forwarded stream that holds its permit until it is dropped.
+struct PermitStream {
     stream: Stream,
-    _slot: tokio::sync::OwnedSemaphorePermit,
+    _permit: tokio::sync::OwnedSemaphorePermit,
 }
 
-impl PeerStream for Slotted {}
+impl PeerStream for PermitStream {}
 
-impl tokio::io::AsyncRead for Slotted {
+impl tokio::io::AsyncRead for PermitStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut std::task::Context<'_>,
@@ -336,7 +353,7 @@ impl tokio::io::AsyncRead for Slotted {
     }
 }
 
-impl tokio::io::AsyncWrite for Slotted {
+impl tokio::io::AsyncWrite for PermitStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut std::task::Context<'_>,
@@ -369,39 +386,42 @@ mod tests {
     use pontoon_net::tls::files::Pair;
 
     use super::*;
-    use crate::testing::server;
-    use crate::tests::run;
+    use crate::testing::{run, server};
 
     #[test]
-    fn who_comes_without_tls_is_served_where_that_is_open_and_no_more_than_there_may_be() {
+    fn plain_clients_are_served_up_to_maxclients() {
         run(async {
             let server = server(|o| o.maxclients = 1);
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addr = listener.local_addr().unwrap();
             tokio::task::spawn_local(Pool::local(server).accept(listener, true));
+
             let mut first = TcpStream::connect(addr).await.unwrap();
             first.write_all(b"PING\r\n").await.unwrap();
             let mut pong = [0; 7];
             first.read_exact(&mut pong).await.unwrap();
             assert_eq!(&pong, b"+PONG\r\n");
+
             let mut next = TcpStream::connect(addr).await.unwrap();
-            let mut told = Vec::new();
-            next.read_to_end(&mut told).await.unwrap();
-            assert_eq!(told, TOO_MANY);
+            let mut reply = Vec::new();
+            next.read_to_end(&mut reply).await.unwrap();
+            assert_eq!(reply, TOO_MANY);
         });
     }
 
     #[test]
-    fn a_client_waits_where_its_socket_would_take_a_file_of_the_nodes_own() {
+    fn clients_beyond_the_file_limit_wait() {
         run(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addr = listener.local_addr().unwrap();
             let mut pool = Pool::local(server(|_| {}));
             pool.sockets = Arc::new(Semaphore::new(1));
             tokio::task::spawn_local(pool.accept(listener, true));
+
             let mut first = TcpStream::connect(addr).await.unwrap();
             let mut next = TcpStream::connect(addr).await.unwrap();
             next.write_all(b"PING\r\n").await.unwrap();
+
             let mut pong = [0; 7];
             for _ in 0..20 {
                 first.write_all(b"PING\r\n").await.unwrap();
@@ -409,6 +429,7 @@ mod tests {
             }
             let early = futures_util::FutureExt::now_or_never(next.read(&mut pong));
             assert!(early.is_none(), "{early:?}");
+
             drop(first);
             next.read_exact(&mut pong).await.unwrap();
             assert_eq!(&pong, b"+PONG\r\n");
@@ -416,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_nothing_takes_no_turn_from_those_who_begin_a_handshake() {
+    fn a_client_that_sends_nothing_takes_no_handshake_permit() {
         run(async {
             let dir = tempfile::tempdir().unwrap();
             let ca = Authority::create(dir.path(), "test").unwrap();
@@ -424,19 +445,22 @@ mod tests {
             let (cert, key) = issued.write(dir.path(), "server").unwrap();
             let certificate = Certificate::open(Pair { cert, key }).unwrap();
             let tls = TlsAcceptor::from(certificate.server_config().unwrap());
+
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let at = listener.local_addr().unwrap();
             let mut client = TcpStream::connect(at).await.unwrap();
             let (tcp, addr) = listener.accept().await.unwrap();
-            let room = sockets().try_acquire_owned().unwrap();
-            let job = Job::Client(tcp, addr, (room, None));
-            let turns = Arc::new(Semaphore::new(1));
-            let served = serve(job, server(|_| {}), Some(tls), turns.clone());
+            let permit = sockets().try_acquire_owned().unwrap();
+            let job = Job::Client(tcp, addr, (permit, None));
+
+            let handshakes = Arc::new(Semaphore::new(1));
+            let served = serve(job, server(|_| {}), Some(tls), handshakes.clone());
             tokio::task::spawn_local(served);
             tokio::task::yield_now().await;
-            assert_eq!(turns.available_permits(), 1);
-            client.write_all(&[HANDSHAKE]).await.unwrap();
-            while turns.available_permits() > 0 {
+            assert_eq!(handshakes.available_permits(), 1);
+
+            client.write_all(&[TLS_HANDSHAKE_RECORD]).await.unwrap();
+            while handshakes.available_permits() > 0 {
                 tokio::task::yield_now().await;
             }
         });

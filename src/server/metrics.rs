@@ -64,7 +64,7 @@ async fn scrape(server: Arc<Server>, previous: Arc<Mutex<Option<DataSet>>>) -> R
         .into_response()
 }
 
-/// All metrics. Without `core`, those of the data set are the `previous` ones.
+/// Encodes all metrics. Without `core`, the data set's metrics are taken from `previous`.
 fn text(
     server: &Arc<Server>,
     core: Option<Guard<'_>>,
@@ -79,16 +79,19 @@ fn text(
         None if server.engine.loading() => "loading",
         None => "standby",
     };
+
     // The lock is released here, before the certificate files are read: their disk may be slow.
     if let Some(core) = core {
         *previous.lock() = Some(DataSet::of(&core));
     }
+
     let mut registry = Registry::default();
     if let Some(data_set) = previous.lock().clone() {
         registry.register_collector(Box::new(data_set));
     }
     let server = server.clone();
     registry.register_collector(Box::new(Node { server, role, busy }));
+
     let mut text = String::new();
     prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
     // The library writes the lowest bound with an exponent. A label is text, so another spelling
@@ -179,7 +182,7 @@ impl Buckets {
     }
 }
 
-/// A copy of the figures that need the engine's lock.
+/// A snapshot of the metrics that need the engine lock.
 #[derive(Debug, Clone)]
 struct DataSet {
     keys: u64,
@@ -233,6 +236,7 @@ impl Collector for DataSet {
             "Memory limit of the data set (maxmemory); 0 = unlimited.",
             self.maxmemory,
         )?;
+
         out.counter(
             "pontoon_keys_expired_total",
             "Keys that expired.",
@@ -248,6 +252,7 @@ impl Collector for DataSet {
             "Keys that were evicted.",
             self.evicted,
         )?;
+
         out.counter(
             "pontoon_keyspace_hits_total",
             "Lookups that found their key.",
@@ -258,6 +263,7 @@ impl Collector for DataSet {
             "Lookups that did not find their key.",
             self.misses,
         )?;
+
         out.gauge(
             "pontoon_staleness_seconds",
             "How far a standby's data may be behind the primary's.",
@@ -362,6 +368,7 @@ impl Collector for Node {
             "role",
             roles,
         )?;
+
         out.gauge(
             "pontoon_engine_busy",
             "1 while a script or a long command blocks other clients.",
@@ -372,6 +379,7 @@ impl Collector for Node {
             "Lines that could not be written to the log file.",
             telemetry::file::dropped_lines(),
         )?;
+
         certificates(&mut out, &self.server)?;
         clients(&mut out, &self.server)?;
         raft(&mut out, &(self.server.facts)())?;
@@ -394,6 +402,7 @@ fn certificates(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         "of",
         files().filter_map(|(name, path)| Some((*name, tls::files::ends(path)?))),
     )?;
+
     let overdue = |path| u64::from(tls::files::overdue(path, now_s).is_some());
     out.gauges(
         "pontoon_certificate_overdue",
@@ -414,29 +423,38 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         "Maximum number of clients (maxclients).",
         server.live.maxclients.load(Relaxed) as u64,
     )?;
-    let c = &server.counters;
+
+    let counters = &server.counters;
     for (name, help, value) in [
         (
             "pontoon_connections_total",
             "Connections accepted.",
-            &c.connections,
+            &counters.connections,
         ),
         (
             "pontoon_connections_rejected_total",
             "Connections refused because of the client limit.",
-            &c.rejected,
+            &counters.rejected,
         ),
-        ("pontoon_commands_total", "Commands executed.", &c.commands),
-        ("pontoon_errors_total", "Error replies sent.", &c.errors),
+        (
+            "pontoon_commands_total",
+            "Commands executed.",
+            &counters.commands,
+        ),
+        (
+            "pontoon_errors_total",
+            "Error replies sent.",
+            &counters.errors,
+        ),
         (
             "pontoon_received_bytes_total",
             "Bytes received from clients.",
-            &c.bytes_in,
+            &counters.bytes_in,
         ),
         (
             "pontoon_sent_bytes_total",
             "Bytes sent to clients.",
-            &c.bytes_out,
+            &counters.bytes_out,
         ),
     ] {
         out.counter(name, help, value.load(Relaxed))?;
@@ -502,12 +520,14 @@ fn raft(out: &mut Families<'_>, stats: &RaftStats) -> fmt::Result {
     ] {
         out.gauge(name, help, value)?;
     }
+
     let syncs = stats.sync_us.as_ref().map(|us| Buckets::of(us, 1));
     out.histogram(
         "pontoon_log_sync_seconds",
         "Duration of each fdatasync of the log.",
         syncs.as_ref(),
     )?;
+
     let standbys = || stats.followers.iter();
     out.gauges(
         "pontoon_standby_lag_entries",
@@ -534,6 +554,7 @@ mod tests {
         let server = server(|_| {});
         let mut shell = Shell::of(&server);
         shell.check(&[("set k v", "OK"), ("get k", "\"v\""), ("get none", "nil")]);
+
         let text = text(&server, Some(server.engine.lock()), &Mutex::default());
         for line in [
             "pontoon_role{role=\"primary\"} 1",
@@ -547,6 +568,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }
+
         let bounds: Vec<_> = text
             .lines()
             .filter_map(|l| {

@@ -16,7 +16,7 @@ use pontoon_engine::command::table;
 use super::clients::Client;
 use crate::limits::MONITORS_MAX;
 
-/// The clients that monitor.
+/// The clients that are running MONITOR.
 #[derive(Default)]
 pub struct Monitors {
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
@@ -24,7 +24,7 @@ pub struct Monitors {
 }
 
 impl Monitors {
-    /// Adds a client; says whether there was room.
+    /// Adds a client. Returns false if there are too many monitors.
     pub fn add(&self, client: &Arc<Client>) -> bool {
         let mut clients = self.clients.lock();
         if clients.len() >= MONITORS_MAX {
@@ -35,24 +35,26 @@ impl Monitors {
         true
     }
 
-    /// A client left or was reset.
+    /// Removes a client after a disconnect or RESET.
     pub fn remove(&self, id: u64) {
         let mut clients = self.clients.lock();
         clients.remove(&id);
         self.count.store(clients.len(), Relaxed);
     }
 
-    /// This node leads no more: they would hear nothing, for ever.
+    /// Disconnects all monitors when this node stops being the primary, as they would see nothing
+    /// more.
     pub fn end(&self) {
         self.clients.lock().values().for_each(|c| c.kill());
     }
 
-    /// Whether somebody watches.
+    /// Whether there is any monitor.
     pub fn watched(&self) -> bool {
         self.count.load(Relaxed) != 0
     }
 
-    /// Tells of a command: its time in microseconds since 1970, its database, and who sent it.
+    /// Sends a command to all monitors, with its time in Unix microseconds, database and client
+    /// address.
     pub fn tell(&self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) {
         let s = at_us / 1_000_000;
         let us = at_us % 1_000_000;
@@ -62,6 +64,7 @@ impl Monitors {
             quote(arg, &mut line);
         }
         line.extend_from_slice(b"\r\n");
+
         let line = Bytes::from(line);
         for client in self.clients.lock().values() {
             client.send(line.clone());
@@ -69,7 +72,7 @@ impl Monitors {
     }
 }
 
-/// A text in quotes, as Redis escapes one.
+/// Appends `text` in quotes, with Redis's escapes.
 pub fn quote(text: &[u8], into: &mut Vec<u8>) {
     into.push(b'"');
     for &byte in text {
@@ -89,7 +92,8 @@ pub fn quote(text: &[u8], into: &mut Vec<u8>) {
 
 const REDACTED: &[u8] = b"(redacted)";
 
-/// The arguments of a command with its secrets hidden, for MONITOR and the slow log; `None`: it has none.
+/// A command's arguments with its secrets redacted, for MONITOR and the slow log. `None` if the
+/// command never has secrets.
 pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut args = args.to_vec();
     match name {
@@ -97,7 +101,7 @@ pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         "hello" => {
             let mut at = 1;
             while at < args.len() {
-                // A name may be `auth` too.
+                // Skip the client name, which could itself be `auth`.
                 if is(args[at], "setname") {
                     at += 1;
                 } else if is(args[at], "auth") {

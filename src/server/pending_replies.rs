@@ -13,29 +13,29 @@ use pontoon_common::memory::STEP;
 use pontoon_engine::Outcome;
 use pontoon_resp::{Proto, ReplyBuffer};
 
-/// Room for replies that a connection keeps, bytes: at least, once it has asked for something, and at most.
-const ROOM_MIN: usize = 1024;
-const ROOM_MAX: usize = 16 * 1024;
+/// The range of buffer capacity that a connection keeps for replies after its first request.
+const CAPACITY_MIN: usize = 1024;
+const CAPACITY_MAX: usize = 16 * 1024;
 
-/// A stretch of replies of one era and batch.
+/// Consecutive replies that wait for the same era and batch.
 #[derive(Debug)]
-struct Stretch {
+struct Span {
     len: usize,
     era: u64,
     batch: u64,
-    /// The replies may leave before the commit, if `release_early` agrees.
+    /// The replies may be sent before the commit, if `release_early` agrees.
     may_leave_early: bool,
 }
 
-/// The held replies of one connection.
+/// The unsent replies of one connection.
 pub struct PendingReplies {
     /// Where commands write their replies.
     pub out: ReplyBuffer,
-    stretches: VecDeque<Stretch>,
+    spans: VecDeque<Span>,
     marked: usize,
-    /// The next reply begins a stretch of its own.
-    apart: bool,
-    /// Replies that may leave.
+    /// The next reply must start a new span.
+    starts_span: bool,
+    /// Replies that may be sent.
     pub ready: BytesMut,
     cut: bool,
     /// The replies that `release_early` has yet to decide on.
@@ -46,9 +46,9 @@ impl PendingReplies {
     pub fn new(proto: Proto) -> PendingReplies {
         PendingReplies {
             out: ReplyBuffer::new(proto).budgeted(),
-            stretches: VecDeque::new(),
+            spans: VecDeque::new(),
             marked: 0,
-            apart: false,
+            starts_span: false,
             ready: BytesMut::new(),
             cut: false,
             undecided: 0,
@@ -60,35 +60,37 @@ impl PendingReplies {
         self.mark_as(era, batch, false);
     }
 
-    /// Like [`PendingReplies::mark`], for a reply that [`PendingReplies::release_early`] may release.
+    /// Like [`PendingReplies::mark`], for a reply that [`PendingReplies::release_early`] may
+    /// release.
     pub(crate) fn mark_as(&mut self, era: u64, batch: u64, may_leave_early: bool) {
         if self.cut {
             return self.drop_all();
         }
+
         let len = self.out.len() - self.marked;
         self.marked = self.out.len();
         self.undecided += u64::from(may_leave_early && batch > 0);
 
         // A reply can join the previous span if that waits at least as long.
-        let can_join = |last: &Stretch| {
+        let can_join = |last: &Span| {
             last.era == era
                 && last.batch >= batch
                 && (batch == 0 || may_leave_early || !last.may_leave_early)
         };
-        match self.stretches.back_mut() {
-            Some(last) if !self.apart && can_join(last) => last.len += len,
-            _ => self.stretches.push_back(Stretch {
+        match self.spans.back_mut() {
+            Some(last) if !self.starts_span && can_join(last) => last.len += len,
+            _ => self.spans.push_back(Span {
                 len,
                 era,
                 batch,
                 may_leave_early: may_leave_early && batch > 0,
             }),
         }
-        self.apart = false;
+        self.starts_span = false;
     }
 
-    /// Decides once on the replies that may leave early. `allow` gets the last batch that they depend
-    /// on, and their number. If it agrees, they stop waiting, and that batch is returned.
+    /// Decides once on the replies that may be sent early. `allow` gets the last batch that they
+    /// depend on, and their number. If it agrees, they stop waiting, and that batch is returned.
     pub(crate) fn release_early(
         &mut self,
         era: u64,
@@ -98,13 +100,13 @@ impl PendingReplies {
             return None;
         }
 
-        let is_candidate = |span: &Stretch| span.may_leave_early && span.era == era;
-        let candidates = self.stretches.iter().filter(|span| is_candidate(span));
+        let is_candidate = |span: &Span| span.may_leave_early && span.era == era;
+        let candidates = self.spans.iter().filter(|span| is_candidate(span));
         let last = candidates.map(|span| span.batch).max();
         let released = last.filter(|batch| allow(*batch, self.undecided));
 
         if released.is_some() {
-            for span in self.stretches.iter_mut().filter(|span| is_candidate(span)) {
+            for span in self.spans.iter_mut().filter(|span| is_candidate(span)) {
                 span.batch = 0;
             }
         }
@@ -115,55 +117,60 @@ impl PendingReplies {
     /// Makes the undecided replies wait for their commit.
     pub(crate) fn keep_waiting(&mut self) {
         self.undecided = 0;
-        for span in &mut self.stretches {
+        for span in &mut self.spans {
             span.may_leave_early = false;
         }
     }
 
-    /// Begins a run of replies that [`PendingReplies::unproven`] and [`PendingReplies::hold_back`] are asked about; answers its start.
+    /// Starts a run of replies. Returns its position, for [`PendingReplies::unproven`] and
+    /// [`PendingReplies::hold_back`].
     pub fn begin_run(&mut self) -> usize {
-        self.apart = true;
+        self.starts_span = true;
         if self.out.buffer_mut().capacity() == 0 {
-            self.out.buffer_mut().reserve(ROOM_MIN);
+            self.out.buffer_mut().reserve(CAPACITY_MIN);
         }
-        self.stretches.len()
+        self.spans.len()
     }
 
-    /// Replies of the run that began at `from` shall wait for a batch at least: there is no lease.
+    /// Makes the replies of the run at `from` wait at least for `batch`, as is needed without a
+    /// lease.
     pub fn hold_back(&mut self, from: usize, era: u64, batch: u64) {
-        for s in self.stretches.iter_mut().skip(from) {
-            (s.era, s.batch) = (era, s.batch.max(batch));
+        for span in self.spans.iter_mut().skip(from) {
+            span.era = era;
+            span.batch = span.batch.max(batch);
         }
     }
 
-    /// Whether a reply of the run that began at `from` waits for no batch as late as `batch`, the one that is forming.
-    /// The commit of an earlier batch proves nothing about now: another leader may have committed it, and more.
+    /// Whether a reply of the run at `from` could be sent before `batch`, the current one, commits.
+    /// An earlier batch does not prove leadership, because another leader may have committed it.
     pub fn unproven(&self, from: usize, batch: u64) -> bool {
-        self.stretches.iter().skip(from).any(|s| s.batch < batch)
+        self.spans.iter().skip(from).any(|span| span.batch < batch)
     }
 
-    /// Moves what may leave to `ready`.
+    /// Moves the replies whose batches are committed to `ready`.
     pub fn release(&mut self, outcome: impl Fn(u64, u64) -> Outcome) {
         if self.defers() {
             return;
         }
-        let mut free = 0;
-        while let Some(s) = self.stretches.pop_front() {
-            match outcome(s.era, s.batch) {
+
+        let mut committed_len = 0;
+        while let Some(span) = self.spans.pop_front() {
+            match outcome(span.era, span.batch) {
                 Outcome::Pending => {
-                    self.stretches.push_front(s);
+                    self.spans.push_front(span);
                     break;
                 }
-                Outcome::Committed => free += s.len,
-                // What CLIENT REPLY keeps back is no reply, whatever becomes of its batch.
-                Outcome::Unknown if s.len == 0 => {}
+                Outcome::Committed => committed_len += span.len,
+                // CLIENT REPLY suppressed these replies, so their outcome does not matter.
+                Outcome::Unknown if span.len == 0 => {}
                 Outcome::Unknown => {
                     self.cut = true;
                     break;
                 }
             }
         }
-        self.move_ready(free);
+
+        self.move_ready(committed_len);
         if self.cut {
             self.drop_all();
         }
@@ -174,13 +181,13 @@ impl PendingReplies {
         self.out.len() > 2 * STEP && !self.ready.is_empty()
     }
 
-    /// Whether a reply is missing: after what is `ready` the client gets nothing more.
+    /// Whether a reply was lost because its outcome is unknown. Nothing after `ready` is sent then.
     pub fn is_cut(&self) -> bool {
         self.cut
     }
 
     fn drop_all(&mut self) {
-        self.stretches.clear();
+        self.spans.clear();
         self.out.buffer_mut().clear();
         self.marked = 0;
     }
@@ -189,6 +196,7 @@ impl PendingReplies {
         if len == 0 {
             return;
         }
+
         self.marked -= len;
         let buffer = self.out.buffer_mut();
         if self.ready.is_empty() && len == buffer.len() {
@@ -205,31 +213,35 @@ impl PendingReplies {
         }
     }
 
-    /// All that might leave has left. Its room is for the replies to come, but no large one's: who gets such replies has the
-    /// most that is kept, at once.
+    /// Recycles the buffer after all of `ready` has been sent. A large buffer is replaced by one of
+    /// `CAPACITY_MAX` bytes.
     pub fn sent(&mut self) {
-        let mut room = std::mem::take(&mut self.ready);
-        // Makes what was sent room again, unless replies that are held stand behind it.
-        if !room.try_reclaim(room.capacity() + 1) {
+        let mut buffer = std::mem::take(&mut self.ready);
+        // Reclaiming fails if pending replies still share the allocation.
+        if !buffer.try_reclaim(buffer.capacity() + 1) {
             return;
         }
-        if room.capacity() > ROOM_MAX {
-            room = BytesMut::with_capacity(ROOM_MAX);
+        if buffer.capacity() > CAPACITY_MAX {
+            buffer = BytesMut::with_capacity(CAPACITY_MAX);
         }
+
         let next = self.out.buffer_mut();
         if !next.is_empty() {
-            self.ready = room;
-        } else if next.capacity() < room.capacity() {
-            *next = room;
+            self.ready = buffer;
+        } else if next.capacity() < buffer.capacity() {
+            *next = buffer;
         }
     }
 
-    /// Bytes of room that are kept for replies.
+    /// The buffer capacity that is kept for replies, in bytes.
     pub fn room(&mut self) -> usize {
-        self.out.buffer_mut().capacity().clamp(ROOM_MIN, ROOM_MAX)
+        self.out
+            .buffer_mut()
+            .capacity()
+            .clamp(CAPACITY_MIN, CAPACITY_MAX)
     }
 
-    /// Bytes held or on their way.
+    /// The bytes of all unsent replies.
     pub fn len(&self) -> usize {
         self.out.len() + self.ready.len()
     }
@@ -238,12 +250,12 @@ impl PendingReplies {
         self.len() == 0
     }
 
-    /// The batches of an era that something here waits for.
+    /// The batches of `era` that pending replies wait for.
     pub fn waits_for(&self, era: u64) -> impl Iterator<Item = u64> {
-        self.stretches
+        self.spans
             .iter()
-            .filter(move |s| s.batch != 0 && s.era == era)
-            .map(|s| s.batch)
+            .filter(move |span| span.batch != 0 && span.era == era)
+            .map(|span| span.batch)
     }
 }
 
@@ -251,106 +263,113 @@ impl PendingReplies {
 mod tests {
     use super::*;
 
-    fn text(h: &PendingReplies) -> String {
-        String::from_utf8_lossy(&h.ready).into_owned()
+    fn text(replies: &PendingReplies) -> String {
+        String::from_utf8_lossy(&replies.ready).into_owned()
     }
 
     #[test]
     fn only_the_run_is_held_back() {
-        let mut h = PendingReplies::new(Proto::Resp2);
-        let from = h.begin_run();
-        h.out.int(1);
-        h.mark(1, 5);
-        assert!(!h.unproven(from, 5) && h.unproven(from, 6));
-        let from = h.begin_run();
+        let mut replies = PendingReplies::new(Proto::Resp2);
+        let from = replies.begin_run();
+        replies.out.int(1);
+        replies.mark(1, 5);
+        assert!(!replies.unproven(from, 5) && replies.unproven(from, 6));
+
+        let from = replies.begin_run();
         for (reply, batch) in [(2, 0), (3, 5), (4, 7)] {
-            h.out.int(reply);
-            h.mark(1, batch);
+            replies.out.int(reply);
+            replies.mark(1, batch);
         }
-        assert!(h.unproven(from, 6));
-        h.hold_back(from, 1, 6);
-        assert!(!h.unproven(from, 6));
-        let upto = |n| {
-            move |_, b| {
-                if b <= n {
+        assert!(replies.unproven(from, 6));
+        replies.hold_back(from, 1, 6);
+        assert!(!replies.unproven(from, 6));
+
+        let committed_up_to = |n| {
+            move |_, batch| {
+                if batch <= n {
                     Outcome::Committed
                 } else {
                     Outcome::Pending
                 }
             }
         };
-        h.release(upto(5));
-        assert_eq!(text(&h), ":1\r\n");
-        h.release(upto(6));
-        assert_eq!(text(&h), ":1\r\n:2\r\n:3\r\n");
+        replies.release(committed_up_to(5));
+        assert_eq!(text(&replies), ":1\r\n");
+        replies.release(committed_up_to(6));
+        assert_eq!(text(&replies), ":1\r\n:2\r\n:3\r\n");
     }
 
     #[test]
-    fn keeps_little_room() {
-        let mut h = PendingReplies::new(Proto::Resp2);
+    fn keeps_only_a_small_buffer() {
+        let mut replies = PendingReplies::new(Proto::Resp2);
         for (len, kept) in [(1, 1024), (1 << 20, 16 * 1024), (1, 16 * 1024)] {
             for _ in 0..3 {
-                h.begin_run();
-                h.out.bulk(&vec![b'x'; len]);
-                h.mark(1, 0);
-                assert_eq!(h.room(), kept);
-                h.release(|_, _| Outcome::Committed);
-                while !h.ready.is_empty() {
-                    let part = h.ready.len().min(1000);
-                    h.ready.advance(part);
+                replies.begin_run();
+                replies.out.bulk(&vec![b'x'; len]);
+                replies.mark(1, 0);
+                assert_eq!(replies.room(), kept);
+
+                replies.release(|_, _| Outcome::Committed);
+                while !replies.ready.is_empty() {
+                    let part = replies.ready.len().min(1000);
+                    replies.ready.advance(part);
                 }
-                h.sent();
-                let both = h.out.buffer_mut().capacity() + h.ready.capacity();
+                replies.sent();
+                let both = replies.out.buffer_mut().capacity() + replies.ready.capacity();
                 assert!(both <= kept, "{both} after {len}");
             }
         }
     }
 
     #[test]
-    fn leaves_in_order_at_commit() {
-        let mut h = PendingReplies::new(Proto::Resp2);
-        h.out.int(1);
-        h.mark(1, 5);
-        h.out.int(2);
-        h.mark(1, 0);
-        h.out.int(3);
-        h.mark(1, 6);
-        h.release(|_, b| {
-            if b <= 4 {
+    fn replies_are_released_in_order_at_commit() {
+        let mut replies = PendingReplies::new(Proto::Resp2);
+        replies.out.int(1);
+        replies.mark(1, 5);
+        replies.out.int(2);
+        replies.mark(1, 0);
+        replies.out.int(3);
+        replies.mark(1, 6);
+
+        replies.release(|_, batch| {
+            if batch <= 4 {
                 Outcome::Committed
             } else {
                 Outcome::Pending
             }
         });
-        assert_eq!(text(&h), "");
-        h.release(|_, b| {
-            if b <= 5 {
+        assert_eq!(text(&replies), "");
+
+        replies.release(|_, batch| {
+            if batch <= 5 {
                 Outcome::Committed
             } else {
                 Outcome::Pending
             }
         });
-        assert_eq!(text(&h), ":1\r\n:2\r\n");
-        h.release(|_, _| Outcome::Unknown);
-        assert!(h.is_cut());
-        // Nothing may be taken for the missing reply.
-        h.out.int(4);
-        h.mark(2, 0);
-        h.release(|_, _| Outcome::Committed);
-        assert_eq!(text(&h), ":1\r\n:2\r\n");
-        assert_eq!(h.out.len(), 0);
+        assert_eq!(text(&replies), ":1\r\n:2\r\n");
+
+        replies.release(|_, _| Outcome::Unknown);
+        assert!(replies.is_cut());
+
+        // The client would mistake any later reply for the missing one.
+        replies.out.int(4);
+        replies.mark(2, 0);
+        replies.release(|_, _| Outcome::Committed);
+        assert_eq!(text(&replies), ":1\r\n:2\r\n");
+        assert_eq!(replies.out.len(), 0);
     }
 
     #[test]
-    fn what_has_no_reply_is_missed_by_nobody() {
-        let mut h = PendingReplies::new(Proto::Resp2);
+    fn a_suppressed_reply_with_unknown_outcome_does_not_close() {
+        let mut replies = PendingReplies::new(Proto::Resp2);
         // As after CLIENT REPLY SKIP.
-        h.mark(1, 5);
-        h.release(|_, _| Outcome::Unknown);
-        assert!(!h.is_cut());
-        h.out.int(1);
-        h.mark(1, 6);
-        h.release(|_, _| Outcome::Unknown);
-        assert!(h.is_cut() && text(&h).is_empty());
+        replies.mark(1, 5);
+        replies.release(|_, _| Outcome::Unknown);
+        assert!(!replies.is_cut());
+        replies.out.int(1);
+        replies.mark(1, 6);
+        replies.release(|_, _| Outcome::Unknown);
+        assert!(replies.is_cut() && text(&replies).is_empty());
     }
 }

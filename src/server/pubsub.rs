@@ -38,13 +38,13 @@ struct Maps {
 #[derive(Default)]
 pub struct PubSub {
     maps: Mutex<Maps>,
-    settings: Mutex<u32>,
+    notify_flags: Mutex<u32>,
 }
 
 impl PubSub {
-    /// Which keyspace notifications are wanted, as kept by the settings.
+    /// Sets the flags of notify-keyspace-events.
     pub fn set_notify(&self, flags: u32) {
-        *self.settings.lock() = flags;
+        *self.notify_flags.lock() = flags;
     }
 
     /// Subscribes a client.
@@ -63,8 +63,8 @@ impl PubSub {
     pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: u64) {
         let mut maps = self.maps.lock();
         match kind {
-            Kind::Channel => leave(&mut maps.channels, name, client),
-            Kind::Shard => leave(&mut maps.shards, name, client),
+            Kind::Channel => remove_subscriber(&mut maps.channels, name, client),
+            Kind::Shard => remove_subscriber(&mut maps.shards, name, client),
             Kind::Pattern => {
                 if let Some(subscribers) = maps.patterns.get_mut(name) {
                     subscribers.remove(&client);
@@ -82,6 +82,7 @@ impl PubSub {
         if sharded {
             return maps.shards.get(channel).map_or(0, Subscribers::len);
         }
+
         let direct = maps.channels.get(channel).map_or(0, Subscribers::len);
         direct
             + maps
@@ -92,15 +93,17 @@ impl PubSub {
                 .sum::<usize>()
     }
 
-    /// Channels with subscribers (patterns aside) that match, in name order.
+    /// The sorted channels that match `pattern` and have subscribers. Pattern subscriptions do not
+    /// count.
     pub fn channels(&self, pattern: Option<&[u8]>, sharded: bool) -> Vec<Bytes> {
         let maps = self.maps.lock();
-        let from = if sharded {
+        let map = if sharded {
             &maps.shards
         } else {
             &maps.channels
         };
-        let mut names: Vec<_> = from
+
+        let mut names: Vec<_> = map
             .keys()
             .filter(|name| pattern.is_none_or(|p| glob::matches(p, name)))
             .cloned()
@@ -109,25 +112,25 @@ impl PubSub {
         names
     }
 
-    /// Subscribers of a channel, patterns aside.
+    /// The number of a channel's subscribers, without pattern subscriptions.
     pub fn subscribers(&self, channel: &[u8], sharded: bool) -> usize {
         let maps = self.maps.lock();
-        let from = if sharded {
+        let map = if sharded {
             &maps.shards
         } else {
             &maps.channels
         };
-        from.get(channel).map_or(0, Subscribers::len)
+        map.get(channel).map_or(0, Subscribers::len)
     }
 
-    /// Calls for every subscription.
-    pub fn each(&self, mut call: impl FnMut(Kind, &[u8], &Client)) {
+    /// Calls `visit` forevery subscription.
+    pub fn each(&self, mut visit: impl FnMut(Kind, &[u8], &Client)) {
         let maps = self.maps.lock();
         let channels = maps.channels.iter().map(|(n, s)| (Kind::Channel, n, s));
         let patterns = maps.patterns.iter().map(|(n, s)| (Kind::Pattern, n, s));
         let shards = maps.shards.iter().map(|(n, s)| (Kind::Shard, n, s));
         for (kind, name, subscribers) in channels.chain(patterns).chain(shards) {
-            subscribers.values().for_each(|c| call(kind, name, c));
+            subscribers.values().for_each(|c| visit(kind, name, c));
         }
     }
 
@@ -136,10 +139,10 @@ impl PubSub {
         self.maps.lock().patterns.len()
     }
 
-    /// Tells subscribers of a committed event.
+    /// Delivers a committed event to its subscribers.
     pub fn release(&self, event: Event) {
         match event {
-            // Told to clients, not to subscribers: see `caches` and `replicas`.
+            // These events are handled by `invalidation` and `replicas`.
             Event::Invalidate(_) | Event::Propagate(_) | Event::StreamEnds => {}
             Event::Publish {
                 channel,
@@ -147,7 +150,7 @@ impl PubSub {
                 sharded,
             } => self.deliver(&channel, &payload, sharded),
             Event::Keyspace { event, db, key, .. } => {
-                let flags = *self.settings.lock();
+                let flags = *self.notify_flags.lock();
                 if flags & notify::KEYSPACE != 0 {
                     let mut channel = format!("__keyspace@{db}__:").into_bytes();
                     channel.extend_from_slice(&key);
@@ -171,6 +174,7 @@ impl PubSub {
         if let Some(subscribers) = direct {
             send_all(subscribers, &[kind, channel, payload]);
         }
+
         if !sharded {
             for (pattern, subscribers) in maps
                 .patterns
@@ -183,7 +187,7 @@ impl PubSub {
     }
 }
 
-fn leave(map: &mut HashMap<Bytes, Subscribers>, name: &[u8], client: u64) {
+fn remove_subscriber(map: &mut HashMap<Bytes, Subscribers>, name: &[u8], client: u64) {
     if let Some(subscribers) = map.get_mut(name) {
         subscribers.remove(&client);
         if subscribers.is_empty() {
@@ -200,13 +204,14 @@ fn send_all(subscribers: &Subscribers, parts: &[&[u8]]) {
         parts.iter().for_each(|p| out.bulk(p));
         out.take().freeze()
     };
-    let mut two = None;
-    let mut three = None;
+
+    let mut resp2 = None;
+    let mut resp3 = None;
     for client in subscribers.values() {
         let message = if client.resp3() {
-            three.get_or_insert_with(|| encode(Proto::Resp3))
+            resp3.get_or_insert_with(|| encode(Proto::Resp3))
         } else {
-            two.get_or_insert_with(|| encode(Proto::Resp2))
+            resp2.get_or_insert_with(|| encode(Proto::Resp2))
         };
         client.send(message.clone());
     }

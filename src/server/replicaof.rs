@@ -36,32 +36,32 @@ use pontoon_keyspace::system::Table;
 use super::Server;
 use crate::limits::FOLLOWER_THREADS_MAX;
 use follower::Follower;
-use guard::Hold;
+use guard::EngineAccess;
 pub use rewrite::{dropped, has_no_effect, rewrite};
 
-/// The setting that says whom the service follows: host and port.
+/// The setting that holds the source's host and port.
 pub const SETTING: &str = "replicaof";
-/// In the source's table: the place in its history that the data are at.
-const PLACE: &[u8] = b"place";
-/// Likewise, while the data are a part of its copy.
-const COPYING: &[u8] = b"copying";
-/// Likewise, the changes that could not be applied since the last full copy: see [`Unapplied`].
-const UNAPPLIED: &[u8] = b"unapplied";
+/// The row of [`Table::Source`] with the replication offset that the data has reached.
+const OFFSET_ROW: &[u8] = b"place";
+/// The row that exists while the data is an incomplete copy of the source.
+const COPYING_ROW: &[u8] = b"copying";
+/// The row with the changes that could not be applied; see [`Unapplied`].
+const UNAPPLIED_ROW: &[u8] = b"unapplied";
 
 const MASTER_DOWN: CommandError = CommandError::new(
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
 );
 
-/// Whom the service follows.
+/// The configured replication source.
 #[derive(Debug, Clone, Default)]
 pub struct Upstream {
-    /// Host and port; `None`: nobody.
+    /// The host and port, or `None` if replication is off.
     pub source: Option<(String, u16)>,
-    /// Counts what was asked for: what an earlier one still does is of no account.
-    round: u64,
+    /// Incremented whenever the source is set, so that threads for an earlier source stop.
+    generation: u64,
 }
 
-/// How far the connection to the source is, in Redis's words.
+/// The state of the connection to the source, with Redis's names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub enum State {
@@ -74,40 +74,40 @@ pub enum State {
 }
 
 impl State {
-    /// As ROLE says it.
+    /// The name that ROLE reports.
     pub fn name(self) -> &'static str {
         self.into()
     }
 }
 
-/// The connection to the source, for those who ask.
+/// The status of the connection to the source, for INFO and ROLE.
 #[derive(Debug, Clone, Default)]
 pub struct Link {
     pub state: State,
-    /// When the source was heard last.
+    /// When data last arrived from the source.
     pub heard: Option<Instant>,
-    /// Since when it is not connected any more.
+    /// When the connection was lost.
     pub down: Option<Instant>,
-    /// Bytes of its copy, 0 where that is not known, and how many of them came.
+    /// The total bytes of the full sync (0 if unknown), and the bytes received so far.
     pub copy: (u64, u64),
-    /// Bytes of its history that are applied.
+    /// The replication offset that has been applied.
     pub offset: Option<u64>,
     /// The replication id that the offset belongs to.
     pub replication_id: String,
-    /// Why the last attempt ended.
+    /// Why the last attempt failed.
     pub error: String,
-    /// Which thread it is of.
+    /// The number of the replication thread that may update this status.
     thread: u64,
 }
 
-/// What a node knows of the Redis that the service follows.
+/// A node's state of REPLICAOF.
 #[derive(Default)]
 pub struct Follow {
-    aim: watch::Sender<Upstream>,
+    upstream: watch::Sender<Upstream>,
     link: Mutex<Link>,
-    /// Threads that were begun.
+    /// The number of the latest replication thread.
     threads: AtomicU64,
-    /// Changes of the source that could not be made here.
+    /// The number of the source's changes that could not be applied.
     pub refused: AtomicU64,
     /// The client that last renewed an import's lease at this node.
     importer: watch::Sender<Option<u64>>,
@@ -118,7 +118,7 @@ pub struct Follow {
 #[derive(Default)]
 pub(crate) struct Unapplied {
     pub count: u64,
-    /// The most recent one, with the reason.
+    /// The most recent such change, with the reason.
     pub last: String,
 }
 
@@ -130,40 +130,41 @@ impl Unapplied {
             let last = last.into();
             Some(Unapplied { count, last })
         };
-        let row = core.ks.system.get(Table::Source, UNAPPLIED);
+        let row = core.ks.system.get(Table::Source, UNAPPLIED_ROW);
         row.and_then(|row| parse(row)).unwrap_or_default()
     }
 }
 
 impl Follow {
-    /// Takes the setting: `host port`, or nothing. To be called under the engine's lock.
+    /// Applies the setting, which is `host port` or empty. The caller must hold the engine lock.
     pub fn set(&self, text: &str) {
         let source = text.rsplit_once(' ');
         let source = source.and_then(|(host, port)| Some((host.to_string(), port.parse().ok()?)));
-        self.aim.send_modify(|aim| {
+        self.upstream.send_modify(|upstream| {
             *self.link.lock() = Link::default();
-            aim.source = source;
-            aim.round += 1;
+            upstream.source = source;
+            upstream.generation += 1;
         });
     }
 
-    /// Whom the service follows.
+    /// The source's host and port, if replication is on.
     pub fn source(&self) -> Option<(String, u16)> {
-        self.aim.borrow().source.clone()
+        self.upstream.borrow().source.clone()
     }
 
-    /// The connection as it is now.
+    /// The current status of the connection.
     pub fn link(&self) -> Link {
         self.link.lock().clone()
     }
 
-    /// Whether nothing else was asked for since.
-    fn aims_at(&self, aim: &Upstream) -> bool {
-        self.aim.borrow().round == aim.round
+    /// Whether `upstream` is still the configured source.
+    fn is_current(&self, upstream: &Upstream) -> bool {
+        self.upstream.borrow().generation == upstream.generation
     }
 
-    /// A thread begins, or none is to go on: what an earlier one notes is of no account.
-    fn begin(&self) -> u64 {
+    /// Resets the status and returns a new thread number. Updates from earlier threads are then
+    /// ignored.
+    fn reset_link(&self) -> u64 {
         let thread = 1 + self.threads.fetch_add(1, Relaxed);
         *self.link.lock() = Link {
             thread,
@@ -172,8 +173,8 @@ impl Follow {
         thread
     }
 
-    /// Notes something of a thread's connection, unless another thread has begun, or nothing of it is asked any more.
-    fn note(&self, thread: u64, change: impl FnOnce(&mut Link)) {
+    /// Updates the status, unless `thread` has been superseded.
+    fn update_link(&self, thread: u64, change: impl FnOnce(&mut Link)) {
         let mut link = self.link.lock();
         if link.thread == thread {
             change(&mut link);
@@ -181,14 +182,14 @@ impl Follow {
     }
 }
 
-/// Why a command is refused since the service follows another Redis. `lacks`: flags that it does not have, or, of EXEC, one
-/// of the commands that it will run.
+/// The error for a command that cannot run because the service is a replica. `missing_flags` are
+/// the flags that the command lacks or, for EXEC, that any queued command lacks.
 pub fn refusal(
     server: &Server,
     core: &EngineState,
     spec: &Spec,
     flags: Flags,
-    lacks: Flags,
+    missing_flags: Flags,
 ) -> Option<CommandError> {
     if !core.settings.follows {
         return None;
@@ -196,16 +197,18 @@ pub fn refusal(
     if flags.intersects(Flags::WRITE) {
         return Some(CommandError::READONLY);
     }
-    if lacks.intersects(Flags::STALE) && stale(server, core) {
+    if missing_flags.intersects(Flags::STALE) && stale(server, core) {
         return Some(MASTER_DOWN);
     }
-    // Whoever asked for the copy can also end it.
-    let ends = matches!(spec.full_name, "replicaof" | "slaveof");
-    (lacks.intersects(Flags::LOADING) && !ends && copying(core)).then_some(CommandError::LOADING)
+
+    // REPLICAOF stays available during a full sync, so that the sync can be cancelled.
+    let is_replicaof = matches!(spec.full_name, "replicaof" | "slaveof");
+    (missing_flags.intersects(Flags::LOADING) && !is_replicaof && is_partial_copy(core))
+        .then_some(CommandError::LOADING)
 }
 
-/// Whether the data may be old, and replica-serve-stale-data says that nobody is to see them then. A standby's source is
-/// its primary.
+/// Whether the link is down and replica-serve-stale-data forbids reads. Always false at a standby,
+/// which has no link to the source.
 pub fn stale(server: &Server, core: &EngineState) -> bool {
     let shown = &core.settings.shown;
     core.settings.follows
@@ -216,53 +219,57 @@ pub fn stale(server: &Server, core: &EngineState) -> bool {
         && server.follow.link.lock().state != State::Connected
 }
 
-/// Why a script may not run; `marks`: what it declares of itself.
+/// The error for a script with these declared flags that cannot run because the service is a
+/// replica.
 pub fn script_refusal(
     server: &Server,
     core: &EngineState,
-    marks: Option<pontoon_script::ScriptFlags>,
+    flags: Option<pontoon_script::ScriptFlags>,
 ) -> Option<CommandError> {
     if !core.settings.follows {
         return None;
     }
+
     let stale = stale(server, core);
-    match marks {
+    match flags {
         None => stale.then_some(MASTER_DOWN),
-        Some(marks) if stale && !marks.allow_stale() => Some(CommandError::new(
+        Some(flags) if stale && !flags.allow_stale() => Some(CommandError::new(
             "MASTERDOWN Link with MASTER is down, replica-serve-stale-data is set to 'no' and 'allow-stale' flag is not set on the script.",
         )),
-        Some(marks) => (!marks.no_writes()).then_some(CommandError::new(
+        Some(flags) => (!flags.no_writes()).then_some(CommandError::new(
             "READONLY Can not run script with write flag on readonly replica",
         )),
     }
 }
 
-/// Whether the data are a part of the source's copy.
-fn copying(core: &EngineState) -> bool {
-    core.ks.system.get(Table::Source, COPYING).is_some()
+/// Whether the data is an incomplete copy of the source.
+fn is_partial_copy(core: &EngineState) -> bool {
+    core.ks.system.get(Table::Source, COPYING_ROW).is_some()
 }
 
-/// Removes all that a source has given: its databases and functions.
-fn empty(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
+/// Deletes all keys and function libraries, and the replication state.
+fn delete_data(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     for db in 0..ctx.ks.databases() {
         if ctx.ks.db_size(db).keys > 0 {
             ctx.apply(Mutation::FlushDb { db })?;
         }
     }
+
     let libraries = ctx.ks.system.iter(Table::Libraries);
     let libraries: Vec<Vec<u8>> = libraries.map(|(name, _)| name.to_vec()).collect();
     for name in &libraries {
         let table = Table::Libraries as u8;
         ctx.apply(Mutation::SystemDel { table, name })?;
     }
-    remove_row(ctx, UNAPPLIED)?;
-    forget(ctx)
+
+    remove_row(ctx, UNAPPLIED_ROW)?;
+    clear_sync_state(ctx)
 }
 
-/// Forgets where in the source's history the data are: they are the service's own from now on.
-fn forget(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
-    remove_row(ctx, PLACE)?;
-    remove_row(ctx, COPYING)
+/// Deletes the replication offset and the mark of an incomplete copy.
+fn clear_sync_state(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
+    remove_row(ctx, OFFSET_ROW)?;
+    remove_row(ctx, COPYING_ROW)
 }
 
 fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {
@@ -273,82 +280,86 @@ fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {
     ctx.apply(Mutation::SystemDel { table, name })
 }
 
-/// The service follows nobody any more: its data stay, unless they are a part of a copy.
+/// Cleans up after REPLICAOF NO ONE. The data is kept, unless it is an incomplete copy.
 ///
 /// # Errors
-/// Never, where this node leads.
+/// Only if this node is not the primary.
 pub fn end(core: &mut EngineState) -> Result<(), CommandError> {
-    let part = copying(core);
+    let is_partial = is_partial_copy(core);
     let mut ctx = core.ctx(0);
-    if part {
-        empty(&mut ctx)
+    if is_partial {
+        delete_data(&mut ctx)
     } else {
-        forget(&mut ctx)
+        clear_sync_state(&mut ctx)
     }
 }
 
-/// A thread that follows; it ends when this is dropped.
-struct Running {
+/// A replication thread, which is told to stop when this is dropped.
+struct ThreadHandle {
     halt: Arc<AtomicBool>,
     thread: Thread,
 }
 
-impl Drop for Running {
+impl Drop for ThreadHandle {
     fn drop(&mut self) {
         self.halt.store(true, Relaxed);
         self.thread.unpark();
     }
 }
 
-/// Has the source followed whenever this node leads. `folder`: where its copy may lie until it is whole.
-pub async fn run(server: Weak<Server>, folder: PathBuf) {
+/// Runs a replication thread whenever this node is the primary and has a source. `dir` holds the
+/// temporary file of a full sync.
+pub async fn run(server: Weak<Server>, dir: PathBuf) {
     tokio::spawn(lease::release_on_disconnect(server.clone()));
-    let Some((mut aims, mut leads)) = server
+    let Some((mut upstreams, mut role)) = server
         .upgrade()
-        .map(|s| (s.follow.aim.subscribe(), s.engine.follow_role()))
+        .map(|s| (s.follow.upstream.subscribe(), s.engine.follow_role()))
     else {
         return;
     };
-    // One that was halted may still wait for a name to be resolved or a host to answer.
-    let slots = Arc::new(Semaphore::new(FOLLOWER_THREADS_MAX));
+
+    // A halted thread may linger in a DNS lookup or a connection attempt.
+    let permits = Arc::new(Semaphore::new(FOLLOWER_THREADS_MAX));
     loop {
-        let aim = aims.borrow_and_update().clone();
-        let leading = *leads.borrow_and_update();
+        let upstream = upstreams.borrow_and_update().clone();
+        let leading = *role.borrow_and_update();
         let mut running = None;
-        if leading && aim.source.is_some() {
-            let Ok(slot) = slots.clone().acquire_owned().await else {
+        if leading && upstream.source.is_some() {
+            let Ok(permit) = permits.clone().acquire_owned().await else {
                 return;
             };
             let Some(server) = server.upgrade() else {
                 return;
             };
+
             let halt = Arc::<AtomicBool>::default();
-            let hold = Hold::new(server, aim, halt.clone());
-            let follower = Follower::new(hold, folder.clone());
+            let access = EngineAccess::new(server, upstream, halt.clone());
+            let follower = Follower::new(access, dir.clone());
             let started = std::thread::Builder::new()
                 .name("follower".into())
                 .stack_size(pontoon_common::limits::THREAD_STACK_LEN)
                 .spawn(move || {
                     follower.run();
-                    drop(slot);
+                    drop(permit);
                 });
             match started {
                 Ok(started) => {
                     let thread = started.thread().clone();
-                    running = Some(Running { halt, thread });
+                    running = Some(ThreadHandle { halt, thread });
                 }
                 Err(e) => tracing::error!(error = %e, "cannot start the replication thread"),
             }
         }
+
         let changed = tokio::select! {
-            changed = aims.changed() => changed,
-            changed = leads.changed() => changed,
+            changed = upstreams.changed() => changed,
+            changed = role.changed() => changed,
         };
         drop(running);
         let Some(server) = server.upgrade() else {
             return;
         };
-        server.follow.begin();
+        server.follow.reset_link();
         if changed.is_err() {
             return;
         }

@@ -13,12 +13,12 @@ mod dump;
 mod full_sync;
 mod key_file;
 mod link;
-mod pace;
 mod replica;
 mod scratch;
 mod source;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,9 +41,9 @@ use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::put_request;
 
-use self::full_sync::{Copies, FullSync};
+use self::full_sync::{CopySource, FullSync};
 use self::replica::{Additions, Replica};
-pub(crate) use self::replica::{Announced, Described};
+pub(crate) use self::replica::{ReplicaCapabilities, ReplicaStatus};
 pub use self::source::{Checkpoint, Checkpoints, Cursor};
 use super::clients::Client;
 use super::{Server, Session, commands};
@@ -51,22 +51,22 @@ use crate::limits::REPLICAS_MAX;
 
 /// How long a node that stops waits for its full copies to close and remove their checkpoints.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// repl-timeout until it is set, in seconds.
+/// The default of repl-timeout, in seconds.
 const TIMEOUT_DEFAULT: u64 = 60;
 
 pub(crate) const TOO_MANY: CommandError =
     CommandError::new("ERR too many clients are reading the replication stream");
 
-/// What INFO says of one: its address, its port, and bytes of the stream that it has processed.
+/// A replica as ROLE reports it: its address, listening port and acknowledged offset.
 pub type Shown = (String, u16, u64);
 
-/// All that read at this node.
+/// The Redis replicas that are connected to this node.
 #[derive(Default)]
 pub struct Replicas {
     all: Mutex<BTreeMap<u64, Arc<Replica>>>,
     stream: Mutex<Stream>,
-    /// Set on a node: the server, for the threads that send full copies, and their source.
-    copies: OnceLock<(Weak<Server>, Arc<Copies>)>,
+    /// The server and the checkpoint source, for the full-sync threads. Unset without a store.
+    copies: OnceLock<(Weak<Server>, Arc<CopySource>)>,
 }
 
 /// The current stream, as far as it has been released. The engine's record is ahead of this by the
@@ -74,10 +74,10 @@ pub struct Replicas {
 #[derive(Default)]
 struct Stream {
     id: String,
-    /// The last unit before it.
+    /// The number of the last unit before this stream started.
     from: u64,
     offset: u64,
-    /// The database that it has selected.
+    /// The database that the stream has selected.
     db: Option<u32>,
 }
 
@@ -101,6 +101,7 @@ impl Position {
             link.offset.map(|offset| (link.replication_id, offset))
         };
         let stream = stream.filter(|_| core.leading_role());
+
         let in_bytes = stream.is_some();
         let (id, offset) = stream.unwrap_or_else(|| {
             let id = commands::info::replication_id(&server.view.borrow().cluster_id);
@@ -126,11 +127,11 @@ impl Position {
 }
 
 impl Replicas {
-    /// Has the server stream its full copies from `checkpoints`. Their files go below `dir`, which
-    /// is emptied of what a crash left there. To be called once, before clients connect. Blocks.
+    /// Makes the server stream its full copies from `checkpoints`. Their files go below `dir`,
+    /// where leftovers of a crash are deleted. Call this once, before clients connect. It blocks.
     pub fn serve_from(server: &Arc<Server>, checkpoints: Box<dyn Checkpoints>, dir: PathBuf) {
         scratch::clear(&dir);
-        let copies = Copies {
+        let copies = CopySource {
             checkpoints,
             dir,
             threads: AtomicUsize::new(0),
@@ -141,7 +142,7 @@ impl Replicas {
         debug_assert!(set.is_ok(), "full copies already have a source");
     }
 
-    /// Disconnects all of them, and waits briefly until no thread reads a checkpoint any more.
+    /// Disconnects all replicas, and waits briefly until no thread reads a checkpoint any more.
     pub async fn stop(&self) {
         self.end();
         let Some((_, copies)) = self.copies.get() else {
@@ -153,8 +154,8 @@ impl Replicas {
         }
     }
 
-    /// Adds a client whose copy holds everything up to now, and has what follows recorded. Returns
-    /// whether there was room.
+    /// Adds a replica whose copy is up to date, and starts recording the stream. Returns false if
+    /// there are too many replicas.
     pub fn add(&self, core: &mut EngineState, client: &Arc<Client>, port: u16) -> bool {
         let Some(replica) = self.insert(core, client, port, true) else {
             return false;
@@ -175,6 +176,7 @@ impl Replicas {
         if all.len() >= REPLICAS_MAX && !all.contains_key(&client.id) {
             return None;
         }
+
         let from = core.record.number();
         if wants_stream && !all.values().any(|r| r.wants_stream && !r.is_gone()) {
             *self.stream.lock() = Stream {
@@ -183,16 +185,18 @@ impl Replicas {
                 offset: core.applied.0,
                 db: None,
             };
-            (core.record.offset, core.record.db) = (core.applied.0, None);
+            core.record.offset = core.applied.0;
+            core.record.db = None;
         }
+
         core.record.on |= wants_stream;
         let replica = Arc::new(Replica::new(client, port, wants_stream, from));
         all.insert(client.id, replica.clone());
         Some(replica)
     }
 
-    /// Starts to stream a copy to the session's client. Returns where the end of the reply will be,
-    /// or `None` if this server has no store.
+    /// Starts to stream a copy to the session's client. Returns the slot for the reply's last
+    /// bytes, or `None` if this server has no store.
     pub(crate) fn start_full_sync(
         &self,
         core: &mut EngineState,
@@ -204,6 +208,7 @@ impl Replicas {
         else {
             return Ok(None);
         };
+
         let client = &session.client;
         let port = session.listening_port;
         let replica = self.insert(core, client, port, !session.copy_alone);
@@ -220,6 +225,7 @@ impl Replicas {
             batch: (core.era(), core.want_mark()),
             reply: reply.clone(),
         };
+
         let thread = std::thread::Builder::new().name("full-sync".into());
         if let Err(error) = thread.spawn(move || sync.run()) {
             self.remove(core, client.id);
@@ -228,8 +234,8 @@ impl Replicas {
         Ok(Some(reply))
     }
 
-    /// The replica's copy holds exactly the units that have been released: it gets all others.
-    /// Returns the replication ID, and the offset at which its stream starts.
+    /// Starts buffering the stream for a replica whose copy holds exactly the units released so
+    /// far. Returns the replication ID, and the offset at which its stream starts.
     fn start_feed(&self, core: &mut EngineState, replica: &Replica) -> (String, u64) {
         let stream = self.stream.lock();
         let mut select = Vec::new();
@@ -241,6 +247,7 @@ impl Replicas {
                 put_request(&mut select, &["SELECT", &db.to_string()]);
             }
         }
+
         let offset = stream.offset - select.len() as u64;
         if replica.wants_stream {
             replica.hold(select);
@@ -248,38 +255,39 @@ impl Replicas {
         (stream.id.clone(), offset)
     }
 
-    /// A client left: without any, nothing is recorded.
+    /// Removes a disconnected replica. Recording stops when no replica needs the stream.
     pub fn remove(&self, core: &mut EngineState, id: u64) {
         let mut all = self.all.lock();
         if let Some(replica) = all.remove(&id) {
-            replica.left.store(true, Relaxed);
+            replica.disconnected.store(true, Relaxed);
         }
         core.record.on = all.values().any(|replica| replica.wants_stream);
     }
 
-    /// A client says how far it is.
+    /// Records the offset from a replica's REPLCONF ACK.
     pub fn acknowledge(&self, id: u64, offset: u64) {
         if let Some(replica) = self.all.lock().get(&id) {
             *replica.acknowledged.lock() = Some(offset);
         }
     }
 
-    /// All of them, for ROLE.
+    /// All replicas, for ROLE.
     pub fn list(&self) -> Vec<Shown> {
-        let all = self.described().into_iter();
+        let all = self.statuses().into_iter();
         all.map(|r| (r.addr, r.port, r.offset)).collect()
     }
 
-    /// All of them, for INFO.
-    pub(crate) fn described(&self) -> Vec<Described> {
+    /// All replicas, for INFO.
+    pub(crate) fn statuses(&self) -> Vec<ReplicaStatus> {
         self.all.lock().values().map(|r| r.describe()).collect()
     }
 
-    /// Tells of what is committed.
+    /// Sends a committed unit to the replicas.
     pub fn release(&self, unit: &Unit) {
         let mut out = Vec::new();
         unit.requests(|words| put_request(&mut out, words));
         let out = Bytes::from(out);
+
         let all = self.all.lock();
         let mut stream = self.stream.lock();
         if stream.from < unit.number {
@@ -290,7 +298,8 @@ impl Replicas {
         readers.for_each(|replica| replica.feed(&out));
     }
 
-    /// This node leads no more: what they would be told next is not known.
+    /// Disconnects all replicas, because their stream cannot continue, for example after a
+    /// failover.
     pub fn end(&self) {
         self.all.lock().values().for_each(|r| r.client.kill());
     }
@@ -317,11 +326,13 @@ pub async fn ping(server: Weak<Server>) {
         let Some(server) = server.upgrade() else {
             return;
         };
+
         waited += 1;
         if server.replicas.list().is_empty() {
             waited = 0;
             continue;
         }
+
         let mut core = server.engine.locked().await;
         let period = core.settings.shown.get("repl-ping-replica-period");
         let period = period.and_then(|text| text.parse().ok()).unwrap_or(10);
@@ -333,26 +344,28 @@ pub async fn ping(server: Weak<Server>) {
     }
 }
 
-/// All data as an RDB file, as it was executed. `only`: no keys, and functions where it is true.
+/// Encodes all data, including uncommitted writes, as an RDB file. With `only` set, keys are left
+/// out, and functions are included only if it is true.
 ///
 /// # Errors
-/// Never for lack of room: it is written to memory.
+/// When the RDB writer fails. It writes to memory, so there are no I/O errors.
 pub fn copy(core: &EngineState, only: Option<bool>) -> io::Result<Vec<u8>> {
-    let announced = Announced {
+    let announced = ReplicaCapabilities {
         pontoon: true,
-        ..Announced::default()
+        ..ReplicaCapabilities::default()
     };
     copy_for(core, only, announced)
 }
 
-/// The same in the format that a client can load.
+/// Like [`copy`], in a format that a client with these capabilities can load.
 pub(crate) fn copy_for(
     core: &EngineState,
     only: Option<bool>,
-    announced: Announced,
+    announced: ReplicaCapabilities,
 ) -> io::Result<Vec<u8>> {
     let ks = &core.ks;
     let databases = if only.is_some() { 0 } else { ks.databases() };
+
     let mut additions = Additions::default();
     for entry in (0..databases).flat_map(|db| ks.keys(db).map(KeyRef::to_entry)) {
         let value = view(&entry.value);
@@ -363,8 +376,10 @@ pub(crate) fn copy_for(
         }
     }
     let dialect = announced.dialect(additions).map_err(io::Error::other)?;
+
     let seconds = (core.now_ms() / 1000).to_string();
     let mut writer = Writer::with_dialect(Vec::new(), dialect, &dump::header_fields(&seconds))?;
+
     let mut functions = Vec::new();
     let libraries = ks.system.iter(Table::Libraries);
     for (_, code) in libraries.filter(|_| only != Some(false)) {
@@ -372,6 +387,7 @@ pub(crate) fn copy_for(
         rdb::output::put_string(&mut functions, code);
     }
     writer.functions(&functions)?;
+
     for number in 0..databases {
         let db = ks.db_size(number);
         if db.keys == 0 {

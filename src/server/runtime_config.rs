@@ -17,17 +17,17 @@ use pontoon_net::allowlist::Allow;
 use super::Options;
 use super::tls_policy::TlsPolicy;
 
-/// The commands that policy refuses.
+/// The commands that `restricted-commands` denies to all users.
 pub struct Restricted {
-    /// Lower case.
+    /// The configured names, in lower case.
     names: Mutex<BTreeSet<String>>,
-    /// By the id of a command: whether it, or what it is a subcommand of, is named. Every request asks, and a flag that stays where
-    /// it is costs it less than a table that is replaced.
+    /// For each command id, whether the command or its container is restricted. Every request
+    /// checks this, and an atomic flag is cheaper to read than a replaceable table.
     ids: Vec<AtomicBool>,
 }
 
 impl Restricted {
-    /// Those of these names.
+    /// Restricts the named commands.
     pub fn new(names: BTreeSet<String>) -> Restricted {
         let restricted = Restricted {
             names: Mutex::default(),
@@ -37,11 +37,11 @@ impl Restricted {
         restricted
     }
 
-    /// From now on those of these names, and no others.
+    /// Replaces the set of restricted commands.
     pub fn set(&self, names: BTreeSet<String>) {
         let top = |spec: &Spec| spec.container.map(|id| id.spec().full_name);
         for (spec, flag) in SPECS.iter().map(runs_as).zip(&self.ids) {
-            // COMMANDLOG shows the slow log too, so a list that closes SLOWLOG closes it as well.
+            // COMMANDLOG shows the slow log too, so restricting SLOWLOG restricts it as well.
             let is_named = |name: &str| {
                 names.contains(name) || names.contains(&name.replace("commandlog", "slowlog"))
             };
@@ -51,43 +51,44 @@ impl Restricted {
         *self.names.lock() = names;
     }
 
-    /// Their names, in order.
+    /// The configured names, sorted.
     pub fn names(&self) -> Vec<String> {
         self.names.lock().iter().cloned().collect()
     }
 
-    /// Whether a command is among them.
+    /// Whether a command is restricted.
     pub fn has(&self, spec: &Spec) -> bool {
         self.ids[spec.id as usize].load(Relaxed)
     }
 }
 
-/// What CONFIG SET changed for connections.
+/// The settings for connections that can change at run time.
 pub struct RuntimeConfig {
     pub restricted: Restricted,
-    /// Whether EVAL and its kin are open.
+    /// Whether SCRIPT and the EVAL family are enabled.
     pub scripting: AtomicBool,
-    /// Whether FUNCTION, FCALL and FCALL_RO are open.
+    /// Whether FUNCTION, FCALL and FCALL_RO are enabled.
     pub functions: AtomicBool,
-    /// Standbys answer `-MOVED` instead of relaying.
+    /// Standbys reply with `-MOVED` instead of forwarding.
     pub redirect: AtomicBool,
-    /// Subscribers are disconnected when the primary that they listened to is none any more: what was published meanwhile
-    /// is lost to them, and drivers that connect anew know that.
+    /// Subscribers are disconnected at a failover, so that their drivers know that messages may be
+    /// lost.
     pub close_subscribers: AtomicBool,
-    /// Who may connect.
+    /// The addresses that may connect.
     pub allow: ArcSwap<Allow>,
     /// The TLS versions that clients may use.
     pub tls: TlsPolicy,
     pub maxclients: AtomicUsize,
     /// Idle clients are disconnected after this many seconds; 0: never.
     pub timeout_s: AtomicU64,
-    /// tcp-keepalive: a new client that was silent for so many seconds is asked whether it is there; 0: never.
+    /// tcp-keepalive for new connections: the idle seconds before the first probe. 0 disables it.
     pub keepalive_s: AtomicU64,
     /// proto-max-bulk-len, bytes.
     pub bulk_len_max: AtomicUsize,
     /// client-query-buffer-limit, bytes.
     pub request_len_max: AtomicUsize,
-    /// busy-reply-threshold, milliseconds: how long a script may run before others are answered BUSY; 0: for ever.
+    /// busy-reply-threshold: how long a script may run before other clients get BUSY. 0 means
+    /// never.
     pub busy_after_ms: AtomicU64,
     /// DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG PROTOCOL and DEBUG SLEEP.
     pub debug_in_scripts: AtomicBool,
@@ -99,7 +100,7 @@ pub struct RuntimeConfig {
 }
 
 impl RuntimeConfig {
-    /// The settings at the start.
+    /// The settings at startup.
     pub fn new(options: &Options) -> RuntimeConfig {
         let id: [u8; 20] = rand::random();
         RuntimeConfig {
@@ -133,19 +134,19 @@ impl RuntimeConfig {
         self.close_subscribers.load(Relaxed)
     }
 
-    /// How long a script may run before others are answered BUSY; 0: for ever.
+    /// How long a script may run before other clients get BUSY. Zero means never.
     pub fn busy_after(&self) -> Duration {
         Duration::from_millis(self.busy_after_ms.load(Relaxed))
     }
 
-    /// No command runs until then. Raft and the log go on.
+    /// Stalls all commands until `deadline`, for DEBUG SLEEP. Raft and the log continue.
     pub fn sleep_until(&self, deadline: Instant) {
         let ms = deadline.saturating_duration_since(self.started).as_millis() as u64;
         // Rounded up, so that no client resumes before the one that sleeps.
         self.asleep_until.fetch_max(ms + 1, Relaxed);
     }
 
-    /// Until when no command runs, where that is in the future.
+    /// When the current DEBUG SLEEP ends, if there is one.
     pub fn asleep(&self) -> Option<Instant> {
         let until = match self.asleep_until.load(Relaxed) {
             0 => return None,
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_is_named_no_more_is_open_again() {
+    fn a_command_removed_from_the_list_is_allowed_again() {
         let restricted = Restricted::new(["config".to_string()].into());
         let has = |name: &str| restricted.has(by_full_name(name.as_bytes()).unwrap());
         assert!(has("config") && has("config|get") && !has("save"));

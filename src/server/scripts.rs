@@ -29,35 +29,36 @@ use super::Server;
 
 pub use cache::{CachedVm, Library, shebang};
 
-/// What a server has for its scripts.
+/// A server's scripting state.
 #[derive(Default)]
 pub struct Scripts {
-    /// Made when it is first needed. Locked only under the engine's lock.
+    /// The Lua VM, created on first use. It is locked only under the engine lock.
     pub machine: Mutex<Option<CachedVm>>,
     running: Mutex<Option<Running>>,
     thread: OnceLock<mpsc::Sender<worker::Job>>,
-    /// Bytes of the machine, and how many libraries and functions it has, as last known.
+    /// The VM's last known memory in bytes, and its numbers of libraries and functions.
     pub memory: AtomicUsize,
     pub libraries: AtomicUsize,
     pub functions: AtomicUsize,
 }
 
-/// A script that runs on the thread of its own.
+/// A script that is running on the worker thread.
 #[derive(Debug, Clone)]
 pub struct Running {
-    /// The SHA-1 of a script, the name of a function.
+    /// The script's SHA-1 or the function's name.
     pub name: String,
-    /// The command that called it.
+    /// The command that started the script.
     pub command: Vec<Bytes>,
     pub function: bool,
     pub since: Instant,
-    /// It has called a command that writes: it is not killed any more.
+    /// The script has called a write command, so it can no longer be killed.
     wrote: bool,
     killed: bool,
 }
 
-/// What the script or function that a command calls declares of itself; `None`: nothing, or it is no such command.
-fn declared(
+/// The flags declared by the script or function that a command calls. `None` if it declares none,
+/// or the command calls no script.
+fn declared_flags(
     server: &Server,
     core: &EngineState,
     spec: &Spec,
@@ -71,7 +72,7 @@ fn declared(
             shebang(body).ok()?.0
         }
         "fcall" | "fcall_ro" => {
-            let find = |m: &mut CachedVm| m.function(args[1]).map(|f| f.marks);
+            let find = |vm: &mut CachedVm| vm.function(args[1]).map(|f| f.marks);
             let found = server.scripts.machine(&server.engine.kill, system, find);
             found.ok().flatten()
         }
@@ -79,19 +80,21 @@ fn declared(
     }
 }
 
-/// The flags of a command that calls a script or function: writing and growing as that declares.
+/// The flags of a command that calls a script or function, derived from that script's declared
+/// flags.
 pub fn flags_of(server: &Server, core: &EngineState, spec: &Spec, args: Args<'_>) -> Flags {
-    let Some(marks) = declared(server, core, spec, args) else {
+    let Some(declared) = declared_flags(server, core, spec, args) else {
         return spec.flags;
     };
+
     let mut flags = Flags::SKIP_MONITOR;
-    if !marks.no_writes() {
+    if !declared.no_writes() {
         flags = flags.union(Flags::WRITE);
     }
-    if !marks.runs_when_full() {
+    if !declared.runs_when_full() {
         flags = flags.union(Flags::DENYOOM);
     }
-    if marks.allow_stale() {
+    if declared.allow_stale() {
         flags = flags.union(Flags::STALE);
     }
     flags
@@ -101,7 +104,7 @@ const NOT_BUSY: CommandError = CommandError::new("NOTBUSY No scripts in executio
 const UNKILLABLE: CommandError = CommandError::new(
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
 );
-/// What others get while a script, or a function, takes long.
+/// The errors that other clients get during a slow script or function.
 const BUSY_SCRIPT: CommandError = CommandError::new(
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
 );
@@ -110,12 +113,12 @@ const BUSY_FUNCTION: CommandError = CommandError::new(
 );
 
 impl Scripts {
-    /// The script that runs on the thread of its own, if one does.
+    /// The script that is running on the worker thread, if any.
     pub fn running(&self) -> Option<Running> {
         self.running.lock().clone()
     }
 
-    /// A script begins to run on the thread of its own.
+    /// Records that a script has started on the worker thread.
     fn begin(&self, name: &str, command: &[&[u8]], function: bool) {
         *self.running.lock() = Some(Running {
             name: name.to_owned(),
@@ -131,8 +134,9 @@ impl Scripts {
         *self.running.lock() = None;
     }
 
-    /// The script that runs is about to write: from here on it is not killed. False: it was, before.
-    fn writes(&self) -> bool {
+    /// Makes the running script unkillable before its first write. Returns false if it has already
+    /// been killed.
+    fn begin_writing(&self) -> bool {
         match &mut *self.running.lock() {
             Some(running) if running.killed => false,
             Some(running) => {
@@ -146,7 +150,7 @@ impl Scripts {
     /// SCRIPT KILL and FUNCTION KILL.
     ///
     /// # Errors
-    /// None runs, it has written, or it is one of the other kind.
+    /// When no script is running, it has already written, or it needs the other KILL command.
     pub fn kill(
         &self,
         function: bool,
@@ -160,6 +164,7 @@ impl Scripts {
         if running.function != function {
             return Err(running.busy());
         }
+
         running.killed = true;
         kill.store(true, Relaxed);
         Ok(())
@@ -167,7 +172,7 @@ impl Scripts {
 }
 
 impl Running {
-    /// What others get while it takes long.
+    /// The BUSY error that other clients get while this script runs.
     pub fn busy(&self) -> CommandError {
         if self.function {
             BUSY_FUNCTION

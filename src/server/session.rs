@@ -21,8 +21,9 @@ pub enum ReplyMode {
     #[default]
     On,
     Off,
-    /// Not to the next command; the flag says that it is this one.
+    /// Set by CLIENT REPLY SKIP. It becomes `Skip` when that command ends.
     SkipNext,
+    /// The next reply is suppressed.
     Skip,
 }
 
@@ -34,22 +35,22 @@ pub struct Multi {
     pub bytes: usize,
     /// A command was refused while queueing: EXEC aborts.
     pub aborted: bool,
-    /// What the commands of it are: its EXEC is refused, or held back by CLIENT PAUSE, as any of them would be.
+    /// The union of the queued commands' flags. EXEC is rejected or paused if any of them would be.
     pub flags: Flags,
-    /// What one of them or another is not.
+    /// The flags that at least one queued command lacks.
     pub lacks: Flags,
 }
 
 /// The keys that a session watches.
 #[derive(Default)]
 pub struct Watch {
-    /// Raised when one of them changes.
+    /// Set when a watched key changes.
     pub dirty: Arc<AtomicBool>,
     /// Database and key.
     pub keys: Vec<(u32, Bytes)>,
-    /// The era in which they are watched: a WATCH does not outlive its leader.
+    /// The era of the first WATCH. A watch does not survive a failover.
     pub era: u64,
-    /// The batch that the state they were in waits for.
+    /// The batch that the keys' state depended on when they were watched.
     pub wait: u64,
 }
 
@@ -59,41 +60,41 @@ impl Watch {
     }
 }
 
-/// What of a session's tracking every command looks at; the rest is in the engine.
+/// The tracking flags that every command checks. The rest of the tracking state is in the engine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tracks {
     pub on: bool,
-    /// Another client is told of what changes.
+    /// Invalidations are redirected to another client.
     pub redirects: bool,
     /// CLIENT CACHING was given for the next command.
     pub caching: bool,
 }
 
-/// How much is done within a request, by its script or transaction. It may be begun anew, and what it does then once more
-/// was counted and shown to monitors the first time.
+/// Counts the commands that a request's script or transaction has run. If the request restarts on
+/// the worker thread, the repeated commands must not be counted or sent to monitors again.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Progress {
     done: u64,
-    /// As much was done when it was begun before.
-    known: u64,
+    /// The number of commands that ran before the restart.
+    done_before: u64,
 }
 
 impl Progress {
-    /// Whether what comes next was not done before.
+    /// Whether the next command runs for the first time.
     pub fn is_new(self) -> bool {
-        self.done >= self.known
+        self.done >= self.done_before
     }
 
-    /// One more thing is done.
+    /// Counts one command.
     pub fn step(&mut self) {
         self.done += 1;
     }
 
-    /// The request is to be begun anew.
+    /// Prepares for a restart of the request.
     pub fn again(&mut self) {
         *self = Progress {
             done: 0,
-            known: self.known.max(self.done),
+            done_before: self.done_before.max(self.done),
         };
     }
 }
@@ -103,17 +104,18 @@ pub struct Session {
     pub client: Arc<Client>,
     pub db: u32,
     pub authenticated: bool,
-    /// Since when it is known to have yet to log in.
+    /// Since when the client has been unauthenticated, for the login timeout.
     pub stranger_since: Option<Instant>,
-    /// An operator's, by certificate: policy refuses it no command.
+    /// An admin session, authenticated by certificate. ACLs and restrictions do not apply to it.
     pub operator: bool,
-    /// Who it speaks for.
+    /// The session's user.
     pub identity: Identity,
     /// READONLY was sent: a standby may answer reads.
     pub readonly: bool,
-    /// The primary cannot be reached: this node answers the next command where it can.
+    /// The primary is unreachable, so this standby runs the next command itself if it can.
     pub alone: bool,
-    /// What this node must have applied so that a read of the request that is being run is linearizable, where known.
+    /// The log index that this node must have applied for the current read to be linearizable, if
+    /// known.
     pub read_index: Option<u64>,
     pub no_touch: bool,
     pub reply: ReplyMode,
@@ -122,53 +124,55 @@ pub struct Session {
     pub channels: BTreeSet<Bytes>,
     pub patterns: BTreeSet<Bytes>,
     pub shards: BTreeSet<Bytes>,
-    /// Counts looks at the subscriptions that may have changed them.
+    /// Incremented on every mutable access to the subscriptions, to detect changes cheaply.
     pub names_changed: u64,
-    /// Close once all replies have left.
+    /// The connection closes once all replies have been sent.
     pub closing: bool,
-    /// Inside EXEC: blocking and the like behave as if nothing could be waited for.
+    /// Inside EXEC or a script, where commands never block.
     pub in_exec: bool,
     pub tracking: Tracks,
-    /// What was evicted of what it has cached, to make room for the command that runs: told ahead of the reply.
+    /// Tracked keys that were evicted before the current command. Their invalidations precede its
+    /// reply.
     pub told_ahead: Vec<Bytes>,
-    /// How it tracks, as the engine has it.
+    /// A copy of the client's tracking options in the engine.
     pub tracked: Option<Options>,
     /// Inside a script.
     pub in_script: bool,
-    /// A command may take long, until then: it runs on the thread of long scripts.
+    /// The deadline for slow scripts. Set only on a thread where they may run, such as the worker.
     pub patient: Option<Instant>,
-    /// Error replies of the command that were counted where they arose, in a script.
+    /// The current command's error replies that a script has already counted.
     pub errors_counted: u64,
-    /// A script of the command took too long for where it runs.
+    /// A script exceeded its inline time limit, so the command must restart on the worker thread.
     pub overran: bool,
     pub progress: Progress,
-    /// Memory was full when the request began, after all that could be evicted had been.
+    /// Memory was still full after eviction when the request started.
     pub full: bool,
     /// The last command, by its full name.
     pub last_command: &'static str,
-    /// It reads the replication stream.
+    /// The client is a Redis replica of this service.
     pub replica: bool,
-    /// Its commands are what the Redis that the service follows tells it.
+    /// The session runs the commands of the REPLICAOF source.
     pub source: bool,
     /// REPLCONF listening-port.
     pub listening_port: u16,
-    /// REPLCONF rdb-filter-only: its copy has no keys, and functions where this is true.
+    /// Set by REPLCONF rdb-filter-only: the copy has no keys, and has functions only if this is
+    /// true.
     pub only: Option<bool>,
-    /// REPLCONF rdb-only: it wants the copy, and no stream behind it.
+    /// REPLCONF rdb-only: the client wants the copy without the replication stream.
     pub copy_alone: bool,
     /// Inside MONITOR.
     pub monitor: bool,
-    /// A DEBUG SLEEP that is under way: when it began and when it ends.
+    /// The start and end of the session's current DEBUG SLEEP.
     pub asleep: Option<(Instant, Instant)>,
-    /// When its last command was done.
+    /// When the last command finished.
     pub ended: Option<Instant>,
-    /// When the next one begins, where that is known: a pipeline's requests follow on each other.
+    /// The start time for the next command in a pipeline, which is the end of the previous one.
     pub begins: Option<Instant>,
-    /// Bytes in the input buffer and free in it, of the request, of held replies, and kept for replies: for CLIENT LIST.
+    /// The buffer sizes for CLIENT LIST.
     pub memory: Memory,
 }
 
-/// Bytes that a connection holds.
+/// A connection's buffer sizes in bytes; see the fields of [`crate::clients::About`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Memory {
     pub input: usize,
@@ -228,23 +232,24 @@ impl Session {
         self.channels.len() + self.patterns.len() + self.shards.len()
     }
 
-    /// Whether the command that has just run counts: one of a transaction or script that is begun anew may have before.
+    /// Whether the current command belongs in the statistics. A command that a restarted script or
+    /// transaction repeats has been counted already.
     pub fn counts(&self) -> bool {
         !self.in_exec || self.progress.is_new()
     }
 
-    /// Whether only the primary can send it what it waits for.
+    /// Whether the session must be at the primary, for its subscriptions or its tracking redirect.
     pub fn tied(&self) -> bool {
         self.subscriptions() > 0 || self.tracking.redirects
     }
 
-    /// Whether another primary cannot go on with it.
+    /// Whether the session has state that cannot move to another primary.
     pub fn stays(&self) -> bool {
         let skips = matches!(self.reply, ReplyMode::Skip | ReplyMode::SkipNext);
         self.monitor || self.replica || self.operator || skips
     }
 
-    /// The names subscribed to in one way.
+    /// The subscriptions of one kind.
     pub fn names(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
         self.names_changed += 1;
         match kind {
@@ -255,10 +260,10 @@ impl Session {
     }
 
     /// Ends all subscriptions.
-    pub fn unsubscribe_all(&mut self, hub: &PubSub) {
+    pub fn unsubscribe_all(&mut self, pubsub: &PubSub) {
         for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
             for name in std::mem::take(self.names(kind)) {
-                hub.unsubscribe(kind, &name, self.client.id);
+                pubsub.unsubscribe(kind, &name, self.client.id);
             }
         }
     }
@@ -268,9 +273,9 @@ impl Session {
         self.watch = Watch::default();
     }
 
-    /// Back to a new connection's state, but for its id (RESET).
-    pub fn reset(&mut self, hub: &PubSub) {
-        self.unsubscribe_all(hub);
+    /// Resets the session to the state of a new connection, for RESET. The client id stays.
+    pub fn reset(&mut self, pubsub: &PubSub) {
+        self.unsubscribe_all(pubsub);
         self.unwatch();
         self.multi = None;
         self.db = 0;
@@ -278,6 +283,7 @@ impl Session {
         self.no_touch = false;
         self.reply = ReplyMode::On;
         self.monitor = false;
+
         self.client.proto.store(2, Ordering::Relaxed);
         self.client.durability.choose(Choice::Default);
         let mut about = self.client.about.lock();
@@ -286,18 +292,19 @@ impl Session {
         about.no_touch = false;
     }
 
-    /// Shows the session's state in CLIENT LIST.
+    /// Publishes the session's state for CLIENT LIST.
     pub fn show(&self) {
         self.show_at(Instant::now());
     }
 
-    /// The same where the time is known.
+    /// Like [`Session::show`], for a caller that already has the time.
     pub fn show_at(&self, now: Instant) {
         let mut about = self.client.about.lock();
         about.db = self.db;
         about.last_command = self.last_command;
         let age = now.saturating_duration_since(self.client.since);
         about.last_ms = age.as_millis() as u64;
+
         about.subscriptions = self.channels.len();
         about.patterns = self.patterns.len();
         about.shard_subscriptions = self.shards.len();
@@ -309,6 +316,7 @@ impl Session {
         about.replica = self.replica;
         about.readonly = self.readonly;
         about.no_touch = self.no_touch;
+
         about.args_bytes = self.memory.args;
         about.input = self.memory.input;
         about.input_free = self.memory.input_free;

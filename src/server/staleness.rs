@@ -19,20 +19,21 @@ use pontoon_common::clock::Clock;
 
 use super::Server;
 
-/// When the primary was asked.
+/// The time at which a read index was requested.
 #[derive(Debug, Clone, Copy)]
 pub struct Asked {
     at: Instant,
     boot_us: u64,
 }
 
-/// What is known of it.
+/// Tracks the proven age of a standby's data.
 #[derive(Debug)]
 pub struct Freshness {
     clock: Clock,
-    /// An index, and a moment: everything acknowledged before the moment is at most at the index.
+    /// The last read index and when it was requested. It covers every write acknowledged before
+    /// then.
     last: Mutex<Option<(u64, Asked)>>,
-    wanted: Notify,
+    renewal: Notify,
 }
 
 impl Default for Freshness {
@@ -42,16 +43,16 @@ impl Default for Freshness {
 }
 
 impl Freshness {
-    /// Nothing is known yet; ages are told by this clock.
+    /// Starts with an unknown age, which is measured with `clock`.
     pub fn by(clock: Clock) -> Freshness {
         Freshness {
             clock,
             last: Mutex::default(),
-            wanted: Notify::new(),
+            renewal: Notify::new(),
         }
     }
 
-    /// The moment of a question that is about to be asked.
+    /// The timestamp for a read index request that is about to be sent.
     pub fn now(&self) -> Asked {
         Asked {
             at: Instant::now(),
@@ -59,73 +60,76 @@ impl Freshness {
         }
     }
 
-    /// Notes that the primary answered `index` to what was asked at `asked`, and that it is applied here.
-    pub fn confirm(&self, index: u64, asked: Asked) {
+    /// Records that the read index requested at `requested` was `index`, and has been applied here.
+    pub fn confirm(&self, index: u64, requested: Asked) {
         let mut last = self.last.lock();
-        if last.is_none_or(|(_, before)| before.at < asked.at) {
-            *last = Some((index, asked));
+        if last.is_none_or(|(_, before)| before.at < requested.at) {
+            *last = Some((index, requested));
         }
     }
 
-    /// How old data is at most that has applied everything up to `applied`, milliseconds; `u64::MAX` where nothing is known.
+    /// An upper bound on the age of data that is applied up to `applied`, or `u64::MAX` if unknown.
     pub fn age_ms(&self, applied: u64) -> u64 {
         if pontoon_common::fault_injection::is("stale-standby") {
             return 0;
         }
         match *self.last.lock() {
-            // The data may have been loaded anew from an earlier point since.
-            Some((index, asked)) if index <= applied => {
+            // The data may have been reloaded from an earlier point since.
+            Some((index, requested)) if index <= applied => {
                 let now_us = self.clock.boottime_us();
-                now_us.saturating_sub(asked.boot_us) / 1000
+                now_us.saturating_sub(requested.boot_us) / 1000
             }
             _ => u64::MAX,
         }
     }
 
-    /// Whether everything that was acknowledged before a moment was applied here.
+    /// Whether every write acknowledged before `moment` has been applied here.
     pub fn covers(&self, moment: Instant) -> bool {
         let last = self.last.lock();
-        last.is_some_and(|(_, asked)| asked.at >= moment)
+        last.is_some_and(|(_, requested)| requested.at >= moment)
     }
 
-    /// Asks for it to be renewed ahead of the next read that needs it.
+    /// Requests a new read index in the background, before a read has to wait for one.
     pub fn want(&self) {
-        self.wanted.notify_one();
+        self.renewal.notify_one();
     }
 }
 
-/// Renews it whenever that is wanted, until the server ends.
+/// Fetches a read index after each call of [`Freshness::want`], for as long as the server exists.
 pub async fn renew(server: Weak<Server>) {
     let Some(freshness) = server.upgrade().map(|s| s.freshness.clone()) else {
         return;
     };
+
     let mut failed = false;
     loop {
-        // A server that ended wants nothing any more.
-        let wanted = tokio::time::timeout(POLL_INTERVAL, freshness.wanted.notified()).await;
+        // The timeout lets this task notice that the server was dropped.
+        let renewal = tokio::time::timeout(POLL_INTERVAL, freshness.renewal.notified()).await;
         let Some(server) = server.upgrade() else {
             return;
         };
-        // Who was let in while the data loaded wants it once, when there may be no primary yet.
-        if wanted.is_ok() || failed {
+
+        // Retry after a failure: a login during loading asks only once, when there may be no
+        // primary yet.
+        if renewal.is_ok() || failed {
             failed = ask(&server).await.is_err();
-            // Those that wanted it meanwhile have it.
-            freshness.wanted.notified().now_or_never();
+            // This read index also satisfies the requests that arrived meanwhile.
+            freshness.renewal.notified().now_or_never();
         }
     }
 }
 
-/// How often the end of the server is looked for, and a question without an answer is asked again.
+/// How often `renew` checks that the server still exists, and retries a failed request.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Asks the primary, and waits until what it answers is applied here.
+/// Requests a read index from the primary, and waits until it is applied here.
 ///
 /// # Errors
-/// Why there is no answer.
+/// When the primary does not confirm an index.
 pub async fn ask(server: &Arc<Server>) -> Result<u64, String> {
-    let asked = server.freshness.now();
+    let requested = server.freshness.now();
     let index = server.relay.read_index().await?;
-    server.freshness.confirm(index, asked);
+    server.freshness.confirm(index, requested);
     Ok(index)
 }
 
@@ -136,20 +140,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_age_counts_from_the_question_while_the_machine_is_suspended_too() {
+    fn the_age_counts_from_the_request_and_includes_a_suspend() {
         let time = Manual::new(10_000, 0);
         let freshness = Freshness::by(Clock::new(time.clone()));
         assert_eq!(freshness.age_ms(10), u64::MAX, "nothing is known");
+
         let long_ago = freshness.now();
-        // No other clock goes on.
+        // Only the boot clock advances, as during a suspend.
         time.advance(5000);
         freshness.confirm(7, long_ago);
         assert_eq!(freshness.age_ms(7), 5000);
         assert_eq!(
             freshness.age_ms(6),
             u64::MAX,
-            "it lacks what was there then"
+            "the read index is not applied"
         );
+
         let now = freshness.now();
         freshness.confirm(9, now);
         freshness.confirm(8, long_ago);

@@ -15,18 +15,18 @@ use pontoon_engine::command::table::{COUNT, CommandId};
 use crate::commands::commandlog::SizeLog;
 use crate::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
 
-/// Rates are taken over this many samples, `SAMPLE_EVERY` apart, as Redis does.
+/// Rates are taken over this many samples, `SAMPLE_INTERVAL` apart, as Redis does.
 const SAMPLES: usize = 16;
-const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-/// Latencies are told up to this, nanoseconds (one second, as Redis).
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The highest latency that is recorded: one second, as in Redis.
 const LATENCY_NS_MAX: u64 = 1_000_000_000;
 
-/// What one kind of latency event looked like over time.
+/// The history of one latency event.
 #[derive(Debug, Clone, Default)]
 pub struct Series {
-    /// Second since 1970 and the worst latency within it, milliseconds; oldest first.
+    /// Pairs of a Unix second and its highest latency in milliseconds, oldest first.
     pub samples: VecDeque<(u64, u64)>,
-    /// The worst of all, milliseconds.
+    /// The highest latency so far, in milliseconds.
     pub max: u64,
 }
 
@@ -38,7 +38,7 @@ pub struct Rates {
     pub bytes_out: f64,
 }
 
-/// Counts of a moment: commands, bytes in, bytes out.
+/// A sample of the counters: commands, bytes in and bytes out.
 type Counts = [u64; 3];
 
 #[derive(Default)]
@@ -82,6 +82,7 @@ impl Stats {
             Some(end) => String::from_utf8_lossy(&head[..end]),
             None => "ERR".into(),
         };
+
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(&*prefix) {
             *count += 1;
@@ -94,11 +95,6 @@ impl Stats {
     pub fn errors(&self) -> Vec<(String, u64)> {
         let errors = self.errors.lock();
         errors.iter().map(|(k, n)| (k.to_string(), *n)).collect()
-    }
-
-    /// Notes how long a command took.
-    pub fn took(&self, id: CommandId, took: Duration) {
-        self.record_latencies(&[(id, took.as_nanos() as u64)]);
     }
 
     /// Records how long each call took, in nanoseconds.
@@ -119,17 +115,17 @@ impl Stats {
         }
     }
 
-    /// The latencies of a command, nanoseconds, where it was called.
+    /// A command's latencies in nanoseconds, if it has been called.
     pub fn latency(&self, id: CommandId) -> Option<Histogram<u64>> {
         self.latency_of(id as usize)
     }
 
-    /// The same by the command's number.
+    /// Like [`Stats::latency`], by the command's index in the table.
     pub fn latency_of(&self, id: usize) -> Option<Histogram<u64>> {
         self.latencies.lock().get(id)?.clone()
     }
 
-    /// Notes a latency event, milliseconds: one sample a second, its worst.
+    /// Records a latency event. Only the highest sample of each second is kept.
     pub fn event(&self, name: &'static str, ms: u64, now_s: u64) {
         let mut events = self.events.lock();
         let series = events.entry(name).or_default();
@@ -150,7 +146,7 @@ impl Stats {
         self.events.lock().clone()
     }
 
-    /// Forgets one kind of latency event, or all; says how many it forgot.
+    /// Deletes the named latency event, or all of them. Returns the number deleted.
     pub fn forget_events(&self, name: Option<&[u8]>) -> usize {
         let mut events = self.events.lock();
         let before = events.len();
@@ -161,14 +157,14 @@ impl Stats {
         before - events.len()
     }
 
-    /// Forgets what CONFIG RESETSTAT forgets: not the peak of memory.
+    /// Resets the statistics for CONFIG RESETSTAT. The memory peak stays.
     pub fn reset(&self) {
         self.errors.lock().clear();
         self.latencies.lock().fill(None);
         self.samples.lock().ring.clear();
     }
 
-    /// Takes a sample where one is due; `bytes` tells how large the data is.
+    /// Takes a sample if one is due. `bytes` returns the size of the data.
     pub fn sample(&self, now: Instant, counts: Counts, bytes: impl FnOnce() -> u64) {
         let Some(mut samples) = self.samples.try_lock() else {
             return;
@@ -176,10 +172,11 @@ impl Stats {
         if samples
             .ring
             .back()
-            .is_some_and(|(at, _)| now - *at < SAMPLE_EVERY)
+            .is_some_and(|(at, _)| now - *at < SAMPLE_INTERVAL)
         {
             return;
         }
+
         if samples.ring.len() == SAMPLES {
             samples.ring.pop_front();
         }
@@ -187,19 +184,20 @@ impl Stats {
         self.peak.fetch_max(bytes(), Relaxed);
     }
 
-    /// Rates since the oldest sample that still counts; zero where nothing happened lately.
+    /// The rates since the oldest sample in the window, or since the latest one if all are older.
     pub fn rates(&self, counts: Counts) -> Rates {
         let samples = self.samples.lock();
         let now = Instant::now();
-        let window = SAMPLE_EVERY * SAMPLES as u32;
-        let base = samples
+        let window = SAMPLE_INTERVAL * SAMPLES as u32;
+        let baseline = samples
             .ring
             .iter()
             .find(|(at, _)| now - *at <= window)
             .or(samples.ring.back());
-        let Some((at, then)) = base else {
+        let Some((at, then)) = baseline else {
             return Rates::default();
         };
+
         let seconds = (now - *at).as_secs_f64().max(0.001);
         let rate = |i: usize| counts[i].saturating_sub(then[i]) as f64 / seconds;
         Rates {
@@ -209,9 +207,9 @@ impl Stats {
         }
     }
 
-    /// The most that the data took, bytes, as sampled; it takes `now` at this moment.
-    pub fn peak(&self, now: u64) -> u64 {
-        self.peak.fetch_max(now, Relaxed).max(now)
+    /// Updates the memory peak with the `current` bytes, and returns it.
+    pub fn peak(&self, current: u64) -> u64 {
+        self.peak.fetch_max(current, Relaxed).max(current)
     }
 }
 
@@ -229,6 +227,7 @@ mod tests {
             stats.errors(),
             [("ERR".to_string(), 2), ("WRONGTYPE".to_string(), 1)]
         );
+
         for i in 0..2 * ERROR_KINDS_MAX {
             stats.error(format!("E{i} x").as_bytes());
         }
@@ -245,6 +244,7 @@ mod tests {
         assert_eq!((series.max, series.samples.len()), (9, 2));
         assert_eq!(series.samples[0], (100, 9));
         assert_eq!(stats.forget_events(Some(b"COMMAND")), 1);
+
         for s in 0..1000 {
             stats.event("command", 1, s);
         }

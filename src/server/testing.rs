@@ -3,6 +3,8 @@
 //!
 //! Invariant: a reply is read only after its batch has committed.
 
+mod node;
+
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
@@ -26,7 +28,9 @@ use super::forward::Dial;
 use super::{Clients, ClusterView, Options, Peer, RaftStats, Server, Session};
 use crate::limits::SCRIPT_RUN_MAX;
 
-/// Nobody is relayed to.
+pub use node::{DirectDial, TestNode, line, run, send};
+
+/// A dialer for a server without other nodes.
 struct NoRelay;
 
 impl Dial for NoRelay {
@@ -39,12 +43,12 @@ impl Dial for NoRelay {
     }
 }
 
-/// The port that the server says it listens to.
+/// The port that the server reports.
 pub const PORT: u16 = 6379;
 
-/// A server that leads, of 16 databases, without password.
+/// A primary with 16 databases and no password. `change` adjusts its options.
 pub fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
-    server_knowing(
+    server_with_raft_stats(
         change,
         Arc::new(|| RaftStats {
             applied: 7,
@@ -54,10 +58,10 @@ pub fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
     )
 }
 
-/// A server whose log, store and Raft say this.
-pub fn server_knowing(
+/// Like [`server`], with the given statistics of the log, the store and Raft.
+pub fn server_with_raft_stats(
     change: impl FnOnce(&mut Options),
-    facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
+    raft_stats: Arc<dyn Fn() -> RaftStats + Send + Sync>,
 ) -> Arc<Server> {
     let keyspace = || {
         let mut keyspace = Layout::Compact.keyspace(16, Seed::new(1, 2));
@@ -69,6 +73,7 @@ pub fn server_knowing(
     engine.lock().reset(keyspace(), Default::default(), (0, 0));
     let open = engine.lock().open_epoch(1);
     engine.lock().apply(1, 1, &open).expect("opens its epoch");
+
     let mut options = Options {
         password: Vec::new(),
         restricted: BTreeSet::new(),
@@ -83,6 +88,7 @@ pub fn server_knowing(
         certificates: Vec::new(),
     };
     change(&mut options);
+
     let peer = |id: u64| Peer {
         id,
         announced: format!("10.0.0.{id}:{PORT}"),
@@ -95,8 +101,9 @@ pub fn server_knowing(
         members: vec![peer(1), peer(2)],
         term: 1,
     });
+
     let server = Arc::new(Server {
-        facts,
+        facts: raft_stats,
         ..Server::new(engine, options, Clients::new(0), view, Arc::new(NoRelay))
     });
     server.listen_to_engine();
@@ -108,10 +115,10 @@ pub struct Shell {
     pub server: Arc<Server>,
     pub session: Session,
     proto: Proto,
-    /// Where the reply of the command that waits will be.
+    /// The blocked command, if any.
     waiting: Option<Blocked>,
     /// How long a script may run.
-    pub patience: Duration,
+    pub script_timeout: Duration,
 }
 
 impl Default for Shell {
@@ -121,12 +128,12 @@ impl Default for Shell {
 }
 
 impl Shell {
-    /// A client of a server of its own.
+    /// A client of a new server.
     pub fn new() -> Shell {
         Shell::of(&server(|_| {}))
     }
 
-    /// A client of that server.
+    /// A client of an existing server.
     pub fn of(server: &Arc<Server>) -> Shell {
         let n = server.clients.len();
         let client = server
@@ -138,6 +145,7 @@ impl Shell {
                 1000,
             )
             .expect("room for a client");
+
         let mut session = Session::new(client);
         session.authenticated = server.engine.lock().users.open();
         Shell {
@@ -145,31 +153,33 @@ impl Shell {
             session,
             proto: Proto::Resp2,
             waiting: None,
-            patience: SCRIPT_RUN_MAX,
+            script_timeout: SCRIPT_RUN_MAX,
         }
     }
 
-    /// Runs a line as redis-cli reads it and renders the reply; a command without one gives `(none)`,
-    /// one that is held back `(held)`.
+    /// Splits a line like redis-cli, runs it, and renders the reply. Without a reply, the result is
+    /// a placeholder such as `(none)`, `(held)` or `(blocked)`.
     pub fn run(&mut self, line: &str) -> String {
         let words = resp::words(line.as_bytes()).expect("a line that can be read");
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let mut out = ReplyBuffer::new(self.proto);
-        let (step, era) = {
+
+        let (result, era) = {
             let mut core = self.server.engine.lock();
             core.tick();
-            let mut step =
+            let mut result =
                 dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
-            if let DispatchResult::Long = step {
-                self.session.patient = Some(Instant::now() + self.patience);
-                step = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
+            if let DispatchResult::Long = result {
+                self.session.patient = Some(Instant::now() + self.script_timeout);
+                result = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
                 self.session.patient = None;
             }
-            (step, core.era())
+            (result, core.era())
         };
         self.session.show();
         self.proto = out.proto();
-        match step {
+
+        match result {
             DispatchResult::Replied { wait } => {
                 self.commit();
                 let outcome = self.server.engine.outcome(era, wait);
@@ -186,29 +196,31 @@ impl Shell {
                 self.waiting = Some(blocked);
                 return "(blocked)".into();
             }
-            DispatchResult::Long => unreachable!("a patient command"),
+            DispatchResult::Long => unreachable!("a command cannot restart twice"),
             DispatchResult::NeedsReadIndex => return "(needs a read index)".into(),
         }
         Self::render(out.as_slice())
     }
 
-    /// Runs a request without patience, and says whether it is to be begun again with some.
+    /// Runs a command inline, and returns whether it must restart on the worker thread.
     pub fn is_long(&mut self, name: &str) -> bool {
         let mut out = ReplyBuffer::new(self.proto);
         let mut core = self.server.engine.lock();
         core.tick();
         let args = [name.as_bytes()];
-        let step = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
-        matches!(step, DispatchResult::Long)
+        let result = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
+        matches!(result, DispatchResult::Long)
     }
 
-    /// The reply of the command that waits, once it has come and its batch has committed; before, `(waits)`.
+    /// The blocked command's reply, which must be committed, or `(waits)` if there is none yet.
     pub fn served(&mut self) -> String {
         let waiting = self.waiting.as_ref().expect("a command that waits");
         let Some(delivery) = waiting.parcel.take(Waker::noop()) else {
             return "(waits)".into();
         };
-        let (command, core) = (waiting.command, self.server.engine.lock());
+
+        let command = waiting.command;
+        let core = self.server.engine.lock();
         dispatch::served(&self.server, &core, &self.session, command, &delivery);
         drop(core);
         self.waiting = None;
@@ -217,7 +229,8 @@ impl Shell {
         Self::render(&delivery.reply)
     }
 
-    /// The request with which the command that waited waits on for so long at the next leader; `None`: it has a reply.
+    /// The request with which the blocked command resumes at the next primary, given the time
+    /// `left`. `None` if it got a reply instead.
     pub fn unserved(&mut self, left: Option<Duration>) -> Option<String> {
         let waiting = self.waiting.take().expect("a command that waits");
         let delivery = waiting.parcel.take(Waker::noop()).expect("its wait ended");
@@ -225,7 +238,7 @@ impl Shell {
         Some(Self::render(&request).replace(['[', ']', '"', ','], ""))
     }
 
-    /// Replies as text.
+    /// Renders encoded replies as text.
     pub fn render(reply: &[u8]) -> String {
         let mut replies = Vec::new();
         let mut rest = reply;
@@ -239,7 +252,7 @@ impl Shell {
         replies.join(" ")
     }
 
-    /// Commits what was executed, whoever did.
+    /// Commits the pending batches of all clients.
     pub fn commit(&self) {
         loop {
             let mut core = self.server.engine.lock();

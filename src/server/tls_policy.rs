@@ -43,6 +43,7 @@ impl Versions {
                 }
             }
         }
+
         Ok(match (v12, v13) {
             (false, false) => Versions::Default,
             (true, true) => Versions::Both,
@@ -173,11 +174,13 @@ mod tests {
             assert!(policy.admit(&client, version, loading));
             client
         };
+
         let connected = [
             connect(ProtocolVersion::TLSv1_2, true),
             connect(ProtocolVersion::TLSv1_3, true),
             connect(ProtocolVersion::TLSv1_2, false),
         ];
+
         policy.set_versions(Versions::parse("tlsv1.3").unwrap());
         assert_eq!(
             connected.each_ref().map(|c| c.killed()),

@@ -17,28 +17,28 @@ use pontoon_resp::ReplyBuffer;
 
 use super::Server;
 
-/// What the standbys are to have.
+/// The log position that the standbys must reach.
 #[derive(Debug, Clone, Copy)]
 pub enum Target {
     /// The log up to this index.
     Index(u64),
-    /// A batch that is not committed yet; from then on, the log as it was then.
+    /// An uncommitted batch. Once it commits, the target becomes the applied index at that time.
     Batch { era: u64, batch: u64 },
 }
 
-/// What a command waits for.
+/// The parameters of a WAIT or WAITAOF.
 #[derive(Debug, Clone, Copy)]
 pub struct WaitTarget {
     pub target: Target,
     pub standbys: usize,
-    /// The reply has two numbers: WAITAOF.
+    /// The command is WAITAOF, whose reply has two numbers.
     pub aof: bool,
-    /// Milliseconds; 0: for ever.
+    /// 0 means no timeout.
     pub timeout_ms: u64,
 }
 
 impl WaitTarget {
-    /// How its session stands in line: for no key.
+    /// The entry for the engine's queue of blocked clients. It has no keys.
     pub fn block(&self) -> Block {
         Block {
             keys: Vec::new(),
@@ -51,7 +51,8 @@ impl WaitTarget {
         }
     }
 
-    /// The reply that so many standbys have it. What is committed is synced here too.
+    /// Writes the reply. The local count of WAITAOF is always 1, because committed writes are
+    /// synced here.
     pub fn write(&self, out: &mut ReplyBuffer, standbys: usize) {
         if self.aof {
             out.array(2);
@@ -61,83 +62,96 @@ impl WaitTarget {
     }
 }
 
-struct Waiting {
+struct Waiter {
     client: u64,
-    parcel: Arc<ReplySlot>,
-    wanted: WaitTarget,
+    reply_slot: Arc<ReplySlot>,
+    wait_target: WaitTarget,
 }
 
-impl Waiting {
-    fn in_line(&self, core: &EngineState) -> bool {
+impl Waiter {
+    fn is_blocked(&self, core: &EngineState) -> bool {
         let waiter = core.blocking.get(self.client);
-        waiter.is_some_and(|w| Arc::ptr_eq(&w.parcel, &self.parcel))
+        waiter.is_some_and(|waiter| Arc::ptr_eq(&waiter.parcel, &self.reply_slot))
     }
 }
 
-/// Everybody who waits for standbys: no more than there are clients, and those that left since the last look.
+/// The clients in WAIT or WAITAOF, including those that have left since the last poll.
 #[derive(Default)]
 pub struct Acks {
-    waiting: Mutex<Vec<Waiting>>,
-    somebody: Notify,
-    /// How many standbys answered, and when that was looked at.
+    waiting: Mutex<Vec<Waiter>>,
+    waiter_added: Notify,
+    /// When the reachable standbys were last counted, and their number.
     pub(super) reachable: Mutex<Option<(Instant, usize)>>,
 }
 
 impl Acks {
-    /// A client waits, and stands in line with this parcel.
-    pub fn add(&self, client: u64, parcel: Arc<ReplySlot>, wanted: WaitTarget) {
-        self.waiting.lock().push(Waiting {
+    /// Adds a client that is blocked in the engine with this reply slot.
+    pub fn add(&self, client: u64, reply_slot: Arc<ReplySlot>, wait_target: WaitTarget) {
+        self.waiting.lock().push(Waiter {
             client,
-            parcel,
-            wanted,
+            reply_slot,
+            wait_target,
         });
-        self.somebody.notify_one();
+        self.waiter_added.notify_one();
     }
 
-    /// Resolves when somebody waits.
+    /// Resolves when at least one client is waiting.
     pub async fn somebody(&self) {
         while self.waiting.lock().is_empty() {
-            self.somebody.notified().await;
+            self.waiter_added.notified().await;
         }
     }
 }
 
 impl Server {
-    /// Standbys that have the log up to an index.
+    /// The number of standbys that have the log up to `index`.
     pub fn standbys_with(&self, index: u64) -> usize {
         let followers = (self.facts)().followers;
-        followers.iter().filter(|f| f.1 >= index).count()
+        followers
+            .iter()
+            .filter(|(_, matched, _)| *matched >= index)
+            .count()
     }
 
-    /// Answers those in WAIT for whom enough standbys have enough. To be called when a standby, or this node, has more.
+    /// Replies to the clients whose WAIT is satisfied. Call this when a standby or this node
+    /// advances.
     pub fn serve_acks(&self, core: &mut EngineState) {
-        // Looked at once for all of them: the engine is held meanwhile.
+        // Read the standbys' progress only once, because the engine lock is held.
         let followers = (self.facts)().followers;
-        let standbys_with = |index: u64| followers.iter().filter(|f| f.1 >= index).count();
-        self.acks.waiting.lock().retain_mut(|w| {
-            if !w.in_line(core) {
+        let standbys_with = |index: u64| {
+            followers
+                .iter()
+                .filter(|(_, matched, _)| *matched >= index)
+                .count()
+        };
+
+        self.acks.waiting.lock().retain_mut(|waiter| {
+            if !waiter.is_blocked(core) {
                 return false;
             }
-            let n = has(core, &mut w.wanted, standbys_with);
-            if n < w.wanted.standbys {
+            let count = count_acks(core, &mut waiter.wait_target, standbys_with);
+            if count < waiter.wait_target.standbys {
                 return true;
             }
-            core.unblock(w.client, |out| w.wanted.write(out, n));
+            core.unblock(waiter.client, |out| waiter.wait_target.write(out, count));
             false
         });
     }
 
-    /// Ends a client's wait, whatever for, as if its time were over; says whether it waited.
+    /// Ends any blocking command of a client as if it had timed out. Returns whether it was
+    /// blocked.
     pub fn end_wait(&self, core: &mut EngineState, client: u64) -> bool {
         let mut waiting = self.acks.waiting.lock();
         let at = waiting
             .iter()
-            .position(|w| w.client == client && w.in_line(core));
+            .position(|waiter| waiter.client == client && waiter.is_blocked(core));
+
         let Some(mut ended) = at.map(|at| waiting.swap_remove(at)) else {
             if !core.blocking.contains(client) {
                 return false;
             }
-            // That nothing was there is a read like any other.
+            // A timeout reveals that the keys were empty, so it must be confirmed like any other
+            // read.
             let wait = if self.engine.lease_valid() {
                 core.unsettled().unwrap_or(0)
             } else {
@@ -145,19 +159,26 @@ impl Server {
             };
             return core.unblock_after(client, wait, ReplyBuffer::null_array);
         };
-        let n = has(core, &mut ended.wanted, |index| self.standbys_with(index));
-        core.unblock(client, |out| ended.wanted.write(out, n))
+
+        let count = count_acks(core, &mut ended.wait_target, |index| {
+            self.standbys_with(index)
+        });
+        core.unblock(client, |out| ended.wait_target.write(out, count))
     }
 }
 
-/// Standbys that have what is wanted.
-fn has(core: &EngineState, wanted: &mut WaitTarget, standbys_with: impl Fn(u64) -> usize) -> usize {
-    if let Target::Batch { era, batch } = wanted.target
+/// The number of standbys that have reached the target.
+fn count_acks(
+    core: &EngineState,
+    wait_target: &mut WaitTarget,
+    standbys_with: impl Fn(u64) -> usize,
+) -> usize {
+    if let Target::Batch { era, batch } = wait_target.target
         && core.outcome(era, batch) == Outcome::Committed
     {
-        wanted.target = Target::Index(core.applied.0);
+        wait_target.target = Target::Index(core.applied.0);
     }
-    match wanted.target {
+    match wait_target.target {
         Target::Index(index) => standbys_with(index),
         Target::Batch { .. } => 0,
     }

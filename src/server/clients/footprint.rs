@@ -43,13 +43,14 @@ pub(crate) struct Footprint {
     pub buffers: Gauge,
     /// The command on which the client is blocked.
     pub blocked: Gauge,
-    /// The prefixes that it tracks.
+    /// The client's tracking prefixes.
     pub prefixes: Gauge,
     spared_at: Mutex<Option<Instant>>,
 }
 
 impl Footprint {
-    /// Keeps the memory guard from closing the client for a while, which would lose what it popped.
+    /// Keeps the memory guard from closing the client for a while, which would lose the elements
+    /// that the client has popped.
     pub fn spare(&self) {
         *self.spared_at.lock() = Some(Instant::now());
     }
@@ -79,8 +80,8 @@ impl Client {
         let about = self.about.lock();
         let labels = about.name.len() + about.lib_name.len() + about.lib_ver.len();
 
-        let own = &self.footprint;
-        let tables = own.blocked.get() + own.prefixes.get() + self.names.bytes();
-        own.buffers.get() + inbox + labels + tables
+        let footprint = &self.footprint;
+        let tables = footprint.blocked.get() + footprint.prefixes.get() + self.names.bytes();
+        footprint.buffers.get() + inbox + labels + tables
     }
 }

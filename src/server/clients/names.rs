@@ -13,7 +13,7 @@ use pontoon_engine::command::CommandError;
 
 /// Bytes that one name takes in the session's and the node's tables, apart from its text.
 const NAME_OVERHEAD: usize = 512;
-/// The limit for all clients of a node whose memory budget is lifted, in bytes.
+/// The limit for all clients of a node without a memory budget, in bytes.
 const NODE_BYTES_MAX: usize = 1 << 30;
 
 /// The bytes that one client's names take, and those of all clients of its node.
@@ -64,6 +64,7 @@ impl Names {
         } else {
             return Ok(());
         };
+
         Err(CommandError::text(format!(
             "OOM the subscriptions and watched keys of {whose} would take more than {limit} bytes: \
              unsubscribe, unwatch, or use a larger plan"
@@ -104,12 +105,15 @@ mod tests {
         let node = Arc::<AtomicUsize>::default();
         let [a, b, c] = [(); 3].map(|()| Names::new(node.clone()));
         let one = cost(b"news");
-        let refusal = |names: &Names| names.admit_within(one, 2 * one).err().map(|fail| fail.0);
+        let refusal = |names: &Names| names.admit_within(one, 2 * one).err().map(|error| error.0);
+
         let first = a.charge(b"news");
         assert!(refusal(&a).unwrap().contains("this connection"));
         assert_eq!(refusal(&b), None);
+
         let second = b.charge(b"news");
         assert!(refusal(&c).unwrap().contains("all connections"));
+
         drop((first, second));
         assert_eq!((refusal(&a), node.load(Relaxed)), (None, 0));
     }

@@ -40,8 +40,8 @@ fn load(_: &mut Exec<'_>, _: Args<'_>, _: &mut ReplyBuffer) -> Result<(), Comman
     ))
 }
 
-fn whoami(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.bulk(x.session.identity.user());
+fn whoami(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.bulk(exec.session.identity.user());
     Ok(())
 }
 
@@ -55,25 +55,27 @@ fn cat(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
     if args.len() > 3 {
         return Err(CommandError::subcommand(args));
     }
+
     let category = Categories::by_name(name).ok_or_else(|| {
         CommandError::text(format!(
             "ERR Unknown category '{}'",
             quoted(&name[..name.len().min(128)])
         ))
     })?;
-    let begun = out.deferred();
-    let mut n = 0;
+
+    let header = out.deferred();
+    let mut count = 0;
     for spec in SPECS.iter().filter(|s| s.categories.contains(category)) {
         out.bulk(spec.full_name.as_bytes());
-        n += 1;
+        count += 1;
     }
-    out.end_array(begun, n);
+    out.end_array(header, count);
     Ok(())
 }
 
-fn list(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.core.refresh_users();
-    let users = x.core.users.iter();
+fn list(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.core.refresh_users();
+    let users = exec.core.users.iter();
     out.array(users.len());
     for user in users {
         out.bulk(&[b"user ", &user.name[..], b" ", &user.describe()].concat());
@@ -81,40 +83,44 @@ fn list(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
     Ok(())
 }
 
-fn users(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.core.refresh_users();
-    let users = x.core.users.iter();
+fn users(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.core.refresh_users();
+    let users = exec.core.users.iter();
     out.array(users.len());
     users.for_each(|user| out.bulk(&user.name));
     Ok(())
 }
 
-fn getuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.core.refresh_users();
-    let Some(user) = x.core.users.get(args[2]) else {
+fn getuser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.core.refresh_users();
+    let Some(user) = exec.core.users.get(args[2]) else {
         out.null();
         return Ok(());
     };
+
     out.map(6);
     out.bulk(b"flags");
     let flags = user.flags();
     out.set(flags.len());
     flags.iter().for_each(|flag| out.bulk(flag.as_bytes()));
+
     out.bulk(b"passwords");
     out.array(user.passwords.len());
     user.passwords.iter().for_each(|p| out.bulk(p.as_bytes()));
+
     let (root, others) = user.selectors.split_at(1);
-    root.iter().for_each(|selector| describe(selector, out));
+    root.iter()
+        .for_each(|selector| write_selector(selector, out));
     out.bulk(b"selectors");
     out.array(others.len());
     for selector in others {
         out.map(3);
-        describe(selector, out);
+        write_selector(selector, out);
     }
     Ok(())
 }
 
-fn describe(selector: &Selector, out: &mut ReplyBuffer) {
+fn write_selector(selector: &Selector, out: &mut ReplyBuffer) {
     out.bulk(b"commands");
     out.bulk(&selector.commands());
     out.bulk(b"keys");
@@ -123,7 +129,7 @@ fn describe(selector: &Selector, out: &mut ReplyBuffer) {
     out.bulk(&selector.channel_rules());
 }
 
-fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn setuser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let name = args[2];
     if acl::has_spaces(name) {
         return Err(CommandError::new(
@@ -135,90 +141,100 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
             "ERR a user name cannot be longer than {USER_NAME_LEN_MAX} bytes"
         )));
     }
-    x.core.refresh_users();
-    let shown = x.core.settings.shown.get("acl-pubsub-default");
-    let all_channels = shown.is_some_and(|value| value == "allchannels");
-    let known = x.core.users.get(name);
-    if known.is_none() && x.core.users.iter().len() >= USERS_MAX {
+
+    exec.core.refresh_users();
+    let pubsub_default = exec.core.settings.shown.get("acl-pubsub-default");
+    let all_channels = pubsub_default.is_some_and(|value| value == "allchannels");
+    let existing = exec.core.users.get(name);
+    if existing.is_none() && exec.core.users.iter().len() >= USERS_MAX {
         return Err(CommandError::text(format!(
             "ERR the limit of {USERS_MAX} users is reached; delete a user first"
         )));
     }
-    let mut user = known.map_or_else(|| User::new(name, all_channels), |user| (**user).clone());
-    let modifier = |op: &[u8], why: acl::RuleError| {
+
+    let mut user = existing.map_or_else(|| User::new(name, all_channels), |user| (**user).clone());
+    let modifier_error = |op: &[u8], error: acl::RuleError| {
         CommandError::text(format!(
             "ERR Error in ACL SETUSER modifier '{}': {}",
             quoted(op),
-            why.text()
+            error.text()
         ))
     };
     for op in acl::merged(&args[3..])? {
         user.set(&op, all_channels)
-            .map_err(|why| modifier(&op, why))?;
+            .map_err(|error| modifier_error(&op, error))?;
     }
     let last = args.last().copied().unwrap_or_default();
-    let row = user.row().map_err(|why| modifier(last, why))?;
+    let row = user.row().map_err(|error| modifier_error(last, error))?;
+
     // An older node could not parse a rule that names a newer command, and would lock the user out.
     for selector in &user.selectors {
         let version = selector.cluster_version();
-        x.core.ctx(0).require_cluster_version(version)?;
+        exec.core.ctx(0).require_cluster_version(version)?;
     }
     if acl::durability_of(&user).is_some() {
-        x.core.ctx(0).require_cluster_version(ASYNC_WRITES)?;
+        exec.core.ctx(0).require_cluster_version(ASYNC_WRITES)?;
     }
+
     let table = Table::Users;
-    if x.core
+    if exec
+        .core
         .ks
         .system
         .get(table, name)
         .is_none_or(|old| old[..] != row)
     {
-        x.change_system(Mutation::SystemPut {
+        exec.change_system(Mutation::SystemPut {
             table: table as u8,
             name,
             value: &row,
         })?;
     }
+
     out.ok();
     Ok(())
 }
 
-fn deluser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn deluser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let names = &args[2..];
     if names.contains(&&b"default"[..]) {
         return Err(CommandError::new(
             "ERR The 'default' user cannot be removed",
         ));
     }
+
     let mut deleted = 0;
     for &name in names {
-        if x.core.ks.system.get(Table::Users, name).is_none() {
+        if exec.core.ks.system.get(Table::Users, name).is_none() {
             continue;
         }
         let table = Table::Users as u8;
-        x.change_system(Mutation::SystemDel { table, name })?;
+        exec.change_system(Mutation::SystemDel { table, name })?;
         deleted += 1;
-        // At once, since a user of that name may be made anew before others look.
-        if x.session.identity.user() == name {
-            // Its reply is still to leave.
-            x.session.closing = true;
-            x.session.client.about.lock().closing = true;
+
+        // Disconnect now: the user may be created again before the change is noticed.
+        if exec.session.identity.user() == name {
+            // Close only after this command's reply has been sent.
+            exec.session.closing = true;
+            exec.session.client.about.lock().closing = true;
         }
-        let itself = Some(x.session.client.id);
-        x.server.disconnect(|user: &Bytes| user == name, itself);
+        let caller = Some(exec.session.client.id);
+        exec.server.disconnect(|user: &Bytes| user == name, caller);
     }
+
     out.int(deleted);
     Ok(())
 }
 
-fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.core.refresh_users();
-    let Some(user) = x.core.users.get(args[2]) else {
+fn dryrun(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.core.refresh_users();
+    let Some(user) = exec.core.users.get(args[2]) else {
         return Err(CommandError::text(format!(
             "ERR User '{}' not found",
             quoted(args[2])
         )));
     };
+
     let command = &args[3..];
     let Ok(spec) = table::resolve(command) else {
         return Err(CommandError::text(format!(
@@ -229,7 +245,8 @@ fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     if !spec.accepts(command.len()) {
         return Err(CommandError::text(table::wrong_arity(spec)));
     }
-    let checked = if dispatch::is_restricted(x.server, spec) {
+
+    let checked = if dispatch::is_restricted(exec.server, spec) {
         Err(Denied::COMMAND)
     } else {
         user.check(spec, command)
@@ -241,34 +258,36 @@ fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// Bits of a generated password, at most.
-const BITS_MAX: i64 = 4096;
+/// The largest size of a generated password, in bits.
+const PASSWORD_BITS_MAX: i64 = 4096;
 
 fn genpass(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 {
         return Err(CommandError::subcommand(args));
     }
     let bits = args.get(2).map_or(Ok(256), |bits| args::int(bits))?;
-    if !(1..=BITS_MAX).contains(&bits) {
+    if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
         return Err(CommandError::text(format!(
-            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {BITS_MAX}"
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {PASSWORD_BITS_MAX}"
         )));
     }
-    let mut bytes = vec![0; BITS_MAX as usize / 8];
+
+    let mut bytes = vec![0; PASSWORD_BITS_MAX as usize / 8];
     rand::rng().fill_bytes(&mut bytes);
     let digits = hex::encode(bytes);
     out.bulk(&digits.as_bytes()[..(bits as usize).div_ceil(4)]);
     Ok(())
 }
 
-/// Entries that ACL LOG shows where nobody says how many.
-const SHOWN: i64 = 10;
+/// The number of entries that ACL LOG shows by default.
+const LOG_COUNT_DEFAULT: i64 = 10;
 
-fn log(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn log(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 {
         return Err(CommandError::subcommand(args));
     }
-    let mut log = x.server.acl_log.lock();
+
+    let mut log = exec.server.acl_log.lock();
     let count = match args.get(2) {
         Some(arg) if args::is(arg, "reset") => {
             log.clear();
@@ -276,8 +295,9 @@ fn log(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
             return Ok(());
         }
         Some(count) => args::int(count)?,
-        None => SHOWN,
+        None => LOG_COUNT_DEFAULT,
     };
+
     let count = log.iter().len().min(count.max(0) as usize);
     let now = dispatch::wall_us() / 1000;
     out.array(count);

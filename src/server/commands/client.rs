@@ -39,7 +39,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("client|help", help),
 ];
 
-/// Client names and library names are printable without spaces, as Redis wants them, and bounded.
+/// Checks a client or library name: its length and, as in Redis, that it is printable and has no
+/// spaces. `text` is the error for an invalid character.
 pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
     if name.len() > CLIENT_NAME_LEN_MAX {
         return Err(CommandError::text(format!(
@@ -54,29 +55,30 @@ pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
 }
 
 /// A client's `flags` in CLIENT LIST.
-pub(super) fn flags(client: &Client, a: &About) -> String {
+pub(super) fn flags(client: &Client, about: &About) -> String {
     let mut flags = String::new();
-    for (holds, flag) in [
-        (a.monitor, 'O'),
-        (a.replica, 'S'),
-        (a.source, 'M'),
-        (a.all_subscriptions() > 0, 'P'),
-        (a.multi >= 0, 'x'),
-        (a.blocked, 'b'),
-        (a.tracking, 't'),
-        (a.redirect_broken, 'R'),
-        (a.broadcast, 'B'),
-        (a.dirty, 'd'),
-        (a.closing, 'c'),
+    for (is_set, flag) in [
+        (about.monitor, 'O'),
+        (about.replica, 'S'),
+        (about.source, 'M'),
+        (about.all_subscriptions() > 0, 'P'),
+        (about.multi >= 0, 'x'),
+        (about.blocked, 'b'),
+        (about.tracking, 't'),
+        (about.redirect_broken, 'R'),
+        (about.broadcast, 'B'),
+        (about.dirty, 'd'),
+        (about.closing, 'c'),
         (client.killed(), 'A'),
-        (a.readonly, 'r'),
-        (a.no_evict, 'e'),
-        (a.no_touch, 'T'),
+        (about.readonly, 'r'),
+        (about.no_evict, 'e'),
+        (about.no_touch, 'T'),
     ] {
-        if holds {
+        if is_set {
             flags.push(flag);
         }
     }
+
     if flags.is_empty() {
         flags.push('N');
     }
@@ -85,8 +87,9 @@ pub(super) fn flags(client: &Client, a: &About) -> String {
 
 /// A client's line of CLIENT LIST.
 pub fn line(client: &Client) -> String {
-    let a = client.about.lock().clone();
-    let flags = flags(client, &a);
+    let about = client.about.lock().clone();
+    let flags = flags(client, &about);
+
     // Valkey's field, shown only if set so that other lines remain those of Redis 7.2.
     let capa = if client.capa_redirect.load(Relaxed) {
         " capa=r"
@@ -98,6 +101,7 @@ pub fn line(client: &Client) -> String {
         Choice::Sync => " durability=sync",
         Choice::Async => " durability=async",
     };
+
     let age_ms = client.since.elapsed().as_millis() as u64;
     let (unread, unread_bytes) = client.unread();
     let total = client.memory();
@@ -109,51 +113,51 @@ pub fn line(client: &Client) -> String {
         client.addr,
         client.laddr,
         client.fd,
-        a.name,
+        about.name,
         age_ms / 1000,
-        age_ms.saturating_sub(a.last_ms) / 1000,
-        a.db,
-        a.subscriptions,
-        a.patterns,
-        a.shard_subscriptions,
-        a.multi,
-        a.input,
-        a.input_free,
-        a.args_bytes,
-        a.multi_bytes,
-        a.room,
-        a.output,
-        a.output,
-        a.last_command,
-        String::from_utf8_lossy(&a.user),
-        a.redirect,
+        age_ms.saturating_sub(about.last_ms) / 1000,
+        about.db,
+        about.subscriptions,
+        about.patterns,
+        about.shard_subscriptions,
+        about.multi,
+        about.input,
+        about.input_free,
+        about.args_bytes,
+        about.multi_bytes,
+        about.room,
+        about.output,
+        about.output,
+        about.last_command,
+        String::from_utf8_lossy(&about.user),
+        about.redirect,
         client.proto.load(Relaxed),
-        a.lib_name,
-        a.lib_ver,
+        about.lib_name,
+        about.lib_ver,
     )
 }
 
-fn id(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.int(x.session.client.id as i64);
+fn id(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.int(exec.session.client.id as i64);
     Ok(())
 }
 
-fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.show();
-    out.verbatim(*b"txt", line(&x.session.client).as_bytes());
+fn info(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.session.show();
+    out.verbatim(*b"txt", line(&exec.session.client).as_bytes());
     Ok(())
 }
 
-fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.show();
-    let shown = Filter::parse(x, args, Purpose::List)?.select(x);
-    let text: String = shown.iter().map(|c| line(c)).collect();
+fn list(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.session.show();
+    let clients = Filter::parse(exec, args, Purpose::List)?.select(exec);
+    let text: String = clients.iter().map(|c| line(c)).collect();
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
-fn getname(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let name = x.session.client.about.lock().name.clone();
+fn getname(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let name = exec.session.client.about.lock().name.clone();
     if name.is_empty() {
         out.null();
     } else {
@@ -162,17 +166,17 @@ fn getname(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     Ok(())
 }
 
-fn setname(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn setname(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     check_name(
         args[2],
         "Client names cannot contain spaces, newlines or special characters.",
     )?;
-    x.session.client.about.lock().name = String::from_utf8_lossy(args[2]).into_owned();
+    exec.session.client.about.lock().name = String::from_utf8_lossy(args[2]).into_owned();
     out.ok();
     Ok(())
 }
 
-fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn setinfo(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let option = quoted(args[2]);
     let is_name = is(args[2], "lib-name");
     if !is_name && !is(args[2], "lib-ver") {
@@ -184,8 +188,9 @@ fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
         args[3],
         &format!("{option} cannot contain spaces, newlines or special characters."),
     )?;
+
     let value = String::from_utf8_lossy(args[3]).into_owned();
-    let mut about = x.session.client.about.lock();
+    let mut about = exec.session.client.about.lock();
     if is_name {
         about.lib_name = value;
     } else {
@@ -196,24 +201,24 @@ fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
 }
 
 /// Unknown capabilities are ignored, so that a driver can declare those of later servers.
-fn capa(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn capa(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args[2..].iter().any(|arg| is(arg, "redirect")) {
-        x.session.client.capa_redirect.store(true, Relaxed);
+        exec.session.client.capa_redirect.store(true, Relaxed);
     }
     out.ok();
     Ok(())
 }
 
-fn reply(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn reply(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mode = args[2];
     if is(mode, "on") {
-        x.session.reply = ReplyMode::On;
+        exec.session.reply = ReplyMode::On;
         out.ok();
     } else if is(mode, "off") {
-        x.session.reply = ReplyMode::Off;
+        exec.session.reply = ReplyMode::Off;
     } else if is(mode, "skip") {
-        if x.session.reply != ReplyMode::Off {
-            x.session.reply = ReplyMode::SkipNext;
+        if exec.session.reply != ReplyMode::Off {
+            exec.session.reply = ReplyMode::SkipNext;
         }
     } else {
         return Err(CommandError::SYNTAX);
@@ -221,24 +226,26 @@ fn reply(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-fn kill(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.show();
+fn kill(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.session.show();
     let old_form = args.len() == 3;
     let filter = if old_form {
         Filter::address(args[2])
     } else {
-        Filter::parse(x, args, Purpose::Kill)?
+        Filter::parse(exec, args, Purpose::Kill)?
     };
+
     let mut killed = 0;
-    for client in filter.select(x) {
+    for client in filter.select(exec) {
         killed += 1;
-        if client.id == x.session.client.id {
-            // Its reply is still to leave.
-            x.session.closing = true;
+        if client.id == exec.session.client.id {
+            // Close only after this command's reply has been sent.
+            exec.session.closing = true;
         } else {
-            x.server.clients.end(&client);
+            exec.server.clients.end(&client);
         }
     }
+
     if !old_form {
         out.int(killed);
     } else if killed == 0 {
@@ -249,7 +256,7 @@ fn kill(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     Ok(())
 }
 
-fn on_off(arg: &[u8]) -> Result<bool, CommandError> {
+fn parse_on_off(arg: &[u8]) -> Result<bool, CommandError> {
     match arg {
         a if is(a, "on") => Ok(true),
         a if is(a, "off") => Ok(false),
@@ -257,19 +264,27 @@ fn on_off(arg: &[u8]) -> Result<bool, CommandError> {
     }
 }
 
-fn no_evict(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.client.about.lock().no_evict = on_off(args[2])?;
+fn no_evict(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    exec.session.client.about.lock().no_evict = parse_on_off(args[2])?;
     out.ok();
     Ok(())
 }
 
-fn no_touch(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.no_touch = on_off(args[2])?;
+fn no_touch(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    exec.session.no_touch = parse_on_off(args[2])?;
     out.ok();
     Ok(())
 }
 
-fn pause(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn pause(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 4 {
         return Err(CommandError::subcommand(args));
     }
@@ -283,19 +298,21 @@ fn pause(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
             ));
         }
     };
+
     let ms = number::parse_i64(args[2]).ok_or(CommandError::new(
         "ERR timeout is not an integer or out of range",
     ))?;
     if ms < 0 {
         return Err(CommandError::new("ERR timeout is negative"));
     }
-    let now = x.core.now_ms();
+    let now = exec.core.now_ms();
     let until = now
         .checked_add(ms as u64)
         .filter(|&t| t <= i64::MAX as u64)
         .ok_or(CommandError::new("ERR timeout is out of range"))?;
-    // A pause under way is made longer and stricter, never shorter or looser.
-    let settings = &mut x.core.settings;
+
+    // An active pause can only be extended or made stricter.
+    let settings = &mut exec.core.settings;
     let paused = settings.paused_until > now;
     settings.pause_all = all || paused && settings.pause_all;
     settings.paused_until = settings.paused_until.max(until);
@@ -303,15 +320,15 @@ fn pause(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-fn unpause(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.core.settings.paused_until = 0;
-    x.core.settings.pause_all = false;
-    x.server.clients.wake_all();
+fn unpause(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.core.settings.paused_until = 0;
+    exec.core.settings.pause_all = false;
+    exec.server.clients.wake_all();
     out.ok();
     Ok(())
 }
 
-fn unblock(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn unblock(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 4 {
         return Err(CommandError::subcommand(args));
     }
@@ -325,22 +342,27 @@ fn unblock(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
             ));
         }
     };
+
     let id = args::int(args[2])?;
-    let done = if error {
-        let why = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-        x.core.unblock(id as u64, |out| out.error(why))
+    let unblocked = if error {
+        let message = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+        exec.core.unblock(id as u64, |out| out.error(message))
     } else {
-        x.server.end_wait(x.core, id as u64)
+        exec.server.end_wait(exec.core, id as u64)
     };
-    out.int(done.into());
+    out.int(unblocked.into());
     Ok(())
 }
 
 /// CLIENT DURABILITY [SYNC | ASYNC | DEFAULT]
-fn durability(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn durability(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let choice = match args[2..] {
         [] => {
-            out.bulk(if x.session.is_async(x.core) {
+            out.bulk(if exec.session.is_async(exec.core) {
                 b"async"
             } else {
                 b"sync"
@@ -356,19 +378,20 @@ fn durability(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             ));
         }
     };
-    if choice == Choice::Async && x.leading() {
-        x.core
+
+    if choice == Choice::Async && exec.leading() {
+        exec.core
             .ctx(0)
             .require_cluster_version(version::ASYNC_WRITES)?;
     }
 
-    let was_async = x.session.is_async(x.core);
-    x.session.client.durability.choose(choice);
+    let was_async = exec.session.is_async(exec.core);
+    exec.session.client.durability.choose(choice);
 
     // Earlier writes become durable. A transaction that was partly synchronous stays so.
-    if !was_async || !x.session.is_async(x.core) {
-        x.wait = x.wait.max(x.core.gate.all());
-        require_commit(x.core);
+    if !was_async || !exec.session.is_async(exec.core) {
+        exec.wait = exec.wait.max(exec.core.gate.all());
+        require_commit(exec.core);
     }
     out.ok();
     Ok(())

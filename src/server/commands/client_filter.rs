@@ -34,9 +34,9 @@ pub(super) enum Purpose {
 enum Kind {
     Normal,
     Pubsub,
-    /// It reads the replication stream.
+    /// A Redis replica of this service.
     Replica,
-    /// The Redis that the service follows.
+    /// The source of REPLICAOF.
     Master,
 }
 
@@ -71,7 +71,7 @@ impl Kind {
 }
 
 /// One filter with a single value.
-enum Test<'a> {
+enum Condition<'a> {
     Kind(Kind),
     User(&'a [u8]),
     Addr(&'a [u8]),
@@ -91,14 +91,14 @@ enum Test<'a> {
     Idle(u64),
 }
 
-impl<'a> Test<'a> {
+impl<'a> Condition<'a> {
     /// Reads the filter `name`, which is in lower case and without `not-`. `None`: no such filter.
     fn parse(
-        x: &mut Exec<'_>,
+        exec: &mut Exec<'_>,
         name: &[u8],
         negated: bool,
         value: &'a [u8],
-    ) -> Result<Option<Test<'a>>, CommandError> {
+    ) -> Result<Option<Condition<'a>>, CommandError> {
         let fail = |text: String| CommandError::text(format!("ERR {text}"));
         let letters = |what: &str, known: &[u8]| {
             if value.iter().all(|letter| known.contains(letter)) {
@@ -119,77 +119,81 @@ impl<'a> Test<'a> {
             Some(_) => Err(fail(format!("{what} should be greater than 0"))),
             None => Err(fail(format!("{what} is not an integer or out of range"))),
         };
+
         Ok(Some(match name {
-            b"type" => Test::Kind(Kind::parse(value)?),
+            b"type" => Condition::Kind(Kind::parse(value)?),
             b"user" => {
-                x.core.refresh_users();
-                if x.core.users.get(value).is_none() {
+                exec.core.refresh_users();
+                if exec.core.users.get(value).is_none() {
                     return Err(fail(format!("No such user '{}'", quoted(value))));
                 }
-                Test::User(value)
+                Condition::User(value)
             }
-            b"addr" => Test::Addr(value),
-            b"laddr" => Test::LocalAddr(value),
-            b"ip" => Test::Ip(value),
-            b"name" => Test::Name(value),
-            b"lib-name" => Test::LibName(value),
-            b"lib-ver" => Test::LibVersion(value),
-            b"flags" => Test::Flags(letters("flags", FLAG_LETTERS)?),
-            b"capa" => Test::Capabilities(letters("capa", b"r")?),
+            b"addr" => Condition::Addr(value),
+            b"laddr" => Condition::LocalAddr(value),
+            b"ip" => Condition::Ip(value),
+            b"name" => Condition::Name(value),
+            b"lib-name" => Condition::LibName(value),
+            b"lib-ver" => Condition::LibVersion(value),
+            b"flags" => Condition::Flags(letters("flags", FLAG_LETTERS)?),
+            b"capa" => Condition::Capabilities(letters("capa", b"r")?),
             b"db" => {
                 let what = if negated { "NOT-DB" } else { "DB" };
                 let number = parse_i64(value)
                     .and_then(|number| i32::try_from(number).ok())
                     .ok_or_else(|| fail(format!("{what} is not an integer or out of range")))?;
-                let last = x.core.ks.selectable() - 1;
+                let last = exec.core.ks.selectable() - 1;
                 let db = u32::try_from(number).ok().filter(|db| *db <= last);
-                Test::Db(
+                Condition::Db(
                     db.ok_or_else(|| {
                         fail(format!("{what} number should be between 0 and {last}"))
                     })?,
                 )
             }
-            b"maxage" if !negated => Test::Age(seconds("maxage")?),
-            b"idle" if !negated => Test::Idle(seconds("idle")?),
+            b"maxage" if !negated => Condition::Age(seconds("maxage")?),
+            b"idle" if !negated => Condition::Idle(seconds("idle")?),
             _ => return Ok(None),
         }))
     }
 
     fn matches(&self, client: &Client, about: &About) -> bool {
-        // An empty name is no name, and matches nothing.
+        // A client without a name matches nothing, not even the empty string.
         let named = |name: &str, wanted: &[u8]| !name.is_empty() && name.as_bytes() == wanted;
         let age_ms = || client.since.elapsed().as_millis() as u64;
+
         match *self {
-            Test::Kind(kind) => Kind::of(about) == kind,
-            Test::User(user) => about.user == user,
-            Test::Addr(addr) => client.addr.as_bytes() == addr,
-            Test::LocalAddr(addr) => client.laddr.as_bytes() == addr,
-            Test::Ip(ip) => client.addr.rsplit_once(':').is_some_and(|(host, _)| {
+            Condition::Kind(kind) => Kind::of(about) == kind,
+            Condition::User(user) => about.user == user,
+            Condition::Addr(addr) => client.addr.as_bytes() == addr,
+            Condition::LocalAddr(addr) => client.laddr.as_bytes() == addr,
+            Condition::Ip(ip) => client.addr.rsplit_once(':').is_some_and(|(host, _)| {
                 host.as_bytes() == ip || host.trim_matches(['[', ']']).as_bytes() == ip
             }),
-            Test::Name(name) => named(&about.name, name),
-            Test::LibName(name) => named(&about.lib_name, name),
-            Test::LibVersion(version) => named(&about.lib_ver, version),
-            Test::Flags(wanted) => {
+            Condition::Name(name) => named(&about.name, name),
+            Condition::LibName(name) => named(&about.lib_name, name),
+            Condition::LibVersion(version) => named(&about.lib_ver, version),
+            Condition::Flags(wanted) => {
                 let flags = flags(client, about);
                 wanted.iter().all(|flag| flags.as_bytes().contains(flag))
             }
-            Test::Capabilities(wanted) => wanted.is_empty() || client.capa_redirect.load(Relaxed),
-            Test::Db(db) => about.db == db,
-            Test::Age(seconds) => age_ms() / 1000 >= seconds,
-            Test::Idle(seconds) => age_ms().saturating_sub(about.last_ms) / 1000 >= seconds,
+            Condition::Capabilities(wanted) => {
+                wanted.is_empty() || client.capa_redirect.load(Relaxed)
+            }
+            Condition::Db(db) => about.db == db,
+            Condition::Age(seconds) => age_ms() / 1000 >= seconds,
+            Condition::Idle(seconds) => age_ms().saturating_sub(about.last_ms) / 1000 >= seconds,
         }
     }
 }
 
-/// The clients that a request is about.
+/// The clients that a request selects.
 #[derive(Default)]
 pub(super) struct Filter<'a> {
     /// The only clients to consider, in this order; empty means all.
     ids: Vec<u64>,
     excluded_ids: BTreeSet<u64>,
-    /// Each with whether it is negated.
-    tests: Vec<(Test<'a>, bool)>,
+    /// The conditions, each with whether it is negated.
+    conditions: Vec<(Condition<'a>, bool)>,
     skips_caller: bool,
 }
 
@@ -197,14 +201,14 @@ impl<'a> Filter<'a> {
     /// The old form of CLIENT KILL.
     pub(super) fn address(addr: &'a [u8]) -> Filter<'a> {
         Filter {
-            tests: vec![(Test::Addr(addr), false)],
+            conditions: vec![(Condition::Addr(addr), false)],
             ..Filter::default()
         }
     }
 
     /// Reads the arguments after the subcommand.
     pub(super) fn parse(
-        x: &mut Exec<'_>,
+        exec: &mut Exec<'_>,
         args: Args<'a>,
         purpose: Purpose,
     ) -> Result<Filter<'a>, CommandError> {
@@ -212,6 +216,7 @@ impl<'a> Filter<'a> {
             skips_caller: purpose == Purpose::Kill,
             ..Filter::default()
         };
+
         let mut cursor = Cursor::from(args, 2);
         let mut follows_id = false;
         while !cursor.is_empty() {
@@ -226,6 +231,7 @@ impl<'a> Filter<'a> {
             let Ok(value) = cursor.next() else {
                 return Err(unknown);
             };
+
             match (&option[..], purpose) {
                 (b"id", Purpose::List) => {
                     filter
@@ -248,14 +254,15 @@ impl<'a> Filter<'a> {
                     let stripped = option.strip_prefix(b"not-");
                     let name = stripped.unwrap_or(option);
                     let negated = stripped.is_some();
-                    let test = Test::parse(x, name, negated, value)?.ok_or(unknown)?;
-                    filter.tests.retain(|(old, was_negated)| {
-                        discriminant(old) != discriminant(&test) || *was_negated != negated
+                    let condition = Condition::parse(exec, name, negated, value)?.ok_or(unknown)?;
+                    filter.conditions.retain(|(old, was_negated)| {
+                        discriminant(old) != discriminant(&condition) || *was_negated != negated
                     });
-                    filter.tests.push((test, negated));
+                    filter.conditions.push((condition, negated));
                 }
             }
         }
+
         if purpose == Purpose::Kill {
             // A client is disconnected, and counted, once.
             filter.ids.sort_unstable();
@@ -265,21 +272,22 @@ impl<'a> Filter<'a> {
     }
 
     /// The clients that match.
-    pub(super) fn select(&self, x: &Exec<'_>) -> Vec<Arc<Client>> {
-        let clients = &x.server.clients;
+    pub(super) fn select(&self, exec: &Exec<'_>) -> Vec<Arc<Client>> {
+        let clients = &exec.server.clients;
         let mut selected = if self.ids.is_empty() {
             clients.list()
         } else {
             self.ids.iter().filter_map(|id| clients.get(*id)).collect()
         };
+
         selected.retain(|client| {
-            let is_skipped = self.skips_caller && client.id == x.session.client.id;
+            let is_skipped = self.skips_caller && client.id == exec.session.client.id;
             if is_skipped || self.excluded_ids.contains(&client.id) {
                 return false;
             }
             let about = client.about.lock();
-            let mut tests = self.tests.iter();
-            tests.all(|(test, negated)| test.matches(client, &about) != *negated)
+            let mut conditions = self.conditions.iter();
+            conditions.all(|(condition, negated)| condition.matches(client, &about) != *negated)
         });
         selected
     }

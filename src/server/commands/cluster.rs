@@ -16,34 +16,57 @@ use crate::{ClusterView, Peer, RaftStats};
 const SLOTS: i64 = 16384;
 
 const DISABLED: CommandError = CommandError::new("ERR This instance has cluster support disabled");
-const FIXED: CommandError = CommandError::new(
+const SINGLE_SHARD: CommandError = CommandError::new(
     "ERR the cluster has a single shard; use pontoon admin to change its members",
 );
-/// Told of no slots some drivers forget all nodes for good; told of an error they ask another, or again.
+/// Some drivers forget all nodes for good if they get an empty slot list. After an error they
+/// retry.
 const NO_MASTER: CommandError =
     CommandError::new("CLUSTERDOWN no primary is known at this moment: try again");
 
 pub const COMMANDS: &[(&str, Handler)] = &[
-    ("cluster|info", |x, a, o| enabled(x, a, o, info)),
-    ("cluster|slots", |x, a, o| enabled(x, a, o, slots)),
-    ("cluster|shards", |x, a, o| enabled(x, a, o, shards)),
-    ("cluster|nodes", |x, a, o| enabled(x, a, o, nodes)),
-    ("cluster|replicas", |x, a, o| enabled(x, a, o, replicas)),
-    ("cluster|slaves", |x, a, o| enabled(x, a, o, replicas)),
-    ("cluster|keyslot", |x, a, o| enabled(x, a, o, keyslot)),
-    ("cluster|countkeysinslot", |x, a, o| {
-        enabled(x, a, o, countkeysinslot)
+    ("cluster|info", |exec, args, out| {
+        if_enabled(exec, args, out, info)
     }),
-    ("cluster|getkeysinslot", |x, a, o| {
-        enabled(x, a, o, getkeysinslot)
+    ("cluster|slots", |exec, args, out| {
+        if_enabled(exec, args, out, slots)
     }),
-    ("cluster|myid", |x, a, o| enabled(x, a, o, myid)),
-    ("cluster|myshardid", |x, a, o| enabled(x, a, o, myshardid)),
-    ("cluster|links", |x, a, o| enabled(x, a, o, links)),
-    ("cluster|count-failure-reports", |x, a, o| {
-        enabled(x, a, o, count_failure_reports)
+    ("cluster|shards", |exec, args, out| {
+        if_enabled(exec, args, out, shards)
     }),
-    ("cluster|help", |x, a, o| enabled(x, a, o, help)),
+    ("cluster|nodes", |exec, args, out| {
+        if_enabled(exec, args, out, nodes)
+    }),
+    ("cluster|replicas", |exec, args, out| {
+        if_enabled(exec, args, out, replicas)
+    }),
+    ("cluster|slaves", |exec, args, out| {
+        if_enabled(exec, args, out, replicas)
+    }),
+    ("cluster|keyslot", |exec, args, out| {
+        if_enabled(exec, args, out, keyslot)
+    }),
+    ("cluster|countkeysinslot", |exec, args, out| {
+        if_enabled(exec, args, out, countkeysinslot)
+    }),
+    ("cluster|getkeysinslot", |exec, args, out| {
+        if_enabled(exec, args, out, getkeysinslot)
+    }),
+    ("cluster|myid", |exec, args, out| {
+        if_enabled(exec, args, out, myid)
+    }),
+    ("cluster|myshardid", |exec, args, out| {
+        if_enabled(exec, args, out, myshardid)
+    }),
+    ("cluster|links", |exec, args, out| {
+        if_enabled(exec, args, out, links)
+    }),
+    ("cluster|count-failure-reports", |exec, args, out| {
+        if_enabled(exec, args, out, count_failure_reports)
+    }),
+    ("cluster|help", |exec, args, out| {
+        if_enabled(exec, args, out, help)
+    }),
     ("cluster|addslots", refuse),
     ("cluster|addslotsrange", refuse),
     ("cluster|bumpepoch", refuse),
@@ -81,35 +104,35 @@ pub fn reads_only(name: &str) -> bool {
     )
 }
 
-fn enabled(
-    x: &mut Exec<'_>,
+fn if_enabled(
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     run: Handler,
 ) -> Result<(), CommandError> {
-    if x.server.live.redirects() {
-        run(x, args, out)
+    if exec.server.live.redirects() {
+        run(exec, args, out)
     } else {
         Err(DISABLED)
     }
 }
 
-fn refuse(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    enabled(x, args, out, |_, _, _| Err(FIXED))
+fn refuse(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if_enabled(exec, args, out, |_, _, _| Err(SINGLE_SHARD))
 }
 
-/// 40 hexadecimal digits that stand for a part of the cluster: the same at every node and at every start.
-fn name(cluster_id: &str, part: &str) -> String {
+/// Derives the 40-digit ID of a node or shard. It is the same on every node and after restarts.
+fn derive_id(cluster_id: &str, part: &str) -> String {
     let hash = Sha256::digest(format!("{cluster_id}/{part}"));
     hex::encode(&hash[..20])
 }
 
 fn node_name(view: &ClusterView, id: u64) -> String {
-    name(&view.cluster_id, &format!("node {id}"))
+    derive_id(&view.cluster_id, &format!("node {id}"))
 }
 
 fn shard_name(view: &ClusterView) -> String {
-    name(&view.cluster_id, "shard")
+    derive_id(&view.cluster_id, "shard")
 }
 
 /// Host and port of an announced address; an IPv6 address without its brackets, as Redis writes it.
@@ -123,11 +146,11 @@ pub fn split(announced: &str) -> (&str, i64) {
     }
 }
 
-/// The members, the leader first where one is known.
+/// The members, with the primary first if one is known.
 fn members(view: &ClusterView) -> Vec<Peer> {
-    let leads = |p: &Peer| view.leader.as_ref().is_some_and(|l| l.id == p.id);
+    let is_primary = |p: &Peer| view.leader.as_ref().is_some_and(|l| l.id == p.id);
     let mut members = view.members.clone();
-    members.sort_by_key(|p| (!leads(p), p.id));
+    members.sort_by_key(|p| (!is_primary(p), p.id));
     members
 }
 
@@ -135,18 +158,20 @@ fn leader_id(view: &ClusterView) -> Option<u64> {
     view.leader.as_ref().map(|l| l.id)
 }
 
-/// Whether a member is gone, as far as this node knows: only who leads hears of the others.
-fn is_lost(x: &Exec<'_>, facts: &RaftStats, member: &Peer) -> bool {
-    let is_silent = |f: &(String, u64, bool)| f.0 == member.announced && !f.2;
-    x.leading() && facts.followers.iter().any(is_silent)
+/// Whether a member is known to be unreachable. Only the primary has that information.
+fn is_unreachable(exec: &Exec<'_>, raft_stats: &RaftStats, member: &Peer) -> bool {
+    let is_down =
+        |(addr, _, reachable): &(String, u64, bool)| *addr == member.announced && !reachable;
+    exec.leading() && raft_stats.followers.iter().any(is_down)
 }
 
-fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let view = x.server.view.borrow().clone();
+fn info(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let view = exec.server.view.borrow().clone();
     let (state, ok) = match view.leader {
         Some(_) => ("ok", SLOTS),
         None => ("fail", 0),
     };
+
     let text = format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\ncluster_size:1\r\n\
@@ -160,15 +185,17 @@ fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
     Ok(())
 }
 
-fn slots(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let view = x.server.view.borrow().clone();
+fn slots(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let view = exec.server.view.borrow().clone();
     if view.leader.is_none() {
         return Err(NO_MASTER);
     }
-    let facts = (x.server.facts)();
+
+    let raft_stats = (exec.server.facts)();
     let mut members = members(&view);
-    // Drivers read from whom it names, and some wait until they are connected to all.
-    members.retain(|member| !is_lost(x, &facts, member));
+    // Drivers read from every listed node, and some wait until they are connected to all of them.
+    members.retain(|member| !is_unreachable(exec, &raft_stats, member));
+
     out.array(1);
     out.array(2 + members.len());
     out.int(0);
@@ -184,23 +211,31 @@ fn slots(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
     Ok(())
 }
 
-fn shards(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let view = x.server.view.borrow().clone();
+fn shards(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let view = exec.server.view.borrow().clone();
     let members = members(&view);
-    let facts = (x.server.facts)();
+    let raft_stats = (exec.server.facts)();
+
     out.array(1);
     out.map(2);
     out.bulk(b"slots");
     out.array(2);
     out.int(0);
     out.int(SLOTS - 1);
+
     out.bulk(b"nodes");
     out.array(members.len());
     for member in &members {
         let (host, port) = split(&member.announced);
-        let leads = leader_id(&view) == Some(member.id);
-        let follower = facts.followers.iter().find(|f| f.0 == member.announced);
-        let offset = follower.filter(|_| !leads).map_or(facts.applied, |f| f.1);
+        let is_primary = leader_id(&view) == Some(member.id);
+        let follower = raft_stats
+            .followers
+            .iter()
+            .find(|(addr, ..)| *addr == member.announced);
+        let offset = follower
+            .filter(|_| !is_primary)
+            .map_or(raft_stats.applied, |(_, matched, _)| *matched);
+
         out.map(7);
         out.bulk(b"id");
         out.bulk(node_name(&view, member.id).as_bytes());
@@ -211,11 +246,11 @@ fn shards(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
         out.bulk(b"endpoint");
         out.bulk(host.as_bytes());
         out.bulk(b"role");
-        out.bulk(if leads { b"master" } else { b"replica" });
+        out.bulk(if is_primary { b"master" } else { b"replica" });
         out.bulk(b"replication-offset");
         out.int(offset as i64);
         out.bulk(b"health");
-        out.bulk(if is_lost(x, &facts, member) {
+        out.bulk(if is_unreachable(exec, &raft_stats, member) {
             b"fail"
         } else {
             b"online"
@@ -225,72 +260,75 @@ fn shards(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
 }
 
 /// A member's line of CLUSTER NODES, without its line end.
-fn line(view: &ClusterView, member: &Peer, is_lost: bool) -> String {
+fn node_line(view: &ClusterView, member: &Peer, is_unreachable: bool) -> String {
     let (host, port) = split(&member.announced);
-    let leads = leader_id(view) == Some(member.id);
-    let mine = if member.id == view.node_id {
+    let is_primary = leader_id(view) == Some(member.id);
+    let myself = if member.id == view.node_id {
         "myself,"
     } else {
         ""
     };
-    let (role, of) = if leads {
+    let (role, primary_name) = if is_primary {
         ("master", "-".to_string())
     } else {
-        let of = leader_id(view).map_or("-".into(), |id| node_name(view, id));
-        ("slave", of)
+        let primary_name = leader_id(view).map_or("-".into(), |id| node_name(view, id));
+        ("slave", primary_name)
     };
-    let (fail, link) = if is_lost {
+    let (fail, link) = if is_unreachable {
         (",fail", "disconnected")
     } else {
         ("", "connected")
     };
-    let slots = if leads {
+    let slots = if is_primary {
         format!(" 0-{}", SLOTS - 1)
     } else {
         String::new()
     };
+
     format!(
-        "{} {host}:{port}@{port} {mine}{role}{fail} {of} 0 0 {} {link}{slots}",
+        "{} {host}:{port}@{port} {myself}{role}{fail} {primary_name} 0 0 {} {link}{slots}",
         node_name(view, member.id),
         view.term
     )
 }
 
-fn nodes(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let view = x.server.view.borrow().clone();
-    let facts = (x.server.facts)();
+fn nodes(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let view = exec.server.view.borrow().clone();
+    let raft_stats = (exec.server.facts)();
     let text: String = members(&view)
         .iter()
-        .map(|m| line(&view, m, is_lost(x, &facts, m)) + "\n")
+        .map(|m| node_line(&view, m, is_unreachable(exec, &raft_stats, m)) + "\n")
         .collect();
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
-fn replicas(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let view = x.server.view.borrow().clone();
-    let facts = (x.server.facts)();
-    let asked = member_named(&view, args[2])?;
-    if leader_id(&view) != Some(asked) {
+fn replicas(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let view = exec.server.view.borrow().clone();
+    let raft_stats = (exec.server.facts)();
+    let id = member_named(&view, args[2])?;
+    if leader_id(&view) != Some(id) {
         return Err(CommandError::new("ERR The specified node is not a master"));
     }
-    let others: Vec<Peer> = members(&view)
-        .into_iter()
-        .filter(|m| m.id != asked)
-        .collect();
+
+    let others: Vec<Peer> = members(&view).into_iter().filter(|m| m.id != id).collect();
     out.array(others.len());
-    others
-        .iter()
-        .for_each(|m| out.bulk(line(&view, m, is_lost(x, &facts, m)).as_bytes()));
+    others.iter().for_each(|m| {
+        out.bulk(node_line(&view, m, is_unreachable(exec, &raft_stats, m)).as_bytes())
+    });
     Ok(())
 }
 
-fn member_named(view: &ClusterView, wanted: &[u8]) -> Result<u64, CommandError> {
+fn member_named(view: &ClusterView, name: &[u8]) -> Result<u64, CommandError> {
     view.members
         .iter()
-        .find(|m| node_name(view, m.id).as_bytes() == wanted)
+        .find(|m| node_name(view, m.id).as_bytes() == name)
         .map(|m| m.id)
-        .ok_or_else(|| CommandError::text(format!("ERR Unknown node {}", quoted(wanted))))
+        .ok_or_else(|| CommandError::text(format!("ERR Unknown node {}", quoted(name))))
 }
 
 fn keyslot(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -298,64 +336,66 @@ fn keyslot(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     Ok(())
 }
 
-fn slot_of_number(n: i64, otherwise: CommandError) -> Result<u16, CommandError> {
+fn slot_of_number(n: i64, error: CommandError) -> Result<u16, CommandError> {
     match n {
         0..SLOTS => Ok(n as u16),
-        _ => Err(otherwise),
+        _ => Err(error),
     }
 }
 
-/// The keys of a slot, at most `max`. Looks at every key: slots are not indexed here.
-fn keys_of(x: &mut Exec<'_>, wanted: u16, max: usize) -> Vec<Vec<u8>> {
-    let mut ctx = x.core.ctx(0);
+/// Up to `max` keys of a slot. This scans every key, because there is no index by slot.
+fn keys_in_slot(exec: &mut Exec<'_>, slot: u16, max: usize) -> Vec<Vec<u8>> {
+    let mut ctx = exec.core.ctx(0);
     ctx.look_at_all();
     let now = ctx.now;
     let wait = ctx.wait;
+
     let keys = ctx
         .ks
         .keys(0)
-        .filter(|e| !e.expired(now) && slot::of(e.name()) == wanted)
+        .filter(|e| !e.expired(now) && slot::of(e.name()) == slot)
         .map(|e| e.name().to_vec())
         .take(max)
         .collect();
-    x.wait = x.wait.max(wait);
+    exec.wait = exec.wait.max(wait);
     keys
 }
 
 fn countkeysinslot(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let wanted = slot_of_number(int(args[2])?, CommandError::new("ERR Invalid slot"))?;
-    out.len_int(keys_of(x, wanted, usize::MAX).len());
+    let slot = slot_of_number(int(args[2])?, CommandError::new("ERR Invalid slot"))?;
+    out.len_int(keys_in_slot(exec, slot, usize::MAX).len());
     Ok(())
 }
 
 fn getkeysinslot(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     const INVALID: CommandError = CommandError::new("ERR Invalid slot or number of keys");
-    let wanted = int(args[2])?;
+    let slot = int(args[2])?;
     let max = int(args[3])?;
-    let wanted = slot_of_number(wanted, INVALID)?;
+    let slot = slot_of_number(slot, INVALID)?;
     let max = usize::try_from(max).map_err(|_| INVALID)?;
-    let keys = keys_of(x, wanted, max);
+
+    let keys = keys_in_slot(exec, slot, max);
     out.array(keys.len());
     keys.iter().for_each(|key| out.bulk(key));
     Ok(())
 }
 
-fn myid(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let view = x.server.view.borrow().clone();
+fn myid(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let view = exec.server.view.borrow().clone();
     out.bulk(node_name(&view, view.node_id).as_bytes());
     Ok(())
 }
 
-fn myshardid(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.bulk(shard_name(&x.server.view.borrow()).as_bytes());
+fn myshardid(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.bulk(shard_name(&exec.server.view.borrow()).as_bytes());
     Ok(())
 }
 
@@ -366,11 +406,11 @@ fn links(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
 }
 
 fn count_failure_reports(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    member_named(&x.server.view.borrow(), args[2])?;
+    member_named(&exec.server.view.borrow(), args[2])?;
     out.int(0);
     Ok(())
 }
@@ -405,8 +445,7 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
     use super::*;
-    use crate::testing::{Shell, server_knowing};
-    use crate::tests::World;
+    use crate::testing::{Shell, TestNode, server_with_raft_stats};
 
     #[test]
     fn names_are_40_digits_and_differ() {
@@ -421,37 +460,42 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn splits_host_and_port() {
         assert_eq!(split("[::1]:70"), ("::1", 70));
         assert_eq!(split("host:6379"), ("host", 6379));
     }
 
     #[test]
-    fn a_standby_that_is_gone_is_nobody_to_read_from() {
+    fn an_unreachable_standby_is_not_offered_for_reads() {
         for reachable in [true, false] {
-            let facts = move || RaftStats {
+            let raft_stats = move || RaftStats {
                 followers: vec![("10.0.0.2:6379".into(), 7, reachable)],
                 ..RaftStats::default()
             };
-            let server = server_knowing(|o| o.redirect = true, Arc::new(facts));
-            let mut s = Shell::of(&server);
-            let slots = s.run("cluster slots");
+            let server = server_with_raft_stats(|out| out.redirect = true, Arc::new(raft_stats));
+            let mut shell = Shell::of(&server);
+
+            let slots = shell.run("cluster slots");
             assert_eq!(slots.contains("\"10.0.0.2\""), reachable, "{slots}");
-            let shards = s.run("cluster shards");
+            let shards = shell.run("cluster shards");
             assert_eq!(shards.contains("\"fail\""), !reachable, "{shards}");
-            let nodes = s.text("cluster nodes");
+            let nodes = shell.text("cluster nodes");
             assert_eq!(nodes.contains(" slave,fail "), !reachable, "{nodes}");
-            // By their number monitoring learns of it, too.
-            let count = s.info("replication", "connected_slaves");
+
+            // Monitoring tools detect the loss by the number of standbys.
+            let count = shell.info("replication", "connected_slaves");
             assert_eq!(count, u8::from(reachable).to_string());
         }
     }
 
     #[test]
-    fn while_nobody_leads_drivers_keep_the_nodes_that_they_know() {
-        let world = World::new(false);
-        world.server.live.redirect.store(true, Relaxed);
-        let mut s = Shell::of(&world.server);
-        assert_eq!(s.run("cluster slots"), format!("-{}", NO_MASTER.as_str()));
+    fn cluster_slots_fails_without_a_primary() {
+        let node = TestNode::new(false);
+        node.server.live.redirect.store(true, Relaxed);
+        let mut shell = Shell::of(&node.server);
+        assert_eq!(
+            shell.run("cluster slots"),
+            format!("-{}", NO_MASTER.as_str())
+        );
     }
 }

@@ -12,7 +12,7 @@ use pontoon_resp::glob;
 use crate::dispatch::{Exec, Handler};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
-    ("command", |_, _, out| all(out)),
+    ("command", |_, _, out| write_all_commands(out)),
     ("command|count", count),
     ("command|info", info),
     ("command|list", list),
@@ -24,36 +24,36 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("command|help", help),
 ];
 
-fn tops() -> impl Iterator<Item = &'static Spec> {
+fn top_level_specs() -> impl Iterator<Item = &'static Spec> {
     SPECS.iter().filter(|spec| spec.container.is_none())
 }
 
-fn all(out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.array(tops().count());
-    tops().for_each(|spec| describe(spec, out));
+fn write_all_commands(out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.array(top_level_specs().count());
+    top_level_specs().for_each(|spec| write_command(spec, out));
     Ok(())
 }
 
 fn count(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.len_int(tops().count());
+    out.len_int(top_level_specs().count());
     Ok(())
 }
 
 fn info(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() == 2 {
-        return all(out);
+        return write_all_commands(out);
     }
     out.array(args.len() - 2);
     for name in &args[2..] {
         match table::by_full_name(name) {
-            Some(spec) => describe(spec, out),
+            Some(spec) => write_command(spec, out),
             None => out.null(),
         }
     }
     Ok(())
 }
 
-fn words<'a>(out: &mut ReplyBuffer, words: impl Iterator<Item = &'a str>, prefix: &str) {
+fn write_words<'a>(out: &mut ReplyBuffer, words: impl Iterator<Item = &'a str>, prefix: &str) {
     let words: Vec<&str> = words.collect();
     out.set(words.len());
     for word in words {
@@ -61,40 +61,43 @@ fn words<'a>(out: &mut ReplyBuffer, words: impl Iterator<Item = &'a str>, prefix
     }
 }
 
-fn describe(spec: &Spec, out: &mut ReplyBuffer) {
+fn write_command(spec: &Spec, out: &mut ReplyBuffer) {
     out.array(10);
     out.bulk(spec.full_name.as_bytes());
     out.int(spec.arity.into());
-    words(out, spec.flags.names(), "");
+    write_words(out, spec.flags.names(), "");
     out.int(spec.first_key.into());
     out.int(spec.last_key.into());
     out.int(spec.key_step.into());
-    words(out, spec.categories.names(), "@");
+    write_words(out, spec.categories.names(), "@");
+
     out.set(spec.tips.len());
     spec.tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
     out.set(spec.key_specs.len());
-    spec.key_specs.iter().for_each(|k| key_spec(k, out));
+    spec.key_specs.iter().for_each(|k| write_key_spec(k, out));
+
     let subcommands = spec.subcommands();
     if subcommands.is_empty() {
         out.set(0);
     } else {
         out.array(subcommands.len());
-        subcommands.iter().for_each(|sub| describe(sub, out));
+        subcommands.iter().for_each(|sub| write_command(sub, out));
     }
 }
 
-fn key_spec(spec: &KeySpec, out: &mut ReplyBuffer) {
+fn write_key_spec(spec: &KeySpec, out: &mut ReplyBuffer) {
     out.map(if spec.notes.is_empty() { 3 } else { 4 });
     if !spec.notes.is_empty() {
         out.bulk(b"notes");
         out.bulk(spec.notes.as_bytes());
     }
     out.bulk(b"flags");
-    words(out, key::names(spec.flags), "");
+    write_words(out, key::names(spec.flags), "");
+
     out.bulk(b"begin_search");
     match spec.begin {
-        Begin::Unknown => typed(out, "unknown", &[]),
-        Begin::Index(at) => typed(out, "index", &[("index", at.into())]),
+        Begin::Unknown => write_typed_spec(out, "unknown", &[]),
+        Begin::Index(at) => write_typed_spec(out, "index", &[("index", at.into())]),
         Begin::Keyword(word, from) => {
             out.map(2);
             out.bulk(b"type");
@@ -107,10 +110,11 @@ fn key_spec(spec: &KeySpec, out: &mut ReplyBuffer) {
             out.int(from.into());
         }
     }
+
     out.bulk(b"find_keys");
     match spec.find {
-        Find::Unknown => typed(out, "unknown", &[]),
-        Find::Range { last, step, limit } => typed(
+        Find::Unknown => write_typed_spec(out, "unknown", &[]),
+        Find::Range { last, step, limit } => write_typed_spec(
             out,
             "range",
             &[
@@ -123,7 +127,7 @@ fn key_spec(spec: &KeySpec, out: &mut ReplyBuffer) {
             count_at,
             first,
             step,
-        } => typed(
+        } => write_typed_spec(
             out,
             "keynum",
             &[
@@ -135,7 +139,7 @@ fn key_spec(spec: &KeySpec, out: &mut ReplyBuffer) {
     }
 }
 
-fn typed(out: &mut ReplyBuffer, kind: &str, numbers: &[(&str, i64)]) {
+fn write_typed_spec(out: &mut ReplyBuffer, kind: &str, numbers: &[(&str, i64)]) {
     out.map(2);
     out.bulk(b"type");
     out.bulk(kind.as_bytes());
@@ -148,7 +152,7 @@ fn typed(out: &mut ReplyBuffer, kind: &str, numbers: &[(&str, i64)]) {
 }
 
 fn list(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let shown: Vec<&Spec> = match *args {
+    let specs: Vec<&Spec> = match *args {
         [_, _] => SPECS.iter().collect(),
         [_, _, by, kind, value] if is(by, "filterby") => {
             let keep: Box<dyn Fn(&Spec) -> bool> = if is(kind, "module") {
@@ -165,8 +169,9 @@ fn list(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         }
         _ => return Err(CommandError::SYNTAX),
     };
-    out.array(shown.len());
-    shown
+
+    out.array(specs.len());
+    specs
         .iter()
         .for_each(|spec| out.bulk(spec.full_name.as_bytes()));
     Ok(())
@@ -184,12 +189,14 @@ fn getkeys(args: Args<'_>, out: &mut ReplyBuffer, flags: bool) -> Result<(), Com
             "ERR Invalid number of arguments specified for command",
         ));
     }
+
     let keys = table::keys(spec, args);
     if keys.is_empty() && !spec.has(Flags::NO_MANDATORY_KEYS) {
         return Err(CommandError::new(
             "ERR Invalid arguments specified for command",
         ));
     }
+
     out.array(keys.len());
     for found in keys {
         if flags {
@@ -197,31 +204,33 @@ fn getkeys(args: Args<'_>, out: &mut ReplyBuffer, flags: bool) -> Result<(), Com
         }
         out.bulk(args[found.at]);
         if flags {
-            words(out, key::names(found.flags), "");
+            write_words(out, key::names(found.flags), "");
         }
     }
     Ok(())
 }
 
 fn docs(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let chosen: Vec<&Spec> = if args.len() == 2 {
-        tops().collect()
+    let specs: Vec<&Spec> = if args.len() == 2 {
+        top_level_specs().collect()
     } else {
         args[2..]
             .iter()
             .filter_map(|name| table::by_full_name(name))
             .collect()
     };
-    out.map(chosen.len());
-    for spec in chosen {
+
+    out.map(specs.len());
+    for spec in specs {
         out.bulk(spec.full_name.as_bytes());
-        document(spec, out);
+        write_docs(spec, out);
     }
     Ok(())
 }
 
-/// Writes arguments. Their keys belong to the key specs in turn, and all that are left to the last; `keys` counts them.
-fn arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut ReplyBuffer) {
+/// Writes the arguments for COMMAND DOCS. The nth key belongs to the nth key spec, and any further
+/// keys to the last one. `keys` counts the keys written so far.
+fn write_arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut ReplyBuffer) {
     out.array(list.len());
     for argument in list {
         let mut key_spec = None;
@@ -230,16 +239,18 @@ fn arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut ReplyBu
             let at = spec.key_specs.len().min(*keys) - 1;
             key_spec = Some(at).filter(|&at| spec.key_specs[at].begin != Begin::Unknown);
         }
+
         let options = [
             key_spec.is_some(),
             argument.token.is_some(),
             !argument.flags.is_empty(),
         ];
-        out.map(3 + options.into_iter().filter(|there| *there).count());
+        out.map(3 + options.into_iter().filter(|is_present| *is_present).count());
         out.bulk(b"name");
         out.bulk(argument.name.as_bytes());
         out.bulk(b"type");
         out.bulk(argument.kind.as_bytes());
+
         if argument.arguments.is_empty() {
             out.bulk(b"display_text");
             out.bulk(argument.name.as_bytes());
@@ -254,45 +265,56 @@ fn arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut ReplyBu
         }
         if !argument.flags.is_empty() {
             out.bulk(b"flags");
-            words(out, argument.flags.iter().copied(), "");
+            write_words(out, argument.flags.iter().copied(), "");
         }
         if !argument.arguments.is_empty() {
             out.bulk(b"arguments");
-            arguments(spec, &argument.arguments, keys, out);
+            write_arguments(spec, &argument.arguments, keys, out);
         }
     }
 }
 
-fn document(spec: &Spec, out: &mut ReplyBuffer) {
-    let marks: Vec<&str> = [(Flags::DEPRECATED, "deprecated"), (Flags::SYSCMD, "syscmd")]
+fn write_docs(spec: &Spec, out: &mut ReplyBuffer) {
+    let doc_flags: Vec<&str> = [(Flags::DEPRECATED, "deprecated"), (Flags::SYSCMD, "syscmd")]
         .into_iter()
         .filter(|(flag, _)| spec.has(*flag))
-        .map(|(_, mark)| mark)
+        .map(|(_, name)| name)
         .collect();
     let list = spec.arguments();
     let subcommands = spec.subcommands();
-    let more = [!marks.is_empty(), !list.is_empty(), !subcommands.is_empty()];
-    out.map(3 + more.into_iter().filter(|there| *there).count());
+    let optional = [
+        !doc_flags.is_empty(),
+        !list.is_empty(),
+        !subcommands.is_empty(),
+    ];
+
+    out.map(
+        3 + optional
+            .into_iter()
+            .filter(|is_present| *is_present)
+            .count(),
+    );
     out.bulk(b"summary");
     out.bulk(spec.summary().as_bytes());
     out.bulk(b"since");
     out.bulk(spec.since.as_bytes());
     out.bulk(b"group");
     out.bulk(spec.group.name().as_bytes());
-    if !marks.is_empty() {
+
+    if !doc_flags.is_empty() {
         out.bulk(b"doc_flags");
-        words(out, marks.into_iter(), "");
+        write_words(out, doc_flags.into_iter(), "");
     }
     if !list.is_empty() {
         out.bulk(b"arguments");
-        arguments(spec, &list, &mut 0, out);
+        write_arguments(spec, &list, &mut 0, out);
     }
     if !subcommands.is_empty() {
         out.bulk(b"subcommands");
         out.map(subcommands.len());
         for sub in subcommands {
             out.bulk(sub.full_name.as_bytes());
-            document(sub, out);
+            write_docs(sub, out);
         }
     }
 }

@@ -83,7 +83,7 @@ impl SizeLog {
 
 /// Logs a command whose request or reply is large. `args_len` is the sum of its arguments' lengths.
 #[inline]
-pub(crate) fn note_large(
+pub(crate) fn log_if_large(
     server: &Server,
     session: &Session,
     spec: &Spec,
@@ -93,7 +93,7 @@ pub(crate) fn note_large(
 ) {
     let requests = &server.stats.large_requests;
     let replies = &server.stats.large_replies;
-    // The upper bound spares ordinary requests the exact count. A script's calls are not requests.
+    // A cheap upper bound avoids measuring ordinary requests. A script's calls are not requests.
     if requests.is_large(args_len + (args.len() + 1) * FRAMING_LEN_MAX) && !session.in_script {
         requests.add_if_large(session, spec, args, request_len(args));
     }
@@ -121,9 +121,10 @@ pub(crate) fn record(
     if spec.has(Flags::SKIP_SLOWLOG) {
         return;
     }
+
     let hidden = monitor::redacted(spec.full_name, args);
     let shown = hidden.as_deref().unwrap_or(args);
-    // As in Redis, what a script calls comes from no address.
+    // As in Redis, commands that a script calls have no client address.
     let (addr, name) = if session.in_script {
         ("", String::new())
     } else {
@@ -147,19 +148,19 @@ fn by_type<'a>(server: &'a Server, name: &[u8]) -> Result<&'a Mutex<Slowlog>, Co
     }
 }
 
-fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn get(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let count = slowlog::count(args[2])?;
-    by_type(x.server, args[3])?.lock().reply(count, out);
+    by_type(exec.server, args[3])?.lock().reply(count, out);
     Ok(())
 }
 
-fn len(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.len_int(by_type(x.server, args[2])?.lock().entry_count());
+fn len(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.len_int(by_type(exec.server, args[2])?.lock().entry_count());
     Ok(())
 }
 
-fn reset(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    by_type(x.server, args[2])?.lock().keep(0);
+fn reset(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    by_type(exec.server, args[2])?.lock().keep(0);
     out.ok();
     Ok(())
 }

@@ -28,7 +28,7 @@ use pontoon_resp::{glob, number};
 
 use crate::Server;
 use crate::dispatch::{Exec, Handler};
-use live::{Change, See};
+use live::{ReadContext, WriteContext};
 use table::{HIDDEN, IMMUTABLE, PARAMETERS, PROTECTED, Parameter};
 
 pub use kinds::memory;
@@ -41,44 +41,45 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("config|help", help),
 ];
 
-/// What a parameter shows.
-fn value(x: &Exec<'_>, parameter: &Parameter) -> String {
-    let see = See {
-        core: x.core,
-        server: x.server,
+/// The current value of a parameter.
+fn value(exec: &Exec<'_>, parameter: &Parameter) -> String {
+    let reader = ReadContext {
+        core: exec.core,
+        server: exec.server,
     };
-    seen(&see, parameter)
+    read_parameter(&reader, parameter)
 }
 
-fn seen(see: &See<'_>, parameter: &Parameter) -> String {
+fn read_parameter(reader: &ReadContext<'_>, parameter: &Parameter) -> String {
     if let Some(row) = live::of(parameter.name) {
-        return (row.get)(see);
+        return (row.get)(reader);
     }
-    let kept = see.core.settings.shown.get(parameter.name);
-    kept.map_or(parameter.default, |v| v).to_string()
+    let stored = reader.core.settings.shown.get(parameter.name);
+    stored.map_or(parameter.default, |v| v).to_string()
 }
 
-fn put(change: &mut Change<'_>, parameter: &Parameter, value: &str) {
+fn apply_parameter(writer: &mut WriteContext<'_>, parameter: &Parameter, value: &str) {
     match live::of(parameter.name) {
         Some(row) => {
             if let Some(set) = row.set {
-                set(change, value);
+                set(writer, value);
             }
         }
         None => {
-            let shown = &mut change.core.settings.shown;
+            let shown = &mut writer.core.settings.shown;
             shown.insert(parameter.name.into(), value.into());
         }
     }
 }
 
-/// What this node's configuration has of parameters that the service has set.
+/// The values from this node's configuration that service settings have overridden. They are
+/// restored if those settings are rolled back.
 #[derive(Default)]
 pub struct Own(BTreeMap<String, String>);
 
-/// Takes the service's settings as they are in the data set now.
-pub fn take(own: &mut Own, core: &mut EngineState, server: &Server) {
-    let set: BTreeMap<String, String> = core
+/// Applies the service's current settings from the system table to this node.
+pub fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
+    let settings: BTreeMap<String, String> = core
         .ks
         .system
         .iter(Table::Settings)
@@ -87,43 +88,46 @@ pub fn take(own: &mut Own, core: &mut EngineState, server: &Server) {
             (text(name), text(value))
         })
         .collect();
-    let mut change = Change { core, server };
-    let gone: Vec<String> = own
+    let mut writer = WriteContext { core, server };
+
+    let removed: Vec<String> = node_values
         .0
         .keys()
-        .filter(|n| !set.contains_key(*n))
+        .filter(|n| !settings.contains_key(*n))
         .cloned()
         .collect();
-    for name in gone {
+    for name in removed {
         if let (Some(value), Some(parameter)) =
-            (own.0.remove(&name), table::by_name(name.as_bytes()))
+            (node_values.0.remove(&name), table::by_name(name.as_bytes()))
         {
-            put(&mut change, parameter, &value);
+            apply_parameter(&mut writer, parameter, &value);
         }
     }
-    for (name, value) in set {
-        // One of a newer version is its nodes' to know.
+
+    for (name, value) in settings {
+        // Skip parameters that only a newer version knows.
         let Some(parameter) = table::by_name(name.as_bytes()) else {
             continue;
         };
-        let see = See {
-            core: change.core,
+
+        let reader = ReadContext {
+            core: writer.core,
             server,
         };
-        let before = seen(&see, parameter);
-        own.0.entry(name).or_insert_with(|| before.clone());
+        let before = read_parameter(&reader, parameter);
+        node_values.0.entry(name).or_insert_with(|| before.clone());
         if before != value {
-            put(&mut change, parameter, &value);
+            apply_parameter(&mut writer, parameter, &value);
         }
     }
 }
 
-/// What a parameter shows, by its name; empty where there is none of that name.
-pub fn shown(x: &Exec<'_>, name: &str) -> String {
-    table::by_name(name.as_bytes()).map_or_else(String::new, |p| value(x, p))
+/// The current value of the named parameter, or an empty string if it does not exist.
+pub fn shown(exec: &Exec<'_>, name: &str) -> String {
+    table::by_name(name.as_bytes()).map_or_else(String::new, |p| value(exec, p))
 }
 
-fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn get(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mut found: Vec<(String, &Parameter)> = Vec::new();
     let mut add = |name: &str, parameter: &'static Parameter| {
         if !found
@@ -133,10 +137,11 @@ fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
             found.push((name.into(), parameter));
         }
     };
+
     for pattern in &args[2..] {
         if !pattern.iter().any(|b| matches!(b, b'[' | b'*' | b'?')) {
             if let Some(parameter) = table::by_name(pattern) {
-                // Under the name that was asked for.
+                // Reply with the name as the client spelled it.
                 add(&String::from_utf8_lossy(pattern), parameter);
             }
             continue;
@@ -149,24 +154,26 @@ fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
             }
         }
     }
+
     out.map(found.len());
     for (name, parameter) in found {
         out.bulk(name.as_bytes());
-        out.bulk(parameter.kind.shown(value(x, parameter)).as_bytes());
+        out.bulk(parameter.kind.shown(value(exec, parameter)).as_bytes());
     }
     Ok(())
 }
 
-fn refused(name: &str, why: &str) -> CommandError {
+fn set_error(name: &str, reason: &str) -> CommandError {
     CommandError::text(format!(
-        "ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"
+        "ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
     ))
 }
 
-fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
+
     let mut chosen: Vec<(&Parameter, &str, &[u8])> = Vec::new();
     for pair in args[2..].chunks_exact(2) {
         let given = quoted(pair[0]);
@@ -175,20 +182,22 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
                 "ERR Unknown option or number of arguments for CONFIG SET - '{given}'"
             )));
         };
+
         let settable = live::of(parameter.name).is_none_or(|row| row.set.is_some());
         if parameter.traits & PROTECTED != 0 {
-            return Err(refused(&given, "can't set protected config"));
+            return Err(set_error(&given, "can't set protected config"));
         }
         if parameter.traits & IMMUTABLE != 0 {
-            return Err(refused(&given, "can't set immutable config"));
+            return Err(set_error(&given, "can't set immutable config"));
         }
-        // What this node's own configuration decides may be set to what it is.
-        if !settable && !is_current(x, parameter, pair[1]) && !is_harmless(parameter.name) {
-            return Err(refused(&given, security::refusal(parameter.name)));
+        // A parameter that the node's configuration fixes may be set to its current value.
+        if !settable && !is_current(exec, parameter, pair[1]) && !is_ignored(parameter.name) {
+            return Err(set_error(&given, security::refusal(parameter.name)));
         }
         if chosen.iter().any(|(p, ..)| p.name == parameter.name) {
-            return Err(refused(&given, "duplicate parameter"));
+            return Err(set_error(&given, "duplicate parameter"));
         }
+
         let name = if parameter.alias.eq_ignore_ascii_case(&given) {
             parameter.alias
         } else {
@@ -196,57 +205,61 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
         };
         chosen.push((parameter, name, pair[1]));
     }
+
     let mut parsed = Vec::new();
     for (parameter, name, text) in chosen {
-        let current = value(x, parameter);
+        let current = value(exec, parameter);
         let value = parameter
             .kind
             .parse(text, &current)
-            .map_err(|why| refused(name, &why))?;
+            .map_err(|reason| set_error(name, &reason))?;
         if parameter.name == "maxclients" {
-            files_for(&value).map_err(|why| refused(name, &why))?;
+            check_file_limit(&value).map_err(|reason| set_error(name, &reason))?;
         }
         if parameter.name == "databases" {
-            nothing_beyond(x, &value).map_err(|why| refused(name, &why))?;
+            check_databases_empty(exec, &value).map_err(|reason| set_error(name, &reason))?;
         }
-        if parameter.name == "durability" && value == "async" && x.leading() {
-            x.core.ctx(0).require_cluster_version(ASYNC_WRITES)?;
+        if parameter.name == "durability" && value == "async" && exec.leading() {
+            exec.core.ctx(0).require_cluster_version(ASYNC_WRITES)?;
         }
-        if parameter.name == "maxmemory-policy" && evict::is_s3fifo(&value) && x.leading() {
-            x.core.ctx(0).require_cluster_version(S3FIFO)?;
+        if parameter.name == "maxmemory-policy" && evict::is_s3fifo(&value) && exec.leading() {
+            exec.core.ctx(0).require_cluster_version(S3FIFO)?;
         }
         parsed.push((parameter, value));
     }
-    // What is loading has no settings yet that these could be compared with.
-    if !x.leading() {
+
+    // Only the primary can store settings. Another node gets here only while it is loading.
+    if !exec.leading() {
         return Err(CommandError::LOADING);
     }
     for (parameter, value) in parsed {
-        x.change_system(Mutation::SystemPut {
+        exec.change_system(Mutation::SystemPut {
             table: Table::Settings as u8,
             name: parameter.name.as_bytes(),
             value: value.as_bytes(),
         })?;
     }
-    x.core.take_settings();
-    evictor::maintain(x.core);
-    // What does not fit any more goes at once, but not from within a transaction: that finds its keys as it left them.
-    if !x.session.in_exec {
-        x.core.make_room();
+
+    exec.core.take_settings();
+    evictor::maintain(exec.core);
+    // Apply a lower maxmemory at once, except in a transaction, whose keys must not be evicted
+    // midway.
+    if !exec.session.in_exec {
+        exec.core.make_room();
     }
     out.ok();
     Ok(())
 }
 
 /// Whether `text` is the parameter's current value, however it is spelled.
-fn is_current(x: &Exec<'_>, parameter: &Parameter, text: &[u8]) -> bool {
-    let current = value(x, parameter);
+fn is_current(exec: &Exec<'_>, parameter: &Parameter, text: &[u8]) -> bool {
+    let current = value(exec, parameter);
     parameter.kind.parse(text, &current).as_ref() == Ok(&current)
 }
 
-/// That no database from number `count` on has keys.
-fn nothing_beyond(x: &Exec<'_>, count: &str) -> Result<(), String> {
-    let ks = &x.core.ks;
+/// Checks that the databases numbered `count` and above are empty.
+fn check_databases_empty(exec: &Exec<'_>, count: &str) -> Result<(), String> {
+    let ks = &exec.core.ks;
     let first = number::parse_u64(count.as_bytes()).unwrap_or(0);
     let mut beyond = (0..ks.databases()).filter(|db| u64::from(*db) >= first);
     match beyond.find(|db| ks.db_size(*db).keys > 0) {
@@ -257,29 +270,30 @@ fn nothing_beyond(x: &Exec<'_>, count: &str) -> Result<(), String> {
     }
 }
 
-/// Parameters of Redis's persistence, which scripts set at will: accepted, without effect, since the log syncs anyway.
-fn is_harmless(name: &str) -> bool {
+/// Redis's persistence parameters, which tools often set. They are accepted and ignored, because
+/// the log is always synced.
+fn is_ignored(name: &str) -> bool {
     matches!(name, "appendonly" | "appendfsync")
 }
 
-/// The open files that a process may have must suffice for that many clients.
-fn files_for(maxclients: &str) -> Result<(), String> {
-    let wanted: u64 = maxclients.parse().unwrap_or(u64::MAX);
-    let most = open_files_limit().saturating_sub(FILES_RESERVED);
-    if wanted <= most {
+/// Checks that the open file limit is high enough for `maxclients`.
+fn check_file_limit(maxclients: &str) -> Result<(), String> {
+    let requested: u64 = maxclients.parse().unwrap_or(u64::MAX);
+    let available = open_files_limit().saturating_sub(FILES_RESERVED);
+    if requested <= available {
         return Ok(());
     }
     Err(format!(
-        "The operating system is not able to handle the specified number of clients, try with {most}"
+        "The operating system is not able to handle the specified number of clients, try with {available}"
     ))
 }
 
-fn resetstat(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.server.counters.reset();
-    x.server.stats.reset();
-    x.server.follow.refused.store(0, Relaxed);
-    x.core.reset_stats();
-    x.core.freed.reset();
+fn resetstat(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.server.counters.reset();
+    exec.server.stats.reset();
+    exec.server.follow.refused.store(0, Relaxed);
+    exec.core.reset_stats();
+    exec.core.freed.reset();
     out.ok();
     Ok(())
 }

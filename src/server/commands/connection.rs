@@ -30,7 +30,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 const WRONG_PASS: CommandError =
     CommandError::new("WRONGPASS invalid username-password pair or user is disabled.");
 
-/// The user and password of an AUTH or HELLO, where its words are in order; of several the last.
+/// The user and password of a well-formed AUTH or HELLO. If HELLO has several, the last pair
+/// counts.
 pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     match (name, args) {
         ("auth", [_, password]) => Some((b"default", password)),
@@ -43,54 +44,69 @@ pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8]
     }
 }
 
-/// Makes the session speak for a user.
+/// Authenticates the session as a user.
 fn login(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     user: &[u8],
     password: &[u8],
 ) -> Result<(), CommandError> {
-    x.core.refresh_users();
-    // Before the data is loaded the node's configuration alone says who there is.
-    let early = x.core.role == Role::Loading && x.core.users.version() == 0;
-    if let Some(user) = x.core.users.login(user, password) {
-        x.server.note_early(&x.session.client, early);
-        x.session.log_in(&user.name);
+    exec.core.refresh_users();
+    // Until the users are loaded, only the node's configuration defines them.
+    let early = exec.core.role == Role::Loading && exec.core.users.version() == 0;
+    if let Some(user) = exec.core.users.login(user, password) {
+        exec.server.note_early(&exec.session.client, early);
+        exec.session.log_in(&user.name);
         return Ok(());
     }
+
     // At startup the users are those in the store, and the log may hold a newer password.
-    let may_be_newer = x.server.engine.era() == 0 || x.core.users.get(user).is_none();
-    if early || x.core.role == Role::Loading && may_be_newer {
+    let may_be_newer = exec.server.engine.era() == 0 || exec.core.users.get(user).is_none();
+    if early || exec.core.role == Role::Loading && may_be_newer {
         return Err(CommandError::LOADING);
     }
+
     let user = Bytes::copy_from_slice(&user[..user.len().min(ACL_LOG_OBJECT_LEN_MAX)]);
-    authorize::note(x.server, x.core, x.session, Reason::Auth, args[0], user);
+    authorize::note(
+        exec.server,
+        exec.core,
+        exec.session,
+        Reason::Auth,
+        args[0],
+        user,
+    );
     Err(WRONG_PASS)
 }
 
-fn auth(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn auth(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     match *args {
         [_, password] => {
-            x.core.refresh_users();
-            if x.core.users.get(b"default").is_some_and(|u| u.no_password) {
+            exec.core.refresh_users();
+            if exec
+                .core
+                .users
+                .get(b"default")
+                .is_some_and(|u| u.no_password)
+            {
                 return Err(CommandError::new(
                     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
                 ));
             }
-            login(x, args, b"default", password)?;
+            login(exec, args, b"default", password)?;
         }
-        [_, user, password] => login(x, args, user, password)?,
+        [_, user, password] => login(exec, args, user, password)?,
         _ => return Err(CommandError::SYNTAX),
     }
+
     out.ok();
     Ok(())
 }
 
-fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let mut c = Cursor::new(args);
+fn hello(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let mut cursor = Cursor::new(args);
     let mut proto = None;
-    if !c.is_empty() {
-        let version = c.next()?;
+    if !cursor.is_empty() {
+        let version = cursor.next()?;
         proto = match version {
             b"2" => Some(Proto::Resp2),
             b"3" => Some(Proto::Resp3),
@@ -102,44 +118,48 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
             _ => return Err(CommandError::new("NOPROTO unsupported protocol version")),
         };
     }
+
     let mut name = None;
     let mut credentials = None;
-    while !c.is_empty() {
-        if c.left() >= 3 && c.keyword("auth") {
-            credentials = Some((c.next()?, c.next()?));
-        } else if c.left() >= 2 && c.keyword("setname") {
-            let given = c.next()?;
+    while !cursor.is_empty() {
+        if cursor.left() >= 3 && cursor.keyword("auth") {
+            credentials = Some((cursor.next()?, cursor.next()?));
+        } else if cursor.left() >= 2 && cursor.keyword("setname") {
+            let given = cursor.next()?;
             super::client::check_name(
                 given,
                 "Client names cannot contain spaces, newlines or special characters.",
             )?;
             name = Some(given);
         } else {
-            let option = quoted(c.next()?);
+            let option = quoted(cursor.next()?);
             return Err(CommandError::text(format!(
                 "ERR Syntax error in HELLO option '{option}'"
             )));
         }
     }
+
     if let Some((user, password)) = credentials {
-        login(x, args, user, password)?;
+        login(exec, args, user, password)?;
     }
-    if !x.session.authenticated && !x.core.users.open() {
+    if !exec.session.authenticated && !exec.core.users.open() {
         return Err(CommandError::new(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
     }
+
     if let Some(name) = name {
-        x.session.client.about.lock().name = String::from_utf8_lossy(name).into_owned();
+        exec.session.client.about.lock().name = String::from_utf8_lossy(name).into_owned();
     }
     if let Some(proto) = proto {
         out.set_proto(proto);
-        x.session
+        exec.session
             .client
             .proto
             .store(if proto == Proto::Resp3 { 3 } else { 2 }, Relaxed);
     }
-    let leading = x.leading();
+
+    let leading = exec.leading();
     out.map(7);
     out.bulk(b"server");
     out.bulk(b"redis");
@@ -148,17 +168,17 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     out.bulk(b"proto");
     out.int(if out.is_resp3() { 3 } else { 2 });
     out.bulk(b"id");
-    out.int(x.session.client.id as i64);
+    out.int(exec.session.client.id as i64);
     out.bulk(b"mode");
-    out.bulk(if x.server.live.redirects() {
+    out.bulk(if exec.server.live.redirects() {
         b"cluster"
     } else {
         b"standalone"
     });
     out.bulk(b"role");
-    // Any node serves any client: where sessions are relayed, each looks like the primary.
-    let primary = leading || !x.server.live.redirects();
-    out.bulk(if primary && !x.core.settings.follows {
+    // With forwarding, every node appears to clients as the primary.
+    let primary = leading || !exec.server.live.redirects();
+    out.bulk(if primary && !exec.core.settings.follows {
         b"master"
     } else {
         b"replica"
@@ -168,11 +188,11 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-fn ping(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn ping(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 2 {
         return Err(CommandError::arity("ping"));
     }
-    if x.session.subscriptions() > 0 && !out.is_resp3() {
+    if exec.session.subscriptions() > 0 && !out.is_resp3() {
         out.array(2);
         out.bulk(b"pong");
         out.bulk(args.get(1).copied().unwrap_or_default());
@@ -189,57 +209,61 @@ fn echo(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     Ok(())
 }
 
-fn select(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn select(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let db = int_between(args[1], i32::MIN.into(), i32::MAX.into())?;
-    if x.server.live.redirects() && db != 0 {
+    if exec.server.live.redirects() && db != 0 {
         return Err(CommandError::new(
             "ERR SELECT is not allowed in cluster mode",
         ));
     }
-    let known = |db: &u32| *db < x.core.ks.selectable();
-    x.session.db = match u32::try_from(db).ok().filter(known) {
+
+    let exists = |db: &u32| *db < exec.core.ks.selectable();
+    exec.session.db = match u32::try_from(db).ok().filter(exists) {
         Some(db) => db,
-        // How many there are is part of the data.
-        None if x.core.role == Role::Loading => return Err(CommandError::LOADING),
+        // The number of databases is stored with the data, so it is not known yet.
+        None if exec.core.role == Role::Loading => return Err(CommandError::LOADING),
         None => return Err(CommandError::DB_INDEX),
     };
     out.ok();
     Ok(())
 }
 
-fn quit(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.closing = true;
+fn quit(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.session.closing = true;
     out.ok();
     Ok(())
 }
 
-fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if x.session.replica {
+fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if exec.session.replica {
         return Err(CommandError::new(
             "ERR can only reset normal client connections",
         ));
     }
-    x.server.monitors.remove(x.session.client.id);
-    if x.session.tracking.on {
-        x.session.track(x.core, None);
+
+    exec.server.monitors.remove(exec.session.client.id);
+    if exec.session.tracking.on {
+        exec.session.track(exec.core, None);
     }
-    x.session.reset(&x.server.hub);
-    x.core.refresh_users();
-    x.session.speak_for(Bytes::from_static(b"default"));
-    x.session.authenticated = x.core.users.open();
+    exec.session.reset(&exec.server.hub);
+
+    exec.core.refresh_users();
+    exec.session.speak_for(Bytes::from_static(b"default"));
+    exec.session.authenticated = exec.core.users.open();
+
     out.set_proto(Proto::Resp2);
     out.simple("RESET");
     Ok(())
 }
 
-fn readonly(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.readonly = true;
+fn readonly(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.session.readonly = true;
     out.ok();
     Ok(())
 }
 
-fn readwrite(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.readonly = false;
+fn readwrite(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.session.readonly = false;
     out.ok();
     Ok(())
 }

@@ -30,16 +30,17 @@ use crate::{Server, Session};
 
 pub const COMMANDS: &[(&str, Handler)] = &[("debug", debug)];
 
-/// The longest DEBUG SLEEP, seconds.
+/// The longest DEBUG SLEEP.
 const SLEEP_SECONDS_MAX: f64 = 3600.0;
 
-fn seconds(arg: &[u8]) -> Duration {
+fn parse_sleep(arg: &[u8]) -> Duration {
     let s = number::parse_f64(arg).unwrap_or(0.0);
     Duration::from_secs_f64(s.clamp(0.0, SLEEP_SECONDS_MAX))
 }
 
-/// Starts a DEBUG SLEEP: no client is served until it ends, while Raft and the log go on. The command
-/// itself runs when it has ended; until then this says when that is.
+/// Starts a DEBUG SLEEP, which stalls all clients while Raft and the log continue. Returns its
+/// deadline, or `None` if the command is not a sleep or the sleep is over. The command's handler
+/// runs only afterwards.
 pub fn falls_asleep(
     server: &Server,
     session: &mut Session,
@@ -49,11 +50,12 @@ pub fn falls_asleep(
     if spec.full_name != "debug" || args.len() != 3 || !is(args[1], "sleep") {
         return None;
     }
+
     let now = Instant::now();
     match session.asleep {
         Some((_, until)) => (until > now).then_some(until),
         None => {
-            let until = now + seconds(args[2]);
+            let until = now + parse_sleep(args[2]);
             if until == now {
                 return None;
             }
@@ -65,7 +67,7 @@ pub fn falls_asleep(
 }
 
 /// The subcommands that describe keys, and so wait for the commit of earlier writes.
-const SHOW_DATA: [&str; 8] = [
+const DATA_SUBCOMMANDS: [&str; 8] = [
     "digest",
     "digest-value",
     "htstats",
@@ -76,65 +78,67 @@ const SHOW_DATA: [&str; 8] = [
     "sdslen",
 ];
 
-fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let sub = args[1].to_ascii_lowercase();
     let sub = String::from_utf8_lossy(&sub);
-    if SHOW_DATA.contains(&&*sub) {
-        x.wait = x.wait.max(x.core.gate.all());
+    if DATA_SUBCOMMANDS.contains(&&*sub) {
+        exec.wait = exec.wait.max(exec.core.gate.all());
     }
 
     match (&*sub, args.len()) {
         ("help", 2) => help(out),
         ("sleep", 3) => {
-            // Within EXEC nothing may come between: then it is slept under the lock, but not for long.
-            if x.session.in_exec {
-                std::thread::sleep(seconds(args[2]).min(DEBUG_SLEEP_LOCKED_MAX));
+            // EXEC must not be interrupted, so it sleeps briefly while holding the engine lock.
+            if exec.session.in_exec {
+                std::thread::sleep(parse_sleep(args[2]).min(DEBUG_SLEEP_LOCKED_MAX));
             }
             out.ok();
         }
-        ("reload", _) => return reload(x, &args[2..], out),
-        ("loadaof", 2) => return reload(x, &[], out),
-        ("object", 3) => return object(x, args[2], out),
-        ("sdslen", 3) => return sdslen(x, args[2], out),
-        ("listpack", 3) => return encoded(x, args[2], "listpack", "Listpack", out),
-        ("quicklist", 3 | 4) => return encoded(x, args[2], "quicklist", "Quicklist", out),
+        ("reload", _) => return reload(exec, &args[2..], out),
+        ("loadaof", 2) => return reload(exec, &[], out),
+        ("object", 3) => return object(exec, args[2], out),
+        ("sdslen", 3) => return sdslen(exec, args[2], out),
+        ("listpack", 3) => return check_encoding(exec, args[2], "listpack", "Listpack", out),
+        ("quicklist", 3 | 4) => {
+            return check_encoding(exec, args[2], "quicklist", "Quicklist", out);
+        }
         ("set-active-expire", 3) => {
-            x.core.settings.active_expire = switch(args[2]);
+            exec.core.settings.active_expire = parse_flag(args[2]);
             out.ok();
         }
-        ("rules", 2) if x.session.operator => return rules(x, out),
+        ("rules", 2) if exec.session.operator => return rules(exec, out),
         ("digest", 2) => {
-            let digest = x.core.ks.digest_without_version();
+            let digest = exec.core.ks.digest_without_version();
             out.simple(&format!("{digest:040x}"));
         }
         ("digest-value", _) => {
             out.array(args.len() - 2);
-            let until = x.core.ctx(x.session.db).expired_until();
+            let until = exec.core.ctx(exec.session.db).expired_until();
             for key in &args[2..] {
-                let entry = x.core.ks.entry(x.session.db, key);
+                let entry = exec.core.ks.entry(exec.session.db, key);
                 let is_emptied = |e: &&Entry| as_hash(&e.value).is_some_and(|h| h.all_due(until));
                 let entry = entry.filter(|e| !is_emptied(e));
                 let digest = entry.map(|e| digest_value(e, until));
                 out.simple(&digest.unwrap_or_else(|| "0".repeat(40)));
             }
         }
-        ("populate", 3..=5) => return populate(x, &args[2..], out),
+        ("populate", 3..=5) => return populate(exec, &args[2..], out),
         ("protocol", 3) => return protocol(args[2], out),
         ("set-disable-deny-scripts", 3) => {
-            let allowed = &x.server.live.debug_in_scripts;
-            allowed.store(switch(args[2]), Relaxed);
+            let allowed = &exec.server.live.debug_in_scripts;
+            allowed.store(parse_flag(args[2]), Relaxed);
             out.ok();
         }
         ("error", 3) => {
-            x.server.stats.error(args[2]);
+            exec.server.stats.error(args[2]);
             out.error_bytes(args[2]);
         }
         ("log", 3) => {
             tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(args[2]));
             out.ok();
         }
-        ("htstats", 3..) => return htstats(x, args[2], out),
-        ("htstats-key", 3..) => return htstats_key(x, args[2], out),
+        ("htstats", 3..) => return htstats(exec, args[2], out),
+        ("htstats-key", 3..) => return htstats_key(exec, args[2], out),
         ("quicklist-packed-threshold", 3) => {
             let size = config::memory(args[2]).filter(|&n| n < (1 << 32) - (1 << 20));
             size.ok_or(CommandError::new(
@@ -148,11 +152,11 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         }
         ("replybuffer", 4) if is(args[2], "peak-reset-time") || is(args[2], "resizing") => out.ok(),
         ("client-eviction", 2) => {
-            let most = crate::client_eviction::bound(&x.core.settings);
-            let most = most.ok_or(CommandError::new("ERR maxmemory-clients is disabled."))?;
-            let clients = x.server.clients.list();
+            let limit = crate::client_eviction::bound(&exec.core.settings);
+            let limit = limit.ok_or(CommandError::new("ERR maxmemory-clients is disabled."))?;
+            let clients = exec.server.clients.list();
             let held: usize = clients.iter().map(|client| client.memory()).sum();
-            let text = format!("{} clients hold {held} of {most} bytes\n", clients.len());
+            let text = format!("{} clients hold {held} of {limit} bytes\n", clients.len());
             out.verbatim(*b"txt", text.as_bytes());
         }
         ("change-repl-id", 2)
@@ -187,22 +191,24 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 
 /// DEBUG RULES, for operators only: the cluster id, the term and index of the last applied entry,
 /// and the stored rows of all users and settings. The console keeps a copy of them for restores.
-fn rules(x: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    /// Half of what an operator's client reads, which leaves room for names and framing.
+fn rules(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    /// Half of the admin client's reply limit, which leaves room for names and framing.
     const RULES_LEN_MAX: usize = OPERATOR_REPLY_LEN_MAX / 2;
-    if !x.leading() {
+    if !exec.leading() {
         return Err(CommandError::new("TRYAGAIN this node is not the primary"));
     }
-    let system = &x.core.ks.system;
+
+    let system = &exec.core.ks.system;
     let tables = [Table::Users, Table::Settings];
     if tables.iter().map(|t| system.size(*t).1).sum::<usize>() > RULES_LEN_MAX {
         return Err(CommandError::text(format!(
             "ERR users and settings exceed {RULES_LEN_MAX} bytes; shorten the users' rules"
         )));
     }
-    let (index, term) = x.core.applied;
+
+    let (index, term) = exec.core.applied;
     out.array(5);
-    out.bulk(x.server.view.borrow().cluster_id.as_bytes());
+    out.bulk(exec.server.view.borrow().cluster_id.as_bytes());
     out.int(term.cast_signed());
     out.int(index.cast_signed());
     for table in tables {
@@ -215,12 +221,16 @@ fn rules(x: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// As C's atoi, of which only zero or not counts.
-fn switch(arg: &[u8]) -> bool {
+/// Parses a flag as Redis does with `atoi`: any number but zero is true.
+fn parse_flag(arg: &[u8]) -> bool {
     number::parse_i64(arg).unwrap_or(0) != 0
 }
 
-fn reload(x: &mut Exec<'_>, options: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn reload(
+    exec: &mut Exec<'_>,
+    options: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     for option in options {
         if !["merge", "noflush", "nosave"].iter().any(|o| is(option, o)) {
             return Err(CommandError::new(
@@ -228,39 +238,42 @@ fn reload(x: &mut Exec<'_>, options: Args<'_>, out: &mut ReplyBuffer) -> Result<
             ));
         }
     }
+
     let has = |option| options.iter().any(|o| is(o, option));
-    // Redis loads what it saved beside what is there, and does not without being told to merge them.
-    let is_there = !x.core.ks.is_empty() || x.core.ks.system.size(Table::Libraries).0 > 0;
-    if has("noflush") && !has("merge") && is_there {
+    // With NOFLUSH, Redis loads the dump over the existing data, which fails without MERGE.
+    let has_data = !exec.core.ks.is_empty() || exec.core.ks.system.size(Table::Libraries).0 > 0;
+    if has("noflush") && !has("merge") && has_data {
         return Err(CommandError::new(
             "ERR Error trying to load the RDB dump, check server logs.",
         ));
     }
-    (x.server.reload)().map_err(|why| CommandError::text(format!("ERR {why}")))?;
+
+    (exec.server.reload)().map_err(|reason| CommandError::text(format!("ERR {reason}")))?;
     out.ok();
     Ok(())
 }
 
 /// The entry of a key, expired or not.
-fn entry<'a>(x: &'a Exec<'_>, key: &[u8]) -> Result<&'a Entry, CommandError> {
-    x.core
+fn entry<'a>(exec: &'a Exec<'_>, key: &[u8]) -> Result<&'a Entry, CommandError> {
+    exec.core
         .ks
-        .entry(x.session.db, key)
+        .entry(exec.session.db, key)
         .ok_or(CommandError::NO_KEY)
 }
 
-fn object(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let now = x.core.now_ms();
-    let found = entry(x, key)?;
+fn object(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let now = exec.core.now_ms();
+    let found = entry(exec, key)?;
     let extra = match &found.value {
-        Value::List(c) if c.data.encoding() == "quicklist" => format!(
+        Value::List(collection) if collection.data.encoding() == "quicklist" => format!(
             " ql_listpack_max:{} ql_compressed:0 ql_uncompressed_size:{}",
-            x.core.ks.limits.list_max_listpack_size,
-            c.data.heap_bytes()
+            exec.core.ks.limits.list_max_listpack_size,
+            collection.data.heap_bytes()
         ),
         _ => String::new(),
     };
-    // No address: it would tell of the process's layout.
+
+    // The address is left out, because it would reveal the process's memory layout.
     let text = format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}{extra}",
         found.value.encoding(),
@@ -272,11 +285,12 @@ fn object(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), Com
     Ok(())
 }
 
-fn sdslen(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let found = entry(x, key)?;
+fn sdslen(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let found = entry(exec, key)?;
     let Some(text) = found.value.as_str().filter(|s| s.as_int().is_none()) else {
         return Err(CommandError::new("ERR Not an sds encoded string."));
     };
+
     let line = format!(
         "key_sds_len:{}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{}, val_sds_avail:0, val_zmalloc: {}",
         key.len(),
@@ -288,20 +302,20 @@ fn sdslen(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), Com
     Ok(())
 }
 
-/// Redis prints a structure to its own output; here it is only checked that there is one.
-fn encoded(
-    x: &mut Exec<'_>,
+/// Redis prints the value's structure to stdout. Pontoon only checks its encoding.
+fn check_encoding(
+    exec: &mut Exec<'_>,
     key: &[u8],
     encoding: &str,
-    shown: &str,
+    title: &str,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    if entry(x, key)?.value.encoding() != encoding {
+    if entry(exec, key)?.value.encoding() != encoding {
         return Err(CommandError::text(format!(
             "ERR Not a {encoding} encoded object."
         )));
     }
-    out.simple(&format!("{shown} structure printed on stdout"));
+    out.simple(&format!("{title} structure printed on stdout"));
     Ok(())
 }
 
@@ -317,65 +331,73 @@ fn digest_value(entry: &Entry, until: u64) -> String {
         let full = sha.finalize();
         std::array::from_fn(|i| full[i])
     };
+
     let mut digest = hash(&[entry.value.type_name().as_bytes()]);
     let mut mix = |part: [u8; 20]| {
         for (d, p) in digest.iter_mut().zip(part) {
             *d ^= p;
         }
     };
+
     match &entry.value {
         Value::Str(_) | Value::Long(_) => {
             if let Some(text) = entry.value.as_str() {
                 mix(hash(&[&text.as_bytes()]));
             }
         }
-        Value::List(c) => {
-            for (i, item) in c.data.iter().enumerate() {
+        Value::List(collection) => {
+            for (i, item) in collection.data.iter().enumerate() {
                 mix(hash(&[&i.to_be_bytes(), item]));
             }
         }
-        Value::Set(c) => c.data.iter().for_each(|m| mix(hash(&[&m]))),
-        Value::Hash(c) => {
-            for (field, value, at) in LiveHash::new(&c.data, until).iter() {
+        Value::Set(collection) => collection.data.iter().for_each(|m| mix(hash(&[&m]))),
+        Value::Hash(collection) => {
+            for (field, value, at) in LiveHash::new(&collection.data, until).iter() {
                 mix(match at {
                     0 => hash(&[field, value]),
                     _ => hash(&[field, value, b"expires"]),
                 });
             }
         }
-        Value::ZSet(c) => {
-            for (member, score) in c.data.iter() {
+        Value::ZSet(collection) => {
+            for (member, score) in collection.data.iter() {
                 mix(hash(&[member, &score.to_bits().to_be_bytes()]));
             }
         }
-        // As in Redis, what groups know is not part of it.
-        Value::Stream(c) => {
-            for (id, fields) in c.data.iter() {
+        // As in Redis, consumer groups are not part of the digest.
+        Value::Stream(collection) => {
+            for (id, fields) in collection.data.iter() {
                 mix(hash(&[&id.to_be_bytes(), fields]));
             }
         }
     }
+
     if entry.expire_at != 0 {
         mix(hash(&[b"expires"]));
     }
     hex::encode(digest)
 }
 
-fn positive(arg: &[u8]) -> Result<u64, CommandError> {
+fn parse_positive(arg: &[u8]) -> Result<u64, CommandError> {
     args::int_from(arg, 0, CommandError::OUT_OF_RANGE_POSITIVE).map(|n| n as u64)
 }
 
-fn populate(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let count = positive(args[0])?;
+fn populate(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let count = parse_positive(args[0])?;
     if count > DEBUG_POPULATE_MAX {
         return Err(CommandError::OUT_OF_RANGE);
     }
     let prefix = args.get(1).copied().unwrap_or(b"key");
-    let size = args.get(2).map_or(Ok(0), |size| positive(size))? as usize;
-    if size as u64 > x.core.settings.bulk_len_max {
+    let size = args.get(2).map_or(Ok(0), |size| parse_positive(size))? as usize;
+    if size as u64 > exec.core.settings.bulk_len_max {
         return Err(CommandError::STRING_TOO_LONG);
     }
-    let mut ctx = x.core.ctx(x.session.db);
+
+    let mut ctx = exec.core.ctx(exec.session.db);
     let mut key = BytesMut::new();
     for i in 0..count {
         key.clear();
@@ -384,6 +406,7 @@ fn populate(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         if ctx.lookup_write(&key).is_some() {
             continue;
         }
+
         let mut value = format!("value:{i}").into_bytes();
         if size > 0 {
             value.resize(size, 0);
@@ -395,7 +418,8 @@ fn populate(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             expire_at: 0,
         })?;
     }
-    x.wait = x.wait.max(ctx.wait);
+
+    exec.wait = exec.wait.max(ctx.wait);
     out.ok();
     Ok(())
 }
@@ -468,13 +492,14 @@ fn table_stats(elements: usize) -> String {
     )
 }
 
-fn htstats(x: &mut Exec<'_>, db: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn htstats(exec: &mut Exec<'_>, db: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let db = args::int(db)?;
     let db = u32::try_from(db)
         .ok()
-        .filter(|&db| db < x.core.ks.selectable())
+        .filter(|&db| db < exec.core.ks.selectable())
         .ok_or(CommandError::new("ERR Out of range database"))?;
-    let db = x.core.ks.db_size(db);
+
+    let db = exec.core.ks.db_size(db);
     let text = format!(
         "[Dictionary HT]\n{}[Expires HT]\n{}",
         table_stats(db.keys),
@@ -484,8 +509,8 @@ fn htstats(x: &mut Exec<'_>, db: &[u8], out: &mut ReplyBuffer) -> Result<(), Com
     Ok(())
 }
 
-fn htstats_key(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let value = &entry(x, key)?.value;
+fn htstats_key(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let value = &entry(exec, key)?.value;
     if !matches!(value.encoding(), "hashtable" | "skiplist") {
         return Err(CommandError::new(
             "ERR The value stored at the specified key is not represented using an hash table",

@@ -27,8 +27,8 @@ use crate::scripts::caller::{self, Plan, number_of_keys};
 use crate::scripts::{CachedVm, Library, Running};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
-    ("fcall", |x, args, out| fcall(x, args, out, false)),
-    ("fcall_ro", |x, args, out| fcall(x, args, out, true)),
+    ("fcall", |exec, args, out| fcall(exec, args, out, false)),
+    ("fcall_ro", |exec, args, out| fcall(exec, args, out, true)),
     ("function|load", load),
     ("function|delete", delete),
     ("function|flush", flush),
@@ -44,22 +44,23 @@ const TABLE: u8 = Table::Libraries as u8;
 const NO_LIBRARY: CommandError = CommandError::new("ERR Library not found");
 const NO_FUNCTION: CommandError = CommandError::new("ERR Function not found");
 
-/// The machine, with what the table of libraries has now; the reply waits for what changed it.
-fn machine<R>(x: &mut Exec<'_>, f: impl FnOnce(&mut CachedVm) -> R) -> Result<R, CommandError> {
-    x.wait = x.wait.max(x.core.gate.system());
-    x.server
+/// Calls `f` with the VM, synchronized with the library table. The reply waits for uncommitted
+/// changes to that table.
+fn with_vm<R>(exec: &mut Exec<'_>, f: impl FnOnce(&mut CachedVm) -> R) -> Result<R, CommandError> {
+    exec.wait = exec.wait.max(exec.core.gate.system());
+    exec.server
         .scripts
-        .machine(&x.server.engine.kill, &x.core.ks.system, f)
+        .machine(&exec.server.engine.kill, &exec.core.ks.system, f)
 }
 
 fn fcall(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     read_only: bool,
 ) -> Result<(), CommandError> {
-    caller::announce(x, args);
-    let found = machine(x, |m| m.function(args[1]).cloned())?;
+    caller::announce(exec, args);
+    let found = with_vm(exec, |vm| vm.function(args[1]).cloned())?;
     let Registered {
         name,
         marks,
@@ -69,6 +70,7 @@ fn fcall(
     let keys = number_of_keys(args, |text| {
         parse_i64(text).ok_or(CommandError::new("ERR Bad number of keys provided"))
     })?;
+
     let name = String::from_utf8_lossy(&name);
     let plan = Plan {
         name: &name,
@@ -79,18 +81,22 @@ fn fcall(
         command: args,
         keys,
     };
-    caller::run(x, &plan, out)
+    caller::run(exec, &plan, out)
 }
 
-fn exists(name: &[u8]) -> String {
+fn already_exists(name: &[u8]) -> String {
     format!("'{}' already exists", String::from_utf8_lossy(name))
 }
 
-/// Puts libraries into the table and makes them known, after those that they replace are gone.
-fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), CommandError> {
-    let (mut count, mut bytes) = x.core.ks.system.size(Table::Libraries);
+/// Stores libraries in the system table and registers them in the VM, replacing those of the same
+/// name.
+fn store_libraries(
+    exec: &mut Exec<'_>,
+    libraries: Vec<(Vec<u8>, Library)>,
+) -> Result<(), CommandError> {
+    let (mut count, mut bytes) = exec.core.ks.system.size(Table::Libraries);
     for (name, library) in &libraries {
-        let old = x.core.ks.system.get(Table::Libraries, name);
+        let old = exec.core.ks.system.get(Table::Libraries, name);
         count += usize::from(old.is_none());
         bytes = bytes + library.code.len() - old.map_or(0, |old| old.len());
     }
@@ -101,12 +107,12 @@ fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), Comma
     }
 
     // Libraries cannot be evicted, so they must leave room to run them.
-    let held = bytes + x.server.scripts.memory.load(Relaxed);
-    if held > script_share() && !x.session.source && !memory::fits(script_share()) {
+    let held = bytes + exec.server.scripts.memory.load(Relaxed);
+    if held > script_share() && !exec.session.source && !memory::fits(script_share()) {
         return Err(CommandError::NO_MEMORY);
     }
 
-    let mut ctx = x.core.ctx(0);
+    let mut ctx = exec.core.ctx(0);
     for (name, library) in &libraries {
         ctx.apply(Mutation::SystemPut {
             table: TABLE,
@@ -114,17 +120,18 @@ fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), Comma
             value: &library.code,
         })?;
     }
-    x.wait = x.wait.max(ctx.wait);
-    let system = &x.core.ks.system;
-    if let Some(machine) = &mut *x.server.scripts.machine.lock() {
+    exec.wait = exec.wait.max(ctx.wait);
+
+    let system = &exec.core.ks.system;
+    if let Some(vm) = &mut *exec.server.scripts.machine.lock() {
         for (name, library) in libraries {
-            machine.adopt(name, library, system);
+            vm.adopt(name, library, system);
         }
     }
-    machine(x, |_| ())
+    with_vm(exec, |_| ())
 }
 
-fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn load(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (code, options) = args[2..]
         .split_last()
         .ok_or(CommandError::new("ERR Function code is missing"))?;
@@ -136,65 +143,70 @@ fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
             )));
         }
     }
+
     let replace = !options.is_empty();
-    let (name, library) = machine(x, |m| {
-        let (name, library) = m.load(code, LIBRARY_LOAD_MAX, |name| {
-            if !replace && m.libraries().contains_key(name) {
-                Err(CommandError::text(format!("ERR Library {}", exists(name))))
+    let (name, library) = with_vm(exec, |vm| {
+        let (name, library) = vm.load(code, LIBRARY_LOAD_MAX, |name| {
+            if !replace && vm.libraries().contains_key(name) {
+                Err(CommandError::text(format!(
+                    "ERR Library {}",
+                    already_exists(name)
+                )))
             } else {
                 Ok(())
             }
         })?;
-        match m.collision(&library, |owner| owner == name) {
-            Some(f) => Err(collides(f)),
+        match vm.collision(&library, |owner| owner == name) {
+            Some(f) => Err(collision_error(f)),
             None => Ok((name, library)),
         }
     })??;
-    let shown = name.clone();
-    put(x, vec![(name, library)])?;
-    out.bulk(&shown);
+
+    let reply = name.clone();
+    store_libraries(exec, vec![(name, library)])?;
+    out.bulk(&reply);
     Ok(())
 }
 
-fn collides(f: &Registered) -> CommandError {
+fn collision_error(f: &Registered) -> CommandError {
     let name = String::from_utf8_lossy(&f.name);
     CommandError::text(format!("ERR Function {name} already exists"))
 }
 
-fn delete(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.wait = x.wait.max(x.core.gate.system());
-    if x.core.ks.system.get(Table::Libraries, args[2]).is_none() {
+fn delete(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.wait = exec.wait.max(exec.core.gate.system());
+    if exec.core.ks.system.get(Table::Libraries, args[2]).is_none() {
         return Err(NO_LIBRARY);
     }
-    drop_all(x, [args[2].to_vec()])?;
+    delete_libraries(exec, [args[2].to_vec()])?;
     out.ok();
     Ok(())
 }
 
-fn drop_all(
-    x: &mut Exec<'_>,
+fn delete_libraries(
+    exec: &mut Exec<'_>,
     names: impl IntoIterator<Item = Vec<u8>>,
 ) -> Result<(), CommandError> {
-    let mut ctx = x.core.ctx(0);
+    let mut ctx = exec.core.ctx(0);
     for name in names {
         ctx.apply(Mutation::SystemDel {
             table: TABLE,
             name: &name,
         })?;
     }
-    x.wait = x.wait.max(ctx.wait);
-    machine(x, |_| ())
+    exec.wait = exec.wait.max(ctx.wait);
+    with_vm(exec, |_| ())
 }
 
-fn names(x: &Exec<'_>) -> Vec<Vec<u8>> {
-    let libraries = x.core.ks.system.iter(Table::Libraries);
+fn library_names(exec: &Exec<'_>) -> Vec<Vec<u8>> {
+    let libraries = exec.core.ks.system.iter(Table::Libraries);
     libraries.map(|(name, _)| name.to_vec()).collect()
 }
 
-fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn flush(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     match &args[2..] {
         [] => {}
-        [how] if is(how, "sync") || is(how, "async") => {}
+        [mode] if is(mode, "sync") || is(mode, "async") => {}
         [_] => {
             return Err(CommandError::new(
                 "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
@@ -202,13 +214,14 @@ fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         }
         _ => return Err(CommandError::subcommand(args)),
     }
-    let all = names(x);
-    drop_all(x, all)?;
+
+    let all = library_names(exec);
+    delete_libraries(exec, all)?;
     out.ok();
     Ok(())
 }
 
-fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn list(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mut with_code = false;
     let mut pattern = None;
     let mut rest = args[2..].iter();
@@ -223,13 +236,15 @@ fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
             return Err(CommandError::text(format!("ERR Unknown argument {arg}")));
         }
     }
-    machine(x, |m| {
-        let shown = |name: &[u8]| pattern.is_none_or(|p| glob::matches_nocase(p, name));
-        let libraries: SmallVec<[_; 16]> = m
+
+    with_vm(exec, |vm| {
+        let matches = |name: &[u8]| pattern.is_none_or(|p| glob::matches_nocase(p, name));
+        let libraries: SmallVec<[_; 16]> = vm
             .libraries()
             .iter()
-            .filter(|(name, _)| shown(name))
+            .filter(|(name, _)| matches(name))
             .collect();
+
         out.array(libraries.len());
         for (name, library) in libraries {
             out.map(if with_code { 4 } else { 3 });
@@ -257,10 +272,10 @@ fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     })
 }
 
-fn dump(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.wait = x.wait.max(x.core.gate.system());
+fn dump(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.wait = exec.wait.max(exec.core.gate.system());
     let mut parts = Vec::new();
-    for (_, code) in x.core.ks.system.iter(Table::Libraries) {
+    for (_, code) in exec.core.ks.system.iter(Table::Libraries) {
         parts.push(rdb::kind::FUNCTION);
         rdb::output::put_string(&mut parts, code);
     }
@@ -268,7 +283,7 @@ fn dump(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
     Ok(())
 }
 
-/// What is to become of the libraries that are there.
+/// How FUNCTION RESTORE treats the existing libraries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Policy {
     Append,
@@ -276,12 +291,12 @@ enum Policy {
     Flush,
 }
 
-fn restore(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn restore(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let policy = match &args[3..] {
         [] => Policy::Append,
-        [how] if is(how, "append") => Policy::Append,
-        [how] if is(how, "replace") => Policy::Replace,
-        [how] if is(how, "flush") => Policy::Flush,
+        [mode] if is(mode, "append") => Policy::Append,
+        [mode] if is(mode, "replace") => Policy::Replace,
+        [mode] if is(mode, "flush") => Policy::Flush,
         [_] => {
             return Err(CommandError::new(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
@@ -289,48 +304,54 @@ fn restore(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
         }
         _ => return Err(CommandError::subcommand(args)),
     };
-    let wrong = CommandError::new("ERR DUMP payload version or checksum are wrong");
-    let parts = rdb::payload::open(args[2]).ok_or(wrong)?;
-    let libraries = machine(x, |m| {
-        let libraries = libraries_of(m, parts)?;
+
+    let invalid = CommandError::new("ERR DUMP payload version or checksum are wrong");
+    let parts = rdb::payload::open(args[2]).ok_or(invalid)?;
+
+    let libraries = with_vm(exec, |vm| {
+        let libraries = load_payload(vm, parts)?;
         let named = |name: &[u8]| libraries.iter().any(|(n, _)| n == name);
         if policy == Policy::Append
             && let Some((name, _)) = libraries
                 .iter()
-                .find(|(n, _)| m.libraries().contains_key(n))
+                .find(|(n, _)| vm.libraries().contains_key(n))
         {
             let name = String::from_utf8_lossy(name);
             return Err(CommandError::text(format!(
                 "ERR Library {name} already exists"
             )));
         }
-        let gone = |owner: &[u8]| policy == Policy::Flush || named(owner);
+
+        let is_replaced = |owner: &[u8]| policy == Policy::Flush || named(owner);
         for (_, library) in &libraries {
-            if let Some(f) = m.collision(library, gone) {
-                return Err(collides(f));
+            if let Some(f) = vm.collision(library, is_replaced) {
+                return Err(collision_error(f));
             }
         }
         Ok(libraries)
     })??;
-    let before = x.core.mark();
+
+    let savepoint = exec.core.mark();
     if policy == Policy::Flush {
-        let all = names(x);
-        drop_all(x, all)?;
+        let all = library_names(exec);
+        delete_libraries(exec, all)?;
     }
-    if let Err(fail) = put(x, libraries) {
-        x.core.rollback(before);
-        return Err(fail);
+    if let Err(error) = store_libraries(exec, libraries) {
+        exec.core.rollback(savepoint);
+        return Err(error);
     }
+
     out.ok();
     Ok(())
 }
 
-/// The libraries of an opened payload, loaded.
-fn libraries_of(machine: &CachedVm, parts: &[u8]) -> Result<Vec<(Vec<u8>, Library)>, CommandError> {
+/// Loads the libraries from the body of a FUNCTION DUMP payload.
+fn load_payload(vm: &CachedVm, parts: &[u8]) -> Result<Vec<(Vec<u8>, Library)>, CommandError> {
     let fail = |text: &'static str| Err(CommandError::new(text));
     let mut input = rdb::input::Input::new(parts);
     let mut libraries: Vec<(Vec<u8>, Library)> = Vec::new();
-    let until = Instant::now() + LIBRARY_LOAD_MAX;
+    let deadline = Instant::now() + LIBRARY_LOAD_MAX;
+
     while input.taken() < parts.len() as u64 {
         match input.byte() {
             Ok(rdb::kind::FUNCTION) => {}
@@ -344,34 +365,39 @@ fn libraries_of(machine: &CachedVm, parts: &[u8]) -> Result<Vec<(Vec<u8>, Librar
         if libraries.len() >= LIBRARIES_MAX {
             return fail("ERR the number or total size of function libraries exceeds the limit");
         }
-        let left = until.saturating_duration_since(Instant::now());
-        let known = |name: &[u8]| libraries.iter().any(|(n, _)| n == name);
-        let (name, library) = machine.load(&code, left, |name| {
-            if known(name) {
-                Err(CommandError::text(format!("ERR Library {}", exists(name))))
+
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let is_loaded = |name: &[u8]| libraries.iter().any(|(n, _)| n == name);
+        let (name, library) = vm.load(&code, remaining, |name| {
+            if is_loaded(name) {
+                Err(CommandError::text(format!(
+                    "ERR Library {}",
+                    already_exists(name)
+                )))
             } else {
                 Ok(())
             }
         })?;
+
         let registered = |f: &&Registered| {
             let same = |g: &Registered| g.name.eq_ignore_ascii_case(&f.name);
             libraries.iter().any(|(_, l)| l.functions.iter().any(same))
         };
         if let Some(f) = library.functions.iter().find(registered) {
-            return Err(collides(f));
+            return Err(collision_error(f));
         }
         libraries.push((name, library));
     }
     Ok(libraries)
 }
 
-fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    machine(x, |_| ())?;
-    write_stats(x.server, None, out);
+fn stats(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    with_vm(exec, |_| ())?;
+    write_stats(exec.server, None, out);
     Ok(())
 }
 
-/// The reply of FUNCTION STATS, while a function runs and while none does.
+/// Writes the reply to FUNCTION STATS. `running` is the function that is executing, if any.
 pub fn write_stats(server: &Server, running: Option<&Running>, out: &mut ReplyBuffer) {
     out.map(2);
     out.bulk(b"running_script");
@@ -388,6 +414,7 @@ pub fn write_stats(server: &Server, running: Option<&Running>, out: &mut ReplyBu
             out.int(running.since.elapsed().as_millis() as i64);
         }
     }
+
     out.bulk(b"engines");
     out.map(1);
     out.bulk(b"LUA");
@@ -398,8 +425,8 @@ pub fn write_stats(server: &Server, running: Option<&Running>, out: &mut ReplyBu
     out.int(server.scripts.functions.load(Relaxed) as i64);
 }
 
-fn kill(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.server.scripts.kill(true, &x.server.engine.kill)?;
+fn kill(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.server.scripts.kill(true, &exec.server.engine.kill)?;
     out.ok();
     Ok(())
 }

@@ -18,13 +18,13 @@ pub use sections::replication_id;
 
 pub const COMMANDS: &[(&str, Handler)] = &[("info", info)];
 
-/// The level of Redis that is spoken.
+/// The Redis version that Pontoon reports and is compatible with.
 pub const REDIS_VERSION: &str = "7.2.6";
 
 /// Writes one section's lines.
 type Write = fn(&Exec<'_>, &mut String);
 
-/// A section: name, title, whether it is shown unasked, its lines; in Redis's order.
+/// The sections in Redis's order: name, title, whether it is shown by default, and writer.
 const SECTIONS: &[(&str, &str, bool, Write)] = &[
     ("server", "Server", true, sections::server),
     ("clients", "Clients", true, sections::clients),
@@ -52,26 +52,29 @@ const SECTIONS: &[(&str, &str, bool, Write)] = &[
     ("pontoon", "Pontoon", true, sections::pontoon),
 ];
 
-fn info(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let asked: Vec<String> = args[1..]
+fn info(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let requested: Vec<String> = args[1..]
         .iter()
         .map(|a| String::from_utf8_lossy(a).to_ascii_lowercase())
         .collect();
-    let has = |name: &str| asked.iter().any(|a| a == name);
+    let has = |name: &str| requested.iter().any(|a| a == name);
     let all = has("all") || has("everything");
-    let default = asked.is_empty() || has("default");
+    let default = requested.is_empty() || has("default");
+
     let mut text = String::new();
-    for (name, title, unasked, write) in SECTIONS {
+    for (name, title, is_default, write) in SECTIONS {
         let named = has(name) || *name == "modules" && has("module_list");
-        if !(all || named || default && *unasked) {
+        if !(all || named || default && *is_default) {
             continue;
         }
+
         if !text.is_empty() {
             text += "\r\n";
         }
         text += &format!("# {title}\r\n");
-        write(x, &mut text);
+        write(exec, &mut text);
     }
+
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
@@ -81,7 +84,7 @@ fn field(text: &mut String, name: &str, value: impl std::fmt::Display) {
     *text += &format!("{name}:{value}\r\n");
 }
 
-/// Bytes for people, as Redis writes them.
+/// Formats a size in Redis's human-readable form, such as `5.47M`.
 pub fn human(bytes: u64) -> String {
     let n = bytes as f64;
     match bytes {
@@ -98,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_for_people() {
+    fn formats_sizes_like_redis() {
         assert_eq!(human(0), "0B");
         assert_eq!(human(993_920), "970.62K");
         assert_eq!(human(5_734_400), "5.47M");

@@ -1,7 +1,7 @@
 //! LATENCY: events that took longer than latency-monitor-threshold, and latencies by command.
 //!
-//! Kinds of events: `command`, `fast-command`, `expire-cycle` and `eviction-cycle`. Redis has more, about its fork and
-//! its AOF, that have no counterpart here; the log's syncs are in INFO pontoon.
+//! The events are `command`, `fast-command`, `expire-cycle` and `eviction-cycle`. Redis's fork and
+//! AOF events have no counterpart here; the log's syncs are in INFO pontoon.
 
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, SPECS, Spec};
@@ -21,8 +21,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("latency|help", help),
 ];
 
-fn latest(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let events = x.server.stats.events();
+fn latest(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let events = exec.server.stats.events();
     out.array(events.len());
     for (name, series) in &events {
         let (at, ms) = series.samples.back().copied().unwrap_or_default();
@@ -36,15 +36,15 @@ fn latest(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
 }
 
 /// The samples of a kind of event.
-fn series(x: &Exec<'_>, name: &[u8]) -> Option<(&'static str, Series)> {
-    let events = x.server.stats.events();
+fn series(exec: &Exec<'_>, name: &[u8]) -> Option<(&'static str, Series)> {
+    let events = exec.server.stats.events();
     events
         .into_iter()
         .find(|(known, _)| known.as_bytes() == name)
 }
 
-fn history(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let samples = series(x, args[2]).map_or_else(Default::default, |(_, s)| s.samples);
+fn history(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let samples = series(exec, args[2]).map_or_else(Default::default, |(_, s)| s.samples);
     out.array(samples.len());
     for (at, ms) in samples {
         out.array(2);
@@ -54,8 +54,8 @@ fn history(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     Ok(())
 }
 
-fn reset(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let stats = &x.server.stats;
+fn reset(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let stats = &exec.server.stats;
     out.len_int(if args.len() == 2 {
         stats.forget_events(None)
     } else {
@@ -67,21 +67,23 @@ fn reset(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-/// Lines of the graph.
+/// The size of the graph, in characters.
 const GRAPH_ROWS: usize = 4;
 const GRAPH_COLUMNS: usize = 80;
 
-fn graph(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let Some((name, series)) = series(x, args[2]) else {
+fn graph(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let Some((name, series)) = series(exec, args[2]) else {
         return Err(CommandError::text(format!(
             "ERR No samples available for event '{}'",
             quoted(args[2])
         )));
     };
+
     let skip = series.samples.len().saturating_sub(GRAPH_COLUMNS);
-    let shown: Vec<(u64, u64)> = series.samples.into_iter().skip(skip).collect();
-    let high = shown.iter().map(|s| s.1).max().unwrap_or(0);
-    let low = shown.iter().map(|s| s.1).min().unwrap_or(0);
+    let samples: Vec<(u64, u64)> = series.samples.into_iter().skip(skip).collect();
+    let high = samples.iter().map(|s| s.1).max().unwrap_or(0);
+    let low = samples.iter().map(|s| s.1).min().unwrap_or(0);
+
     let mut text = format!(
         "{name} - high {high} ms, low {low} ms (all time high {} ms)\n",
         series.max
@@ -89,8 +91,8 @@ fn graph(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     text += &"-".repeat(GRAPH_COLUMNS);
     text.push('\n');
     for row in (0..GRAPH_ROWS).rev() {
-        for (_, ms) in &shown {
-            // Each column is filled up to its share of the highest.
+        for (_, ms) in &samples {
+            // A column's height is proportional to its sample.
             let level = (*ms as usize * GRAPH_ROWS)
                 .div_ceil(high.max(1) as usize)
                 .max(1);
@@ -98,21 +100,23 @@ fn graph(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         }
         text.push('\n');
     }
+
     let now = wall_us() / 1_000_000;
-    let oldest = shown.first().map_or(0, |s| now.saturating_sub(s.0));
+    let oldest = samples.first().map_or(0, |s| now.saturating_sub(s.0));
     text += &format!("\nOldest sample: {oldest} s ago.\n");
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
-fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let events = x.server.stats.events();
+fn doctor(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let events = exec.server.stats.events();
     let mut text = String::new();
-    if x.core.settings.latency_monitor_ms == 0 {
+    if exec.core.settings.latency_monitor_ms == 0 {
         text += "Latency monitoring is off. CONFIG SET latency-monitor-threshold <milliseconds> turns it on.\n";
     } else if events.is_empty() {
         text += "No latency events were recorded since the last reset.\n";
     }
+
     for (name, series) in &events {
         let n = series.samples.len() as u64;
         let sum: u64 = series.samples.iter().map(|s| s.1).sum();
@@ -122,6 +126,7 @@ fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
             series.max
         );
     }
+
     if !events.is_empty() {
         text += "SLOWLOG GET lists the slow commands. INFO pontoon reports the log's sync times.\n";
     }
@@ -129,38 +134,46 @@ fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
     Ok(())
 }
 
-fn histogram(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let begun = out.deferred();
-    let mut shown = 0;
+fn histogram(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let header = out.deferred();
+    let mut written = 0;
     if args.len() == 2 {
         for spec in &SPECS {
-            shown += one(x, spec, out);
+            written += write_histogram(exec, spec, out);
         }
     } else {
         for name in &args[2..] {
             if let Some(spec) = table::by_full_name(name) {
-                shown += one(x, spec, out);
+                written += write_histogram(exec, spec, out);
                 for sub in spec.subcommands() {
-                    shown += one(x, sub, out);
+                    written += write_histogram(exec, sub, out);
                 }
             }
         }
     }
-    out.end_map(begun, shown);
+
+    out.end_map(header, written);
     Ok(())
 }
 
-/// The latencies of a command that was called: counts up to each power of two of microseconds.
-fn one(x: &Exec<'_>, spec: &Spec, out: &mut ReplyBuffer) -> usize {
-    let Some(histogram) = x.server.stats.latency(spec.id) else {
+/// Writes a command's cumulative latency counts for each power of two of microseconds. Returns the
+/// number of map entries written: 0 if the command was never called, otherwise 1.
+fn write_histogram(exec: &Exec<'_>, spec: &Spec, out: &mut ReplyBuffer) -> usize {
+    let Some(histogram) = exec.server.stats.latency(spec.id) else {
         return 0;
     };
+
     out.bulk(spec.full_name.as_bytes());
     out.map(2);
     out.bulk(b"calls");
     out.int(histogram.len() as i64);
     out.bulk(b"histogram_usec");
-    let begun = out.deferred();
+
+    let header = out.deferred();
     let mut rows = 0;
     let mut before = 0;
     let mut level = 1024u64;
@@ -178,7 +191,8 @@ fn one(x: &Exec<'_>, spec: &Spec, out: &mut ReplyBuffer) -> usize {
         }
         level *= 2;
     }
-    out.end_map(begun, rows);
+
+    out.end_map(header, rows);
     1
 }
 

@@ -18,26 +18,28 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("memory|help", help),
 ];
 
-fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let m = Memory::now(x);
-    let max = x.core.settings.maxmemory;
+fn doctor(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let memory = Memory::now(exec);
+    let max = exec.core.settings.maxmemory;
     let mut text = format!(
         "The data set uses {} and the process uses {}.\n",
-        human(m.data),
-        human(m.rss)
+        human(memory.data),
+        human(memory.rss)
     );
-    if max > 0 && m.data > max / 10 * 9 {
+
+    if max > 0 && memory.data > max / 10 * 9 {
         text += &format!(
             "The data set uses more than 90% of maxmemory ({}).\n",
             human(max)
         );
     }
-    if m.resident > m.allocated * 3 / 2 && m.resident > 64 << 20 {
+    if memory.resident > memory.allocated * 3 / 2 && memory.resident > 64 << 20 {
         text += "Over a third of the allocator's memory is unused. MEMORY PURGE releases some.\n";
     }
-    if m.peak > m.data * 3 / 2 {
-        text += &format!("At its peak the data set used {}.\n", human(m.peak));
+    if memory.peak > memory.data * 3 / 2 {
+        text += &format!("At its peak the data set used {}.\n", human(memory.peak));
     }
+
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
@@ -48,22 +50,23 @@ enum Value {
     Float(f64),
 }
 
-fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn stats(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     use Value::*;
-    let m = Memory::now(x);
-    let keys = x.core.ks.len() as u64;
-    let clients: usize = x
+    let memory = Memory::now(exec);
+    let keys = exec.core.ks.len() as u64;
+    let clients: usize = exec
         .server
         .clients
         .list()
         .iter()
         .map(|c| c.about.lock().buffers())
         .sum();
+
     let ratio = |a: u64, b: u64| Float(if b == 0 { 1.0 } else { a as f64 / b as f64 });
-    let over = |a: u64, b: u64| Signed(a as i64 - b as i64);
+    let difference = |a: u64, b: u64| Signed(a as i64 - b as i64);
     let first = [
-        ("peak.allocated", Int(m.peak)),
-        ("total.allocated", Int(m.allocated)),
+        ("peak.allocated", Int(memory.peak)),
+        ("total.allocated", Int(memory.allocated)),
         ("startup.allocated", Int(MEMORY_BASE)),
         ("replication.backlog", Int(0)),
         ("clients.slaves", Int(0)),
@@ -73,38 +76,52 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
         ("lua.caches", Int(0)),
         ("functions.caches", Int(0)),
     ];
+
     let last = [
-        ("overhead.total", Int(m.overhead())),
+        ("overhead.total", Int(memory.overhead())),
         ("keys.count", Int(keys)),
         (
             "keys.bytes-per-key",
-            Int((m.data - MEMORY_BASE).checked_div(keys).unwrap_or(0)),
+            Int((memory.data - MEMORY_BASE).checked_div(keys).unwrap_or(0)),
         ),
-        ("dataset.bytes", Int(m.data - MEMORY_BASE)),
+        ("dataset.bytes", Int(memory.data - MEMORY_BASE)),
         (
             "dataset.percentage",
-            Float(100.0 * m.data as f64 / m.allocated.max(1) as f64),
+            Float(100.0 * memory.data as f64 / memory.allocated.max(1) as f64),
         ),
         (
             "peak.percentage",
-            Float(100.0 * m.data as f64 / m.peak.max(1) as f64),
+            Float(100.0 * memory.data as f64 / memory.peak.max(1) as f64),
         ),
-        ("allocator.allocated", Int(m.allocated)),
-        ("allocator.active", Int(m.active)),
-        ("allocator.resident", Int(m.resident)),
+        ("allocator.allocated", Int(memory.allocated)),
+        ("allocator.active", Int(memory.active)),
+        ("allocator.resident", Int(memory.resident)),
         (
             "allocator-fragmentation.ratio",
-            ratio(m.active, m.allocated),
+            ratio(memory.active, memory.allocated),
         ),
-        ("allocator-fragmentation.bytes", over(m.active, m.allocated)),
-        ("allocator-rss.ratio", ratio(m.resident, m.active)),
-        ("allocator-rss.bytes", over(m.resident, m.active)),
-        ("rss-overhead.ratio", ratio(m.rss, m.resident)),
-        ("rss-overhead.bytes", over(m.rss, m.resident)),
-        ("fragmentation", ratio(m.rss, m.allocated)),
-        ("fragmentation.bytes", over(m.rss, m.allocated)),
+        (
+            "allocator-fragmentation.bytes",
+            difference(memory.active, memory.allocated),
+        ),
+        ("allocator-rss.ratio", ratio(memory.resident, memory.active)),
+        (
+            "allocator-rss.bytes",
+            difference(memory.resident, memory.active),
+        ),
+        ("rss-overhead.ratio", ratio(memory.rss, memory.resident)),
+        (
+            "rss-overhead.bytes",
+            difference(memory.rss, memory.resident),
+        ),
+        ("fragmentation", ratio(memory.rss, memory.allocated)),
+        (
+            "fragmentation.bytes",
+            difference(memory.rss, memory.allocated),
+        ),
     ];
-    let ks = &x.core.ks;
+
+    let ks = &exec.core.ks;
     let used: Vec<u32> = (0..ks.databases())
         .filter(|&i| ks.db_size(i).keys > 0)
         .collect();
@@ -118,6 +135,7 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
             }
         }
     };
+
     out.map(first.len() + used.len() + last.len());
     write(out, &first);
     for i in used {
@@ -142,13 +160,17 @@ fn purge(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
     Ok(())
 }
 
-fn malloc_stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let m = Memory::now(x);
+fn malloc_stats(
+    exec: &mut Exec<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let memory = Memory::now(exec);
     let text = format!(
         "jemalloc, bytes\nallocated: {}\nactive: {}\nresident: {}\nmapped: {}\nmetadata: {}\nretained: {}\n",
-        m.allocated,
-        m.active,
-        m.resident,
+        memory.allocated,
+        memory.active,
+        memory.resident,
         tikv_jemalloc_ctl::stats::mapped::read().unwrap_or(0),
         tikv_jemalloc_ctl::stats::metadata::read().unwrap_or(0),
         tikv_jemalloc_ctl::stats::retained::read().unwrap_or(0),

@@ -33,17 +33,17 @@ use pontoon_resp::{ReplyBuffer, put_request};
 use super::super::dispatch::{Exec, Handler};
 use crate::limits::MIGRATIONS_MAX;
 
-/// Names and handlers.
 pub const COMMANDS: &[(&str, Handler)] = &[("migrate", migrate)];
 
-static SLOTS: Semaphore = Semaphore::const_new(MIGRATIONS_MAX);
+static PERMITS: Semaphore = Semaphore::const_new(MIGRATIONS_MAX);
 
-/// What is sent at once, and what a reply's line may be long, bytes.
-const CHUNK: usize = 64 * 1024;
+/// Bytes per write. The timeout applies to each write separately.
+const WRITE_LEN: usize = 64 * 1024;
+/// The longest reply line that is accepted, in bytes.
 const LINE_MAX: u64 = 1024;
-/// The time that zero and negative ones stand for, milliseconds.
-const TIMEOUT_DEFAULT: u64 = 1000;
-/// The reply of a server to a payload in a format that it does not have.
+/// The timeout if the request gives zero or a negative one.
+const DEFAULT_TIMEOUT_MS: u64 = 1000;
+/// A server's reply to a payload in a format that it does not support.
 const WRONG_VERSION: &str = "ERR DUMP payload version or checksum are wrong";
 
 const KEYS_AND_KEY: CommandError = CommandError::new(
@@ -56,17 +56,17 @@ const TOO_MANY: CommandError =
 const TOO_LARGE: CommandError = CommandError::new(
     "ERR the keys exceed the size limit of one MIGRATE; migrate fewer keys at a time",
 );
-const CONNECTING: CommandError =
+const CONNECT_FAILED: CommandError =
     CommandError::new("IOERR error or timeout connecting to the client");
-const WRITING: CommandError =
+const WRITE_FAILED: CommandError =
     CommandError::new("IOERR error or timeout writing to target instance");
-const READING: CommandError =
+const READ_FAILED: CommandError =
     CommandError::new("IOERR error or timeout reading to target instance");
 const CHANGED: CommandError = CommandError::new(
     "ERR a key was modified during MIGRATE and the target has its earlier value; migrate it again with REPLACE",
 );
 
-/// What MIGRATE was told.
+/// The parsed arguments of MIGRATE.
 struct Request<'a> {
     keys: Args<'a>,
     copy: bool,
@@ -80,7 +80,9 @@ impl<'a> Request<'a> {
     fn parse(args: Args<'a>) -> Result<Request<'a>, CommandError> {
         let mut copy = false;
         let mut replace = false;
-        let (mut keys, mut auth): (Args<'_>, Args<'_>) = (&args[3..4], &[]);
+        let mut keys = &args[3..4];
+        let mut auth: Args<'_> = &[];
+
         let mut options = Cursor::from(args, 6);
         while !options.is_empty() {
             if options.keyword("copy") {
@@ -104,29 +106,25 @@ impl<'a> Request<'a> {
                 return Err(CommandError::SYNTAX);
             }
         }
-        let ms = arg::int(args[5])?;
+
+        let timeout_ms = u64::try_from(arg::int(args[5])?).ok().filter(|&ms| ms > 0);
         Ok(Request {
             keys,
             copy,
             replace,
             auth,
             db: arg::int(args[4])?,
-            timeout: Duration::from_millis(
-                u64::try_from(ms)
-                    .ok()
-                    .filter(|&ms| ms > 0)
-                    .unwrap_or(TIMEOUT_DEFAULT),
-            ),
+            timeout: Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS)),
         })
     }
 }
 
-/// A key on its way, and what it was when it was read.
+/// A key that is being migrated, and its state when it was read.
 struct Item {
     key: Bytes,
     fingerprint: [u8; 32],
     expire_at: u64,
-    /// Its remaining life in milliseconds, as RESTORE takes it.
+    /// The remaining time to live in milliseconds, as RESTORE takes it.
     ttl: String,
     /// The value, if it is a hash with expiring fields.
     expiring: Option<Hash>,
@@ -153,37 +151,39 @@ impl Item {
     }
 }
 
-/// What the target has replied so far.
+/// The target's replies so far.
 #[derive(Default)]
 struct Replies<'a> {
-    taken: Vec<&'a Item>,
+    accepted: Vec<&'a Item>,
     /// The first error.
-    refused: Option<CommandError>,
+    first_error: Option<CommandError>,
 }
 
 impl Replies<'_> {
-    fn refuse(&mut self, error: &str) {
+    fn record_error(&mut self, error: &str) {
         // A target that does not know AUTH quotes the password.
         let error = pontoon_common::secret::without_arguments(error);
         let text = format!("ERR Target instance replied with error: {error}");
-        self.refused.get_or_insert_with(|| CommandError::text(text));
+        self.first_error
+            .get_or_insert_with(|| CommandError::text(text));
     }
 }
 
-/// Everything that the task needs.
+/// The state of one migration task.
 struct Job {
     engine: Arc<Engine>,
     address: (String, u16),
     timeout: Duration,
-    /// The requests, and how many replies come before those to RESTORE.
-    bytes: Vec<u8>,
-    before: usize,
+    /// The encoded requests.
+    requests: Vec<u8>,
+    /// The number of replies to AUTH and SELECT, which precede those to RESTORE.
+    setup_replies: usize,
     items: Vec<Item>,
     copy: bool,
     replace: bool,
     limits: Limits,
     db: u32,
-    /// What must commit before anything is sent.
+    /// The era and number of the batch that must commit before anything is sent.
     era: u64,
     batch: u64,
 }
@@ -192,11 +192,16 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     let request = Request::parse(args)?;
     let db = exec.session.db;
     let limits = exec.core.ks.limits;
-    let mut bytes = Vec::new();
+
+    let mut requests = Vec::new();
     if !request.auth.is_empty() {
-        put_request(&mut bytes, &[&[&b"AUTH"[..]], request.auth].concat());
+        put_request(&mut requests, &[&[&b"AUTH"[..]], request.auth].concat());
     }
-    put_request(&mut bytes, &[b"SELECT", request.db.to_string().as_bytes()]);
+    put_request(
+        &mut requests,
+        &[b"SELECT", request.db.to_string().as_bytes()],
+    );
+
     let mut ctx = exec.core.ctx(db);
     let mut items = Vec::new();
     for &key in request.keys {
@@ -205,6 +210,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         let Some(entry) = ctx.lookup(key) else {
             continue;
         };
+
         let ttl = match entry.expire_at {
             0 => 0,
             at => at.saturating_sub(now).max(1),
@@ -219,6 +225,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         let value = live.as_ref().map_or(stored, ValueRef::Hash);
         let fingerprint = value.fingerprint();
         let payload = payload::encode(value, &limits);
+
         let item = Item {
             key: Bytes::copy_from_slice(key),
             fingerprint,
@@ -226,13 +233,14 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             ttl: ttl.to_string(),
             expiring: live.filter(|hash| hash.expiring() > 0),
         };
-        item.put_restore(&mut bytes, &payload, request.replace);
+        item.put_restore(&mut requests, &payload, request.replace);
         items.push(item);
-        if bytes.len() > BATCH_LEN_MAX {
+        if requests.len() > BATCH_LEN_MAX {
             return Err(TOO_LARGE);
         }
     }
     exec.wait = ctx.wait;
+
     if items.is_empty() {
         out.simple("NOKEY");
         return Ok(());
@@ -240,28 +248,32 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     if exec.session.in_exec {
         return Err(NOT_IN_MULTI);
     }
+
     let port = arg::int(args[2]).ok().and_then(|p| u16::try_from(p).ok());
-    let port = port.ok_or(CONNECTING)?;
-    let slot = SLOTS.try_acquire().map_err(|_| TOO_MANY)?;
+    let port = port.ok_or(CONNECT_FAILED)?;
+    let permit = PERMITS.try_acquire().map_err(|_| TOO_MANY)?;
     let job = Job {
         engine: exec.server.engine.clone(),
         address: (String::from_utf8_lossy(args[1]).into_owned(), port),
         timeout: request.timeout,
-        bytes,
-        before: 1 + usize::from(!request.auth.is_empty()),
+        requests,
+        setup_replies: 1 + usize::from(!request.auth.is_empty()),
         items,
         copy: request.copy,
         replace: request.replace,
         limits,
         db,
         era: exec.core.era(),
-        // A batch from now on: its commit also proves that this node led when the keys were read.
+        // The commit of a new batch also proves that this node was the primary when it read the
+        // keys.
         batch: exec.core.want_mark(),
     };
-    let parcel = Arc::<ReplySlot>::default();
+
+    let reply_slot = Arc::<ReplySlot>::default();
     let mut reply = ReplyBuffer::new(out.proto());
-    exec.parcel = Some(parcel.clone());
+    exec.parcel = Some(reply_slot.clone());
     let args = blocking::own(args);
+
     tokio::spawn(async move {
         let started = Instant::now();
         let era = job.era;
@@ -270,19 +282,20 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
                 reply.ok();
                 batch
             }
-            Err(fail) => {
-                reply.error(fail.as_str());
+            Err(error) => {
+                reply.error(error.as_str());
                 // After a failover the reply waits for a batch that the old era never committed,
                 // which closes the connection, as it does for any other write in flight.
-                if fail == CommandError::UNKNOWN_OUTCOME {
+                if error == CommandError::UNKNOWN_OUTCOME {
                     (era, u64::MAX)
                 } else {
                     (0, 0)
                 }
             }
         };
-        drop(slot);
-        parcel.deliver(BlockedReply {
+
+        drop(permit);
+        reply_slot.deliver(BlockedReply {
             reply: reply.take(),
             era,
             wait,
@@ -298,19 +311,21 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 }
 
 impl Job {
-    /// Carries it out; the era and batch that the reply OK waits for.
+    /// Migrates the keys. Returns the era and batch that the OK reply waits for.
     async fn run(self) -> Result<(u64, u64), CommandError> {
         if !durability::committed(&self.engine, self.era, self.batch).await {
             return Err(CommandError::UNKNOWN_OUTCOME);
         }
+
         let mut replies = Replies::default();
         let sent = self.send(&mut replies).await;
-        let taken = replies.taken;
-        let result = replies.refused.map_or(sent, Err);
-        if self.copy || taken.is_empty() {
+        let accepted = replies.accepted;
+        let result = replies.first_error.map_or(sent, Err);
+        if self.copy || accepted.is_empty() {
             return result.map(|()| (0, 0));
         }
-        let deleted = self.delete(&taken).await;
+
+        let deleted = self.delete(&accepted).await;
         result.and(deleted)
     }
 
@@ -318,37 +333,40 @@ impl Job {
     async fn send<'a>(&'a self, replies: &mut Replies<'a>) -> Result<(), CommandError> {
         let connect = TcpStream::connect((self.address.0.as_str(), self.address.1));
         let Ok(Ok(stream)) = timeout(self.timeout, connect).await else {
-            return Err(CONNECTING);
+            return Err(CONNECT_FAILED);
         };
+
         let mut stream = BufReader::new(stream);
-        self.write(&mut stream, &self.bytes).await?;
-        for _ in 0..self.before {
+        self.write(&mut stream, &self.requests).await?;
+        for _ in 0..self.setup_replies {
             if let Some(error) = self.read_error(&mut stream).await? {
-                replies.refuse(&error);
+                replies.record_error(&error);
             }
         }
-        // Where AUTH or SELECT was refused, the keys went elsewhere if anywhere.
-        let is_entered = replies.refused.is_none();
-        let mut again = Vec::new();
-        let mut bytes = Vec::new();
+
+        // If AUTH or SELECT failed, the keys went to the wrong database or nowhere.
+        let is_set_up = replies.first_error.is_none();
+        let mut retried = Vec::new();
+        let mut requests = Vec::new();
         for item in &self.items {
             match (self.read_error(&mut stream).await?, &item.expiring) {
-                _ if !is_entered => {}
-                (None, _) => replies.taken.push(item),
+                _ if !is_set_up => {}
+                (None, _) => replies.accepted.push(item),
                 (Some(error), Some(hash)) if error == WRONG_VERSION => {
                     let value = ValueRef::Hash(hash);
                     let payload = payload::encode_as(Dialect::Redis74, value, &self.limits);
-                    item.put_restore(&mut bytes, &payload, self.replace);
-                    again.push(item);
+                    item.put_restore(&mut requests, &payload, self.replace);
+                    retried.push(item);
                 }
-                (Some(error), _) => replies.refuse(&error),
+                (Some(error), _) => replies.record_error(&error),
             }
         }
-        self.write(&mut stream, &bytes).await?;
-        for item in again {
+
+        self.write(&mut stream, &requests).await?;
+        for item in retried {
             match self.read_error(&mut stream).await? {
-                None => replies.taken.push(item),
-                Some(error) => replies.refuse(&error),
+                None => replies.accepted.push(item),
+                Some(error) => replies.record_error(&error),
             }
         }
         Ok(())
@@ -359,10 +377,10 @@ impl Job {
         stream: &mut BufReader<TcpStream>,
         bytes: &[u8],
     ) -> Result<(), CommandError> {
-        for chunk in bytes.chunks(CHUNK) {
+        for chunk in bytes.chunks(WRITE_LEN) {
             let written = timeout(self.timeout, stream.write_all(chunk)).await;
             if !matches!(written, Ok(Ok(()))) {
-                return Err(WRITING);
+                return Err(WRITE_FAILED);
             }
         }
         Ok(())
@@ -377,26 +395,27 @@ impl Job {
         let mut limited = stream.take(LINE_MAX);
         let read = timeout(self.timeout, limited.read_line(&mut line)).await;
         if !matches!(read, Ok(Ok(_))) || !line.ends_with('\n') {
-            return Err(READING);
+            return Err(READ_FAILED);
         }
         Ok(line.strip_prefix('-').map(|error| error.trim_end().into()))
     }
 
-    /// Deletes what the target took.
-    async fn delete(&self, taken: &[&Item]) -> Result<(u64, u64), CommandError> {
+    /// Deletes the keys that the target accepted.
+    async fn delete(&self, accepted: &[&Item]) -> Result<(u64, u64), CommandError> {
         let mut core = self.engine.locked().await;
         if !core.leading_role() {
             return Err(CommandError::UNKNOWN_OUTCOME);
         }
         if core.settings.follows {
-            // REPLICAOF came between: nothing is deleted here but by the source.
+            // REPLICAOF was turned on meanwhile, so only the source may delete keys.
             return Err(CommandError::READONLY);
         }
+
         core.tick();
         let mut changed = false;
         let mut ctx = core.ctx(self.db);
         let until = ctx.expired_until();
-        for item in taken {
+        for item in accepted {
             ctx.prepare(self.db, &item.key);
             let Some(entry) = ctx.peek(self.db, &item.key) else {
                 continue;
@@ -407,6 +426,7 @@ impl Job {
                 changed = true;
                 continue;
             }
+
             let db = self.db;
             let key = &item.key[..];
             ctx.apply(Mutation::Del { db, key })?;
@@ -415,6 +435,7 @@ impl Job {
             }
             ctx.notify(notify::GENERIC, "del", key);
         }
+
         let wait = ctx.wait;
         core.end_unit(true);
         core.serve_blocked();

@@ -11,34 +11,52 @@ use crate::dispatch::{Exec, Handler};
 use crate::pubsub::Kind;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
-    ("publish", |x, a, o| publish(x, a, o, false)),
-    ("spublish", |x, a, o| publish(x, a, o, true)),
-    ("subscribe", |x, a, o| subscribe(x, a, o, Kind::Channel)),
-    ("psubscribe", |x, a, o| subscribe(x, a, o, Kind::Pattern)),
-    ("ssubscribe", |x, a, o| subscribe(x, a, o, Kind::Shard)),
-    ("unsubscribe", |x, a, o| unsubscribe(x, a, o, Kind::Channel)),
-    ("punsubscribe", |x, a, o| {
-        unsubscribe(x, a, o, Kind::Pattern)
+    ("publish", |exec, args, out| publish(exec, args, out, false)),
+    ("spublish", |exec, args, out| publish(exec, args, out, true)),
+    ("subscribe", |exec, args, out| {
+        subscribe(exec, args, out, Kind::Channel)
     }),
-    ("sunsubscribe", |x, a, o| unsubscribe(x, a, o, Kind::Shard)),
-    ("pubsub|channels", |x, a, o| channels(x, a, o, false)),
-    ("pubsub|shardchannels", |x, a, o| channels(x, a, o, true)),
-    ("pubsub|numsub", |x, a, o| numsub(x, a, o, false)),
-    ("pubsub|shardnumsub", |x, a, o| numsub(x, a, o, true)),
+    ("psubscribe", |exec, args, out| {
+        subscribe(exec, args, out, Kind::Pattern)
+    }),
+    ("ssubscribe", |exec, args, out| {
+        subscribe(exec, args, out, Kind::Shard)
+    }),
+    ("unsubscribe", |exec, args, out| {
+        unsubscribe(exec, args, out, Kind::Channel)
+    }),
+    ("punsubscribe", |exec, args, out| {
+        unsubscribe(exec, args, out, Kind::Pattern)
+    }),
+    ("sunsubscribe", |exec, args, out| {
+        unsubscribe(exec, args, out, Kind::Shard)
+    }),
+    ("pubsub|channels", |exec, args, out| {
+        channels(exec, args, out, false)
+    }),
+    ("pubsub|shardchannels", |exec, args, out| {
+        channels(exec, args, out, true)
+    }),
+    ("pubsub|numsub", |exec, args, out| {
+        numsub(exec, args, out, false)
+    }),
+    ("pubsub|shardnumsub", |exec, args, out| {
+        numsub(exec, args, out, true)
+    }),
     ("pubsub|numpat", numpat),
     ("pubsub|help", help),
 ];
 
 fn publish(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     sharded: bool,
 ) -> Result<(), CommandError> {
     let channel = Bytes::copy_from_slice(args[1]);
     let payload = Bytes::copy_from_slice(args[2]);
-    out.int(x.server.hub.receivers(&channel, sharded) as i64);
-    x.core.publish(Event::Publish {
+    out.int(exec.server.hub.receivers(&channel, sharded) as i64);
+    exec.core.publish(Event::Publish {
         channel,
         payload,
         sharded,
@@ -46,7 +64,7 @@ fn publish(
     Ok(())
 }
 
-fn words(kind: Kind) -> (&'static [u8], &'static [u8]) {
+fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
     match kind {
         Kind::Channel => (b"subscribe", b"unsubscribe"),
         Kind::Pattern => (b"psubscribe", b"punsubscribe"),
@@ -54,43 +72,45 @@ fn words(kind: Kind) -> (&'static [u8], &'static [u8]) {
     }
 }
 
-/// The count that a (un)subscription's reply shows: sharded ones are counted apart.
-fn count(x: &Exec<'_>, kind: Kind) -> i64 {
+/// The subscription count in a confirmation. Shard channels are counted separately.
+fn subscription_count(exec: &Exec<'_>, kind: Kind) -> i64 {
     match kind {
-        Kind::Shard => x.session.shards.len() as i64,
-        _ => (x.session.channels.len() + x.session.patterns.len()) as i64,
+        Kind::Shard => exec.session.shards.len() as i64,
+        _ => (exec.session.channels.len() + exec.session.patterns.len()) as i64,
     }
 }
 
 fn subscribe(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     kind: Kind,
 ) -> Result<(), CommandError> {
-    if kind == Kind::Shard && x.session.in_exec {
+    if kind == Kind::Shard && exec.session.in_exec {
         return Err(CommandError::new(
             "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
         ));
     }
-    let account = x.session.client.names.clone();
-    let known = x.session.names(kind);
+
+    let account = exec.session.client.names.clone();
+    let subscribed = exec.session.names(kind);
     let names = args[1..].iter().copied();
-    account.admit(names.filter(|name| !known.contains(*name)))?;
+    account.admit(names.filter(|name| !subscribed.contains(*name)))?;
+
     for name in &args[1..] {
-        if x.session.names(kind).insert(account.charge(name)) {
-            x.server.hub.subscribe(kind, name, &x.session.client);
+        if exec.session.names(kind).insert(account.charge(name)) {
+            exec.server.hub.subscribe(kind, name, &exec.session.client);
         }
         out.push(3);
-        out.bulk(words(kind).0);
+        out.bulk(confirmation_names(kind).0);
         out.bulk(name);
-        out.int(count(x, kind));
+        out.int(subscription_count(exec, kind));
     }
     Ok(())
 }
 
 fn unsubscribe(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     kind: Kind,
@@ -98,31 +118,35 @@ fn unsubscribe(
     let names: Vec<Bytes> = if args.len() > 1 {
         args[1..]
             .iter()
-            .map(|a| Bytes::copy_from_slice(a))
+            .map(|arg| Bytes::copy_from_slice(arg))
             .collect()
     } else {
-        x.session.names(kind).iter().cloned().collect()
+        exec.session.names(kind).iter().cloned().collect()
     };
+
     if names.is_empty() {
         out.push(3);
-        out.bulk(words(kind).1);
+        out.bulk(confirmation_names(kind).1);
         out.null();
-        out.int(count(x, kind));
+        out.int(subscription_count(exec, kind));
     }
+
     for name in names {
-        if x.session.names(kind).remove(&name) {
-            x.server.hub.unsubscribe(kind, &name, x.session.client.id);
+        if exec.session.names(kind).remove(&name) {
+            exec.server
+                .hub
+                .unsubscribe(kind, &name, exec.session.client.id);
         }
         out.push(3);
-        out.bulk(words(kind).1);
+        out.bulk(confirmation_names(kind).1);
         out.bulk(&name);
-        out.int(count(x, kind));
+        out.int(subscription_count(exec, kind));
     }
     Ok(())
 }
 
 fn channels(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     sharded: bool,
@@ -130,14 +154,14 @@ fn channels(
     if args.len() > 3 {
         return Err(CommandError::subcommand(args));
     }
-    let names = x.server.hub.channels(args.get(2).copied(), sharded);
+    let names = exec.server.hub.channels(args.get(2).copied(), sharded);
     out.array(names.len());
     names.iter().for_each(|n| out.bulk(n));
     Ok(())
 }
 
 fn numsub(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     sharded: bool,
@@ -145,13 +169,13 @@ fn numsub(
     out.array((args.len() - 2) * 2);
     for name in &args[2..] {
         out.bulk(name);
-        out.int(x.server.hub.subscribers(name, sharded) as i64);
+        out.int(exec.server.hub.subscribers(name, sharded) as i64);
     }
     Ok(())
 }
 
-fn numpat(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.int(x.server.hub.patterns() as i64);
+fn numpat(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.int(exec.server.hub.patterns() as i64);
     Ok(())
 }
 

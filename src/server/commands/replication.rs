@@ -14,86 +14,94 @@ use crate::limits::REPLICA_DATA_MAX;
 use crate::{replicaof, replicas};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
-    ("sync", |x, args, out| attach(x, args, out, false)),
-    ("psync", |x, args, out| attach(x, args, out, true)),
+    ("sync", |exec, args, out| sync(exec, args, out, false)),
+    ("psync", |exec, args, out| sync(exec, args, out, true)),
     ("replconf", replconf),
     ("replicaof", replicaof),
     ("slaveof", replicaof),
 ];
 
-/// Answers with a copy of the data, which the stream follows. If the copy alone is wanted, the
-/// connection ends instead. There is no partial resynchronization.
-fn attach(
-    x: &mut Exec<'_>,
+/// Handles SYNC and PSYNC. The reply is a full copy of the data, followed by the replication stream
+/// unless the client asked for the copy only. There is no partial resynchronization.
+fn sync(
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-    partial: bool,
+    is_psync: bool,
 ) -> Result<(), CommandError> {
-    // As in Redis, who reads the stream already, or monitors, is not answered.
-    if x.session.replica || x.session.monitor {
+    // As in Redis, a client that is already a replica or a monitor gets no reply.
+    if exec.session.replica || exec.session.monitor {
         return Ok(());
     }
-    // FAILOVER at the source: it would follow this service, and this service it. Refused, it keeps its role.
-    if partial && args.get(3).is_some_and(|word| args::is(word, "failover")) {
-        return Err(CommandError::new(if x.core.settings.follows {
+
+    // After a FAILOVER at the source, the two would replicate each other. An error makes the source
+    // keep its role.
+    if is_psync && args.get(3).is_some_and(|word| args::is(word, "failover")) {
+        return Err(CommandError::new(if exec.core.settings.follows {
             "ERR PSYNC FAILOVER replid must match my replid."
         } else {
             "ERR PSYNC FAILOVER can't be sent to a master."
         }));
     }
-    if x.core.settings.follows && x.server.follow.link().state != replicaof::State::Connected {
+    if exec.core.settings.follows && exec.server.follow.link().state != replicaof::State::Connected
+    {
         return Err(CommandError::new(
             "NOMASTERLINK Can't SYNC while not connected with my master",
         ));
     }
-    if partial {
+    if is_psync {
         args::int(args[2])?;
     }
-    let replicas = &x.server.replicas;
-    if x.session.only.is_none() {
-        x.parcel = replicas.start_full_sync(x.core, x.session, partial)?;
+
+    let replicas = &exec.server.replicas;
+    if exec.session.only.is_none() {
+        exec.parcel = replicas.start_full_sync(exec.core, exec.session, is_psync)?;
     }
-    if x.parcel.is_some() {
-        x.session.replica = true;
+    if exec.parcel.is_some() {
+        exec.session.replica = true;
     } else {
-        copy_from_memory(x, out, partial)?;
+        copy_from_memory(exec, out, is_psync)?;
     }
-    x.session.closing |= x.session.copy_alone;
-    let counters = &x.server.counters;
+    exec.session.closing |= exec.session.copy_alone;
+
+    let counters = &exec.server.counters;
     counters.full_syncs.fetch_add(1, Relaxed);
-    if partial && !args[1].starts_with(b"?") {
+    if is_psync && !args[1].starts_with(b"?") {
         counters.refused_syncs.fetch_add(1, Relaxed);
     }
     Ok(())
 }
 
-/// Makes the copy under the engine's lock: one without keys, or that of a server without a store.
+/// Copies the data under the engine lock, for a copy without keys or a server without a store.
 fn copy_from_memory(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     out: &mut ReplyBuffer,
-    partial: bool,
+    is_psync: bool,
 ) -> Result<(), CommandError> {
-    if x.session.only.is_none() && x.core.memory() > REPLICA_DATA_MAX {
+    if exec.session.only.is_none() && exec.core.memory() > REPLICA_DATA_MAX {
         return Err(CommandError::new(
             "ERR the data set is too large for a full sync, which blocks the service; use pontoon export",
         ));
     }
-    let client = &x.session.client;
-    let port = x.session.listening_port;
+
+    let client = &exec.session.client;
+    let port = exec.session.listening_port;
     let announced = *client.announced.lock();
-    let data = replicas::copy_for(x.core, x.session.only, announced);
+    let data = replicas::copy_for(exec.core, exec.session.only, announced);
     let data = data.map_err(|error| replicas::copy_failed(&error))?;
-    if !x.session.copy_alone {
-        if !x.server.replicas.add(x.core, client, port) {
+
+    if !exec.session.copy_alone {
+        if !exec.server.replicas.add(exec.core, client, port) {
             return Err(replicas::TOO_MANY);
         }
-        x.session.replica = true;
+        exec.session.replica = true;
     }
-    // What is copied is not all committed yet.
-    x.wait = x.wait.max(x.core.unsettled().unwrap_or(0));
-    if partial {
-        let at = replicas::Position::of(x.server, x.core, x.core.applied.0);
-        out.simple(&format!("FULLRESYNC {} {}", at.id, at.offset));
+
+    // The copy may include uncommitted writes.
+    exec.wait = exec.wait.max(exec.core.unsettled().unwrap_or(0));
+    if is_psync {
+        let position = replicas::Position::of(exec.server, exec.core, exec.core.applied.0);
+        out.simple(&format!("FULLRESYNC {} {}", position.id, position.offset));
     }
     out.raw(format!("${}\r\n", data.len()).as_bytes());
     out.raw(&data);
@@ -109,12 +117,17 @@ fn major_version(text: &[u8]) -> Option<u8> {
     }
 }
 
-fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn replconf(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     if args.get(1).is_some_and(|word| args::is(word, "import")) {
-        replicaof::lease::command(x, &args[2..])?;
+        replicaof::lease::command(exec, &args[2..])?;
         out.ok();
         return Ok(());
     }
+
     if args.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
@@ -122,14 +135,16 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         match pair[0] {
             word if args::is(word, "listening-port") => {
                 let port = args::int_between(pair[1], 0, i64::from(u16::MAX))?;
-                x.session.listening_port = port as u16;
+                exec.session.listening_port = port as u16;
             }
             word if args::is(word, "ack") => {
-                if x.session.replica {
+                if exec.session.replica {
                     let offset = number::parse_u64(pair[1]).unwrap_or(0);
-                    x.server.replicas.acknowledge(x.session.client.id, offset);
+                    exec.server
+                        .replicas
+                        .acknowledge(exec.session.client.id, offset);
                 }
-                // It is answered by nothing.
+                // An acknowledgement has no reply.
                 return Ok(());
             }
             word if args::is(word, "getack") => return Ok(()),
@@ -143,13 +158,13 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
                         quoted(part)
                     )));
                 }
-                x.session.only = Some(!parts.is_empty());
+                exec.session.only = Some(!parts.is_empty());
             }
             word if args::is(word, "rdb-only") => {
-                x.session.copy_alone = args::int_between(pair[1], 0, 1)? == 1;
+                exec.session.copy_alone = args::int_between(pair[1], 0, 1)? == 1;
             }
             word if args::is(word, "capa") => {
-                let mut announced = x.session.client.announced.lock();
+                let mut announced = exec.session.client.announced.lock();
                 announced.eof |= args::is(pair[1], "eof");
                 announced.pontoon |= args::is(pair[1], "pontoon");
             }
@@ -158,7 +173,7 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
                     let text = quoted(pair[1]);
                     CommandError::text(format!("ERR Unrecognized version format: {text}"))
                 })?;
-                x.session.client.announced.lock().valkey = Some(major);
+                exec.session.client.announced.lock().valkey = Some(major);
             }
             word if args::is(word, "ip-address") => {}
             word => {
@@ -169,35 +184,42 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             }
         }
     }
+
     out.ok();
     Ok(())
 }
 
-/// The longest name of a host, bytes.
+/// The longest host name, in bytes.
 const HOST_LEN_MAX: usize = 255;
 
-fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if x.server.live.redirects() {
+fn replicaof(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    if exec.server.live.redirects() {
         return Err(CommandError::new(
             "ERR REPLICAOF not allowed in cluster mode.",
         ));
     }
-    if !x.leading() {
+    if !exec.leading() {
         return Err(CommandError::LOADING);
     }
+
     let table = Table::Settings as u8;
     let name = replicaof::SETTING.as_bytes();
     if args::is(args[1], "no") && args::is(args[2], "one") {
-        if x.core.settings.follows {
-            x.change_system(Mutation::SystemDel { table, name })?;
-            replicaof::end(x.core)?;
-            x.core.take_settings();
+        if exec.core.settings.follows {
+            exec.change_system(Mutation::SystemDel { table, name })?;
+            replicaof::end(exec.core)?;
+            exec.core.take_settings();
             tracing::info!("replication from the source turned off");
         }
         out.ok();
         return Ok(());
     }
-    if x.session.replica {
+
+    if exec.session.replica {
         return Err(CommandError::new(
             "ERR Command is not valid when client is a replica.",
         ));
@@ -208,20 +230,23 @@ fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
         host.len() <= HOST_LEN_MAX && !host.contains(|c: char| c.is_whitespace() || c.is_control())
     });
     let host = host.ok_or(CommandError::new("ERR Invalid master host"))?;
+
     let same = |(h, p): (String, u16)| h.eq_ignore_ascii_case(host) && p == port;
-    if x.server.follow.source().is_some_and(same) {
+    if exec.server.follow.source().is_some_and(same) {
         out.simple("OK Already connected to specified master");
         return Ok(());
     }
+
     let value = format!("{host} {port}");
-    x.change_system(Mutation::SystemPut {
+    exec.change_system(Mutation::SystemPut {
         table,
         name,
         value: value.as_bytes(),
     })?;
-    x.core.take_settings();
-    // What they wait for would change data that are the source's from now on.
-    x.core.unblock_all();
+    exec.core.take_settings();
+    // Blocked commands would modify data that only the source may change from now on.
+    exec.core.unblock_all();
+
     tracing::info!(source = value, "replication from a source turned on");
     out.ok();
     Ok(())

@@ -25,10 +25,12 @@ use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX, script_share};
 use crate::scripts::caller::{self, Plan, number_of_keys};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
-    ("eval", |x, args, out| eval(x, args, out, false)),
-    ("eval_ro", |x, args, out| eval(x, args, out, true)),
-    ("evalsha", |x, args, out| evalsha(x, args, out, false)),
-    ("evalsha_ro", |x, args, out| evalsha(x, args, out, true)),
+    ("eval", |exec, args, out| eval(exec, args, out, false)),
+    ("eval_ro", |exec, args, out| eval(exec, args, out, true)),
+    ("evalsha", |exec, args, out| evalsha(exec, args, out, false)),
+    ("evalsha_ro", |exec, args, out| {
+        evalsha(exec, args, out, true)
+    }),
     ("script|load", load),
     ("script|exists", exists),
     ("script|show", show),
@@ -41,24 +43,26 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
 
 fn eval(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     read_only: bool,
 ) -> Result<(), CommandError> {
-    caller::announce(x, args);
+    caller::announce(exec, args);
     let keys = number_of_keys(args, int)?;
-    let sha = name(args[1])?;
-    let plan = plan(x, &sha, args[1], args, keys, read_only)?;
-    // Where the disk is full it runs all the same: EVALSHA will ask for it once more.
-    if x.server.disk.for_commands() == Space::Ok {
-        keep(x, &sha, args[1])?;
+    let sha = hash_script(args[1])?;
+    let plan = plan(exec, &sha, args[1], args, keys, read_only)?;
+
+    // With a full disk the script still runs, but is not stored. EVALSHA then replies NOSCRIPT.
+    if exec.server.disk.for_commands() == Space::Ok {
+        store_script(exec, &sha, args[1])?;
     }
-    caller::run(x, &plan, out)
+    caller::run(exec, &plan, out)
 }
 
-/// The SHA-1 of a script that is not too long to be compiled, nor to be walked while all others wait.
-fn name(body: &[u8]) -> Result<String, CommandError> {
+/// The SHA-1 of a script. One that is too long to compile is rejected first, because hashing it
+/// would stall other clients.
+fn hash_script(body: &[u8]) -> Result<String, CommandError> {
     if body.len() > SCRIPT_CODE_MAX {
         return Err(CommandError::new(
             "ERR Error compiling script (new function): not enough memory",
@@ -68,36 +72,38 @@ fn name(body: &[u8]) -> Result<String, CommandError> {
 }
 
 fn evalsha(
-    x: &mut Exec<'_>,
+    exec: &mut Exec<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
     read_only: bool,
 ) -> Result<(), CommandError> {
-    caller::announce(x, args);
-    x.wait = x.wait.max(x.core.gate.system());
+    caller::announce(exec, args);
+    exec.wait = exec.wait.max(exec.core.gate.system());
     if args[1].len() != 40 {
         return Err(NO_SCRIPT);
     }
+
     let keys = number_of_keys(args, int)?;
     let sha = String::from_utf8_lossy(args[1]).to_ascii_lowercase();
-    let body = x.core.ks.system.get(Table::Scripts, sha.as_bytes());
+    let body = exec.core.ks.system.get(Table::Scripts, sha.as_bytes());
     let body = body.cloned().ok_or(NO_SCRIPT)?;
-    let plan = plan(x, &sha, &body, args, keys, read_only)?;
-    caller::run(x, &plan, out)
+    let plan = plan(exec, &sha, &body, args, keys, read_only)?;
+    caller::run(exec, &plan, out)
 }
 
 fn plan<'a>(
-    x: &Exec<'_>,
+    exec: &Exec<'_>,
     name: &'a str,
     body: &[u8],
     command: Args<'a>,
     keys: usize,
     read_only: bool,
 ) -> Result<Plan<'a>, CommandError> {
-    let scripts = &x.server.scripts;
-    let (script, marks) = scripts.machine(&x.server.engine.kill, &x.core.ks.system, |m| {
-        m.script(name, body)
-    })??;
+    let scripts = &exec.server.scripts;
+    let (script, marks) =
+        scripts.machine(&exec.server.engine.kill, &exec.core.ks.system, |vm| {
+            vm.script(name, body)
+        })??;
     Ok(Plan {
         name,
         script,
@@ -109,26 +115,28 @@ fn plan<'a>(
     })
 }
 
-/// Keeps a script for EVALSHA, at all nodes.
-fn keep(x: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
-    let system = &x.core.ks.system;
+/// Stores a script for EVALSHA in the replicated system table.
+fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
+    let system = &exec.core.ks.system;
     if system.get(Table::Scripts, sha.as_bytes()).is_some() {
-        // It may be another's that is not committed: then a later EVALSHA could fail after this reply.
-        x.wait = x.wait.max(x.core.gate.system());
+        // Another client may have stored it in an uncommitted batch. Without waiting for that, an
+        // EVALSHA after this reply could fail.
+        exec.wait = exec.wait.max(exec.core.gate.system());
         return Ok(());
     }
+
     let grows = Flags::WRITE.union(Flags::DENYOOM);
-    if let Some(fail) = dispatch::no_room(x.server.disk.for_commands(), grows) {
-        return Err(fail);
+    if let Some(error) = dispatch::no_room(exec.server.disk.for_commands(), grows) {
+        return Err(error);
     }
     if body.len() > SCRIPTS_BYTES_MAX {
         return Ok(());
     }
 
-    let forgotten = displaced(system, sha.as_bytes(), body.len());
-    let mut ctx = x.core.ctx(0);
+    let evicted = eviction_victims(system, sha.as_bytes(), body.len());
+    let mut ctx = exec.core.ctx(0);
     let table = Table::Scripts as u8;
-    for name in &forgotten {
+    for name in &evicted {
         ctx.apply(Mutation::SystemDel { table, name })?;
     }
     ctx.apply(Mutation::SystemPut {
@@ -136,12 +144,12 @@ fn keep(x: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
         name: sha.as_bytes(),
         value: body,
     })?;
-    x.wait = x.wait.max(ctx.wait);
+    exec.wait = exec.wait.max(ctx.wait);
     Ok(())
 }
 
 /// The cached scripts that must make room for a new one of `len` bytes.
-fn displaced(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8>; 1]> {
+fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8>; 1]> {
     let (mut count, mut bytes) = system.size(Table::Scripts);
     let bytes_max = if memory::recently_free() < 2 * script_share() {
         bytes.clamp(script_share(), SCRIPTS_BYTES_MAX)
@@ -167,22 +175,22 @@ fn displaced(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8>; 1]> 
     names
 }
 
-fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let sha = name(args[2])?;
-    let scripts = &x.server.scripts;
-    scripts.machine(&x.server.engine.kill, &x.core.ks.system, |m| {
-        m.script(&sha, args[2]).map(|_| ())
+fn load(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let sha = hash_script(args[2])?;
+    let scripts = &exec.server.scripts;
+    scripts.machine(&exec.server.engine.kill, &exec.core.ks.system, |vm| {
+        vm.script(&sha, args[2]).map(|_| ())
     })??;
-    keep(x, &sha, args[2])?;
+    store_script(exec, &sha, args[2])?;
     out.bulk(sha.as_bytes());
     Ok(())
 }
 
-fn exists(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.wait = x.wait.max(x.core.gate.system());
+fn exists(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.wait = exec.wait.max(exec.core.gate.system());
     out.array(args.len() - 2);
     for sha in &args[2..] {
-        let known = x
+        let known = exec
             .core
             .ks
             .system
@@ -192,38 +200,40 @@ fn exists(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-fn show(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.wait = x.wait.max(x.core.gate.system());
+fn show(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.wait = exec.wait.max(exec.core.gate.system());
     let sha = args[2].to_ascii_lowercase();
-    let body = x.core.ks.system.get(Table::Scripts, &sha);
+    let body = exec.core.ks.system.get(Table::Scripts, &sha);
     out.bulk(body.ok_or(CommandError::new("NOSCRIPT No matching script."))?);
     Ok(())
 }
 
-fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn flush(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 || args.len() == 3 && !is(args[2], "sync") && !is(args[2], "async") {
         return Err(CommandError::new(
             "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
         ));
     }
-    let scripts = x.core.ks.system.iter(Table::Scripts);
+
+    let scripts = exec.core.ks.system.iter(Table::Scripts);
     let names: Vec<Vec<u8>> = scripts.map(|(name, _)| name.to_vec()).collect();
-    let mut ctx = x.core.ctx(0);
+    let mut ctx = exec.core.ctx(0);
     let table = Table::Scripts as u8;
     for name in &names {
         ctx.apply(Mutation::SystemDel { table, name })?;
     }
-    x.wait = x.wait.max(ctx.wait).max(x.core.gate.system());
-    x.server.scripts.shrink();
-    if let Some(machine) = &mut *x.server.scripts.machine.lock() {
-        machine.forget_scripts();
+    exec.wait = exec.wait.max(ctx.wait).max(exec.core.gate.system());
+
+    exec.server.scripts.shrink();
+    if let Some(vm) = &mut *exec.server.scripts.machine.lock() {
+        vm.forget_scripts();
     }
     out.ok();
     Ok(())
 }
 
-fn kill(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.server.scripts.kill(false, &x.server.engine.kill)?;
+fn kill(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.server.scripts.kill(false, &exec.server.engine.kill)?;
     out.ok();
     Ok(())
 }
@@ -239,10 +249,11 @@ fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Err(CommandError::new("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
 }
 
-/// Bytes of the scripts that are kept and how many there are; bytes of the machine; libraries and functions.
-pub fn stats(x: &Exec<'_>) -> [u64; 5] {
-    let (count, bytes) = x.core.ks.system.size(Table::Scripts);
-    let scripts = &x.server.scripts;
+/// The number and bytes of stored scripts, the bytes of the VM, and the numbers of libraries and
+/// functions.
+pub fn stats(exec: &Exec<'_>) -> [u64; 5] {
+    let (count, bytes) = exec.core.ks.system.size(Table::Scripts);
+    let scripts = &exec.server.scripts;
     let [memory, libraries, functions] =
         [&scripts.memory, &scripts.libraries, &scripts.functions].map(|n| n.load(Relaxed) as u64);
     [count as u64, bytes as u64, memory, libraries, functions]

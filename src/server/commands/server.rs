@@ -31,9 +31,9 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("module|unload", no_modules),
     ("save", save),
     ("bgsave", bgsave),
-    ("bgrewriteaof", |x, _, out| {
-        // The log is shortened by itself. Redis forks after the transaction.
-        out.simple(if x.session.in_exec {
+    ("bgrewriteaof", |exec, _, out| {
+        // The log is truncated automatically. In a transaction, Redis only schedules the rewrite.
+        out.simple(if exec.session.in_exec {
             "Background append only file rewriting scheduled"
         } else {
             "Background append only file rewriting started"
@@ -53,24 +53,25 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 ];
 
 /// Waits until every earlier write is on disk.
-fn save(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.wait = x.wait.max(x.core.unsettled().unwrap_or(0));
-    durability::require_commit(x.core);
-    x.core.saved();
+fn save(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.wait = exec.wait.max(exec.core.unsettled().unwrap_or(0));
+    durability::require_commit(exec.core);
+    exec.core.saved();
     out.ok();
     Ok(())
 }
 
-fn bgsave(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn bgsave(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     match args[1..] {
         [] => {}
-        // What it would wait for, another save, is never in progress.
+        // SCHEDULE has no effect, because no other save is ever in progress.
         [word] if args::is(word, "schedule") => {}
         _ => return Err(CommandError::SYNTAX),
     }
-    x.core.saved();
-    // Redis forks after the transaction.
-    out.simple(if x.session.in_exec {
+
+    exec.core.saved();
+    // In a transaction, Redis only schedules the save.
+    out.simple(if exec.session.in_exec {
         "Background saving scheduled"
     } else {
         "Background saving started"
@@ -91,11 +92,11 @@ fn module_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     Ok(())
 }
 
-fn time(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    // Within a transaction or a script time stands still.
-    let still = x.session.in_exec || x.session.in_script;
-    let us = if still {
-        x.core.now_ms() * 1000
+fn time(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    // Time is frozen inside a transaction or script.
+    let is_frozen = exec.session.in_exec || exec.session.in_script;
+    let us = if is_frozen {
+        exec.core.now_ms() * 1000
     } else {
         wall_us()
     };
@@ -105,12 +106,12 @@ fn time(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
     Ok(())
 }
 
-fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let facts = (x.server.facts)();
-    if x.leading()
-        && let Some((host, port)) = x.server.follow.source()
+fn role(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let raft_stats = (exec.server.facts)();
+    if exec.leading()
+        && let Some((host, port)) = exec.server.follow.source()
     {
-        let link = x.server.follow.link();
+        let link = exec.server.follow.link();
         out.array(5);
         out.bulk(b"slave");
         out.bulk(host.as_bytes());
@@ -119,10 +120,16 @@ fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         out.int(link.offset.map_or(-1, |offset| offset as i64));
         return Ok(());
     }
-    if x.leading() {
-        let online: Vec<_> = facts.followers.iter().filter(|f| f.2).collect();
-        let replicas = x.server.replicas.list();
-        let position = Position::of(x.server, x.core, facts.applied);
+
+    if exec.leading() {
+        let online: Vec<_> = raft_stats
+            .followers
+            .iter()
+            .filter(|(_, _, reachable)| *reachable)
+            .collect();
+        let replicas = exec.server.replicas.list();
+        let position = Position::of(exec.server, exec.core, raft_stats.applied);
+
         out.array(3);
         out.bulk(b"master");
         out.int(position.offset as i64);
@@ -142,7 +149,8 @@ fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         }
         return Ok(());
     }
-    let leader = x.server.view.borrow().leader.clone();
+
+    let leader = exec.server.view.borrow().leader.clone();
     let (host, port) = split(leader.as_ref().map_or("", |l| &l.announced));
     out.array(5);
     out.bulk(b"slave");
@@ -153,13 +161,13 @@ fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
     } else {
         b"connect"
     });
-    out.int(facts.applied as i64);
+    out.int(raft_stats.applied as i64);
     Ok(())
 }
 
 fn lolwut(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.get(1).is_some_and(|a| args::is(a, "version")) && args.len() > 2 {
-        // The pictures of these versions take their sizes; ours has one.
+        // These Redis versions take size arguments. They are validated and ignored.
         let sizes = match args::int(args[2])? {
             5 => 3,
             6 => 2,
@@ -169,6 +177,7 @@ fn lolwut(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
             args::int(size)?;
         }
     }
+
     let text = format!(
         "  ___________________\n  \\                 /\n~~~|===============|~~~~~\n   (__)         (__)\n\nPontoon {}, Redis ver. {REDIS_VERSION}\n",
         env!("CARGO_PKG_VERSION")
@@ -184,57 +193,64 @@ const NO_WAITAOF: CommandError = CommandError::new(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
-/// Answers how many standbys have what was executed before, or waits until so many have it.
-fn acknowledged(
-    x: &mut Exec<'_>,
+/// Replies with the number of standbys that have all earlier writes, or blocks until `standbys` of
+/// them do.
+fn wait_for_standbys(
+    exec: &mut Exec<'_>,
     out: &mut ReplyBuffer,
     standbys: i64,
     timeout_ms: u64,
     aof: bool,
 ) {
-    durability::require_commit(x.core);
-    let era = x.core.era();
-    let applied = x.core.applied.0;
-    let batch = x.core.gate.all();
-    let (target, known) = match batch {
-        0 => (Target::Index(applied), x.server.standbys_with(applied)),
-        // By the time the reply leaves it is committed.
-        _ => (Target::Batch { era, batch }, (x.server.facts)().sure),
+    durability::require_commit(exec.core);
+
+    let era = exec.core.era();
+    let applied = exec.core.applied.0;
+    let batch = exec.core.gate.all();
+    let (target, acknowledged) = match batch {
+        0 => (Target::Index(applied), exec.server.standbys_with(applied)),
+        // The reply waits for the batch's commit, so a majority has the batch by then.
+        _ => (Target::Batch { era, batch }, (exec.server.facts)().sure),
     };
-    // What a script does no standby has before the script ends: none is promised to it.
-    let known = if x.session.in_script { 0 } else { known };
-    let wanted = WaitTarget {
+    // No standby can have a script's writes before the script ends.
+    let acknowledged = if exec.session.in_script {
+        0
+    } else {
+        acknowledged
+    };
+
+    let wait_target = WaitTarget {
         target,
         standbys: usize::try_from(standbys).unwrap_or(0),
         aof,
         timeout_ms,
     };
-    if known >= wanted.standbys || x.session.in_exec {
-        x.wait = x.wait.max(batch);
-        wanted.write(out, known);
+    if acknowledged >= wait_target.standbys || exec.session.in_exec {
+        exec.wait = exec.wait.max(batch);
+        wait_target.write(out, acknowledged);
     } else {
-        x.acks = Some(wanted);
+        exec.acks = Some(wait_target);
     }
 }
 
-fn wait(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if x.core.settings.follows {
+fn wait(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if exec.core.settings.follows {
         return Err(NO_WAIT);
     }
     let standbys = args::int(args[1])?;
     let timeout_ms = timeout_ms(args[2])?;
-    acknowledged(x, out, standbys, timeout_ms, false);
+    wait_for_standbys(exec, out, standbys, timeout_ms, false);
     Ok(())
 }
 
-fn waitaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn waitaof(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     args::int_between(args[1], 0, 1)?;
     let standbys = args::int_from(args[2], 0, CommandError::OUT_OF_RANGE_POSITIVE)?;
     let timeout_ms = timeout_ms(args[3])?;
-    if x.core.settings.follows {
+    if exec.core.settings.follows {
         return Err(NO_WAITAOF);
     }
-    acknowledged(x, out, standbys, timeout_ms, true);
+    wait_for_standbys(exec, out, standbys, timeout_ms, true);
     Ok(())
 }
 
@@ -244,22 +260,23 @@ fn lastsave(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-fn monitor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if x.session.in_exec {
+fn monitor(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if exec.session.in_exec {
         return Err(CommandError::new(
             "ERR MONITOR isn't allowed for DENY BLOCKING client",
         ));
     }
-    // As in Redis, who is sent a stream already is not answered.
-    if x.session.monitor || x.session.replica {
+    // As in Redis, a client that is already a monitor or a replica gets no reply.
+    if exec.session.monitor || exec.session.replica {
         return Ok(());
     }
-    if !x.server.monitors.add(&x.session.client) {
+
+    if !exec.server.monitors.add(&exec.session.client) {
         return Err(CommandError::new(
             "ERR too many clients are running MONITOR",
         ));
     }
-    x.session.monitor = true;
+    exec.session.monitor = true;
     out.ok();
     Ok(())
 }

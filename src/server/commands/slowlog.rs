@@ -1,5 +1,5 @@
-//! SLOWLOG: the commands that took long, newest first, at most slowlog-max-len. The logs of
-//! COMMANDLOG have the same form.
+//! SLOWLOG: the latest slow commands, up to slowlog-max-len. The logs of COMMANDLOG have the same
+//! form.
 
 use std::collections::VecDeque;
 
@@ -18,24 +18,24 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("slowlog|help", help),
 ];
 
-/// Arguments of a command that are kept, and bytes of each.
-const ARGS_KEPT: usize = 32;
-const ARG_LEN_KEPT: usize = 128;
+/// An entry keeps at most this many arguments, and this many bytes of each.
+const ARGS_MAX: usize = 32;
+const ARG_LEN_MAX: usize = 128;
 
-/// The commands that took long, newest first.
+/// The slow commands, newest first.
 #[derive(Default)]
 pub struct Slowlog {
     entries: VecDeque<Entry>,
-    next: u64,
+    next_id: u64,
     pub(crate) bytes: usize,
 }
 
 /// One slow command.
 pub struct Entry {
     pub id: u64,
-    /// When it ran, seconds since 1970.
+    /// When the command ran, in Unix seconds.
     pub at: u64,
-    /// How long it ran; in the logs of large requests and replies, their size in bytes.
+    /// The command's duration. In the logs of large requests and replies, their size in bytes.
     pub micros: u64,
     pub args: Vec<Vec<u8>>,
     pub addr: String,
@@ -53,22 +53,22 @@ impl Entry {
 }
 
 impl Slowlog {
-    /// Notes a command; keeps at most `max`.
+    /// Records a command, and keeps at most `max` entries.
     pub fn add(&mut self, args: Args<'_>, micros: u64, max: usize, addr: &str, name: &str) {
         self.entries.push_front(Entry {
-            id: self.next,
+            id: self.next_id,
             at: crate::dispatch::wall_us() / 1_000_000,
             micros,
-            args: kept(args),
+            args: truncate_args(args),
             addr: addr.into(),
             name: name.into(),
         });
         self.bytes += self.entries[0].bytes();
-        self.next += 1;
+        self.next_id += 1;
         self.keep(max);
     }
 
-    /// Forgets all but the newest `max`, and those beyond the limit in bytes.
+    /// Drops the oldest entries until at most `max` remain and the log is within its size limit.
     pub fn keep(&mut self, max: usize) {
         while (self.entries.len() > max || self.bytes > log_bytes_max())
             && let Some(oldest) = self.entries.pop_back()
@@ -98,36 +98,38 @@ impl Slowlog {
     }
 }
 
-/// The arguments as they are shown: what is left out is said in its place.
-fn kept(args: Args<'_>) -> Vec<Vec<u8>> {
-    let shown = if args.len() > ARGS_KEPT {
-        ARGS_KEPT - 1
+/// Shortens the arguments for the log, with a note in place of each omitted part.
+fn truncate_args(args: Args<'_>) -> Vec<Vec<u8>> {
+    let shown = if args.len() > ARGS_MAX {
+        ARGS_MAX - 1
     } else {
         args.len()
     };
+
     let mut kept: Vec<Vec<u8>> = args[..shown]
         .iter()
         .map(|arg| {
-            let mut text = arg[..arg.len().min(ARG_LEN_KEPT)].to_vec();
-            if arg.len() > ARG_LEN_KEPT {
-                let more = format!("... ({} more bytes)", arg.len() - ARG_LEN_KEPT);
+            let mut text = arg[..arg.len().min(ARG_LEN_MAX)].to_vec();
+            if arg.len() > ARG_LEN_MAX {
+                let more = format!("... ({} more bytes)", arg.len() - ARG_LEN_MAX);
                 text.extend_from_slice(more.as_bytes());
             }
             text
         })
         .collect();
+
     if shown < args.len() {
         kept.push(format!("... ({} more arguments)", args.len() - shown).into_bytes());
     }
     kept
 }
 
-fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn get(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 {
         return Err(CommandError::subcommand(args));
     }
     let count = args.get(2).copied().map_or(Ok(10), count)?;
-    x.server.slowlog.lock().reply(count, out);
+    exec.server.slowlog.lock().reply(count, out);
     Ok(())
 }
 
@@ -142,13 +144,13 @@ pub(super) fn count(arg: &[u8]) -> Result<usize, CommandError> {
     }
 }
 
-fn len(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.len_int(x.server.slowlog.lock().entries.len());
+fn len(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.len_int(exec.server.slowlog.lock().entries.len());
     Ok(())
 }
 
-fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.server.slowlog.lock().keep(0);
+fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.server.slowlog.lock().keep(0);
     out.ok();
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! Tests of the connection and server commands. Expected replies are those of Redis 7.2.6 unless
 //! noted.
 
+mod additions;
+
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_engine::command::table::SPECS;
@@ -14,9 +16,9 @@ use crate::limits::CLIENT_NAME_LEN_MAX;
 use crate::testing::{Shell, server};
 
 #[test]
-fn clients_show_themselves() {
-    let mut s = Shell::new();
-    s.check(&[
+fn client_subcommands_report_the_connection() {
+    let mut shell = Shell::new();
+    shell.check(&[
         ("client getname", "nil"),
         ("client setname a", "OK"),
         ("client getname", "\"a\""),
@@ -36,7 +38,8 @@ fn clients_show_themselves() {
         ("client no-touch on", "OK"),
         ("client no-evict maybe", "-ERR syntax error"),
     ]);
-    let line = s.text("client list");
+
+    let line = shell.text("client list");
     assert!(line.starts_with("id=1 addr=127.0.0.1:1000 laddr=127.0.0.1:6379 fd=8 name=a age=0 idle=0 flags=T db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 "), "{line}");
     assert!(
         line.ends_with(
@@ -44,21 +47,22 @@ fn clients_show_themselves() {
         ),
         "{line}"
     );
-    s.check(&[("multi", "OK"), ("client info", "QUEUED")]);
-    let line = s.text("exec");
+
+    shell.check(&[("multi", "OK"), ("client info", "QUEUED")]);
+    let line = shell.text("exec");
     assert!(line.contains(" cmd=exec "), "{line}");
 }
 
 #[test]
 fn names_of_clients_are_bounded() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     let longest = "n".repeat(CLIENT_NAME_LEN_MAX);
     let refusal = "-ERR a name cannot be longer than 16384 bytes";
     for command in ["client setname ", "client setinfo lib-name "] {
-        assert_eq!(s.run(&format!("{command}{longest}")), "OK");
-        assert_eq!(s.run(&format!("{command}{longest}n")), refusal);
+        assert_eq!(shell.run(&format!("{command}{longest}")), "OK");
+        assert_eq!(shell.run(&format!("{command}{longest}n")), refusal);
     }
-    assert_eq!(s.run(&format!("hello 2 setname {longest}n")), refusal);
+    assert_eq!(shell.run(&format!("hello 2 setname {longest}n")), refusal);
 }
 
 #[test]
@@ -84,14 +88,15 @@ fn kill_chooses_by_all_filters() {
         ),
     ]);
     assert!(b.session.client.killed());
+
     a.check(&[("client kill 127.0.0.1:1000", "OK")]);
-    assert!(a.session.closing, "it closes once its reply has left");
+    assert!(a.session.closing, "the caller closes after its reply");
 }
 
 #[test]
 fn replies_can_be_turned_off() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         ("client reply off", "(none)"),
         ("ping", "(none)"),
         ("client reply on", "OK"),
@@ -102,7 +107,7 @@ fn replies_can_be_turned_off() {
 }
 
 #[test]
-fn a_pause_holds_back_what_writes() {
+fn client_pause_delays_writes_or_all_commands() {
     let server = server(|_| {});
     let mut a = Shell::of(&server);
     let mut b = Shell::of(&server);
@@ -118,27 +123,31 @@ fn a_pause_holds_back_what_writes() {
         ),
         ("client pause 100000 write", "OK"),
     ]);
+
     assert_eq!(b.run("flushall"), "(held)");
     assert_eq!(b.run("publish a b"), "(held)");
     assert_eq!(b.run("ping"), "PONG");
+
     a.check(&[("client unpause", "OK")]);
     assert_eq!(b.run("publish a b"), "0");
+
     a.check(&[("client pause 100000", "OK")]);
     assert_eq!(b.run("ping"), "(held)");
+
     server.engine.lock().end_epoch();
     assert_eq!(server.engine.lock().settings.paused_until, 0);
 }
 
 #[test]
 fn the_number_of_databases_is_a_setting() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         ("select 16", "-ERR DB index is out of range"),
         ("config set databases 20", "OK"),
         ("config get databases", "[\"databases\", \"20\"]"),
         ("select 20", "-ERR DB index is out of range"),
         ("select 19", "OK"),
-        // Nothing has needed it yet.
+        // This database has not been allocated yet.
         ("randomkey", "nil"),
         ("dbsize", "0"),
         ("flushdb", "OK"),
@@ -158,12 +167,12 @@ fn the_number_of_databases_is_a_setting() {
 }
 
 #[test]
-fn while_the_data_loads_nobody_knows_how_many_databases_there_are() {
+fn selecting_an_unknown_database_while_loading_replies_loading() {
     let server = server(|_| {});
-    let mut s = Shell::of(&server);
-    s.check(&[("config set databases 20", "OK"), ("select 19", "OK")]);
+    let mut shell = Shell::of(&server);
+    shell.check(&[("config set databases 20", "OK"), ("select 19", "OK")]);
     server.engine.lock().begin_loading();
-    s.check(&[
+    shell.check(&[
         ("select 3", "OK"),
         (
             "select 19",
@@ -173,13 +182,14 @@ fn while_the_data_loads_nobody_knows_how_many_databases_there_are() {
 }
 
 #[test]
-fn a_password_that_was_taken_away_is_not_valid_for_longer_than_the_data_loads() {
+fn a_login_with_a_removed_password_is_revoked_after_loading() {
     let mut loaded = Keyspace::new(16, Seed::new(1, 2));
-    for was_taken_away in [false, true] {
+    for was_removed in [false, true] {
         let server = server(|o| o.password = b"old".to_vec());
         let mut early = Shell::of(&server);
         let mut admin = Shell::of(&server);
         admin.check(&[("auth old", "OK")]);
+
         server.engine.lock().begin_loading();
         early.check(&[
             (
@@ -188,16 +198,19 @@ fn a_password_that_was_taken_away_is_not_valid_for_longer_than_the_data_loads() 
             ),
             ("auth old", "OK"),
         ]);
+
         server
             .engine
             .lock()
             .reset(loaded, Default::default(), (0, 0));
         let open = server.engine.lock().open_epoch(2);
         server.engine.lock().apply(1, 1, &open).unwrap();
-        // As in Redis, who is logged in when it is taken away stays.
+
+        // As in Redis, clients that are logged in when a password is removed stay connected.
         admin.check(&[("acl setuser default resetpass >new", "OK")]);
-        assert_eq!(early.session.client.killed(), was_taken_away);
+        assert_eq!(early.session.client.killed(), was_removed);
         assert!(!admin.session.client.killed());
+
         loaded = Keyspace::new(16, Seed::new(1, 2));
         let core = server.engine.lock();
         let users = Mutation::SystemPut {
@@ -211,8 +224,8 @@ fn a_password_that_was_taken_away_is_not_valid_for_longer_than_the_data_loads() 
 
 #[test]
 fn config_is_atomic_and_takes_effect() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         ("config get maxmemory", "[\"maxmemory\", \"0\"]"),
         ("config set maxmemory 10mb maxmemory-policy allkeys-lru", "OK"),
         ("config get maxmemory-p* maxmemory", "[\"maxmemory-policy\", \"allkeys-lru\", \"maxmemory\", \"10485760\"]"),
@@ -235,15 +248,16 @@ fn config_is_atomic_and_takes_effect() {
         ("config get loglevel", "[\"loglevel\", \"verbose\"]"),
         ("config rewrite", "-ERR The server is running without a config file"),
     ]);
-    let core = s.server.engine.lock();
+
+    let core = shell.server.engine.lock();
     assert_eq!(core.settings.maxmemory, 10 << 20);
     assert_eq!(core.ks.limits.hash_max_listpack_entries, 3);
 }
 
 #[test]
-fn a_transaction_finds_its_keys_whatever_it_sets() {
-    let mut s = Shell::new();
-    s.check(&[
+fn lowering_maxmemory_evicts_nothing_inside_a_transaction() {
+    let mut shell = Shell::new();
+    shell.check(&[
         ("config set maxmemory-policy allkeys-random", "OK"),
         ("multi", "OK"),
         ("incr x", "QUEUED"),
@@ -257,14 +271,15 @@ fn a_transaction_finds_its_keys_whatever_it_sets() {
         ("llen a", "QUEUED"),
         ("scard a", "QUEUED"),
     ]);
-    s.run("exec");
-    assert_eq!(s.info("stats", "total_error_replies"), "2");
+
+    shell.run("exec");
+    assert_eq!(shell.info("stats", "total_error_replies"), "2");
 }
 
 #[test]
 fn slow_commands_are_kept_without_secrets() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         (
             "config set slowlog-log-slower-than 0 slowlog-max-len 2",
             "OK",
@@ -273,20 +288,24 @@ fn slow_commands_are_kept_without_secrets() {
         ("config set masterauth secret", "OK"),
         ("slowlog len", "2"),
     ]);
-    let log = s.run("slowlog get");
+
+    let log = shell.run("slowlog get");
     assert!(
         log.contains("\"masterauth\", \"(redacted)\"") || log.contains("slowlog"),
         "{log}"
     );
     assert!(!log.contains("secret"), "{log}");
-    s.check(&[(
+
+    shell.check(&[(
         "slowlog get -2",
         "-ERR count should be greater than or equal to -1",
     )]);
+
     let long = "x".repeat(200);
-    s.run(&format!("echo {long}"));
-    assert!(s.run("slowlog get 1").contains("... (72 more bytes)"));
-    s.check(&[
+    shell.run(&format!("echo {long}"));
+    assert!(shell.run("slowlog get 1").contains("... (72 more bytes)"));
+
+    shell.check(&[
         (
             "config set slowlog-log-slower-than -1 slowlog-max-len 1",
             "OK",
@@ -296,19 +315,21 @@ fn slow_commands_are_kept_without_secrets() {
 }
 
 #[test]
-fn what_a_script_calls_is_counted_and_may_be_slow() {
-    let mut s = Shell::new();
-    s.check(&[
+fn commands_of_a_script_are_counted_and_in_the_slow_log() {
+    let mut shell = Shell::new();
+    shell.check(&[
         ("config set slowlog-log-slower-than 0", "OK"),
         ("config resetstat", "OK"),
     ]);
-    // What is refused was not run.
-    s.run("foo");
-    assert_eq!(s.info("stats", "total_commands_processed"), "1");
-    s.check(&[("eval \"return redis.call('echo', 'a')\" 0", "\"a\"")]);
-    let log = s.run("slowlog get 2");
+
+    // A rejected command does not count as processed.
+    shell.run("foo");
+    assert_eq!(shell.info("stats", "total_commands_processed"), "1");
+
+    shell.check(&[("eval \"return redis.call('echo', 'a')\" 0", "\"a\"")]);
+    let log = shell.run("slowlog get 2");
     assert!(log.ends_with("[\"echo\", \"a\"], \"\", \"\"]]"), "{log}");
-    let ran = s.info("stats", "total_commands_processed");
+    let ran = shell.info("stats", "total_commands_processed");
     assert!(
         ran.parse::<u64>().is_ok_and(|ran| ran >= 5),
         "RESETSTAT, INFO, EVAL, ECHO, SLOWLOG: {ran}"
@@ -316,60 +337,67 @@ fn what_a_script_calls_is_counted_and_may_be_slow() {
 }
 
 #[test]
-fn a_write_may_ask_for_standbys() {
-    let mut s = Shell::new();
-    s.check(&[
+fn min_replicas_to_write_rejects_writes() {
+    let mut shell = Shell::new();
+    shell.check(&[
         ("config set min-replicas-to-write 2", "OK"),
         ("set a 1", "-NOREPLICAS Not enough good replicas to write."),
     ]);
-    assert_eq!(s.info("replication", "min_slaves_good_slaves"), "1");
-    s.check(&[
+    assert_eq!(shell.info("replication", "min_slaves_good_slaves"), "1");
+    shell.check(&[
         ("config set min-replicas-max-lag 0", "OK"),
         ("set a 1", "OK"),
     ]);
-    assert_eq!(s.info("replication", "min_slaves_good_slaves"), "(absent)");
+    assert_eq!(
+        shell.info("replication", "min_slaves_good_slaves"),
+        "(absent)"
+    );
 }
 
 #[test]
-fn who_is_refused_does_not_wait_for_the_end_of_a_pause() {
-    let few = "-NOREPLICAS Not enough good replicas to write.";
+fn rejected_commands_do_not_wait_for_a_pause() {
+    let no_replicas = "-NOREPLICAS Not enough good replicas to write.";
     let subscribed = "-ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
     Shell::new().check(&[
         ("config set min-replicas-to-write 2", "OK"),
         ("subscribe a", "[\"subscribe\", \"a\", 1]"),
-        ("set k 1", few),
+        ("set k 1", no_replicas),
         ("get k", subscribed),
         ("unsubscribe a", "[\"unsubscribe\", \"a\", 0]"),
         ("client pause 100000", "OK"),
-        ("set k 1", few),
+        ("set k 1", no_replicas),
         ("get k", "(held)"),
     ]);
 }
 
 #[test]
 fn errors_and_calls_are_counted() {
-    let mut s = Shell::new();
-    s.run("foo");
-    s.run("select 99");
-    s.run("select");
-    assert_eq!(s.info("errorstats", "errorstat_ERR"), "count=3");
-    let calls = s.info("commandstats", "cmdstat_select");
+    let mut shell = Shell::new();
+    shell.run("foo");
+    shell.run("select 99");
+    shell.run("select");
+
+    assert_eq!(shell.info("errorstats", "errorstat_ERR"), "count=3");
+    let calls = shell.info("commandstats", "cmdstat_select");
     assert!(
         calls.starts_with("calls=1,") && calls.ends_with("rejected_calls=1,failed_calls=1"),
         "{calls}"
     );
     assert!(
-        s.info("latencystats", "latency_percentiles_usec_select")
+        shell
+            .info("latencystats", "latency_percentiles_usec_select")
             .starts_with("p50=")
     );
-    // What a source's commands were answered is counted apart.
-    s.server.follow.refused.fetch_add(1, Relaxed);
-    assert_eq!(s.info("stats", "unexpected_error_replies"), "1");
-    s.check(&[("config resetstat", "OK")]);
-    assert_eq!(s.info("stats", "unexpected_error_replies"), "0");
-    assert_eq!(s.info("errorstats", "errorstat_ERR"), "(absent)");
-    s.run("ping");
-    let reply = s.run("latency histogram ping");
+
+    // Errors of the replication source's commands are counted separately.
+    shell.server.follow.refused.fetch_add(1, Relaxed);
+    assert_eq!(shell.info("stats", "unexpected_error_replies"), "1");
+    shell.check(&[("config resetstat", "OK")]);
+    assert_eq!(shell.info("stats", "unexpected_error_replies"), "0");
+    assert_eq!(shell.info("errorstats", "errorstat_ERR"), "(absent)");
+
+    shell.run("ping");
+    let reply = shell.run("latency histogram ping");
     assert!(
         reply.starts_with("[\"ping\", [\"calls\", 1, \"histogram_usec\", ["),
         "{reply}"
@@ -377,34 +405,37 @@ fn errors_and_calls_are_counted() {
 }
 
 #[test]
-fn info_has_what_was_asked_for() {
-    let mut s = Shell::new();
-    assert_eq!(s.info("", "role"), "master");
-    assert_eq!(s.info("clients", "maxclients"), "1000");
+fn info_reports_the_requested_sections() {
+    let mut shell = Shell::new();
+    assert_eq!(shell.info("", "role"), "master");
+    assert_eq!(shell.info("clients", "maxclients"), "1000");
     assert_eq!(
-        s.info("replication", "slave0"),
+        shell.info("replication", "slave0"),
         "ip=10.0.0.2,port=6379,state=online,offset=7,lag=0"
     );
-    assert_eq!(s.info("pontoon", "node_role"), "primary");
-    assert_eq!(s.info("server cpu", "maxclients"), "(absent)");
-    assert!(!s.text("info").contains("# Commandstats"));
-    assert!(s.text("info all").contains("# Commandstats"));
-    s.check(&[("debug populate 3", "OK")]);
-    assert_eq!(s.info("keyspace", "db0"), "keys=3,expires=0,avg_ttl=0");
-    assert_ne!(s.info("memory", "used_memory"), "0");
-    let mut waits = Shell::of(&s.server);
-    assert_eq!(waits.run("blpop nothing 5"), "(blocked)");
-    assert_eq!(s.info("clients", "clients_in_timeout_table"), "1");
-    // One of two keys that expire is late.
-    s.check(&[("set a 1 px 1", "OK"), ("set b 1 ex 100", "OK")]);
+    assert_eq!(shell.info("pontoon", "node_role"), "primary");
+    assert_eq!(shell.info("server cpu", "maxclients"), "(absent)");
+    assert!(!shell.text("info").contains("# Commandstats"));
+    assert!(shell.text("info all").contains("# Commandstats"));
+
+    shell.check(&[("debug populate 3", "OK")]);
+    assert_eq!(shell.info("keyspace", "db0"), "keys=3,expires=0,avg_ttl=0");
+    assert_ne!(shell.info("memory", "used_memory"), "0");
+
+    let mut waiter = Shell::of(&shell.server);
+    assert_eq!(waiter.run("blpop nothing 5"), "(blocked)");
+    assert_eq!(shell.info("clients", "clients_in_timeout_table"), "1");
+
+    // Of two expiring keys, one has expired and is not deleted yet.
+    shell.check(&[("set a 1 px 1", "OK"), ("set b 1 ex 100", "OK")]);
     std::thread::sleep(std::time::Duration::from_millis(20));
-    assert_eq!(s.info("stats", "expired_stale_perc"), "50.00");
+    assert_eq!(shell.info("stats", "expired_stale_perc"), "50.00");
 }
 
 #[test]
 fn commands_describe_themselves() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         ("command getkeys mset a 1 b 2", "[\"a\", \"b\"]"),
         ("command getkeysandflags get a", "[[\"a\", [RO, access]]]"),
         (
@@ -432,17 +463,18 @@ fn commands_describe_themselves() {
             "[\"acl|log\", [\"summary\", \"Shows or clears the log of recently denied requests.\", \"since\", \"6.0.0\", \"group\", \"server\", \"arguments\", [[\"name\", \"count\", \"type\", \"oneof\", \"flags\", [optional], \"arguments\", [[\"name\", \"count\", \"type\", \"integer\", \"display_text\", \"count\"], [\"name\", \"reset\", \"type\", \"pure-token\", \"display_text\", \"reset\", \"token\", \"RESET\"]]]]]]",
         ),
     ]);
-    assert!(s.text("command docs").contains("\"STOREDIST\""));
+
+    assert!(shell.text("command docs").contains("\"STOREDIST\""));
     let get = "[[\"get\", 2, [readonly, fast], 1, 1, 1, [@read, @string, @fast], [], [[\"flags\", [RO, access], \"begin_search\", [\"type\", \"index\", \"spec\", [\"index\", 1]], \"find_keys\", [\"type\", \"range\", \"spec\", [\"lastkey\", 0, \"keystep\", 1, \"limit\", 0]]]], []]]";
-    s.check(&[("command info get", get)]);
+    shell.check(&[("command info get", get)]);
 }
 
 #[test]
 fn debug_protocol_in_both_versions() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     let unmerged = "-ERR Error trying to load the RDB dump, check server logs.";
     let library = "function load \"#!lua name=l\\nredis.register_function('f', function() end)\"";
-    s.check(&[
+    shell.check(&[
         ("debug protocol double", "\"3.141\""),
         (
             "debug protocol push",
@@ -474,8 +506,9 @@ fn debug_protocol_in_both_versions() {
             "-ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.",
         ),
     ]);
-    s.run("hello 3");
-    s.check(&[
+
+    shell.run("hello 3");
+    shell.check(&[
         ("debug protocol double", ",3.141"),
         ("debug protocol map", "{0: #f, 1: #t, 2: #f}"),
         (
@@ -496,20 +529,21 @@ fn a_sleep_holds_all_clients_without_the_lock() {
     let mut b = Shell::of(&server);
     assert_eq!(a.run("debug sleep 0.5"), "(held)");
     assert_eq!(b.run("ping"), "(held)");
+
     let until = server.live.asleep().expect("asleep");
     while server.live.asleep().is_some() {
         std::thread::sleep(until.saturating_duration_since(std::time::Instant::now()));
     }
     assert_eq!(b.run("ping"), "PONG");
     assert_eq!(a.run("debug sleep 0.5"), "OK");
-    // It is known as the slow command that it was.
+    // The slow log includes the time spent asleep.
     assert!(a.run("slowlog get").contains("\"sleep\", \"0.5\""));
 }
 
 #[test]
 fn the_cluster_is_one_shard_or_none() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         (
             "cluster info",
             "-ERR This instance has cluster support disabled",
@@ -519,8 +553,9 @@ fn the_cluster_is_one_shard_or_none() {
             "-ERR This instance has cluster support disabled",
         ),
     ]);
-    let mut s = Shell::of(&server(|o| o.redirect = true));
-    s.check(&[
+
+    let mut shell = Shell::of(&server(|o| o.redirect = true));
+    shell.check(&[
         ("cluster keyslot foo", "12182"),
         ("cluster links", "[]"),
         ("cluster countkeysinslot 16384", "-ERR Invalid slot"),
@@ -548,7 +583,7 @@ fn the_cluster_is_one_shard_or_none() {
             "-CROSSSLOT Keys in request don't hash to the same slot",
         ),
         ("get a", "nil"),
-        // Nobody could reach what is there.
+        // Cluster clients could not reach keys in other databases.
         ("move a 1", "-ERR MOVE is not allowed in cluster mode"),
         ("swapdb 0 1", "-ERR SWAPDB is not allowed in cluster mode"),
         (
@@ -564,12 +599,14 @@ fn the_cluster_is_one_shard_or_none() {
         ),
         ("copy {a}1 {a}2 db 0", "0"),
     ]);
-    let slots = s.run("cluster slots");
+
+    let slots = shell.run("cluster slots");
     assert!(
         slots.starts_with("[[0, 16383, [\"10.0.0.1\", 6379, "),
         "{slots}"
     );
-    let nodes = s.text("cluster nodes");
+
+    let nodes = shell.text("cluster nodes");
     assert!(
         nodes
             .lines()
@@ -577,13 +614,17 @@ fn the_cluster_is_one_shard_or_none() {
             .is_some_and(|l| l.contains("myself,master - 0 0 1 connected 0-16383")),
         "{nodes}"
     );
-    assert!(s.text("cluster info").starts_with("cluster_state:ok\r\n"));
+    assert!(
+        shell
+            .text("cluster info")
+            .starts_with("cluster_state:ok\r\n")
+    );
 }
 
 #[test]
-fn others() {
-    let mut s = Shell::new();
-    s.check(&[
+fn miscellaneous_server_commands_reply_like_redis() {
+    let mut shell = Shell::new();
+    shell.check(&[
         ("wait 0 0", "1"),
         ("wait a 0", "-ERR value is not an integer or out of range"),
         ("wait 1 -1", "-ERR timeout is negative"),
@@ -606,16 +647,21 @@ fn others() {
         ("latency reset", "0"),
         ("memory purge", "OK"),
     ]);
-    assert_eq!(s.run("acl genpass 5").len(), 4);
-    assert!(s.text("lolwut").contains("Redis ver. 7.2.6"));
-    assert!(s.text("lolwut version 7 x").contains("Redis ver."));
-    assert!(s.text("lolwut version 5 1 x").contains("not an integer"));
+
+    assert_eq!(shell.run("acl genpass 5").len(), 4);
+    assert!(shell.text("lolwut").contains("Redis ver. 7.2.6"));
+    assert!(shell.text("lolwut version 7 x").contains("Redis ver."));
+    assert!(
+        shell
+            .text("lolwut version 5 1 x")
+            .contains("not an integer")
+    );
 }
 
 #[test]
-fn nodes_and_their_log_are_the_operators() {
-    let mut s = Shell::new();
-    s.check(&[
+fn node_management_commands_are_rejected_or_ignored() {
+    let mut shell = Shell::new();
+    shell.check(&[
         (
             "failover",
             "-ERR FAILOVER is not supported; use pontoon admin switchover",
@@ -630,16 +676,27 @@ fn nodes_and_their_log_are_the_operators() {
         ("set a 1", "OK"),
         ("save", "OK"),
     ]);
-    assert!(s.run("lastsave").parse::<u64>().unwrap() > 1_600_000_000);
-    assert_eq!(s.info("persistence", "rdb_changes_since_last_save"), "0");
-    // As the log has it.
-    assert_eq!(s.info("persistence", "aof_enabled"), "1");
-    assert_eq!(s.info("replication", "master_repl_offset"), "7");
-    // FLUSHALL saves where anything does.
-    s.check(&[("set a 1", "OK"), ("flushall", "OK")]);
-    assert_ne!(s.info("persistence", "rdb_changes_since_last_save"), "0");
-    s.check(&[("config set save '3600 1'", "OK"), ("flushall", "OK")]);
-    assert_eq!(s.info("persistence", "rdb_changes_since_last_save"), "0");
+
+    assert!(shell.run("lastsave").parse::<u64>().unwrap() > 1_600_000_000);
+    assert_eq!(
+        shell.info("persistence", "rdb_changes_since_last_save"),
+        "0"
+    );
+    // These fields describe the write-ahead log.
+    assert_eq!(shell.info("persistence", "aof_enabled"), "1");
+    assert_eq!(shell.info("replication", "master_repl_offset"), "7");
+
+    // As in Redis, FLUSHALL counts as a save only if `save` is configured.
+    shell.check(&[("set a 1", "OK"), ("flushall", "OK")]);
+    assert_ne!(
+        shell.info("persistence", "rdb_changes_since_last_save"),
+        "0"
+    );
+    shell.check(&[("config set save '3600 1'", "OK"), ("flushall", "OK")]);
+    assert_eq!(
+        shell.info("persistence", "rdb_changes_since_last_save"),
+        "0"
+    );
 }
 
 #[test]
@@ -648,6 +705,7 @@ fn monitors_see_what_is_executed() {
     let mut a = Shell::of(&server);
     let mut b = Shell::of(&server);
     a.check(&[("monitor", "OK")]);
+
     b.run("echo \"a\\x01\"");
     b.run("config get x");
     let waker = std::task::Waker::noop();
@@ -661,6 +719,7 @@ fn monitors_see_what_is_executed() {
         a.session.client.receive(waker).is_none(),
         "CONFIG is not shown"
     );
+
     b.run("select 3");
     let line = a.session.client.receive(waker).expect("a line");
     let line = String::from_utf8_lossy(&line).into_owned();
@@ -668,10 +727,12 @@ fn monitors_see_what_is_executed() {
         line.ends_with(" [3 127.0.0.1:1001] \"select\" \"3\"\r\n"),
         "{line}"
     );
+
     b.check(&[
         ("client list type replica", "\"\""),
         ("client kill type master", "0"),
     ]);
+
     a.check(&[
         ("monitor", "(none)"),
         ("sync", "(none)"),
@@ -687,23 +748,24 @@ fn restricted_commands_are_refused() {
     let restricted = server(|o| {
         o.restricted.insert("config".into());
     });
-    let mut s = Shell::of(&restricted);
-    s.check(&[(
+    let mut shell = Shell::of(&restricted);
+    shell.check(&[(
         "config get x",
         "-NOPERM User default has no permissions to run the 'config|get' command",
     )]);
-    assert_eq!(s.info("stats", "acl_access_denied_cmd"), "1");
+    assert_eq!(shell.info("stats", "acl_access_denied_cmd"), "1");
 }
 
 #[test]
 fn restricted_commands_are_refused_within_transactions_scripts_and_functions() {
     let server = server(|_| {});
     let mut operator = Shell::of(&server);
-    let mut s = Shell::of(&server);
-    let why = "User default has no permissions to run the 'lastsave' command";
-    let refusal = format!("-NOPERM {why}");
-    let in_script = format!("-ERR ACL failure in script: {why}");
-    s.check(&[
+    let mut shell = Shell::of(&server);
+    let reason = "User default has no permissions to run the 'lastsave' command";
+    let refusal = format!("-NOPERM {reason}");
+    let in_script = format!("-ERR ACL failure in script: {reason}");
+
+    shell.check(&[
         (
             "function load \"#!lua name=l\\nredis.register_function('f', function() return redis.pcall('lastsave') end)\"",
             "\"l\"",
@@ -711,8 +773,9 @@ fn restricted_commands_are_refused_within_transactions_scripts_and_functions() {
         ("multi", "OK"),
         ("lastsave", "QUEUED"),
     ]);
+
     operator.check(&[("config set restricted-commands lastsave", "OK")]);
-    s.check(&[
+    shell.check(&[
         ("exec", &format!("[{refusal}]")),
         ("multi", "OK"),
         ("lastsave", &refusal),
@@ -726,22 +789,23 @@ fn restricted_commands_are_refused_within_transactions_scripts_and_functions() {
 }
 
 #[test]
-fn who_redirects_lets_clients_ask_for_the_cluster_and_its_commands() {
+fn redirect_mode_allows_restricted_discovery_commands() {
     let found = "[\"xread\", \"xreadgroup\", \"xrevrange\"]";
     let refusal =
         |name: &str| format!("-NOPERM User default has no permissions to run the '{name}' command");
     for redirect in [false, true] {
-        let mut s = Shell::of(&server(|o| {
+        let mut shell = Shell::of(&server(|o| {
             o.redirect = redirect;
             o.restricted = ["cluster", "command"].map(String::from).into();
         }));
+
         let disabled = "-ERR This instance has cluster support disabled";
         let (slot, list, reset): (&str, String, String) = if redirect {
             ("12182", found.into(), refusal("cluster|reset"))
         } else {
             (disabled, refusal("command|list"), disabled.into())
         };
-        s.check(&[
+        shell.check(&[
             ("cluster keyslot foo", slot),
             ("command list filterby pattern xre*", &list),
             ("cluster reset", &reset),
@@ -750,18 +814,18 @@ fn who_redirects_lets_clients_ask_for_the_cluster_and_its_commands() {
 }
 
 #[test]
-fn every_command_is_there() {
+fn every_command_has_exactly_one_handler() {
     for spec in &SPECS {
         let data = pontoon_engine::command::handler(spec.id).is_some();
         let other = super::handler(spec.id).is_some();
-        // A container by itself has too few words, but for COMMAND.
+        // Only COMMAND runs without a subcommand; other containers fail the arity check.
         let runs = spec.subcommands().is_empty() || spec.accepts(1);
         assert!(!runs || data != other, "{}", spec.full_name);
     }
 }
 
 #[test]
-fn a_full_memory_refuses_what_multi_would_queue() {
+fn commands_are_not_queued_above_maxmemory() {
     let mut shell = Shell::new();
     assert_eq!(shell.run("set a 1"), "OK");
     assert_eq!(shell.run("config set maxmemory 1"), "OK");
@@ -781,10 +845,11 @@ fn a_full_memory_refuses_what_multi_would_queue() {
 fn sharded_channels_are_apart_from_the_others() {
     let server = server(|_| {});
     let [mut a, mut b, mut c] = [(); 3].map(|()| Shell::of(&server));
-    let told = |s: &Shell| {
-        let message = s.session.client.receive(std::task::Waker::noop());
+    let received = |shell: &Shell| {
+        let message = shell.session.client.receive(std::task::Waker::noop());
         message.map_or_else(String::new, |m| Shell::render(&m))
     };
+
     a.check(&[
         (
             "ssubscribe one one two",
@@ -793,58 +858,69 @@ fn sharded_channels_are_apart_from_the_others() {
         ("sunsubscribe none", "[\"sunsubscribe\", \"none\", 2]"),
     ]);
     b.check(&[("subscribe one", "[\"subscribe\", \"one\", 1]")]);
+
     c.check(&[("spublish one x", "1")]);
-    assert_eq!(told(&a), "[\"smessage\", \"one\", \"x\"]");
-    assert_eq!(told(&b), "");
+    assert_eq!(received(&a), "[\"smessage\", \"one\", \"x\"]");
+    assert_eq!(received(&b), "");
+
     c.check(&[("publish one y", "1")]);
-    assert_eq!(told(&b), "[\"message\", \"one\", \"y\"]");
-    assert_eq!(told(&a), "");
+    assert_eq!(received(&b), "[\"message\", \"one\", \"y\"]");
+    assert_eq!(received(&a), "");
+
     c.check(&[
         ("pubsub shardnumsub one none", "[\"one\", 1, \"none\", 0]"),
         ("pubsub shardchannels", "[\"one\", \"two\"]"),
         ("pubsub channels", "[\"one\"]"),
     ]);
+
     a.run("sunsubscribe");
     c.check(&[("spublish two x", "0"), ("pubsub shardchannels", "[]")]);
 }
 
-/// The data stay within maxmemory by every policy but noeviction, and only those for all keys take one that does not expire.
+/// Every policy except noeviction keeps the data within maxmemory. Only the allkeys policies evict
+/// keys without a TTL.
 #[test]
-fn each_policy_evicts_what_it_may() {
+fn each_policy_evicts_only_eligible_keys() {
     const KEYS: usize = 60;
     for (policy, _) in Policy::NAMES {
-        let mut s = Shell::new();
+        let mut shell = Shell::new();
         let value = "x".repeat(1000);
         for i in 0..KEYS {
-            s.run(&format!("set stays:{i} {value}"));
-            s.run(&format!("setex goes:{i} {} {value}", 1000 + i));
+            shell.run(&format!("set stays:{i} {value}"));
+            shell.run(&format!("setex goes:{i} {} {value}", 1000 + i));
         }
-        let most = s.server.engine.lock().memory();
-        s.run(&format!(
-            "config set maxmemory-policy {policy} maxmemory {most}"
+
+        let limit = shell.server.engine.lock().memory();
+        shell.run(&format!(
+            "config set maxmemory-policy {policy} maxmemory {limit}"
         ));
         let more = (0..30)
-            .filter(|i| s.run(&format!("setex more:{i} 5000 {value}")) == "OK")
+            .filter(|i| shell.run(&format!("setex more:{i} 5000 {value}")) == "OK")
             .count();
-        s.run("ping");
-        let fits = s.server.engine.lock().memory() <= most;
+        shell.run("ping");
+        let fits = shell.server.engine.lock().memory() <= limit;
+
         let mut left = |kind: &str| {
             (0..KEYS)
-                .filter(|i| s.run(&format!("exists {kind}:{i}")) == "1")
+                .filter(|i| shell.run(&format!("exists {kind}:{i}")) == "1")
                 .count()
         };
-        let stay = left("stays");
-        let go = left("goes");
+        let persistent = left("stays");
+        let volatile = left("goes");
+
         match policy {
-            "noeviction" => assert_eq!((more, stay, go, fits), (1, KEYS, KEYS, false)),
-            _ => assert!(more == 30 && fits && stay + go < 2 * KEYS, "{policy}"),
+            "noeviction" => assert_eq!((more, persistent, volatile, fits), (1, KEYS, KEYS, false)),
+            _ => assert!(
+                more == 30 && fits && persistent + volatile < 2 * KEYS,
+                "{policy}"
+            ),
         }
         if policy.starts_with("volatile") {
-            assert_eq!(stay, KEYS, "{policy}");
+            assert_eq!(persistent, KEYS, "{policy}");
         }
         if policy == "volatile-ttl" {
-            // The soonest first.
-            s.check(&[("exists goes:0", "0"), ("exists goes:59", "1")]);
+            // The keys that expire soonest are evicted first.
+            shell.check(&[("exists goes:0", "0"), ("exists goes:59", "1")]);
         }
     }
 }
@@ -863,7 +939,7 @@ fn exec_with_a_wrong_number_of_arguments_discards_the_transaction() {
 }
 
 #[test]
-fn who_speaks_http_is_cut_off() {
+fn an_http_request_closes_the_connection() {
     for line in ["POST / HTTP/1.1", "Host: localhost"] {
         let mut shell = Shell::new();
         assert_eq!(shell.run(line), "(none)");

@@ -26,35 +26,36 @@ const SWITCH_OPT: CommandError = CommandError::new(
 );
 
 /// The options of CLIENT TRACKING; prefixes in the order in which they were given.
-fn parse<'a>(x: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), CommandError> {
+fn parse<'a>(exec: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), CommandError> {
     let mut options = Options::default();
     let mut prefixes = Vec::new();
-    let mut c = Cursor::from(args, 3);
-    while !c.is_empty() {
-        let more = c.left() > 1;
-        if more && c.keyword("redirect") {
+    let mut cursor = Cursor::from(args, 3);
+
+    while !cursor.is_empty() {
+        let more = cursor.left() > 1;
+        if more && cursor.keyword("redirect") {
             if options.redirect != 0 {
                 return Err(CommandError::new(
                     "ERR A client can only redirect to a single other client",
                 ));
             }
-            let id = c.int()? as u64;
-            if x.server.clients.get(id).is_none() {
+            let id = cursor.int()? as u64;
+            if exec.server.clients.get(id).is_none() {
                 return Err(CommandError::new(
                     "ERR The client ID you want redirect to does not exist",
                 ));
             }
             options.redirect = id;
-        } else if c.keyword("bcast") {
+        } else if cursor.keyword("bcast") {
             options.broadcast = true;
-        } else if c.keyword("optin") {
+        } else if cursor.keyword("optin") {
             options.opt_in = true;
-        } else if c.keyword("optout") {
+        } else if cursor.keyword("optout") {
             options.opt_out = true;
-        } else if c.keyword("noloop") {
+        } else if cursor.keyword("noloop") {
             options.no_loop = true;
-        } else if more && c.keyword("prefix") {
-            prefixes.push(c.next()?);
+        } else if more && cursor.keyword("prefix") {
+            prefixes.push(cursor.next()?);
         } else {
             return Err(CommandError::SYNTAX);
         }
@@ -62,18 +63,18 @@ fn parse<'a>(x: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), C
     Ok((options, prefixes))
 }
 
-/// Whether the options go together, and with what the client has.
-fn check(
+/// Checks that the options are compatible with each other and with the client's `current` ones.
+fn check_options(
     options: &Options,
     prefixes: &[&[u8]],
-    before: Option<&Options>,
+    current: Option<&Options>,
 ) -> Result<(), CommandError> {
     if !options.broadcast && !prefixes.is_empty() {
         return Err(CommandError::new(
             "ERR PREFIX option requires BCAST mode to be enabled",
         ));
     }
-    if before.is_some_and(|b| b.broadcast != options.broadcast) {
+    if current.is_some_and(|b| b.broadcast != options.broadcast) {
         return Err(SWITCH_BROADCAST);
     }
     if options.broadcast && (options.opt_in || options.opt_out) {
@@ -81,20 +82,22 @@ fn check(
             "ERR OPTIN and OPTOUT are not compatible with BCAST",
         ));
     }
+
     if options.opt_in && options.opt_out {
         return Err(CommandError::new(
             "ERR You can't specify both OPTIN mode and OPTOUT mode",
         ));
     }
-    if before.is_some_and(|b| options.opt_in && b.opt_out || options.opt_out && b.opt_in) {
+    if current.is_some_and(|b| options.opt_in && b.opt_out || options.opt_out && b.opt_in) {
         return Err(SWITCH_OPT);
     }
     Ok(())
 }
 
-/// No prefix of a client may be within another.
-fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), CommandError> {
-    let within = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
+/// Checks that none of a client's prefixes overlap, and that their total length is within the
+/// limit.
+fn check_prefixes(prefixes: &[&[u8]], current: &BTreeSet<Vec<u8>>) -> Result<(), CommandError> {
+    let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
     let fail = |prefix: &[u8], which: &str, other: &[u8]| {
         CommandError::text(format!(
             "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
@@ -102,16 +105,18 @@ fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), Comman
             quoted(other)
         ))
     };
+
     for (i, prefix) in prefixes.iter().enumerate() {
-        if let Some(other) = before.iter().find(|b| within(b, prefix)) {
+        if let Some(other) = current.iter().find(|b| overlap(b, prefix)) {
             return Err(fail(prefix, "an existing", other));
         }
-        if let Some(other) = prefixes[i + 1..].iter().find(|p| within(p, prefix)) {
+        if let Some(other) = prefixes[i + 1..].iter().find(|p| overlap(p, prefix)) {
             return Err(fail(prefix, "another provided", other));
         }
     }
+
     let given = prefixes.iter().map(|p| p.len());
-    let len: usize = given.chain(before.iter().map(Vec::len)).sum();
+    let len: usize = given.chain(current.iter().map(Vec::len)).sum();
     if len > TRACKING_PREFIXES_LEN_MAX {
         return Err(CommandError::text(format!(
             "ERR the tracking prefixes of a client cannot exceed {TRACKING_PREFIXES_LEN_MAX} bytes in total"
@@ -120,36 +125,43 @@ fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), Comman
     Ok(())
 }
 
-fn tracking(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (mut options, prefixes) = parse(x, args)?;
-    let id = x.session.client.id;
+fn tracking(
+    exec: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let (mut options, prefixes) = parse(exec, args)?;
+    let id = exec.session.client.id;
+
     if args[2].eq_ignore_ascii_case(b"on") {
-        let before = x.core.tracking.options(id);
-        check(&options, &prefixes, before)?;
+        let current = exec.core.tracking.options(id);
+        check_options(&options, &prefixes, current)?;
         if options.broadcast {
             let none = BTreeSet::new();
-            overlaps(&prefixes, before.map_or(&none, |b| &b.prefixes))?;
+            check_prefixes(&prefixes, current.map_or(&none, |b| &b.prefixes))?;
             if !memory::fits_scratch(indexed_bytes(&prefixes)) {
                 return Err(CommandError::NO_MEMORY);
             }
             options.prefixes = prefixes.iter().map(|p| p.to_vec()).collect();
         }
-        x.session.track(x.core, Some(options));
+        exec.session.track(exec.core, Some(options));
     } else if args[2].eq_ignore_ascii_case(b"off") {
-        x.session.track(x.core, None);
+        exec.session.track(exec.core, None);
     } else {
         return Err(CommandError::SYNTAX);
     }
+
     out.ok();
     Ok(())
 }
 
-fn caching(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let Some(options) = x.core.tracking.options(x.session.client.id) else {
+fn caching(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let Some(options) = exec.core.tracking.options(exec.session.client.id) else {
         return Err(CommandError::new(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     };
+
     if args[2].eq_ignore_ascii_case(b"yes") {
         if !options.opt_in {
             return Err(CommandError::new(
@@ -165,26 +177,31 @@ fn caching(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     } else {
         return Err(CommandError::SYNTAX);
     }
-    x.session.tracking.caching = true;
+
+    exec.session.tracking.caching = true;
     out.ok();
     Ok(())
 }
 
-fn redirection(x: &Exec<'_>) -> i64 {
-    let options = x.core.tracking.options(x.session.client.id);
+fn redirection(exec: &Exec<'_>) -> i64 {
+    let options = exec.core.tracking.options(exec.session.client.id);
     options.map_or(-1, |o| o.redirect as i64)
 }
 
-fn getredir(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    out.int(redirection(x));
+fn getredir(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    out.int(redirection(exec));
     Ok(())
 }
 
-fn trackinginfo(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let options = x.core.tracking.options(x.session.client.id);
-    let broken = x.session.client.about.lock().redirect_broken;
+fn trackinginfo(
+    exec: &mut Exec<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let options = exec.core.tracking.options(exec.session.client.id);
+    let broken = exec.session.client.about.lock().redirect_broken;
     let has = |of: fn(&Options) -> bool| options.is_some_and(of);
-    let caching = x.session.tracking.caching;
+    let caching = exec.session.tracking.caching;
     let flags = [
         (options.is_some(), "on"),
         (options.is_none(), "off"),
@@ -196,13 +213,15 @@ fn trackinginfo(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<
         (has(|o| o.no_loop), "noloop"),
         (broken, "broken_redirect"),
     ];
-    let flags = flags.iter().filter(|(holds, _)| *holds);
+    let flags = flags.iter().filter(|(is_set, _)| *is_set);
+
     out.map(3);
     out.bulk(b"flags");
     out.set(flags.clone().count());
     flags.for_each(|(_, name)| out.bulk(name.as_bytes()));
     out.bulk(b"redirect");
-    out.int(redirection(x));
+    out.int(redirection(exec));
+
     out.bulk(b"prefixes");
     let none = BTreeSet::new();
     let prefixes = options.map_or(&none, |o| &o.prefixes);

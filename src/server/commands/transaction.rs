@@ -26,30 +26,30 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("unwatch", unwatch),
 ];
 
-fn multi(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if x.session.multi.is_some() {
+fn multi(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if exec.session.multi.is_some() {
         return Err(CommandError::new("ERR MULTI calls can not be nested"));
     }
-    dispatch::multi(x.session);
+    dispatch::multi(exec.session);
     out.ok();
     Ok(())
 }
 
-fn discard(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if x.session.multi.take().is_none() {
+fn discard(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if exec.session.multi.take().is_none() {
         return Err(CommandError::new("ERR DISCARD without MULTI"));
     }
-    x.session.unwatch();
+    exec.session.unwatch();
     out.ok();
     Ok(())
 }
 
-fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let Some(multi) = x.session.multi.take() else {
+fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let Some(multi) = exec.session.multi.take() else {
         return Err(CommandError::new("ERR EXEC without MULTI"));
     };
-    let mut watch = std::mem::take(&mut x.session.watch);
-    if x.server.live.redirects() && crosses_slots(&multi.queue) {
+    let mut watch = std::mem::take(&mut exec.session.watch);
+    if exec.server.live.redirects() && crosses_slots(&multi.queue) {
         return Err(dispatch::CROSS_SLOT);
     }
     if multi.aborted {
@@ -57,15 +57,17 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
             "EXECABORT Transaction discarded because of previous errors.",
         ));
     }
-    x.wait = x.wait.max(touched(x, &watch)?);
-    if watch.dirty() || watch_expired(x, &watch) {
+
+    exec.wait = exec.wait.max(check_watch(exec, &watch)?);
+    if watch.dirty() || watch_expired(exec, &watch) {
         out.null_array();
         return Ok(());
     }
+
     let had_expired: Vec<bool> = watch
         .keys
         .iter()
-        .map(|(db, key)| x.core.watches.counts_expired(*db, key, &watch.dirty))
+        .map(|(db, key)| exec.core.watches.counts_expired(*db, key, &watch.dirty))
         .collect();
     let Exec {
         server,
@@ -73,25 +75,29 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         session,
         wait,
         ..
-    } = x;
+    } = exec;
+
     let db = session.db;
     session.in_exec = true;
     out.array(multi.queue.len());
-    let start = core.mark();
-    let mut long = false;
+    let savepoint = core.mark();
+    let mut must_restart = false;
+
     for command in &multi.queue {
         let args: SmallVec<[&[u8]; 16]> = command.iter().map(|a| &a[..]).collect();
         let spec = table::resolve(&args).ok();
         let Some(spec) = spec else { continue };
-        // A setting may have changed since it was queued.
-        if let Some(fail) = dispatch::restricted(server, core, session, spec, &args) {
+
+        // The command may have become restricted since it was queued.
+        if let Some(error) = dispatch::restricted(server, core, session, spec, &args) {
             if session.counts() {
-                server.stats.error(fail.as_str().as_bytes());
+                server.stats.error(error.as_str().as_bytes());
             }
-            out.error(fail.as_str());
+            out.error(error.as_str());
             continue;
         }
-        // So may its user's rules.
+
+        // The user's ACL rules may have changed too.
         if let Err(denied) = authorize::check(server, core, session, spec, &args) {
             let text = denied.in_exec();
             if session.counts() {
@@ -100,10 +106,11 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
             out.error(&text);
             continue;
         }
+
         match dispatch::execute(server, core, session, spec, &args, out) {
-            DispatchResult::Replied { wait: waits } => *wait = (*wait).max(waits),
+            DispatchResult::Replied { wait: batch } => *wait = (*wait).max(batch),
             DispatchResult::Long => {
-                long = true;
+                must_restart = true;
                 break;
             }
             _ => {}
@@ -111,22 +118,26 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         #[cfg(feature = "planted-bugs")]
         core.tear();
     }
+
     session.in_exec = false;
-    // Whoever it serves is served at the time at which it ends.
+    // Blocked clients are served with the time at which the transaction ends.
     core.tick();
-    if long {
-        // It is run from its beginning again. What it did itself is no change, but has ended its marks: until then the keys
-        // are watched anew, for others' changes.
+
+    if must_restart {
+        // The transaction restarts on the worker thread. Its own writes have triggered its watches
+        // and will be rolled back, so watch the keys again for other clients' changes.
         session.db = db;
         watch.dirty = Arc::default();
         for ((db, key), had_expired) in watch.keys.iter().zip(had_expired) {
             core.watches.add(*db, key, had_expired, &watch.dirty);
         }
-        (session.multi, session.watch) = (Some(multi), watch);
+        session.multi = Some(multi);
+        session.watch = watch;
         return Ok(());
     }
-    if core.bytes_since(&start) > pontoon_common::limits::BATCH_LEN_MAX {
-        core.rollback(start);
+
+    if core.bytes_since(&savepoint) > pontoon_common::limits::BATCH_LEN_MAX {
+        core.rollback(savepoint);
         session.db = db;
         return Err(CommandError::new(
             "EXECABORT the transaction's changes exceed the batch size limit; nothing was changed: split it",
@@ -150,64 +161,71 @@ fn crosses_slots(queue: &[Vec<Bytes>]) -> bool {
     })
 }
 
-/// The batch that the watched keys' state waits for. A watch from before a failover cannot be kept: it counts as touched.
-fn touched(x: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> {
-    // Batches are counted anew in each era: one of another is nothing to wait for.
-    let mut wait = if watch.era == x.core.era() {
+/// Returns the batch that the watched keys' state depends on. A watch from before a failover is
+/// marked dirty.
+fn check_watch(exec: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> {
+    // Batch numbers restart in each era, so one from another era must not be waited for.
+    let mut wait = if watch.era == exec.core.era() {
         watch.wait
     } else {
         0
     };
-    if !watch.keys.is_empty() && watch.era != x.core.era() {
+    if !watch.keys.is_empty() && watch.era != exec.core.era() {
         watch.dirty.store(true, Relaxed);
     }
     for (db, key) in &watch.keys {
-        wait = wait.max(x.core.gate.key(*db, x.core.ks.seed.hash(key)));
+        wait = wait.max(exec.core.gate.key(*db, exec.core.ks.seed.hash(key)));
     }
     Ok(wait)
 }
 
-/// A watched key that has expired since counts as changed; one that had expired when it was watched does not.
-fn watch_expired(x: &Exec<'_>, watch: &Watch) -> bool {
+/// A watched key that has expired since counts as changed; one that had expired when it was watched
+/// does not.
+fn watch_expired(exec: &Exec<'_>, watch: &Watch) -> bool {
     let mut keys = watch.keys.iter();
-    keys.any(|(db, key)| x.core.expired_since_watch(*db, key, &watch.dirty))
+    keys.any(|(db, key)| exec.core.expired_since_watch(*db, key, &watch.dirty))
 }
 
-fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    if x.session.multi.is_some() {
+fn watch(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if exec.session.multi.is_some() {
         return Err(CommandError::new("ERR WATCH inside MULTI is not allowed"));
     }
-    let db = x.session.db;
-    let watch = &mut x.session.watch;
+
+    let db = exec.session.db;
+    let watch = &mut exec.session.watch;
     if watch.keys.is_empty() {
-        watch.era = x.core.era();
+        watch.era = exec.core.era();
     }
-    // What EXEC will say is known once one of them has changed.
+
+    // Once a watched key has changed, EXEC is certain to fail, so no more keys are added.
     let keys: Args<'_> = if watch.dirty() { &[] } else { &args[1..] };
-    let account = &x.session.client.names;
-    let is_new = |key: &&[u8]| !x.core.watches.has(db, key, &watch.dirty);
-    if let Err(fail) = account.admit(keys.iter().copied().filter(is_new)) {
+    let account = &exec.session.client.names;
+    let is_new = |key: &&[u8]| !exec.core.watches.has(db, key, &watch.dirty);
+    if let Err(error) = account.admit(keys.iter().copied().filter(is_new)) {
         // A transaction that was pipelined behind this WATCH must not run unguarded.
         watch.dirty.store(true, Relaxed);
-        return Err(fail);
+        return Err(error);
     }
+
     for key in keys {
-        // Asked of the key: a session may watch a million, and each would be held against all before it.
-        if x.core.watches.has(db, key, &watch.dirty) {
+        // Look for duplicates in the engine's index. Scanning the session's list would be
+        // quadratic.
+        if exec.core.watches.has(db, key, &watch.dirty) {
             continue;
         }
         watch.wait = watch
             .wait
-            .max(x.core.gate.key(db, x.core.ks.seed.hash(key)));
+            .max(exec.core.gate.key(db, exec.core.ks.seed.hash(key)));
         watch.keys.push((db, account.charge(key)));
-        x.core.watch(db, key, &watch.dirty);
+        exec.core.watch(db, key, &watch.dirty);
     }
+
     out.ok();
     Ok(())
 }
 
-fn unwatch(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.session.unwatch();
+fn unwatch(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    exec.session.unwatch();
     out.ok();
     Ok(())
 }
@@ -217,35 +235,37 @@ mod tests {
     use crate::testing::{Shell, server};
 
     #[test]
-    fn what_will_not_run_is_no_reason_to_refuse_exec() {
+    fn a_doomed_transaction_does_not_fail_with_oom() {
         let server = server(|_| {});
-        let mut s = Shell::of(&server);
+        let mut shell = Shell::of(&server);
         let mut other = Shell::of(&server);
-        s.check(&[("multi", "OK")]);
-        assert!(s.run("nosuch").starts_with("-ERR unknown command"));
-        s.check(&[("set a 1", "QUEUED")]);
+
+        shell.check(&[("multi", "OK")]);
+        assert!(shell.run("nosuch").starts_with("-ERR unknown command"));
+        shell.check(&[("set a 1", "QUEUED")]);
         other.check(&[("set k 1", "OK"), ("config set maxmemory 1", "OK")]);
-        s.check(&[(
+        shell.check(&[(
             "exec",
             "-EXECABORT Transaction discarded because of previous errors.",
         )]);
+
         other.check(&[("config set maxmemory 0", "OK")]);
-        s.check(&[("watch k", "OK")]);
+        shell.check(&[("watch k", "OK")]);
         other.check(&[("set k 2", "OK")]);
-        s.check(&[("multi", "OK"), ("set a 1", "QUEUED")]);
+        shell.check(&[("multi", "OK"), ("set a 1", "QUEUED")]);
         other.check(&[("config set maxmemory 1", "OK")]);
-        s.check(&[("exec", "nil*")]);
+        shell.check(&[("exec", "nil*")]);
     }
 
     #[test]
-    fn a_refused_exec_is_counted_as_what_it_is_answered() {
-        let mut s = Shell::new();
-        s.check(&[(
+    fn a_rejected_exec_counts_as_execabort() {
+        let mut shell = Shell::new();
+        shell.check(&[(
             "exec x",
             "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
         )]);
-        assert_eq!(s.info("errorstats", "errorstat_EXECABORT"), "count=1");
-        assert_eq!(s.info("errorstats", "errorstat_ERR"), "(absent)");
+        assert_eq!(shell.info("errorstats", "errorstat_EXECABORT"), "count=1");
+        assert_eq!(shell.info("errorstats", "errorstat_ERR"), "(absent)");
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl<S> Conn<S> {
     #[inline]
     pub(super) fn count_buffers(&mut self) {
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let replies = self.held.len().max(self.held.room());
+        let replies = self.replies.len().max(self.replies.room());
         let encrypted = if self.flushing { TLS_BACKLOG_BYTES } else { 0 };
 
         let bytes = self.input.capacity() + queued + replies + encrypted;
@@ -36,25 +36,25 @@ impl<S> Conn<S> {
 
     /// Reply bytes above which no further request is run.
     pub(super) fn backlog_max(&self) -> usize {
-        if self.is_stranger() {
+        if self.needs_auth() {
             UNAUTHENTICATED_BACKLOG_MAX
         } else {
             REPLY_BACKLOG_MAX
         }
     }
 
-    /// How much is read ahead of what can run, bytes.
+    /// How many bytes of input are buffered while requests cannot run.
     pub(super) fn pipeline_len_max(&self) -> usize {
-        if self.is_stranger() {
+        if self.needs_auth() {
             UNAUTHENTICATED_BACKLOG_MAX
         } else {
             self.server.live.request_len_max.load(Relaxed)
         }
     }
 
-    /// Until when the client may go on without logging in; none where it has.
-    pub(super) fn login_until(&mut self) -> Option<Instant> {
-        if !self.is_stranger() {
+    /// When the client must have authenticated. `None` if it has, or needs no password.
+    pub(super) fn login_deadline(&mut self) -> Option<Instant> {
+        if !self.needs_auth() {
             self.session.stranger_since = None;
             return None;
         }
@@ -62,9 +62,10 @@ impl<S> Conn<S> {
         Some(*since + LOGIN_MAX)
     }
 
-    /// Whether the client has yet to log in. One whose session the thread of long scripts has did.
-    fn is_stranger(&self) -> bool {
-        !self.session.authenticated && self.long.is_none() && !self.server.users.load().open()
+    /// Whether the client still has to authenticate. While the slow-script worker owns its session,
+    /// `self.session` is an unauthenticated placeholder, which does not count.
+    fn needs_auth(&self) -> bool {
+        !self.session.authenticated && self.worker_job.is_none() && !self.server.users.load().open()
     }
 }
 
@@ -74,23 +75,24 @@ mod tests {
 
     use super::*;
     use crate::Session;
-    use crate::testing::server;
-    use crate::tests::run;
+    use crate::testing::{run, server};
 
     #[test]
-    fn who_has_not_logged_in_for_long_is_disconnected_where_that_takes_a_password() {
+    fn the_login_timeout_applies_only_if_a_password_is_required() {
         run(async {
-            for (password, asked, answer) in [("secret", "", ""), ("", "PING\r\n", "+PONG\r\n")] {
+            for (password, request, expected) in [("secret", "", ""), ("", "PING\r\n", "+PONG\r\n")]
+            {
                 let server = server(|o| o.password = password.into());
                 let client = server.clients.add("test".into(), "test".into(), -1, 10);
                 let mut session = Session::new(client.unwrap());
                 session.stranger_since = Instant::now().checked_sub(LOGIN_MAX);
                 let (mut near, far) = tokio::io::duplex(1 << 10);
                 tokio::task::spawn_local(Conn::new(far, server, session).run());
-                near.write_all(asked.as_bytes()).await.unwrap();
-                let mut said = [0; 16];
-                let len = near.read(&mut said).await.unwrap();
-                assert_eq!(&said[..len], answer.as_bytes());
+
+                near.write_all(request.as_bytes()).await.unwrap();
+                let mut reply = [0; 16];
+                let len = near.read(&mut reply).await.unwrap();
+                assert_eq!(&reply[..len], expected.as_bytes());
             }
         });
     }

@@ -17,75 +17,82 @@ use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Takes over what the thread of long scripts has done. Says whether there was something.
-    pub(super) fn long_done(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some((receiver, len)) = &mut self.long else {
+    /// Takes the session and reply back from the slow-script worker. Returns whether it had
+    /// finished.
+    pub(super) fn poll_worker(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some((receiver, len)) = &mut self.worker_job else {
             return false;
         };
         let (done, len) = match Pin::new(receiver).poll(cx) {
             Poll::Pending => return false,
             Poll::Ready(done) => (done, *len),
         };
-        self.long = None;
+
+        self.worker_job = None;
         let Ok(done) = done else {
-            // The session went with the thread.
+            // The worker thread died, and the session was lost with it.
             self.session.client.kill();
             return true;
         };
+
         self.session = done.session;
         if let Some(reply) = done.reply {
-            self.held.out.set_proto(reply.proto);
-            self.held.out.adopt(reply.bytes);
-            self.held.mark(reply.era, reply.wait);
+            self.replies.out.set_proto(reply.proto);
+            self.replies.out.adopt(reply.bytes);
+            self.replies.mark(reply.era, reply.wait);
             self.consume(len);
-            self.tell(cx);
+            self.sync_with_engine(cx);
         }
         true
     }
 
-    /// Answers requests while a script has the engine for long. Says whether there was one.
+    /// Answers requests while a slow script holds the engine lock. Returns whether it answered any.
     pub(super) fn execute_busy(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.server.engine.long.holds(cx.waker()) {
             cx.waker().wake_by_ref();
             return false;
         }
+
         match busy::since(&self.server) {
             Some(at) if at <= Instant::now() => {}
             until => {
-                self.paused = until;
+                self.paused_until = until;
                 return false;
             }
         }
+
         let mut core = EngineState::without_data(self.server.users.load().as_ref().clone());
-        let mut at = 0;
+        let mut consumed = 0;
         let mut ran = 0;
         while ran < COMMANDS_PER_TURN_MAX && !self.session.closing {
             let next = self
                 .parser
-                .next(&self.input[at..], self.session.authenticated);
+                .next(&self.input[consumed..], self.session.authenticated);
             let request = match next {
                 Ok(Some(request)) => request,
                 Ok(None) => break,
-                // What cannot be read is refused when the engine is there again: read from its beginning, or what is behind the
-                // fault would be taken for more of the request.
+                // The protocol error is reported once the engine is free. Restart the parser, or it
+                // would take the bytes after the error for part of the request.
                 Err(_) => {
                     self.parser.restart();
                     break;
                 }
             };
-            let args = request.words(&self.input[at..]);
+
+            let args = request.words(&self.input[consumed..]);
             if !args.is_empty() {
                 let session = &mut self.session;
-                let out = &mut self.held.out;
+                let out = &mut self.replies.out;
                 if !busy::answer(&self.server, &mut core, session, &args, out) {
                     break;
                 }
-                self.held.mark(0, 0);
+                self.replies.mark(0, 0);
             }
-            at += request.consumed;
+            consumed += request.consumed;
             ran += 1;
         }
-        self.consume(at);
+
+        self.consume(consumed);
         self.session.show();
         ran > 0
     }

@@ -30,19 +30,19 @@ impl EarlyReplies {
         self.was_async
     }
 
-    /// Releases the replies that may leave early, if the engine allows it. Otherwise they wait for
-    /// their commit. Returns whether any was released.
+    /// Releases the replies that may be sent early, if the engine allows it. Otherwise they wait
+    /// for their commit. Returns whether any was released.
     pub fn release(
         &mut self,
         server: &Server,
         core: &mut EngineState,
         session: &mut Session,
-        held: &mut PendingReplies,
+        replies: &mut PendingReplies,
     ) -> bool {
         self.was_async = session.is_async(core);
         let era = core.era();
-        let released = held.release_early(era, |batch, replies| {
-            self.was_async && durability::acknowledge(&server.engine, core, batch, replies)
+        let released = replies.release_early(era, |batch, count| {
+            self.was_async && durability::acknowledge(&server.engine, core, batch, count)
         });
         let Some(batch) = released else {
             return false;
@@ -54,10 +54,10 @@ impl EarlyReplies {
     }
 
     /// Makes later replies wait until everything that the client has done is committed.
-    pub fn hold_later_replies(&self, held: &mut PendingReplies) {
-        held.keep_waiting();
+    pub fn hold_later_replies(&self, replies: &mut PendingReplies) {
+        replies.keep_waiting();
         if let Some((era, batch)) = self.shown {
-            held.mark(era, batch);
+            replies.mark(era, batch);
         }
     }
 
@@ -123,8 +123,8 @@ impl<S> Conn<S> {
             .is_some_and(|mut core| self.early.close_if_undone(&mut core, &self.session))
     }
 
-    /// Waits for the commit of what the client was shown, before its session leaves this node.
-    /// Returns false if that was undone instead.
+    /// Before the session leaves this node, waits for the commit of the writes that the client has
+    /// seen. Returns false if they were undone instead.
     pub(super) async fn commit_early_replies(&mut self) -> bool {
         let Some((era, batch)) = self.early.shown.take() else {
             return true;

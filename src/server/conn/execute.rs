@@ -12,15 +12,16 @@ use pontoon_common::memory::pressure;
 use pontoon_engine::command::blocking;
 use pontoon_engine::durability::take_barrier;
 
-use super::prefetch::Ahead;
-use super::{Conn, Need, Waiting, early_replies, shrink_if_empty};
+use super::prefetch::Prefetcher;
+use super::{BlockedRequest, Conn, Need, early_replies, shrink_if_empty};
 use crate::Session;
 use crate::dispatch::{self, Blocked, DispatchResult, Tally};
 use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::worker;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Runs the requests in the buffer under one hold of the engine's lock. Says whether there was one.
+    /// Runs the buffered requests under one hold of the engine lock. Returns whether it made
+    /// progress.
     pub(super) fn execute(&mut self, cx: &mut Context<'_>) -> bool {
         let live = &self.server.live;
         self.parser.bulk_len_max = live.bulk_len_max.load(Relaxed);
@@ -28,177 +29,194 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.session.memory.input = self.input.len();
         self.session.memory.input_free = self.input.capacity() - self.input.len();
         self.session.memory.output = 0;
-        self.paused = None;
-        let mut ahead = Ahead::default();
+        self.paused_until = None;
+
+        let mut prefetcher = Prefetcher::default();
         if self.session.authenticated {
-            ahead.parse(&mut self.parser, &self.input);
+            prefetcher.parse(&mut self.parser, &self.input);
         }
+
         let Some(mut core) = self.server.engine.try_lock() else {
-            ahead.leave(&mut self.parser, 0);
-            self.unseen = true;
+            prefetcher.finish(&mut self.parser, 0);
+            self.input_unexamined = true;
             return self.execute_busy(cx);
         };
         if self.server.engine.holds_up(cx.waker()) {
-            ahead.leave(&mut self.parser, 0);
-            self.unseen = true;
+            prefetcher.finish(&mut self.parser, 0);
+            self.input_unexamined = true;
             return false;
         }
         if self.early.close_if_undone(&mut core, &self.session) {
             return true;
         }
 
-        // By way of the other, so that half a request at the end still ends the connection.
-        self.behind |= std::mem::take(&mut self.unseen);
+        // `drive` clears `has_backlog` when nothing runs, so an incomplete request before EOF still
+        // closes the connection.
+        self.has_backlog |= std::mem::take(&mut self.input_unexamined);
         core.tick();
-        // The last command may have run elsewhere, and long ago.
-        (self.session.begins, self.session.ended) = (None, None);
+        // Discard the previous timestamps: that command may have run long ago on the worker thread.
+        self.session.begins = None;
+        self.session.ended = None;
+
         let credit = self.intake.credit();
         let batch_bytes = core.turn_len();
-        let run = self.held.begin_run();
-        let start = core.mark();
+        let run = self.replies.begin_run();
+        let savepoint = core.mark();
         let tally = Tally::start(&self.server);
-        let mut long = None;
+
+        let mut slow_request = None;
         let mut ran = 0;
-        let mut at = 0;
+        let mut consumed = 0;
         while ran < COMMANDS_PER_TURN_MAX
             && !self.session.closing
             && self.blocked.is_none()
-            && self.held.len() < self.backlog_max()
+            && self.replies.len() < self.backlog_max()
         {
-            let buffer = (&self.input[..], at);
+            let buffer = (&self.input[..], consumed);
             let authenticated = self.session.authenticated || core.users.open();
             let keys = (&mut core.ks, self.session.db);
-            match ahead.step(&mut self.parser, buffer, authenticated, keys) {
+            match prefetcher.step(&mut self.parser, buffer, authenticated, keys) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(e) => {
-                    self.held.out.error_bytes(&e.message());
-                    self.held.mark(0, 0);
+                    self.replies.out.error_bytes(&e.message());
+                    self.replies.mark(0, 0);
                     self.session.closing = true;
                     ran += 1;
                     break;
                 }
             }
+
             // Filled in place, because `collect` would copy the whole array.
             let mut args = smallvec::SmallVec::<[&[u8]; 16]>::new();
-            args.extend(ahead.words(&self.input[at..]));
+            args.extend(prefetcher.words(&self.input[consumed..]));
             if !args.is_empty() {
-                let (covered, index) = self.asked;
-                self.session.read_index = (at < covered).then_some(index);
+                let (covered, index) = self.read_index;
+                self.session.read_index = (consumed < covered).then_some(index);
                 match dispatch::run(
                     &self.server,
                     &mut core,
                     &mut self.session,
                     &args,
-                    &mut self.held.out,
+                    &mut self.replies.out,
                 ) {
                     DispatchResult::Replied { wait } => {
                         let may_leave_early =
                             !take_barrier(&mut core) && wait > 0 && self.session.is_async(&core);
-                        self.held.mark_as(core.era(), wait, may_leave_early);
+                        self.replies.mark_as(core.era(), wait, may_leave_early);
                     }
                     DispatchResult::Blocked(Blocked {
-                        parcel,
+                        parcel: reply_slot,
                         command,
                         timeout_ms,
                     }) => {
                         if take_barrier(&mut core) {
-                            self.early.hold_later_replies(&mut self.held);
+                            self.early.hold_later_replies(&mut self.replies);
                         }
-                        let after = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-                        self.blocked = Some(Waiting {
-                            parcel,
+                        let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+                        self.blocked = Some(BlockedRequest {
+                            reply_slot,
                             command,
-                            deadline: after.map(|d| Box::pin(tokio::time::sleep(d))),
+                            deadline: timeout.map(|d| Box::pin(tokio::time::sleep(d))),
                         });
                     }
                     DispatchResult::NeedsPrimary => {
-                        self.stuck = Some(Need::Primary);
+                        self.need = Some(Need::Primary);
                         break;
                     }
                     DispatchResult::WantsPrimary => {
-                        self.stuck = Some(Need::PrimaryOrHere);
+                        self.need = Some(Need::PrimaryOrHere);
                         break;
                     }
                     DispatchResult::NeedsReadIndex => {
-                        self.stuck = Some(Need::ReadIndex);
+                        self.need = Some(Need::ReadIndex);
                         break;
                     }
                     DispatchResult::Held { until } => {
-                        self.paused = Some(until);
+                        self.paused_until = Some(until);
                         break;
                     }
                     DispatchResult::Long => {
-                        long = Some((blocking::own(&args), ahead.len()));
+                        slow_request = Some((blocking::own(&args), prefetcher.len()));
                         break;
                     }
                 }
             }
-            at += ahead.len();
+
+            consumed += prefetcher.len();
             ran += 1;
             self.session.begins = self.session.ended.take();
-            // What follows may be for the node that relays the session.
-            let reads = self.teller.is_some() && self.session.last_command == "readonly";
-            // Beyond its bound the turn goes to the log before more is done.
+
+            // After READONLY, the forwarding standby may serve the following requests itself.
+            let sent_readonly =
+                self.state_sender.is_some() && self.session.last_command == "readonly";
+            // A full batch must be proposed before more commands run.
             let full = core.is_turn_full();
-            if reads || full || self.server.engine.pause.active() {
+            if sent_readonly || full || self.server.engine.pause.active() {
                 break;
             }
         }
-        ahead.leave(&mut self.parser, at);
-        // Checked after the reads: under a lease that holds now, what they saw was current when they were asked. Without
-        // one, only a batch that is proposed from now on proves it. One that is in flight already does not: while this
-        // process was stopped, the next leader may have committed it and overwritten what it wrote.
+        prefetcher.finish(&mut self.parser, consumed);
+
+        // Check the lease after the reads: if it is valid now, they saw current data. Without a
+        // lease, only the commit of a new batch proves that. A batch already in flight does not:
+        // while this process was paused, the next leader may have committed it and then overwritten
+        // its keys.
         if core.leading_role()
-            && self.held.unproven(run, core.batch())
+            && self.replies.unproven(run, core.batch())
             && !self.server.engine.lease_valid()
         {
             let era = core.era();
             let batch = core.want_mark();
-            self.held.hold_back(run, era, batch);
+            self.replies.hold_back(run, era, batch);
         }
 
         if let Some(batch) = early_replies::open_window(&self.server, &mut core, &mut self.session)
         {
-            self.held.hold_back(run, core.era(), batch);
+            self.replies.hold_back(run, core.era(), batch);
         }
-        if self
-            .early
-            .release(&self.server, &mut core, &mut self.session, &mut self.held)
-        {
-            early_replies::invalidate_caches(&self.server, &mut core, &start);
+        if self.early.release(
+            &self.server,
+            &mut core,
+            &mut self.session,
+            &mut self.replies,
+        ) {
+            early_replies::invalidate_caches(&self.server, &mut core, &savepoint);
         }
-        for batch in self.held.waits_for(core.era()) {
+        for batch in self.replies.waits_for(core.era()) {
             core.wait(batch, cx.waker());
         }
+
         let asleep = self.session.asleep.is_some();
-        // When the last command was done: for what is merely shown the clock is not asked again.
+        // Reuse the last command's end time for the statistics, which saves reading the clock.
         let now = self.session.begins.take().unwrap_or_else(Instant::now);
         let counts = self.server.counters.rated();
         self.server.stats.sample(now, counts, || core.memory());
         let changed_bytes = core.turn_len().saturating_sub(batch_bytes);
         drop((core, credit, tally));
-        pressure::note_growth(at + changed_bytes);
-        self.count_blocked(self.paused.is_some() && !asleep || self.blocked.is_some());
-        self.consume(at);
+        pressure::note_growth(consumed + changed_bytes);
+
+        self.count_blocked(self.paused_until.is_some() && !asleep || self.blocked.is_some());
+        self.consume(consumed);
         shrink_if_empty(&mut self.input);
         self.session.memory.input = self.input.len();
         self.session.memory.input_free = self.input.capacity() - self.input.len();
-        self.session.memory.output = self.held.len();
-        self.session.memory.room = self.held.room();
+        self.session.memory.output = self.replies.len();
+        self.session.memory.room = self.replies.room();
         self.session.show_at(now);
-        if ran > 0 && self.stuck.is_none() && self.reads_there() {
-            self.stuck = Some(Need::Relay);
+
+        if ran > 0 && self.need.is_none() && self.standby_can_take_over() {
+            self.need = Some(Need::ForwardingNode);
         }
-        if let Some((args, len)) = long {
-            // Until it has its session back, this connection has one that nothing is done with.
-            let stays = Session::new(self.session.client.clone());
-            let session = std::mem::replace(&mut self.session, stays);
-            let receiver = worker::hand(&self.server, session, args, self.held.out.proto());
-            self.long = Some((receiver, len));
+        if let Some((args, len)) = slow_request {
+            // The connection keeps an unused placeholder until the worker returns the session.
+            let placeholder = Session::new(self.session.client.clone());
+            let session = std::mem::replace(&mut self.session, placeholder);
+            let receiver = worker::hand(&self.server, session, args, self.replies.out.proto());
+            self.worker_job = Some((receiver, len));
             self.intake.release();
             return true;
         }
-        ran > 0 || self.stuck.is_some()
+        ran > 0 || self.need.is_some()
     }
 }

@@ -1,7 +1,8 @@
 //! A connection and the primary: forwarding its session there, taking it back, and closing it.
 //!
-//! Always: a session that has lost its primary either continues at the next one or is disconnected.
-//! It never gets an error about the failover, because drivers take an error for the final answer.
+//! Invariant: a session that has lost its primary either continues at the next one or is
+//! disconnected. It never gets an error about the failover, because drivers take an error for the
+//! final answer.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -16,13 +17,13 @@ use tokio::time::Sleep;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
-use super::{Again, Conn, Event, Need};
+use super::{Conn, Event, Need, RequeuedRequest};
 use crate::forward::{self, Primary};
 use crate::invalidation;
 use crate::limits::{RELAY_TAIL_MAX, REPLY_BACKLOG_MAX};
 
-/// How often in a row a session is forwarded again after a primary was lost without answering it.
-/// Beyond: it is disconnected, so that a request that crashes a node is not repeated for ever.
+/// How many primaries in a row may be lost without answering a session before it is disconnected.
+/// This keeps a request that crashes a node from being repeated forever.
 const RETRIES_MAX: u32 = 3;
 /// How long a session is idle without a primary before it is forwarded to the new one.
 const REJOIN_DELAY: Duration = Duration::from_millis(100);
@@ -31,7 +32,7 @@ const REJOIN_SPACING: Duration = Duration::from_millis(1);
 
 const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try again";
 
-/// What a connection remembers from one primary to the next.
+/// The state that a connection keeps from one primary to the next.
 #[derive(Default)]
 pub(super) struct State {
     /// The session has been at a primary: this node or another.
@@ -64,6 +65,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.forwarding.rejoin = None;
             return Poll::Pending;
         }
+
         let timer = self.forwarding.rejoin.get_or_insert_with(|| {
             let turn = self.session.client.id % self.server.clients.len().max(1) as u64;
             let delay = REJOIN_DELAY + REJOIN_SPACING * turn as u32;
@@ -76,11 +78,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     fn may_rejoin(&self) -> bool {
         let session = &self.session;
-        let is_waiting = self.blocked.is_some() || self.long.is_some() || self.again.is_some();
-        let is_sending = !self.held.is_empty() || self.held.is_cut() || self.flushing;
+        let is_waiting =
+            self.blocked.is_some() || self.worker_job.is_some() || self.requeued.is_some();
+        let is_sending = !self.replies.is_empty() || self.replies.is_cut() || self.flushing;
         self.has_lost_primary()
-            && self.teller.is_none()
-            && self.stuck.is_none()
+            && self.state_sender.is_none()
+            && self.need.is_none()
             && session.authenticated
             && !(session.readonly || session.closing || session.stays())
             && !(is_waiting || is_sending || self.eof)
@@ -89,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Whether this is an ordinary client that has been at a primary. Operators and the cluster
     /// drivers of redirect mode expect CLUSTERDOWN, and stay at the node that they chose.
     fn has_lost_primary(&self) -> bool {
-        (self.forwarding.had_primary || self.teller.is_some())
+        (self.forwarding.had_primary || self.state_sender.is_some())
             && !self.session.operator
             && !self.server.live.redirects()
     }
@@ -97,23 +100,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Takes the session to the node that `need` calls for. Returns whether it continues here.
     pub(super) async fn reach_primary(&mut self, need: Need) -> bool {
         let primary = match need {
-            Need::Relay => return self.hand_back(),
+            Need::ForwardingNode => return self.hand_back(),
             Need::Primary => forward::primary(&self.server).await,
             _ => forward::primary_now(&self.server).await,
         };
+
         // A blocked request waits at the next primary for what is left of its timeout.
-        if let Some(again) = self.again.take() {
-            self.wait_on(again);
+        if let Some(requeued) = self.requeued.take() {
+            self.requeue_blocked(requeued);
         }
         if self.left_while_blocked().await {
             return false;
         }
-        self.stuck = None;
+
+        self.need = None;
         match primary {
             Primary::Here => self.session.leave_unless_welcome(&self.server),
             _ if self.has_missed_messages() => return false,
-            Primary::At(..) if self.hands_back() => return self.hand_back(),
-            Primary::At(node, stream) => return self.relay(node, stream).await,
+            Primary::At(..) if self.can_hand_back() => return self.hand_back(),
+            Primary::At(node, stream) => return self.forward_session(node, stream).await,
             Primary::None => match need {
                 Need::Primary if self.has_lost_primary() => return self.input.is_empty(),
                 Need::Primary => self.refuse_next(NO_PRIMARY),
@@ -146,68 +151,75 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     }
 
     /// Whether the node that forwards the session here can continue it.
-    fn hands_back(&self) -> bool {
-        self.teller.is_some() && self.input.len() <= RELAY_TAIL_MAX && !self.session.stays()
+    fn can_hand_back(&self) -> bool {
+        self.state_sender.is_some() && self.input.len() <= RELAY_TAIL_MAX && !self.session.stays()
     }
 
     /// Whether a blocked request that was not served can keep waiting at another primary.
-    pub(super) fn may_wait_on(&self) -> bool {
-        let returns = |teller: &forward::StateSender| teller.takes_back && !self.session.stays();
-        self.teller.as_ref().is_none_or(returns)
+    pub(super) fn can_requeue_blocked(&self) -> bool {
+        let takes_back =
+            |state_sender: &forward::StateSender| state_sender.takes_back && !self.session.stays();
+        self.state_sender.as_ref().is_none_or(takes_back)
     }
 
     /// Returns the session to the node that forwards it. Always false: it does not continue here.
     fn hand_back(&mut self) -> bool {
-        if let Some(teller) = &self.teller {
-            let len = self.again.as_ref().map_or(0, |again| again.len);
-            teller.back(&self.input[..len]);
+        if let Some(state_sender) = &self.state_sender {
+            let len = self.requeued.as_ref().map_or(0, |requeued| requeued.len);
+            state_sender.back(&self.input[..len]);
             self.forwarding.handed_back = true;
         }
         false
     }
 
-    /// Puts a blocked request back in front of what the client sent after it.
-    pub(super) fn wait_on(&mut self, mut again: Again) {
-        let left = |until: tokio::time::Instant| until.duration_since(tokio::time::Instant::now());
-        let request = again.request.request(again.until.map(left));
-        let behind = std::mem::replace(&mut self.input, BytesMut::from(&request[..]));
-        self.input.extend_from_slice(&behind[again.len..]);
-        (self.parser, self.asked) = (Parser::new(), (0, 0));
-        again.len = request.len();
-        self.again = Some(again);
+    /// Puts a blocked request back at the front of the input, with its remaining timeout.
+    pub(super) fn requeue_blocked(&mut self, mut requeued: RequeuedRequest) {
+        let remaining =
+            |until: tokio::time::Instant| until.duration_since(tokio::time::Instant::now());
+        let request = requeued.request.request(requeued.until.map(remaining));
+        let rest = std::mem::replace(&mut self.input, BytesMut::from(&request[..]));
+        self.input.extend_from_slice(&rest[requeued.len..]);
+        self.parser = Parser::new();
+        self.read_index = (0, 0);
+        requeued.len = request.len();
+        self.requeued = Some(requeued);
     }
 
     /// Whether the client has just sent READONLY, and the standby that forwards it can take over.
-    pub(super) fn reads_there(&self) -> bool {
+    pub(super) fn standby_can_take_over(&self) -> bool {
         let session = &self.session;
         let is_free =
             || session.multi.is_none() && session.watch.keys.is_empty() && !session.tied();
-        self.hands_back() && session.last_command == "readonly" && is_free()
+        self.can_hand_back() && session.last_command == "readonly" && is_free()
     }
 
-    /// Reports the session's progress to the node that forwards it, if no reply is outstanding.
-    /// The note is sent with the next flush.
-    pub(super) fn note(&mut self) {
+    /// Reports the session's progress to the node that forwards it, if no reply is outstanding. The
+    /// report is sent with the next flush.
+    pub(super) fn report_state(&mut self) {
         // A refused request is half discarded, or a pushed message half sent.
         let mid_message = self.intake.is_discarding() || !self.pushing.is_empty();
-        let proto = self.held.out.proto();
-        if let Some(teller) = &mut self.teller
+        let proto = self.replies.out.proto();
+        if let Some(state_sender) = &mut self.state_sender
             && !mid_message
-            && self.held.is_empty()
-            && !self.held.is_cut()
-            && self.long.is_none()
+            && self.replies.is_empty()
+            && !self.replies.is_cut()
+            && self.worker_job.is_none()
         {
-            let again = self.again.as_ref().map_or(0, |again| again.len);
-            let done = self.taken - (self.input.len() - again) as u64;
-            let far = (done, self.blocked.is_some() || again > 0);
-            self.flushing |= teller.tell(far, &self.session, proto, self.unnoted);
-            self.unnoted = false;
+            let requeued_len = self
+                .requeued
+                .as_ref()
+                .map_or(0, |requeued_len| requeued_len.len);
+            let consumed = self.bytes_received - (self.input.len() - requeued_len) as u64;
+            let progress = (consumed, self.blocked.is_some() || requeued_len > 0);
+            self.flushing |=
+                state_sender.tell(progress, &self.session, proto, self.has_unreported_replies);
+            self.has_unreported_replies = false;
         }
     }
 
     /// Forwards the session to the primary. Returns whether the session came back.
-    async fn relay(&mut self, node: u64, stream: Stream) -> bool {
-        let preamble = forward::Preamble::of(&self.session, self.held.out.proto());
+    async fn forward_session(&mut self, node: u64, stream: Stream) -> bool {
+        let preamble = forward::Preamble::of(&self.session, self.replies.out.proto());
         if self.session.tracking.on {
             self.session
                 .track(&mut *self.server.engine.locked().await, None);
@@ -217,25 +229,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if self.invalidate_all(&preamble).await.is_err() {
             return false;
         }
+
         self.server.counters.relayed.fetch_add(1, Relaxed);
         let client = self.session.client.clone();
         client.about.lock().relayed = true;
         let input = std::mem::take(&mut self.input);
         self.intake.release();
-        self.again = None;
+        self.requeued = None;
+
         let socket = (&mut self.stream, &client);
-        let (after, unanswered) =
+        let (outcome, unanswered) =
             forward::forward(&self.server, socket, node, stream, (preamble, input)).await;
         client.about.lock().relayed = false;
-        let forward::After::Back(returned) = after else {
+
+        let forward::After::Back(returned) = outcome else {
             return false;
         };
         let state = &mut self.forwarding;
         state.had_primary = true;
         state.retries = if unanswered { state.retries + 1 } else { 0 };
-        // A node that forwards the session here does not know what was answered in the meantime,
-        // and would send all of it again.
-        if state.retries > RETRIES_MAX || self.teller.is_some() {
+
+        // If another node forwards the session here, close it: that node does not know which
+        // requests were answered meanwhile, and would send them again.
+        if state.retries > RETRIES_MAX || self.state_sender.is_some() {
             return false;
         }
         self.resume(*returned).await
@@ -245,7 +261,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     async fn resume(&mut self, returned: forward::Returned) -> bool {
         self.server.counters.returned.fetch_add(1, Relaxed);
         let forward::Returned { session, input, .. } = returned;
-        self.held.out.set_proto(if session.resp3 {
+        self.replies.out.set_proto(if session.resp3 {
             Proto::Resp3
         } else {
             Proto::Resp2
@@ -253,16 +269,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if self.invalidate_all(&session).await.is_err() {
             return false;
         }
+
         self.session.become_that_of(&self.server, session).await;
-        self.taken += input.len() as u64;
-        (self.input, self.parser) = (input, Parser::new());
-        (self.asked, self.stuck) = ((0, 0), None);
+        self.bytes_received += input.len() as u64;
+        self.input = input;
+        self.parser = Parser::new();
+        self.read_index = (0, 0);
+        self.need = None;
         // A half-close is read again after the input has run.
-        (self.eof, self.active) = (false, true);
+        self.eof = false;
+        self.active = true;
         !self.has_missed_messages()
     }
 
-    /// Tells a client that caches to drop everything: for a moment no node tracked its keys.
+    /// Invalidates a tracking client's whole cache, because for a moment no node tracked its keys.
     async fn invalidate_all(&mut self, session: &forward::Preamble) -> std::io::Result<()> {
         if session.resp3 && session.tracking.as_ref().is_some_and(|o| o.redirect == 0) {
             let all = invalidation::forget_all(Proto::Resp3);
@@ -274,16 +294,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Closes the connection to the client, or to the node that forwards its session.
     pub(super) async fn close(&mut self) {
-        let Some(teller) = &self.teller else {
+        let Some(state_sender) = &self.state_sender else {
             let _ = tokio::time::timeout(forward::CLOSE_TIMEOUT, self.stream.shutdown()).await;
             return;
         };
+
         let client = &self.session.client;
-        if self.held.is_cut() && !client.killed() {
-            teller.abandon()
+        if self.replies.is_cut() && !client.killed() {
+            state_sender.abandon()
         } else {
-            teller.bye()
+            state_sender.bye()
         }
+
         let noticed = forward::close(&mut self.stream).await;
         // After QUIT or a half-close the client may take its time to read the last replies.
         let is_forced = client.killed() || !(self.session.closing || self.eof);

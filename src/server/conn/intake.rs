@@ -61,15 +61,15 @@ struct State {
 struct Wait {
     since: Instant,
     /// When another request last held a reservation.
-    rivals_at: Instant,
-    /// The same, or when keys were last evicted for this request.
-    hopeful_at: Instant,
+    contended_at: Instant,
+    /// The later of `contended_at` and the last eviction for this request.
+    progress_at: Instant,
 }
 
 /// Why the complete requests in the buffer, if there are any, cannot run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backlog {
-    /// Nothing holds them up.
+    /// Nothing blocks the requests.
     None,
     /// The log is behind. That ends without the client's help, so its socket can hold the rest.
     Log,
@@ -79,7 +79,7 @@ pub(super) enum Backlog {
     Command,
 }
 
-/// What a connection may do about its input.
+/// Whether a connection may read more input.
 #[derive(PartialEq, Eq)]
 pub(super) enum Admission {
     Read,
@@ -99,12 +99,12 @@ impl Intake {
         self.0.as_ref().is_some_and(|state| state.refused.is_some())
     }
 
-    /// Lets the command that runs next use what was reserved for it.
+    /// Lets the next command use the memory that was reserved for it.
     pub(super) fn credit(&self) -> Option<memory::Credit> {
         self.0.as_ref().map(|state| state.reservation.credit())
     }
 
-    /// The socket has no more bytes for now.
+    /// Called when the socket has no more bytes. Cancels the reservation after `STALL_TIMEOUT`.
     pub(super) fn stalled(&mut self, cx: &mut Context<'_>, buffered: usize) {
         let Some(state) = self.0.as_mut().filter(|s| !s.reservation.is_empty()) else {
             return;
@@ -130,7 +130,9 @@ impl State {
     }
 
     fn grant(&mut self, len: usize) -> Admission {
-        (self.granted, self.wait, self.active_at) = (len, None, None);
+        self.granted = len;
+        self.wait = None;
+        self.active_at = None;
         Admission::Read
     }
 
@@ -139,15 +141,18 @@ impl State {
         let now = Instant::now();
         let wait = self.wait.get_or_insert(Wait {
             since: now,
-            rivals_at: now,
-            hopeful_at: now,
+            contended_at: now,
+            progress_at: now,
         });
+
         if self.reservation.has_rivals() {
-            (wait.rivals_at, wait.hopeful_at) = (now, now);
-        } else if now - wait.rivals_at >= EVICT_DELAY && evict() {
-            wait.hopeful_at = now;
+            wait.contended_at = now;
+            wait.progress_at = now;
+        } else if now - wait.contended_at >= EVICT_DELAY && evict() {
+            wait.progress_at = now;
         }
-        let waits = now - wait.hopeful_at < IDLE_TIMEOUT && now - wait.since < WAIT_TIMEOUT;
+
+        let waits = now - wait.progress_at < IDLE_TIMEOUT && now - wait.since < WAIT_TIMEOUT;
         if waits {
             self.wake_at(cx, now + RETRY_INTERVAL);
         }
@@ -173,6 +178,7 @@ impl<S> Conn<S> {
         if self.input.len() < self.intake.0.get_or_insert_default().granted {
             return Admission::Read;
         }
+
         // The error reply of a refused request must not overtake an earlier command's reply.
         let partial = (backlog != Backlog::Command).then(|| self.partial_request());
         match partial.flatten() {
@@ -202,6 +208,7 @@ impl<S> Conn<S> {
             );
             return self.refuse_request(request, CommandError::text(text));
         }
+
         let name = request
             .name
             .map_or(&[][..], |name| &self.input[name.range()]);
@@ -209,9 +216,11 @@ impl<S> Conn<S> {
         let frees = table::resolve(&[name]).is_ok_and(frees_memory);
         let state = self.intake.0.get_or_insert_default();
         let cost = |len: usize| len * copies + READ_LEN - buffered;
+
         // Requests of many arguments that each reserved only what they have declared so far would
         // fill the budget together, and none could finish.
         let likely = request.likely_len().clamp(known, limit);
+
         // A request that frees memory waits for its turn too, but is then admitted.
         let overdue = state
             .wait
@@ -226,16 +235,18 @@ impl<S> Conn<S> {
         } else {
             (alone && state.reservation.try_resize(cost(known))).then_some(known)
         };
+
         if let Some(len) = granted {
             if frees && len >= STEP {
                 self.session.client.footprint.spare();
             }
-            // In one piece: a buffer that doubles is copied each time.
+            // Allocate once, because a buffer that doubles is copied each time.
             if self.input.capacity() < len + READ_LEN {
                 self.input.reserve(len + 2 * READ_LEN - buffered);
             }
             return state.grant(len);
         }
+
         // A waiting request that kept its reservation could block the one that it waits for.
         state.reservation = Reservation::default();
         let engine = &self.server.engine;
@@ -261,7 +272,8 @@ impl<S> Conn<S> {
         if state.keep_waiting(cx, || false) {
             return Admission::Wait;
         }
-        if backlog == Backlog::Replies && !self.held.ready.is_empty() {
+
+        if backlog == Backlog::Replies && !self.replies.ready.is_empty() {
             let id = self.session.client.id;
             let addr = &self.session.client.addr;
             tracing::warn!(
@@ -272,17 +284,19 @@ impl<S> Conn<S> {
             );
             return Admission::Close;
         }
+
         state.wait = None;
         state.wake_at(cx, Instant::now() + RETRY_INTERVAL);
         Admission::Wait
     }
 
-    fn refuse_request(&mut self, request: Partial, fail: CommandError) -> Admission {
+    fn refuse_request(&mut self, request: Partial, error: CommandError) -> Admission {
         self.intake.0 = Some(Box::new(State {
-            refused: Some((request.skip(), fail)),
+            refused: Some((request.skip(), error)),
             ..State::default()
         }));
-        (self.parser, self.asked) = (Parser::new(), (0, 0));
+        self.parser = Parser::new();
+        self.read_index = (0, 0);
         self.discard();
         self.input = BytesMut::from(&self.input[..]);
         Admission::Read
@@ -300,10 +314,11 @@ impl<S> Conn<S> {
 
     /// Drops what has arrived of a refused request, and replies once all of it has.
     fn discard(&mut self) {
-        let Some((skip, fail)) = self.intake.0.as_mut().and_then(|s| s.refused.as_mut()) else {
+        let Some((skip, error)) = self.intake.0.as_mut().and_then(|s| s.refused.as_mut()) else {
             return;
         };
-        let out = &mut self.held.out;
+
+        let out = &mut self.replies.out;
         let from = out.len();
         match skip.feed(&self.input) {
             Ok(len) => {
@@ -311,7 +326,7 @@ impl<S> Conn<S> {
                 if !skip.is_done() {
                     return;
                 }
-                dispatch::refuse(&self.server, &mut self.session, None, out, fail);
+                dispatch::refuse(&self.server, &mut self.session, None, out, error);
                 let errors = &self.server.counters.errors;
                 errors.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 dispatch::suppress_reply(&mut self.session, out, from);
@@ -322,7 +337,8 @@ impl<S> Conn<S> {
                 self.session.closing = true;
             }
         }
-        self.held.mark(0, 0);
+
+        self.replies.mark(0, 0);
         self.intake.release();
     }
 

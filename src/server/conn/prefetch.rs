@@ -15,27 +15,27 @@ use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::hints::{GROUP_LEN, Hints};
 use pontoon_resp::{Parser, ProtocolError, Span};
 
-/// Requests read at once.
+/// The number of requests that are parsed ahead at once.
 const REQUESTS_MAX: usize = GROUP_LEN;
 /// A longer first argument takes more time to hash than a prefetch saves, and is often a script.
 const KEY_LEN_MAX: usize = 256;
 
-/// Requests that lie one behind the other in the buffer.
+/// A group of consecutive requests that were parsed ahead.
 #[derive(Default)]
-pub struct Ahead {
-    requests: SmallVec<[Read; REQUESTS_MAX]>,
+pub struct Prefetcher {
+    requests: SmallVec<[ParsedRequest; REQUESTS_MAX]>,
     spans: SmallVec<[Span; 4 * REQUESTS_MAX]>,
-    /// One for each request that has a `key`.
+    /// One hint for each request that has a `key`.
     hints: Hints,
-    /// Which of them is the one that runs.
-    now: usize,
-    /// The bytes of the buffer up to the end of the last one.
+    /// The index of the running request.
+    current: usize,
+    /// The buffer offset at which the last parsed request ends.
     end: usize,
-    /// The requests were parsed by [`Ahead::parse`], and none has run yet.
+    /// The requests were parsed by [`Prefetcher::parse`], and none has run yet.
     is_fresh: bool,
 }
 
-struct Read {
+struct ParsedRequest {
     len: usize,
     spans: Range<usize>,
     /// The first argument, if it is worth prefetching as a key.
@@ -44,18 +44,18 @@ struct Read {
     unquoted: Option<Box<[u8]>>,
 }
 
-impl Ahead {
+impl Prefetcher {
     /// Parses the first requests of an authenticated client. That needs nothing from the engine, so
     /// it can precede the lock.
     pub fn parse(&mut self, parser: &mut Parser, buffer: &[u8]) {
-        self.is_fresh = self.read(parser, buffer, true).is_ok();
+        self.is_fresh = self.parse_group(parser, buffer, true).is_ok();
         if !self.is_fresh {
             // `step` finds the error again.
             parser.restart();
         }
     }
 
-    /// Goes to the request that begins at `at` of the buffer. Says whether there is a whole one.
+    /// Advances to the request at offset `at` of the buffer. Returns whether it is complete.
     ///
     /// # Errors
     /// As [`Parser::next`].
@@ -67,9 +67,9 @@ impl Ahead {
         (keyspace, db): (&mut Keyspace, u32),
     ) -> Result<bool, ProtocolError> {
         if !std::mem::take(&mut self.is_fresh) {
-            self.now += 1;
-            if self.now >= self.requests.len() {
-                self.read(parser, &buffer[at..], authenticated)?;
+            self.current += 1;
+            if self.current >= self.requests.len() {
+                self.parse_group(parser, &buffer[at..], authenticated)?;
             }
         }
         if self.requests.is_empty() {
@@ -77,16 +77,16 @@ impl Ahead {
         }
 
         let buffer = &buffer[at..];
-        if self.now == 0 {
-            self.fetch(buffer, keyspace, db);
+        if self.current == 0 {
+            self.prefetch_keys(buffer, keyspace, db);
         }
-        if let Some(key) = self.requests[self.now].key {
+        if let Some(key) = self.requests[self.current].key {
             self.hints.use_next(keyspace, &buffer[key.range()]);
         }
         Ok(true)
     }
 
-    fn read(
+    fn parse_group(
         &mut self,
         parser: &mut Parser,
         buffer: &[u8],
@@ -94,19 +94,21 @@ impl Ahead {
     ) -> Result<(), ProtocolError> {
         self.requests.clear();
         self.spans.clear();
-        self.now = 0;
+        self.current = 0;
+
         let mut at = 0;
         while self.requests.len() < REQUESTS_MAX {
             let request = match parser.next(&buffer[at..], authenticated) {
                 Ok(Some(request)) => request,
                 Ok(None) => break,
                 Err(e) if self.requests.is_empty() => return Err(e),
-                // What is before it runs first, and may change the rules.
+                // The earlier requests run first, and may change the limits that caused the error.
                 Err(_) => {
                     parser.restart();
                     break;
                 }
             };
+
             let from = self.spans.len();
             // For a few spans this is faster than the two `memmove` calls of `extend_from_slice`.
             for span in request.args {
@@ -115,7 +117,7 @@ impl Ahead {
 
             let is_key =
                 |arg: &Span| request.unquoted.is_none() && arg.range().len() <= KEY_LEN_MAX;
-            self.requests.push(Read {
+            self.requests.push(ParsedRequest {
                 len: request.consumed,
                 spans: from..self.spans.len(),
                 key: request.args.get(1).copied().filter(is_key),
@@ -123,12 +125,13 @@ impl Ahead {
             });
             at += request.consumed;
         }
+
         self.end += at;
         Ok(())
     }
 
     /// Prefetches the keys of all requests. `buffer` starts with the first request.
-    fn fetch(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
+    fn prefetch_keys(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
         let keys = self.requests.iter().filter_map(|request| {
             let (bytes, rest) = buffer.split_at(request.len);
             buffer = rest;
@@ -137,22 +140,22 @@ impl Ahead {
         self.hints.prefetch(keyspace, db, keys);
     }
 
-    /// The bytes that the request takes.
+    /// The length of the current request, in bytes.
     pub fn len(&self) -> usize {
-        self.requests[self.now].len
+        self.requests[self.current].len
     }
 
-    /// Its arguments; `buffer` begins with it. None at all for an empty line.
+    /// The current request's arguments; an empty line has none. `buffer` starts with that request.
     #[inline]
     pub fn words<'b>(&'b self, buffer: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
-        let request = &self.requests[self.now];
+        let request = &self.requests[self.current];
         let bytes = request.unquoted.as_deref().unwrap_or(buffer);
         let spans = &self.spans[request.spans.clone()];
         spans.iter().map(|span| &bytes[span.range()])
     }
 
-    /// The buffer's first `done` bytes ran: has the parser begin anew where more was read.
-    pub fn leave(&self, parser: &mut Parser, done: usize) {
+    /// Restarts the parser if it has parsed beyond the `done` bytes that were executed.
+    pub fn finish(&self, parser: &mut Parser, done: usize) {
         if done < self.end {
             parser.restart();
         }

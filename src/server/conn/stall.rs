@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::Conn;
 
-/// How long such a connection may wait without receiving a reply. Beyond: it is closed.
+/// How long such a connection may wait for a reply before it is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<S> Conn<S> {
@@ -40,9 +40,10 @@ impl<S> Conn<S> {
 
     /// Whether a reply waits for its commit, or a request for room in the log.
     fn waits_for_log(&self) -> bool {
-        let is_blocked = self.blocked.is_some() || self.long.is_some() || self.paused.is_some();
+        let is_blocked =
+            self.blocked.is_some() || self.worker_job.is_some() || self.paused_until.is_some();
         let has_request = !self.input.is_empty() && !is_blocked;
-        let is_waiting = has_request || !self.held.is_empty();
-        is_waiting && self.held.ready.is_empty() && self.server.engine.leading()
+        let is_waiting = has_request || !self.replies.is_empty();
+        is_waiting && self.replies.ready.is_empty() && self.server.engine.leading()
     }
 }

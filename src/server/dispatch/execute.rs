@@ -18,7 +18,7 @@ use pontoon_engine::command::{self, Args, CommandError};
 use pontoon_engine::{EngineState, budget};
 use pontoon_resp::ReplyBuffer;
 
-use super::{Blocked, DispatchResult, Exec, out_of_reach, tally};
+use super::{Blocked, DispatchResult, Exec, check_cross_database, tally};
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, wait};
@@ -26,7 +26,7 @@ use crate::{Server, Session, authorize, commands, monitor, wait};
 /// How often a read is tried again while the store has the memory that its reply needs.
 const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs a command that passed all gates.
+/// Runs a command that has passed all checks.
 pub fn execute(
     server: &Server,
     core: &mut EngineState,
@@ -36,29 +36,34 @@ pub fn execute(
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
     let from = out.len();
-    // What runs within a transaction or a script is not what the client sent last. All that a source tells is.
+    // Commands inside a transaction or script do not count as the client's last command. Those of
+    // the replication source do, although its session always has `in_exec` set.
     if !session.in_exec || session.source {
         session.last_command = spec.full_name;
     }
     let args_len = args.iter().map(|a| a.len()).sum();
     session.memory.args = args_len;
+
     let db = session.db;
     let started = match session.asleep.take() {
-        Some((began, _)) if spec.id == CommandId::Debug => began,
-        // Within a pipeline the clock is read once a request.
+        Some((sleep_start, _)) if spec.id == CommandId::Debug => sleep_start,
+        // In a pipeline, one request's end is the next one's start, which saves reading the clock.
         _ => session.begins.take().unwrap_or_else(Instant::now),
     };
+
     let errors = out.error_count();
-    let mark = core.mark();
+    let savepoint = core.mark();
     let stats = core.stats.clone();
-    // What EXEC and scripts run is recorded by itself, in between.
+    // The commands inside EXEC or a script make their own nested records for the replication
+    // stream.
     let record = core.begin_record();
     let nested = session.in_exec;
+
     // Discard a refusal from outside any command, such as one met while serving a blocked client.
     core.take_version_refused();
     let exempt = budget::exempt(spec);
-    let mut run = |core: &mut EngineState| handle(server, core, session, spec, args, out);
-    let mut ran = if nested {
+    let mut run = |core: &mut EngineState| call_handler(server, core, session, spec, args, out);
+    let mut outcome = if nested {
         run(core)
     } else {
         core.within_budget(run)
@@ -71,37 +76,40 @@ pub fn execute(
     let version_refused = core.take_version_refused();
     let overflow = CommandError::of_overflow(out);
     // A transaction or script is refused as a whole if one of its writes does not fit in memory.
-    let refused = ran.result == Err(CommandError::NO_MEMORY);
+    let refused = outcome.result == Err(CommandError::NO_MEMORY);
     let out_of_memory = if nested {
         core.out_of_memory |= refused && spec.has(Flags::WRITE);
         refused
     } else {
         std::mem::take(&mut core.out_of_memory) || refused
     };
+
     if std::mem::take(&mut session.overran) {
-        // What encloses it learns of it, too.
+        // An enclosing transaction must restart too.
         session.overran = session.in_exec;
-        core.rollback(mark);
+        core.rollback(savepoint);
         core.stats = stats;
         out.truncate(from);
         return DispatchResult::Long;
     }
+
     if overflow == Some(CommandError::NO_MEMORY_FOR_REPLY)
         && !nested
         && spec.has(Flags::READONLY)
         && memory::store_is_busy()
     {
-        // A rollback also invalidates every client's cache, so only where a key has expired.
-        if core.bytes_since(&mark) > 0 {
-            core.rollback(mark);
+        // Roll back only if a key has expired, because a rollback invalidates every client's cache.
+        if core.bytes_since(&savepoint) > 0 {
+            core.rollback(savepoint);
         }
         core.stats = stats;
         out.truncate(from);
         let until = Instant::now() + REPLY_RETRY_INTERVAL;
         return DispatchResult::Held { until };
     }
-    let counts = session.counts();
-    let too_much = if core.bytes_since(&mark) > BATCH_LEN_MAX {
+
+    let should_count = session.counts();
+    let limit_error = if core.bytes_since(&savepoint) > BATCH_LEN_MAX {
         Some(CommandError::TOO_MUCH)
     } else if out_of_memory {
         session.db = db;
@@ -109,60 +117,64 @@ pub fn execute(
     } else {
         overflow
     };
-    if let Some(fail) = too_much {
-        core.rollback(mark);
+    if let Some(error) = limit_error {
+        core.rollback(savepoint);
         out.truncate(from);
-        if counts {
-            server.stats.error(fail.as_str().as_bytes());
+        if should_count {
+            server.stats.error(error.as_str().as_bytes());
         }
-        out.error(fail.as_str());
-        ran.wait = 0;
-    } else if let Err(fail) = &ran.result {
+        out.error(error.as_str());
+        outcome.wait = 0;
+    } else if let Err(error) = &outcome.result {
         if version_refused {
-            core.rollback(mark);
-            ran.wait = 0;
+            core.rollback(savepoint);
+            outcome.wait = 0;
         }
-        if counts {
-            server.stats.error(fail.as_str().as_bytes());
+        if should_count {
+            server.stats.error(error.as_str().as_bytes());
         }
         out.truncate(from);
-        out.error(fail.as_str());
+        out.error(error.as_str());
     }
-    if let Some(begun) = &record {
-        core.record_done(begun, spec, args, db, &out.as_slice()[from..]);
+
+    if let Some(record) = &record {
+        core.record_done(record, spec, args, db, &out.as_slice()[from..]);
     }
-    let failed = ran.result.is_err();
-    let mut wait = ran.wait;
-    let blocked = ran
+    let failed = outcome.result.is_err();
+    let mut wait = outcome.wait;
+    let blocked = outcome
         .pending
         .and_then(|pending| reply_later(server, core, session, spec, args, out, (*pending, wait)));
+
     if !session.in_exec {
         core.end_unit(!spec.has(Flags::TOUCHES_ARBITRARY_KEYS));
         core.serve_blocked();
-        if core.events_since(&mark) {
+        if core.events_since(&savepoint) {
             wait = wait.max(core.settle_events());
         }
     }
+
     let ended = Instant::now();
     session.ended = Some(ended);
-    let took = ended.saturating_duration_since(started);
+    let elapsed = ended.saturating_duration_since(started);
     let own_errors = spec.id != CommandId::Exec && out.error_count() != errors;
-    // What waits is counted when it has run: see `served`.
-    if blocked.is_none() && counts {
-        tally::count(server, spec.id, took, failed || own_errors);
-        note_slow(server, core, session, spec, args, took);
+    // A blocked command is counted later, in `served`.
+    if blocked.is_none() && should_count {
+        tally::count(server, spec.id, elapsed, failed || own_errors);
+        log_if_slow(server, core, session, spec, args, elapsed);
         let reply_len = out.len().saturating_sub(from);
-        commandlog::note_large(server, session, spec, args, args_len, reply_len);
+        commandlog::log_if_large(server, session, spec, args, args_len, reply_len);
     }
-    if counts && server.monitors.watched() {
-        show(server, session, spec, args);
+
+    if should_count && server.monitors.watched() {
+        feed_monitors(server, session, spec, args);
     }
     session.progress.step();
     blocked.map_or(DispatchResult::Replied { wait }, DispatchResult::Blocked)
 }
 
-/// What a handler left besides the reply in `out`.
-struct Ran {
+/// The outcome of a handler, apart from the reply in `out`.
+struct HandlerOutcome {
     /// The batch that the reply waits for.
     wait: u64,
     result: Result<(), CommandError>,
@@ -170,17 +182,17 @@ struct Ran {
     pending: Option<Box<Pending>>,
 }
 
-/// What a command that wrote no reply waits for.
+/// The event that a command without a reply is waiting for.
 enum Pending {
     Keys(Block),
     Standbys(wait::WaitTarget),
-    /// A task, which puts the reply here.
+    /// A background task, which delivers the reply in this slot.
     Task(Arc<ReplySlot>),
 }
 
-impl Ran {
-    fn new(wait: u64, result: Result<(), CommandError>) -> Ran {
-        Ran {
+impl HandlerOutcome {
+    fn new(wait: u64, result: Result<(), CommandError>) -> HandlerOutcome {
+        HandlerOutcome {
             wait,
             result,
             pending: None,
@@ -188,18 +200,19 @@ impl Ran {
     }
 }
 
-/// Has a command's handler run it.
-fn handle(
+/// Calls the command's handler, in the engine or in this crate.
+fn call_handler(
     server: &Server,
     core: &mut EngineState,
     session: &mut Session,
     spec: &Spec,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-) -> Ran {
-    if let Some(fail) = out_of_reach(server, session, spec, args) {
-        return Ran::new(0, Err(fail));
+) -> HandlerOutcome {
+    if let Some(error) = check_cross_database(server, session, spec, args) {
+        return HandlerOutcome::new(0, Err(error));
     }
+
     if let Some(handler) = command::handler(spec.id) {
         let mut ctx = core.ctx(session.db);
         ctx.client = session.client.id;
@@ -208,15 +221,17 @@ fn handle(
         ctx.script = session.in_script;
         ctx.source = session.source;
         let result = handler(&mut ctx, args, out);
+
         let wait = ctx.wait;
         let pending = ctx.block.map(|block| Box::new(Pending::Keys(block)));
         if pending.is_some() && !session.in_exec && !memory::fits_scratch(indexed_bytes(args)) {
-            return Ran::new(wait, Err(CommandError::NO_MEMORY));
+            return HandlerOutcome::new(wait, Err(CommandError::NO_MEMORY));
         }
         if session.tracking.on {
-            remember(core, session, spec, args);
+            track_reads(core, session, spec, args);
         }
-        // Where Redis saves at all, it does so as soon as all is gone.
+
+        // If `save` is configured, Redis saves after FLUSHALL.
         let shown = &core.settings.shown;
         if spec.id == CommandId::Flushall
             && result.is_ok()
@@ -224,12 +239,13 @@ fn handle(
         {
             core.saved();
         }
-        return Ran {
+        return HandlerOutcome {
             wait,
             result,
             pending,
         };
     }
+
     if let Some(handler) = commands::handler(spec.id) {
         // The command may read or reset the statistics.
         tally::publish(server);
@@ -241,26 +257,28 @@ fn handle(
             parcel: None,
             acks: None,
         };
+
         let result = handler(&mut exec, args, out);
         let standbys = exec.acks.map(Pending::Standbys);
-        return Ran {
+        return HandlerOutcome {
             pending: standbys.or(exec.parcel.map(Pending::Task)).map(Box::new),
-            ..Ran::new(exec.wait, result)
+            ..HandlerOutcome::new(exec.wait, result)
         };
     }
+
     let text = format!("ERR the command '{}' is not supported", spec.full_name);
-    Ran::new(0, Err(CommandError::text(text)))
+    HandlerOutcome::new(0, Err(CommandError::text(text)))
 }
 
-/// The client may cache what it has read.
-fn remember(core: &mut EngineState, session: &Session, spec: &Spec, args: Args<'_>) {
+/// Tracks the keys that a command has read, for client-side caching.
+fn track_reads(core: &mut EngineState, session: &Session, spec: &Spec, args: Args<'_>) {
     let id = session.client.id;
     let caching = session.tracking.caching;
     core.tracking.read(id, caching, spec, args);
     core.tracking.bound(&mut core.rng);
 }
 
-/// Where the reply of a command that waits will be; `None`: it is in `out`.
+/// Blocks the client on a pending command. Returns `None` if it wrote the reply to `out` instead.
 #[cold]
 fn reply_later(
     server: &Server,
@@ -272,28 +290,29 @@ fn reply_later(
     (pending, wait): (Pending, u64),
 ) -> Option<Blocked> {
     match pending {
-        // Within a transaction nothing is waited for.
+        // Commands never block inside a transaction.
         Pending::Keys(block) if session.in_exec => {
             block.write_empty(out);
             None
         }
-        Pending::Keys(block) => Some(stand_in_line(core, session, spec, args, out, (block, wait))),
-        Pending::Standbys(wanted) => {
-            let blocked = stand_in_line(core, session, spec, args, out, (wanted.block(), 0));
+        Pending::Keys(block) => Some(block_client(core, session, spec, args, out, (block, wait))),
+        Pending::Standbys(wait_target) => {
+            let blocked = block_client(core, session, spec, args, out, (wait_target.block(), 0));
             let reply_slot = blocked.parcel.clone();
-            server.acks.add(session.client.id, reply_slot, wanted);
+            server.acks.add(session.client.id, reply_slot, wait_target);
             Some(blocked)
         }
-        Pending::Task(parcel) => Some(Blocked {
-            parcel,
+        Pending::Task(reply_slot) => Some(Blocked {
+            parcel: reply_slot,
             command: spec.id,
             timeout_ms: 0,
         }),
     }
 }
 
-/// Lets a session stand in line with the command that found nothing. `wait`: the batch that what it saw waits for.
-fn stand_in_line(
+/// Adds the client to the engine's queue of blocked clients. `wait` is the batch that the command's
+/// reads depend on.
+fn block_client(
     core: &mut EngineState,
     session: &Session,
     spec: &Spec,
@@ -306,6 +325,7 @@ fn stand_in_line(
         command: spec.id,
         timeout_ms: block.timeout_ms,
     };
+
     session.client.footprint.blocked.set(indexed_bytes(args));
     core.blocking.add(Waiter {
         client: session.client.id,
@@ -324,7 +344,7 @@ fn stand_in_line(
     blocked
 }
 
-/// Counts a command that waited, with what came of it: whoever changed its key ran it, or its wait ended.
+/// Updates the statistics for a blocked command that was served, timed out or was interrupted.
 pub fn served(
     server: &Server,
     core: &EngineState,
@@ -337,34 +357,36 @@ pub fn served(
         server.stats.error(error.trim_ascii_end());
         server.counters.errors.fetch_add(1, Relaxed);
     }
+
     let spec = command.spec();
-    let took = delivery.ran.as_ref().map_or(Duration::ZERO, |r| r.took);
+    let elapsed = delivery.ran.as_ref().map_or(Duration::ZERO, |r| r.took);
     let Some(ran) = &delivery.ran else {
-        return tally::count(server, spec.id, took, error.is_some());
+        return tally::count(server, spec.id, elapsed, error.is_some());
     };
+
     let args: SmallVec<[&[u8]; 8]> = ran.args.iter().map(|a| &a[..]).collect();
     if let Some(denied) = ran.denied {
-        server.counters.calls.of(spec.id)[3].fetch_add(1, Relaxed);
+        server.counters.calls.count_rejected(spec.id);
         authorize::note_denied(server, core, session, spec, &args, denied);
     } else {
-        tally::count(server, spec.id, took, error.is_some());
-        note_slow(server, core, session, spec, &args, took);
+        tally::count(server, spec.id, elapsed, error.is_some());
+        log_if_slow(server, core, session, spec, &args, elapsed);
         let args_len = args.iter().map(|a| a.len()).sum();
-        commandlog::note_large(server, session, spec, &args, args_len, delivery.reply.len());
+        commandlog::log_if_large(server, session, spec, &args, args_len, delivery.reply.len());
     }
 }
 
-/// Notes a command in the slow log and the latency monitor where it took long enough.
-fn note_slow(
+/// Records a command in the slow log and the latency monitor, if it reached their thresholds.
+fn log_if_slow(
     server: &Server,
     core: &EngineState,
     session: &Session,
     spec: &Spec,
     args: Args<'_>,
-    took: Duration,
+    elapsed: Duration,
 ) {
-    let micros = took.as_micros() as u64;
-    let ms = took.as_millis() as u64;
+    let micros = elapsed.as_micros() as u64;
+    let ms = elapsed.as_millis() as u64;
     let threshold = core.settings.latency_monitor_ms;
     if threshold > 0 && ms >= threshold {
         let event = if spec.has(Flags::FAST) {
@@ -374,6 +396,7 @@ fn note_slow(
         };
         server.stats.event(event, ms, wall_us() / 1_000_000);
     }
+
     let slow = core.settings.slowlog_slower_than_us;
     if slow >= 0 && micros as i64 >= slow {
         let max = core.settings.slowlog_len_max;
@@ -381,23 +404,24 @@ fn note_slow(
     }
 }
 
-/// Shows a command to the clients that monitor.
-fn show(server: &Server, session: &Session, spec: &Spec, args: Args<'_>) {
+/// Sends a command to the MONITOR clients.
+fn feed_monitors(server: &Server, session: &Session, spec: &Spec, args: Args<'_>) {
     if spec.has(Flags::SKIP_MONITOR.union(Flags::ADMIN)) {
         return;
     }
+
     let hidden = monitor::redacted(spec.full_name, args);
     let shown = hidden.as_deref().unwrap_or(args);
-    let by = if session.in_script {
+    let origin = if session.in_script {
         "lua"
     } else {
         &session.client.addr
     };
-    // With the database that it leaves: SELECT shows the new one.
-    server.monitors.tell(wall_us(), session.db, by, shown);
+    // This is the database after the command, so SELECT shows the new one.
+    server.monitors.tell(wall_us(), session.db, origin, shown);
 }
 
-/// Microseconds since 1970, for what is shown to people.
+/// The wall clock in Unix microseconds, for display only.
 pub fn wall_us() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)

@@ -1,6 +1,6 @@
 //! Closing a forwarded session so that the other node learns of it.
 //!
-//! Always: each step is bounded in time, and failing it only delays the other node's cleanup.
+//! Invariant: each step has a timeout, and its failure only delays the other node's cleanup.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use crate::Server;
 use crate::clients::Client;
 
-/// How long each step of closing a connection may take. Beyond: the socket is dropped.
+/// How long each step of closing a connection may take before the socket is dropped.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Closes this side of a stream and discards input until the other node closes its side: dropping
@@ -32,7 +32,7 @@ pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> 
 pub(super) struct Disconnect {
     /// The client's id.
     disconnect: u64,
-    /// Its address, because a restarted node reuses ids.
+    /// The client's address, because a restarted node reuses ids.
     addr: String,
 }
 
@@ -54,6 +54,7 @@ pub(crate) async fn disconnect(server: &Server, client: &Client) {
         disconnect: client.id,
         addr: client.addr.clone(),
     });
+
     let send = async {
         let mut stream = server.relay.dial(node).await?;
         stream.write_all(&message).await?;

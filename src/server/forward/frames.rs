@@ -23,134 +23,140 @@ use crate::Session;
 use crate::conn::shrink_if_empty;
 use crate::limits::{RELAY_FRAME_LEN_MAX, RELAY_NOTE_LEN_MAX, RELAY_TAIL_MAX};
 
-/// Kinds of frames; each has its length behind it, four bytes, big end first.
+/// The frame types. A frame starts with its type and its payload's length, a big-endian `u32`.
 const DATA: u8 = 0;
 const SESSION: u8 = 1;
 const ANSWERED: u8 = 2;
 const BYE: u8 = 3;
 const BACK: u8 = 4;
-const HEAD: usize = 5;
+const HEADER_LEN: usize = 5;
 
-/// What a primary says of a session between two replies.
+/// The session state that a primary reports between two replies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionState {
-    /// Bytes of input that are answered, or taken by a request that waits.
+    /// Bytes of input that are answered or belong to the blocked request.
     pub consumed: u64,
-    /// The last request waits: for a key, or for standbys.
+    /// The last request is blocked, on a key or in WAIT.
     pub blocked: bool,
-    /// Another primary cannot go on with it: MONITOR, the replication stream, and the like.
+    /// The session cannot move to another primary, for example during MONITOR or replication.
     pub stays: bool,
     pub session: Preamble,
     #[serde(default)]
     pub(super) capabilities: Capabilities,
 }
 
-/// A frame, or a piece of one that carries data.
+/// A decoded frame. A data frame may be returned in several pieces.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
     Data(Bytes),
     Session(Box<SessionState>),
-    /// The session is as it was; so much of the input is answered; whether the last request waits.
+    /// Updates only `consumed` and `blocked` of the last [`SessionState`].
     Answered(u64, bool),
     /// The session ended.
     Bye,
-    /// This node is no primary: what was not counted was not looked at. With the last request that was, where that waited
-    /// and waits on at the next.
+    /// The node returns the session, and has not run the input beyond `consumed`. The payload is
+    /// the blocked request to resume at the next primary, or empty.
     Back(Bytes),
 }
 
-fn push(out: &mut BytesMut, kind: u8, payload: &[u8]) {
+fn put_frame(out: &mut BytesMut, kind: u8, payload: &[u8]) {
     out.extend_from_slice(&[kind]);
     out.extend_from_slice(&(payload.len() as u32).to_be_bytes());
     out.extend_from_slice(payload);
 }
 
-/// What a session that is not taken is told.
+/// The frames that reject a session, with an optional reply.
 pub fn refusal(bytes: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     if !bytes.is_empty() {
-        push(&mut out, DATA, bytes);
+        put_frame(&mut out, DATA, bytes);
     }
-    push(&mut out, BYE, &[]);
+    put_frame(&mut out, BYE, &[]);
     out
 }
 
-/// Tells the other node of the session. What it says leaves with the next flush, in its place between the replies.
+/// Reports a session's state to the forwarding node. Each report is queued in order with the
+/// replies, and sent with the next flush.
 #[derive(Default)]
 pub struct StateSender {
     out: Arc<Mutex<BytesMut>>,
-    /// What was said last.
+    /// The last reported state.
     last: Option<SessionState>,
-    /// The session's count of changes to its subscriptions at that time.
-    names: u64,
-    /// The other node takes back a request that waited.
+    /// [`Session::names_changed`] at the time of that report.
+    names_changed: u64,
+    /// The forwarding node can take back a blocked request.
     pub takes_back: bool,
 }
 
 impl StateSender {
-    /// Says how far the session is, and what it has become where that changed. `anew`: though it was said before, since
-    /// something was sent behind it. Answers whether there is something to flush.
+    /// Reports the session's progress, and its full state if that has changed. `force` repeats an
+    /// unchanged report, which is needed after more bytes were sent. Returns whether there is
+    /// something to flush.
     pub fn tell(
         &mut self,
         (consumed, blocked): (u64, bool),
         session: &Session,
         proto: Proto,
-        anew: bool,
+        force: bool,
     ) -> bool {
-        let known = self.last.as_mut().filter(|last| {
-            self.names == session.names_changed
+        let unchanged = self.last.as_mut().filter(|last| {
+            self.names_changed == session.names_changed
                 && last.stays == session.stays()
-                && last.session.shows(session, proto)
+                && last.session.matches_session(session, proto)
                 && last.capabilities == Capabilities::of(&session.client)
         });
-        if let Some(last) = known {
-            if !anew && (last.consumed, last.blocked) == (consumed, blocked) {
+        if let Some(last) = unchanged {
+            if !force && (last.consumed, last.blocked) == (consumed, blocked) {
                 return false;
             }
-            (last.consumed, last.blocked) = (consumed, blocked);
+            last.consumed = consumed;
+            last.blocked = blocked;
             let mut payload = [0; 9];
             payload[..8].copy_from_slice(&consumed.to_be_bytes());
             payload[8] = u8::from(blocked);
-            push(&mut self.out.lock(), ANSWERED, &payload);
+            put_frame(&mut self.out.lock(), ANSWERED, &payload);
             return true;
         }
-        self.names = session.names_changed;
-        let mut note = SessionState {
+
+        self.names_changed = session.names_changed;
+        let mut state = SessionState {
             consumed,
             blocked,
             stays: session.stays(),
             session: Preamble::of(session, proto),
             capabilities: Capabilities::of(&session.client),
         };
-        let mut json = serde_json::to_vec(&note).unwrap_or_default();
+
+        let mut json = serde_json::to_vec(&state).unwrap_or_default();
         if json.len() > RELAY_NOTE_LEN_MAX {
-            note.session.names = Default::default();
-            let stays = std::mem::replace(&mut note.stays, true);
-            json = serde_json::to_vec(&note).unwrap_or_default();
-            note.stays = stays;
+            state.session.names = Default::default();
+            let stays = std::mem::replace(&mut state.stays, true);
+            json = serde_json::to_vec(&state).unwrap_or_default();
+            state.stays = stays;
         }
-        push(&mut self.out.lock(), SESSION, &json);
-        self.last = Some(note);
+
+        put_frame(&mut self.out.lock(), SESSION, &json);
+        self.last = Some(state);
         true
     }
 
-    /// The session ended.
+    /// Reports that the session has ended.
     pub fn bye(&self) {
-        push(&mut self.out.lock(), BYE, &[]);
+        put_frame(&mut self.out.lock(), BYE, &[]);
     }
 
     /// This node is no longer the primary and cannot confirm the pending replies. Without a
     /// goodbye the other node treats it as lost, and runs reads again. Only a blocked session is
     /// closed from here, because an older node would answer it with an error.
     pub(crate) fn abandon(&self) {
-        if self.last.as_ref().is_some_and(|note| note.blocked) {
+        if self.last.as_ref().is_some_and(|state| state.blocked) {
             self.bye();
         }
     }
 
-    /// The other node has to find the primary, also for a request that waits on.
-    pub fn back(&self, waits: &[u8]) {
-        push(&mut self.out.lock(), BACK, waits);
+    /// Returns the session to the forwarding node, with its blocked request if there is one.
+    pub fn back(&self, blocked_request: &[u8]) {
+        put_frame(&mut self.out.lock(), BACK, blocked_request);
     }
 }
 
@@ -162,12 +168,12 @@ pub struct Framed {
 
 impl Framed {
     pub fn new(inner: Stream, takes_back: bool) -> (Framed, StateSender) {
-        let teller = StateSender {
+        let state_sender = StateSender {
             takes_back,
             ..StateSender::default()
         };
-        let out = teller.out.clone();
-        (Framed { inner, out }, teller)
+        let out = state_sender.out.clone();
+        (Framed { inner, out }, state_sender)
     }
 
     fn drain(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
@@ -210,8 +216,9 @@ impl AsyncWrite for Framed {
                 Poll::Pending => return Poll::Pending,
             }
         }
+
         let len = bytes.len().min(RELAY_FRAME_LEN_MAX);
-        push(&mut self.out.lock(), DATA, &bytes[..len]);
+        put_frame(&mut self.out.lock(), DATA, &bytes[..len]);
         Poll::Ready(Ok(len))
     }
 
@@ -231,32 +238,33 @@ impl AsyncWrite for Framed {
 }
 
 /// Reads frames.
-pub struct Frames<R> {
+pub struct FrameReader<R> {
     inner: R,
     buffer: BytesMut,
-    /// Bytes of data that are still to come of a frame whose head was read.
-    open: usize,
+    /// The bytes that remain of the current data frame.
+    data_left: usize,
     /// Nothing was read yet.
-    first: bool,
-    /// The other node is of a version that sends replies as they are; no reply begins as a frame does.
-    plain: bool,
+    at_start: bool,
+    /// The other node is an older version that sends unframed replies. The first byte shows this,
+    /// because no reply starts with a frame type.
+    is_unframed: bool,
 }
 
-impl<R: AsyncRead + Unpin> Frames<R> {
-    pub fn new(inner: R) -> Frames<R> {
-        Frames {
+impl<R: AsyncRead + Unpin> FrameReader<R> {
+    pub fn new(inner: R) -> FrameReader<R> {
+        FrameReader {
             inner,
             buffer: BytesMut::new(),
-            open: 0,
-            first: true,
-            plain: false,
+            data_left: 0,
+            at_start: true,
+            is_unframed: false,
         }
     }
 
-    /// The next frame; `None` where the stream ended. May be cancelled.
+    /// The next frame, or `None` at the end of the stream. This is cancel safe.
     ///
     /// # Errors
-    /// What reading answers; a frame that no primary sends.
+    /// When the read fails or a frame is invalid.
     pub async fn next(&mut self) -> std::io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.parse()? {
@@ -270,15 +278,17 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 
     fn parse(&mut self) -> std::io::Result<Option<Frame>> {
-        if self.first && !self.buffer.is_empty() {
-            (self.first, self.plain) = (false, self.buffer[0] > BACK);
+        if self.at_start && !self.buffer.is_empty() {
+            self.at_start = false;
+            self.is_unframed = self.buffer[0] > BACK;
         }
-        if self.plain {
+        if self.is_unframed {
             let all = self.buffer.split().freeze();
             return Ok((!all.is_empty()).then_some(Frame::Data(all)));
         }
-        if self.open == 0 {
-            if self.buffer.len() < HEAD {
+
+        if self.data_left == 0 {
+            if self.buffer.len() < HEADER_LEN {
                 return Ok(None);
             }
             let kind = self.buffer[0];
@@ -288,6 +298,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 self.buffer[3],
                 self.buffer[4],
             ]) as usize;
+
             let max = match kind {
                 DATA => RELAY_FRAME_LEN_MAX,
                 BACK => RELAY_TAIL_MAX,
@@ -298,28 +309,30 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                     "invalid forwarding frame of kind {kind} and {len} bytes; expected kind 0 to {BACK} and at most {max} bytes"
                 )));
             }
+
             if kind == DATA {
-                self.buffer.advance(HEAD);
-                self.open = len;
+                self.buffer.advance(HEADER_LEN);
+                self.data_left = len;
             } else {
-                if self.buffer.len() < HEAD + len {
+                if self.buffer.len() < HEADER_LEN + len {
                     return Ok(None);
                 }
-                self.buffer.advance(HEAD);
+                self.buffer.advance(HEADER_LEN);
                 let payload = self.buffer.split_to(len);
-                return told(kind, &payload).map(Some);
+                return decode_control_frame(kind, &payload).map(Some);
             }
         }
+
         if self.buffer.is_empty() {
             return Ok(None);
         }
-        let len = self.open.min(self.buffer.len());
-        self.open -= len;
+        let len = self.data_left.min(self.buffer.len());
+        self.data_left -= len;
         Ok(Some(Frame::Data(self.buffer.split_to(len).freeze())))
     }
 }
 
-fn told(kind: u8, payload: &[u8]) -> std::io::Result<Frame> {
+fn decode_control_frame(kind: u8, payload: &[u8]) -> std::io::Result<Frame> {
     Ok(match kind {
         SESSION => Frame::Session(serde_json::from_slice(payload).map_err(std::io::Error::other)?),
         ANSWERED => match payload.split_first_chunk::<8>() {

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use pontoon_common::memory::pressure;
 use pontoon_net::transport::Stream;
 
-use super::frames::{Frame, Frames, SessionState};
+use super::frames::{Frame, FrameReader, SessionState};
 use super::retry::{self, BlockedRead};
 use super::{Capabilities, Preamble};
 use crate::Server;
@@ -28,21 +28,21 @@ use crate::clients::footprint::TLS_BACKLOG_BYTES;
 use crate::conn::shrink_if_empty;
 use crate::limits::RELAY_TAIL_MAX;
 
-/// How long a former primary may be silent while it owes replies. Beyond: it counts as lost.
-const GRACE: Duration = Duration::from_millis(300);
+/// How long a former primary with outstanding replies may send nothing before it counts as lost.
+const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Bytes of the connection to the primary: its TLS state, and a buffer for each direction.
 const UPSTREAM_BYTES: usize = 22 * 1024;
 
-/// What has become of a relayed session.
+/// The state of a session after forwarding has stopped.
 pub enum After {
-    /// The connection is over.
+    /// The connection must be closed.
     Over,
-    /// The session is this node's again.
+    /// The session continues on this node.
     Back(Box<Returned>),
 }
 
-/// A session that came back.
+/// A session that has returned from a primary.
 pub struct Returned {
     pub session: Preamble,
     /// Input that no primary has run, or that is safe to run again.
@@ -51,19 +51,19 @@ pub struct Returned {
     pub unknown: bool,
 }
 
-/// Bytes on their way.
+/// Tracks which of a forwarded session's requests the primary has answered.
 pub(super) struct Pipe {
-    note: SessionState,
-    /// The primary has spoken: it took the session.
-    pub(super) taken: bool,
-    /// Bytes that were sent to it.
+    state: SessionState,
+    /// The primary has accepted the session, by sending its first state update.
+    pub(super) accepted: bool,
+    /// The total bytes sent to the primary.
     sent: u64,
-    /// The last of them, from what is answered on; not there where they are too many.
+    /// The unanswered input, or `None` while it exceeds `RELAY_TAIL_MAX`.
     tail: Option<BytesMut>,
-    /// Bytes went to the client since the last note: a reply may be half sent.
-    pub(super) open: bool,
-    /// The client sends no more.
-    ended: bool,
+    /// Bytes went to the client since the last state update, so a reply may be half sent.
+    pub(super) mid_reply: bool,
+    /// The client has closed its sending side.
+    client_closed: bool,
     /// The request that is blocked at the primary, if it may be sent again.
     blocked_read: Option<BlockedRead>,
     /// When the primary's last data was passed on; `None` while the client has yet to take it.
@@ -73,18 +73,18 @@ pub(super) struct Pipe {
 impl Pipe {
     pub(super) fn new(session: Preamble) -> Pipe {
         Pipe {
-            note: SessionState {
+            state: SessionState {
                 consumed: 0,
                 blocked: false,
                 stays: false,
                 session,
                 capabilities: Capabilities::default(),
             },
-            taken: false,
+            accepted: false,
             sent: 0,
             tail: Some(BytesMut::new()),
-            open: false,
-            ended: false,
+            mid_reply: false,
+            client_closed: false,
             blocked_read: None,
             heard_at: Some(Instant::now()),
         }
@@ -101,24 +101,28 @@ impl Pipe {
     }
 
     pub(super) fn answered(&mut self, consumed: u64, blocked: bool) -> std::io::Result<()> {
-        let more = consumed
-            .checked_sub(self.note.consumed)
+        let newly_consumed = consumed
+            .checked_sub(self.state.consumed)
             .filter(|_| consumed <= self.sent);
-        let Some(more) = more else {
+        let Some(newly_consumed) = newly_consumed else {
             return Err(std::io::Error::other(format!(
                 "the primary acknowledged {consumed} bytes of input; expected between {} and {}",
-                self.note.consumed, self.sent
+                self.state.consumed, self.sent
             )));
         };
-        (self.note.consumed, self.note.blocked) = (consumed, blocked);
-        self.open = false;
-        if more > 0 || !blocked {
+
+        self.state.consumed = consumed;
+        self.state.blocked = blocked;
+        self.mid_reply = false;
+        if newly_consumed > 0 || !blocked {
             let tail = self.tail.as_ref().filter(|_| blocked);
-            self.blocked_read = tail.and_then(|tail| BlockedRead::last_of(&tail[..more as usize]));
+            self.blocked_read =
+                tail.and_then(|tail| BlockedRead::last_of(&tail[..newly_consumed as usize]));
         }
+
         match &mut self.tail {
             Some(tail) => {
-                tail.advance(more as usize);
+                tail.advance(newly_consumed as usize);
                 shrink_if_empty(tail);
             }
             None if consumed == self.sent => self.tail = Some(BytesMut::new()),
@@ -137,68 +141,61 @@ impl Pipe {
         UPSTREAM_BYTES + requests + replies
     }
 
-    /// Whether nothing is owed to the client.
-    pub(super) fn settled(&self) -> bool {
-        self.taken && !self.open && !self.note.blocked && self.note.consumed == self.sent
+    /// Whether every request has been answered completely.
+    pub(super) fn is_settled(&self) -> bool {
+        self.accepted && !self.mid_reply && !self.state.blocked && self.state.consumed == self.sent
     }
 
     /// Whether the primary has made no progress with the session.
     fn is_unanswered(&self) -> bool {
-        self.note.consumed == 0 && !self.settled()
+        self.state.consumed == 0 && !self.is_settled()
     }
 
-    /// What becomes of the session without this primary. `handed_back`: the primary confirmed that
-    /// it has not run the unanswered input, and returned the blocked request, if there was one.
+    /// Decides whether the session can continue without this primary. `handed_back` is set if the
+    /// primary confirmed that it has not run the unanswered input; it holds the blocked request, if
+    /// any.
     pub(super) fn end(self, handed_back: Option<Bytes>) -> After {
         let Some(tail) = self.tail else {
             return After::Over;
         };
-        if self.open || self.note.stays || self.ended && self.note.blocked {
+        if self.mid_reply || self.state.stays || self.client_closed && self.state.blocked {
             return After::Over;
         }
+
         let blocked = match (handed_back, self.blocked_read) {
             (Some(request), _) => request,
-            _ if self.note.capabilities.exposed => return After::Over,
-            _ if !retry::is_repeatable(&tail, self.note.session.multi) => return After::Over,
+            _ if self.state.capabilities.exposed => return After::Over,
+            _ if !retry::is_repeatable(&tail, self.state.session.multi) => return After::Over,
             (None, Some(read)) => read.request(Instant::now()).into(),
             // A blocking pop may have been served just before the primary was lost.
-            (None, None) if self.note.blocked => return After::Over,
+            (None, None) if self.state.blocked => return After::Over,
             (None, None) => Bytes::new(),
         };
+
         let mut input = BytesMut::from(blocked);
         input.unsplit(tail);
         After::Back(Box::new(Returned {
-            session: self.note.session,
+            session: self.state.session,
             input,
             unknown: false,
         }))
     }
 }
 
-/// Why carrying ended.
-enum Ended {
+/// Why forwarding stopped.
+enum StopReason {
     /// The session was closed by the primary or by this node.
     Session,
     /// The client's connection failed.
     Client,
-    /// The primary handed it back, with a request that waits on.
+    /// The primary returned the session, with its blocked request if there is one.
     Back(Bytes),
-    /// The primary was lost, or another leads and it answers no more.
+    /// The connection to the primary failed, or the primary was replaced.
     Lost,
 }
 
-/// Passes bytes between a client and a primary, until the session ends or the primary is none.
-pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
-    server: &Server,
-    client: (&mut C, &Arc<Client>),
-    node: u64,
-    stream: Stream,
-    session: (Preamble, BytesMut),
-) -> After {
-    forward(server, client, node, stream, session).await.0
-}
-
-/// Like [`carry`], and also returns whether the primary was lost before it answered anything.
+/// Copies bytes between a client and the primary until the session ends or the primary is lost.
+/// Also returns whether the primary was lost before it answered anything.
 pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     server: &Server,
     (socket, client): (&mut C, &Arc<Client>),
@@ -209,58 +206,62 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     let (reading, writing) = tokio::io::split(&mut stream);
     let mut first = Capabilities::of(client).encode_with(&preamble);
     first.extend_from_slice(&input);
-    let way = Mutex::new(Pipe::new(preamble));
-    way.lock().send(&input);
+    let pipe = Mutex::new(Pipe::new(preamble));
+    pipe.lock().send(&input);
     drop(input);
+
     let (from, to) = tokio::io::split(socket);
-    let ended = {
-        let mut carrying = std::pin::pin!(async {
+    let reason = {
+        let mut forwarding = std::pin::pin!(async {
             tokio::select! {
-                ended = up(first, from, writing, &way) => ended,
-                ended = down(Frames::new(reading), to, &way) => ended,
+                reason = copy_requests(first, from, writing, &pipe) => reason,
+                reason = copy_replies(FrameReader::new(reading), to, &pipe) => reason,
                 () = poll_fn(|cx| {
-                    // Who finds nothing there is woken, and nobody else.
+                    // Drain the inbox, because `receive` registers the waker only when it is empty.
                     while client.receive(cx.waker()).is_some() {}
                     if client.killed() { Poll::Ready(()) } else { Poll::Pending }
-                }) => Ended::Session,
-                () = overtaken(server, node, &way) => Ended::Lost,
+                }) => StopReason::Session,
+                () = primary_replaced(server, node, &pipe) => StopReason::Lost,
             }
         });
+
         poll_fn(|cx| {
-            let ended = carrying.as_mut().poll(cx);
-            client.footprint.buffers.set(way.lock().bytes());
-            ended
+            let reason = forwarding.as_mut().poll(cx);
+            client.footprint.buffers.set(pipe.lock().bytes());
+            reason
         })
         .await
     };
-    let way = way.into_inner();
-    way.note.capabilities.grant(client);
-    match ended {
-        Ended::Session => (After::Over, false),
-        Ended::Client => {
+
+    let pipe = pipe.into_inner();
+    pipe.state.capabilities.grant(client);
+    match reason {
+        StopReason::Session => (After::Over, false),
+        StopReason::Client => {
             // The primary still runs the requests that it was sent, as it does for a direct client.
             super::close(&mut stream).await;
             (After::Over, false)
         }
-        Ended::Back(waits) => (way.end(Some(waits)), false),
-        Ended::Lost => {
-            let unanswered = way.is_unanswered();
-            (way.end(None), unanswered)
+        StopReason::Back(blocked_request) => (pipe.end(Some(blocked_request)), false),
+        StopReason::Lost => {
+            let unanswered = pipe.is_unanswered();
+            (pipe.end(None), unanswered)
         }
     }
 }
 
-/// Sends `first`, and then what comes from the client.
-async fn up<C: AsyncRead + AsyncWrite + Unpin>(
+/// Sends `first` to the primary, and then the client's input.
+async fn copy_requests<C: AsyncRead + AsyncWrite + Unpin>(
     first: Vec<u8>,
     mut from: ReadHalf<&mut C>,
     mut to: WriteHalf<&mut Stream>,
-    way: &Mutex<Pipe>,
-) -> Ended {
+    pipe: &Mutex<Pipe>,
+) -> StopReason {
     if to.write_all(&first).await.is_err() || to.flush().await.is_err() {
         return std::future::pending().await;
     }
     drop(first);
+
     let mut buffer = vec![0; 8 * 1024];
     loop {
         let len = match from.read(&mut buffer).await {
@@ -268,88 +269,95 @@ async fn up<C: AsyncRead + AsyncWrite + Unpin>(
             Ok(len) => len,
             // A half-close without TLS's close_notify.
             Err(e) if e.kind() == ErrorKind::UnexpectedEof => break,
-            Err(_) => return Ended::Client,
+            Err(_) => return StopReason::Client,
         };
-        way.lock().send(&buffer[..len]);
+
+        pipe.lock().send(&buffer[..len]);
         pressure::resumed().await;
         if to.write_all(&buffer[..len]).await.is_err() || to.flush().await.is_err() {
-            // What the primary said last may still be on its way: the other direction finds its end.
+            // The primary's last frames may still arrive, so let `copy_replies` detect the failure.
             return std::future::pending().await;
         }
     }
-    way.lock().ended = true;
-    // Its last replies come yet.
+
+    pipe.lock().client_closed = true;
+    // Half-close: the remaining replies still arrive.
     let _ = to.shutdown().await;
     std::future::pending().await
 }
 
-async fn down<C: AsyncRead + AsyncWrite + Unpin>(
-    mut from: Frames<ReadHalf<&mut Stream>>,
+async fn copy_replies<C: AsyncRead + AsyncWrite + Unpin>(
+    mut from: FrameReader<ReadHalf<&mut Stream>>,
     mut to: WriteHalf<&mut C>,
-    way: &Mutex<Pipe>,
-) -> Ended {
+    pipe: &Mutex<Pipe>,
+) -> StopReason {
     loop {
         let frame = match from.next().await {
             Ok(Some(frame)) => frame,
-            Ok(None) => return Ended::Lost,
+            Ok(None) => return StopReason::Lost,
             Err(e) => {
                 tracing::debug!(error = %e, "forwarded session lost its primary");
-                return Ended::Lost;
+                return StopReason::Lost;
             }
         };
-        let said = match frame {
+
+        let result = match frame {
             Frame::Data(bytes) => {
                 {
-                    let mut way = way.lock();
-                    (way.open, way.heard_at) = (true, None);
+                    let mut pipe = pipe.lock();
+                    pipe.mid_reply = true;
+                    pipe.heard_at = None;
                 }
                 pressure::resumed().await;
                 if to.write_all(&bytes).await.is_err() || to.flush().await.is_err() {
-                    return Ended::Client;
+                    return StopReason::Client;
                 }
-                way.lock().heard_at = Some(Instant::now());
+                pipe.lock().heard_at = Some(Instant::now());
                 Ok(())
             }
-            Frame::Session(note) => {
-                let mut way = way.lock();
-                way.taken = true;
-                let said = way.answered(note.consumed, note.blocked);
-                way.note = *note;
-                said
+            Frame::Session(state) => {
+                let mut pipe = pipe.lock();
+                pipe.accepted = true;
+                let result = pipe.answered(state.consumed, state.blocked);
+                pipe.state = *state;
+                result
             }
-            Frame::Answered(consumed, blocked) => way.lock().answered(consumed, blocked),
-            Frame::Bye => return Ended::Session,
-            Frame::Back(waits) => return Ended::Back(waits),
+            Frame::Answered(consumed, blocked) => pipe.lock().answered(consumed, blocked),
+            Frame::Bye => return StopReason::Session,
+            Frame::Back(blocked_request) => return StopReason::Back(blocked_request),
         };
-        if let Err(e) = said {
+
+        if let Err(e) = result {
             tracing::warn!(error = %e, "forwarded session closed");
-            return Ended::Session;
+            return StopReason::Session;
         }
     }
 }
 
-/// Resolves when `node`, which led, has a successor, and owes no answer or does not give it: it may be paused or cut off,
-/// and its connection may stay open for ever.
-async fn overtaken(server: &Server, node: u64, way: &Mutex<Pipe>) {
+/// Resolves when the primary `node` has been replaced, and either has no replies outstanding or has
+/// stopped sending. A paused or partitioned node may never close its connection.
+async fn primary_replaced(server: &Server, node: u64, pipe: &Mutex<Pipe>) {
     let mut view = server.view.clone();
     let mut since = None;
     loop {
-        let led_by = view.borrow_and_update().leader.as_ref().map(|l| l.id);
-        if led_by.is_none_or(|id| id == node) {
+        let primary = view.borrow_and_update().leader.as_ref().map(|l| l.id);
+        if primary.is_none_or(|id| id == node) {
             since = None;
             if view.changed().await.is_err() {
                 return std::future::pending().await;
             }
             continue;
         }
+
         let since = *since.get_or_insert_with(Instant::now);
-        let heard_at = way.lock().heard_at;
-        let is_silent = heard_at.is_some_and(|at| at.max(since).elapsed() >= GRACE);
+        let heard_at = pipe.lock().heard_at;
+        let timed_out =
+            heard_at.is_some_and(|at| at.max(since).elapsed() >= FORMER_PRIMARY_TIMEOUT);
         // After a switchover, the former primary reports that its early replies were committed.
-        let is_exposed = way.lock().note.capabilities.exposed;
-        if is_silent || !is_exposed && way.lock().settled() {
+        let is_exposed = pipe.lock().state.capabilities.exposed;
+        if timed_out || !is_exposed && pipe.lock().is_settled() {
             return;
         }
-        tokio::time::sleep(GRACE / 10).await;
+        tokio::time::sleep(FORMER_PRIMARY_TIMEOUT / 10).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Which unanswered requests of a forwarded session may be sent again after its primary was lost.
 //!
-//! Always: a request is repeated only if running it twice cannot be told from running it once.
-//! Anything unknown or unparsable counts as a write.
+//! Invariant: a request is repeated only if running it twice has the same effect as running it
+//! once. Anything unknown or unparsable counts as a write.
 
 use std::time::{Duration, Instant};
 
@@ -105,7 +105,8 @@ fn changes_only_the_session(spec: &Spec) -> bool {
         )
 }
 
-/// An XREAD BLOCK that is waiting at the primary: the only blocking command that takes nothing.
+/// An XREAD BLOCK that is waiting at the primary. It is the only blocking command that consumes no
+/// data.
 pub(super) struct BlockedRead {
     args: Vec<Vec<u8>>,
     since: Instant,
@@ -135,10 +136,11 @@ impl BlockedRead {
                 && let Ok(timeout @ 1..) = blocking::timeout_ms(&option[1])
             {
                 let left = Duration::from_millis(timeout).saturating_sub(now - self.since);
-                // A timeout of zero would wait for ever.
+                // A timeout of zero would wait forever.
                 option[1] = left.as_millis().max(1).to_string().into_bytes();
             }
         }
+
         let mut request = Vec::new();
         put_request(&mut request, &self.args);
         request

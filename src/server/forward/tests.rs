@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 
 use pontoon_resp::{Proto, put_request};
 
-use super::frames::{Frame, Frames};
+use super::frames::{Frame, FrameReader};
 use super::proxy::Pipe;
 use super::retry::BlockedRead;
 use super::{After, Framed, Preamble};
@@ -21,19 +21,19 @@ fn session() -> Session {
     session
 }
 
-fn way(sent: &[u8]) -> Pipe {
-    let mut way = Pipe::new(Preamble {
+fn pipe(sent: &[u8]) -> Pipe {
+    let mut pipe = Pipe::new(Preamble {
         authenticated: true,
         ..Preamble::default()
     });
-    way.taken = true;
-    way.send(sent);
-    way
+    pipe.accepted = true;
+    pipe.send(sent);
+    pipe
 }
 
-/// The input that comes back; `None`: the connection is closed.
-fn back(way: Pipe, handed_back: bool) -> Option<BytesMut> {
-    match way.end(handed_back.then(Bytes::new)) {
+/// The input that is run again without the primary, or `None` if the connection is closed.
+fn returned_input(pipe: Pipe, handed_back: bool) -> Option<BytesMut> {
+    match pipe.end(handed_back.then(Bytes::new)) {
         After::Over => None,
         After::Back(returned) => Some(returned.input),
     }
@@ -41,10 +41,10 @@ fn back(way: Pipe, handed_back: bool) -> Option<BytesMut> {
 
 /// A session whose last request is blocked at the primary.
 fn blocked(requests: &str) -> Pipe {
-    let mut way = way(requests.as_bytes());
-    way.answered(requests.len() as u64, true).unwrap();
-    assert!(!way.settled());
-    way
+    let mut pipe = pipe(requests.as_bytes());
+    pipe.answered(requests.len() as u64, true).unwrap();
+    assert!(!pipe.is_settled());
+    pipe
 }
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -52,24 +52,37 @@ const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n";
 
 #[test]
 fn a_write_that_may_have_run_is_not_sent_again() {
-    let mut answered = way(INCR);
+    let mut answered = pipe(INCR);
     answered.answered(INCR.len() as u64, false).unwrap();
-    assert!(answered.settled());
-    assert_eq!(back(answered, false).expect("nothing is owed"), "");
+    assert!(answered.is_settled());
+    assert_eq!(
+        returned_input(answered, false).expect("nothing is owed"),
+        ""
+    );
 
-    assert_eq!(back(way(INCR), false), None, "it may have run");
-    assert_eq!(back(way(INCR), true).expect("it has not run"), INCR);
+    assert_eq!(returned_input(pipe(INCR), false), None, "it may have run");
+    assert_eq!(
+        returned_input(pipe(INCR), true).expect("it has not run"),
+        INCR
+    );
 
-    let mut half = way(INCR);
+    let mut half = pipe(INCR);
     half.answered(INCR.len() as u64, false).unwrap();
     half.send(&INCR[..9]);
-    assert!(!half.settled());
-    assert_eq!(back(half, false).expect("half a request"), &INCR[..9]);
+    assert!(!half.is_settled());
+    assert_eq!(
+        returned_input(half, false).expect("half a request"),
+        &INCR[..9]
+    );
 
-    let mut half_sent = way(INCR);
+    let mut half_sent = pipe(INCR);
     half_sent.answered(INCR.len() as u64, false).unwrap();
-    half_sent.open = true;
-    assert_eq!(back(half_sent, true), None, "a reply may be half sent");
+    half_sent.mid_reply = true;
+    assert_eq!(
+        returned_input(half_sent, true),
+        None,
+        "a reply may be half sent"
+    );
 }
 
 #[test]
@@ -81,8 +94,12 @@ fn only_reads_are_run_again() {
         "EVALSHA_RO abc 0\r\nCONFIG GET timeout\r\nPUBSUB NUMPAT\r\n",
         "XREAD BLOCK 0 STREAMS s 1-1\r\n",
     ] {
-        assert_eq!(back(way(reads.as_bytes()), false).expect(reads), reads);
+        assert_eq!(
+            returned_input(pipe(reads.as_bytes()), false).expect(reads),
+            reads
+        );
     }
+
     for others in [
         "GET k\r\nINCR k\r\nGET k\r\n",
         "MULTI\r\nINCR k\r\nEXEC\r\n",
@@ -96,30 +113,38 @@ fn only_reads_are_run_again() {
         "QUIT\r\n",
         "*1\r\n+PING\r\n",
     ] {
-        assert_eq!(back(way(others.as_bytes()), false), None, "{others}");
+        assert_eq!(
+            returned_input(pipe(others.as_bytes()), false),
+            None,
+            "{others}"
+        );
     }
 
-    let mut half_answered = way(PING);
-    half_answered.open = true;
-    assert_eq!(back(half_answered, false), None);
+    let mut half_answered = pipe(PING);
+    half_answered.mid_reply = true;
+    assert_eq!(returned_input(half_answered, false), None);
 
     let mut in_multi = Pipe::new(Preamble {
         multi: true,
         ..Preamble::default()
     });
     in_multi.send(b"EXEC\r\n");
-    assert_eq!(back(in_multi, false), None, "its queue may hold writes");
+    assert_eq!(
+        returned_input(in_multi, false),
+        None,
+        "its queue may hold writes"
+    );
 }
 
 #[test]
 fn a_blocked_pop_continues_only_if_its_primary_hands_it_back() {
-    assert_eq!(back(blocked("BLPOP k 0\r\n"), false), None);
+    assert_eq!(returned_input(blocked("BLPOP k 0\r\n"), false), None);
     let after_read = blocked("XREAD STREAMS s 0\r\nBLPOP k 0\r\n");
-    assert_eq!(back(after_read, false), None);
+    assert_eq!(returned_input(after_read, false), None);
 
-    let mut waits_on = blocked("BLPOP k 9\r\n");
-    waits_on.send(&PING[..3]);
-    let After::Back(returned) = waits_on.end(Some(Bytes::from_static(b"BLPOP k 8\r\n"))) else {
+    let mut handed_back = blocked("BLPOP k 9\r\n");
+    handed_back.send(&PING[..3]);
+    let After::Back(returned) = handed_back.end(Some(Bytes::from_static(b"BLPOP k 8\r\n"))) else {
         panic!("the connection is closed");
     };
     assert_eq!(&returned.input[..], b"BLPOP k 8\r\n*1\r");
@@ -151,46 +176,53 @@ fn a_blocked_xread_is_run_again_for_the_rest_of_its_timeout() {
     assert!((350_000..=400_000).contains(&left(500_000)));
     assert_eq!((left(1_500), left(0)), (1, 0));
 
-    let mut way = blocked("XREAD BLOCK 0 STREAMS s 7\r\n");
-    way.send(PING);
+    let mut pipe = blocked("XREAD BLOCK 0 STREAMS s 7\r\n");
+    pipe.send(PING);
     let mut expected = Vec::new();
     put_request(&mut expected, &["XREAD", "BLOCK", "0", "STREAMS", "s", "7"]);
     expected.extend_from_slice(PING);
-    assert_eq!(back(way, false).expect("reads"), expected);
-    assert_eq!(back(blocked("XREAD BLOCK 0 STREAMS s $\r\n"), false), None);
+    assert_eq!(returned_input(pipe, false).expect("reads"), expected);
+
+    assert_eq!(
+        returned_input(blocked("XREAD BLOCK 0 STREAMS s $\r\n"), false),
+        None
+    );
     let mut before_write = blocked("XREAD BLOCK 0 STREAMS s 7\r\n");
     before_write.send(INCR);
-    assert_eq!(back(before_write, false), None);
+    assert_eq!(returned_input(before_write, false), None);
 }
 
 #[test]
-fn what_is_too_long_to_keep_ends_with_the_primary_and_not_later() {
+fn oversized_input_prevents_failover_only_while_unanswered() {
     let long = vec![b'x'; crate::limits::RELAY_TAIL_MAX + 1];
-    assert_eq!(back(way(&long), true), None);
-    let mut later = way(&long);
+    assert_eq!(returned_input(pipe(&long), true), None);
+    let mut later = pipe(&long);
     later.answered(long.len() as u64, false).unwrap();
-    assert_eq!(back(later, false), Some(BytesMut::new()));
-    assert!(way(PING).answered(PING.len() as u64 + 1, false).is_err());
+    assert_eq!(returned_input(later, false), Some(BytesMut::new()));
+    assert!(pipe(PING).answered(PING.len() as u64 + 1, false).is_err());
 }
 
 #[tokio::test]
-async fn notes_stand_between_the_replies() {
+async fn state_updates_are_ordered_with_the_replies() {
     let (near, far) = tokio::io::duplex(1 << 20);
-    let (mut stream, mut teller) = Framed::new(Box::new(near), true);
-    let mut frames = Frames::new(far);
+    let (mut stream, mut state_sender) = Framed::new(Box::new(near), true);
+    let mut frames = FrameReader::new(far);
     let mut session = session();
-    assert!(teller.tell((0, false), &session, Proto::Resp2, false));
-    assert!(!teller.tell((0, false), &session, Proto::Resp2, false));
+
+    assert!(state_sender.tell((0, false), &session, Proto::Resp2, false));
+    assert!(!state_sender.tell((0, false), &session, Proto::Resp2, false));
     stream.write_all(b"+OK\r\n").await.unwrap();
-    assert!(teller.tell((31, false), &session, Proto::Resp2, true));
+    assert!(state_sender.tell((31, false), &session, Proto::Resp2, true));
+
     session.db = 3;
     session
         .names(crate::pubsub::Kind::Channel)
         .insert("c".into());
-    assert!(teller.tell((40, true), &session, Proto::Resp3, true));
-    teller.back(PING);
+    assert!(state_sender.tell((40, true), &session, Proto::Resp3, true));
+    state_sender.back(PING);
     stream.flush().await.unwrap();
     drop(stream);
+
     let mut seen = Vec::new();
     while let Some(frame) = frames.next().await.unwrap() {
         seen.push(frame);
@@ -200,40 +232,43 @@ async fn notes_stand_between_the_replies() {
         Frame::Data(data),
         Frame::Answered(31, false),
         Frame::Session(last),
-        Frame::Back(waits),
+        Frame::Back(blocked_request),
     ] = &seen[..]
     else {
         panic!("{seen:?}");
     };
+
     assert_eq!((first.consumed, first.session.db), (0, 0));
-    assert_eq!((&data[..], &waits[..]), (&b"+OK\r\n"[..], PING));
+    assert_eq!((&data[..], &blocked_request[..]), (&b"+OK\r\n"[..], PING));
     assert_eq!((last.consumed, last.blocked, last.stays), (40, true, false));
     assert_eq!((last.session.db, last.session.resp3), (3, true));
     assert_eq!(last.session.names[0], ["c"]);
 }
 
 #[tokio::test]
-async fn a_node_of_the_version_before_sends_replies_as_they_are() {
+async fn unframed_replies_and_preambles_of_an_older_node_are_accepted() {
     let (mut near, far) = tokio::io::duplex(64);
     near.write_all(b"+PONG\r\n").await.unwrap();
     drop(near);
-    let mut frames = Frames::new(far);
+
+    let mut frames = FrameReader::new(far);
     let Some(Frame::Data(data)) = frames.next().await.unwrap() else {
         panic!("no data");
     };
     assert_eq!(&data[..], b"+PONG\r\n");
     assert_eq!(frames.next().await.unwrap(), None);
-    let before = br#"{"id":1,"addr":"a:1","laddr":"","authenticated":true,"user":[],"db":2,"resp3":false,"readonly":false,
+
+    let old_json = br#"{"id":1,"addr":"a:1","laddr":"","authenticated":true,"user":[],"db":2,"resp3":false,"readonly":false,
         "name":"","lib_name":"","lib_ver":"","no_touch":false,"watching":false,"multi":false,"tracking":null}"#;
-    let told: Preamble = serde_json::from_slice(before).unwrap();
-    assert!(!told.framed && told.db == 2);
+    let preamble: Preamble = serde_json::from_slice(old_json).unwrap();
+    assert!(!preamble.framed && preamble.db == 2);
 }
 
 #[tokio::test]
-async fn a_frame_that_no_primary_sends_is_an_error() {
+async fn an_invalid_frame_is_an_error() {
     for bytes in [&b"\0\xff\0\0\0"[..], b"\x02\0\0\0\x01x", b"\x01\0\0\0\0"] {
         let (mut near, far) = tokio::io::duplex(64);
         near.write_all(bytes).await.unwrap();
-        assert!(Frames::new(far).next().await.is_err(), "{bytes:?}");
+        assert!(FrameReader::new(far).next().await.is_err(), "{bytes:?}");
     }
 }

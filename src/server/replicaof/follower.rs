@@ -21,72 +21,76 @@ use pontoon_keyspace::system::Table;
 use pontoon_psync::{Change, Conn, ReplEvent, ReplOffset, Source, SyncReply, Uri, unparsed_len};
 use pontoon_resp::{Proto, ReplyBuffer};
 
-use super::guard::{Hold, NO_MEMORY, TICK, failed};
-use super::{COPYING, PLACE, State, UNAPPLIED, Unapplied, dropped, has_no_effect, rewrite};
+use super::guard::{EngineAccess, NO_MEMORY, POLL_INTERVAL, to_anyhow};
+use super::{
+    COPYING_ROW, OFFSET_ROW, State, UNAPPLIED_ROW, Unapplied, dropped, has_no_effect, rewrite,
+};
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
 use crate::{Session, dispatch};
 
-/// Bytes of the source's history without a change after which the place in it is kept anew.
-const KEEP_EVERY: u64 = 4096;
+/// The offset is saved after this many bytes of the stream, even if they contain no change.
+const SAVE_OFFSET_INTERVAL_BYTES: u64 = 4096;
 /// Characters of an unapplied change's name, key and error that are recorded, each.
 const SHOWN_LEN_MAX: usize = 120;
 /// Bytes of changes that are received or applied without asking the memory budget, so that the
 /// source's deletes still arrive when memory is short.
 const UNCHECKED_LEN: usize = 4 * memory::STEP;
 
-/// What the source told, and the place behind it: offset and database.
+/// An event from the source, with the stream's offset and database after it.
 type Step = (ReplEvent, (u64, u32));
 
-/// Follows one source.
+/// Replicates one source.
 pub(super) struct Follower {
-    pub hold: Hold,
-    /// Where there is room for its copy until that is whole.
-    pub folder: PathBuf,
-    /// Whose commands the source's changes are.
+    pub access: EngineAccess,
+    /// The directory for the temporary file of a full sync.
+    pub dir: PathBuf,
+    /// The session in which the source's changes run.
     session: Session,
-    /// How long the source may be silent.
-    patience: Duration,
-    /// A copy was asked for since a connection held: that costs the source something.
-    copied: bool,
+    /// How long the source may send nothing: repl-timeout.
+    timeout: Duration,
+    /// This attempt has started a full sync and not finished it.
+    in_full_sync: bool,
     /// The kinds of dropped state that were logged.
     logged: Vec<&'static str>,
 }
 
 impl Follower {
-    pub fn new(hold: Hold, folder: PathBuf) -> Follower {
+    pub fn new(access: EngineAccess, dir: PathBuf) -> Follower {
         Follower {
-            session: session(&hold),
-            hold,
-            folder,
-            patience: TICK,
-            copied: false,
+            session: new_session(&access),
+            access,
+            dir,
+            timeout: POLL_INTERVAL,
+            in_full_sync: false,
             logged: Vec::new(),
         }
     }
 
-    /// Follows until it is halted.
+    /// Replicates until the thread is halted, reconnecting after each failure.
     pub fn run(mut self) {
         let mut failed_syncs = 0u32;
-        let mut told = String::new();
-        while !self.hold.halted() {
+        let mut last_error = String::new();
+        while !self.access.halted() {
             let Err(error) = self.follow();
             let error = format!("{error:#}");
-            self.hold.note(|link| {
+            self.access.update_link(|link| {
                 if link.state == State::Connected {
                     link.down = Some(Instant::now());
                 }
                 link.state = State::Connect;
                 link.error = error.replace(['\r', '\n'], " ");
             });
-            if self.hold.halted() {
+            if self.access.halted() {
                 break;
             }
-            if told != error {
+
+            if last_error != error {
                 tracing::warn!(error, "replication from the source failed; retrying");
-                told = error;
+                last_error = error;
             }
+
             // Only a full sync is costly for the source, so only repeated full syncs back off.
-            let synced = std::mem::take(&mut self.copied);
+            let synced = std::mem::take(&mut self.in_full_sync);
             failed_syncs = if synced {
                 failed_syncs.saturating_add(1)
             } else {
@@ -94,135 +98,152 @@ impl Follower {
             };
             let pause = backoff::doubling(FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, failed_syncs);
             let until = Instant::now() + pause;
-            while !self.hold.halted() && Instant::now() < until {
+            while !self.access.halted() && Instant::now() < until {
                 thread::park_timeout(until.saturating_duration_since(Instant::now()));
             }
         }
     }
 
-    /// Follows until something fails.
+    /// Connects to the source and replicates until an error occurs.
     fn follow(&mut self) -> anyhow::Result<Infallible> {
-        let (uri, ca, place) = self.prepare()?;
-        self.hold.note(|link| link.state = State::Connecting);
-        let conn = Conn::open_until(&uri, ca.as_deref(), TICK, self.hold.halt.clone())?;
-        self.hold.note(|link| link.state = State::Handshake);
-        let mut source = Source::open(conn, Some(self.hold.server.options.port))?;
-        let begun = source.begin(place.as_ref())?;
-        if begun == SyncReply::Copies {
-            self.copied = true;
-            self.copy(&mut source)?;
+        let (uri, ca, position) = self.prepare()?;
+        self.access
+            .update_link(|link| link.state = State::Connecting);
+        let conn = Conn::open_until(&uri, ca.as_deref(), POLL_INTERVAL, self.access.halt.clone())?;
+        self.access
+            .update_link(|link| link.state = State::Handshake);
+        let mut source = Source::open(conn, Some(self.access.server.options.port))?;
+
+        let sync_reply = source.begin(position.as_ref())?;
+        if sync_reply == SyncReply::Copies {
+            self.in_full_sync = true;
+            self.full_sync(&mut source)?;
         }
+
         tracing::info!(
             source = uri.shown(),
             offset = source.place().offset,
-            whole = begun == SyncReply::Copies,
+            whole = sync_reply == SyncReply::Copies,
             "replicating from the source"
         );
-        self.copied = false;
-        self.hold.note(|link| {
+
+        self.in_full_sync = false;
+        self.access.update_link(|link| {
             link.state = State::Connected;
             link.heard = Some(Instant::now());
             link.offset = Some(source.place().offset);
             link.replication_id.clone_from(&source.place().id);
             link.error.clear();
         });
-        self.stream(&mut source)
+        self.apply_stream(&mut source)
     }
 
-    /// Looks where the source is, how it is entered, and at which place in its history the data are.
+    /// Starts an attempt. Returns the source's URI, its CA file, and the offset to resume from.
     fn prepare(&mut self) -> anyhow::Result<(Uri, Option<PathBuf>, Option<ReplOffset>)> {
-        self.hold.server.clients.remove(self.session.client.id);
-        self.session = session(&self.hold);
-        self.hold.begin();
-        let mut core = self.hold.engine()?;
-        if super::copying(&core) {
-            // Another node, or this one before it was started anew, did not come to its end.
-            super::empty(&mut core.ctx(0)).map_err(failed)?;
+        self.access.server.clients.remove(self.session.client.id);
+        self.session = new_session(&self.access);
+        self.access.start_attempt();
+
+        let mut core = self.access.engine()?;
+        if super::is_partial_copy(&core) {
+            // A failover or restart interrupted the last full sync.
+            super::delete_data(&mut core.ctx(0)).map_err(to_anyhow)?;
         }
-        let shown = |name: &str| core.settings.shown.get(name).cloned().unwrap_or_default();
+
+        let setting = |name: &str| core.settings.shown.get(name).cloned().unwrap_or_default();
         let (host, port) = self
-            .hold
-            .aim
+            .access
+            .upstream
             .source
             .clone()
             .context("no source is configured")?;
         let uri = Uri {
             tls: core.settings.is_on("tls-replication"),
-            user: shown("masteruser"),
-            password: shown("masterauth"),
+            user: setting("masteruser"),
+            password: setting("masterauth"),
             host,
             port,
         };
-        let ca = Some(shown("tls-ca-cert-file")).filter(|path| !path.is_empty());
-        let place = core.ks.system.get(Table::Source, PLACE);
-        let place = place.and_then(|text| ReplOffset::parse(text).ok());
-        let patience = shown("repl-timeout").parse().unwrap_or(60);
+
+        let ca = Some(setting("tls-ca-cert-file")).filter(|path| !path.is_empty());
+        let position = core.ks.system.get(Table::Source, OFFSET_ROW);
+        let position = position.and_then(|text| ReplOffset::parse(text).ok());
+        let timeout = setting("repl-timeout").parse().unwrap_or(60);
         drop(core);
-        self.patience = Duration::from_secs(patience);
-        Ok((uri, ca.map(PathBuf::from), place))
+
+        self.timeout = Duration::from_secs(timeout);
+        Ok((uri, ca.map(PathBuf::from), position))
     }
 
-    /// Applies what the source tells.
-    fn stream(&mut self, source: &mut Source) -> anyhow::Result<Infallible> {
-        let mut told = Vec::new();
+    /// Applies the source's replication stream.
+    fn apply_stream(&mut self, source: &mut Source) -> anyhow::Result<Infallible> {
+        let mut steps = Vec::new();
         let mut len = 0;
-        let mut kept = 0;
-        let mut heard = Instant::now();
+        let mut saved_offset = 0u64;
+        let mut heard_at = Instant::now();
         let mut counted = source.place().offset;
         let mut received = 0;
+
         loop {
             ensure!(
                 !self.session.client.killed(),
                 "the connection to the source was closed by CLIENT KILL"
             );
             if source.wait()? {
-                heard = Instant::now();
+                heard_at = Instant::now();
             }
-            ensure!(heard.elapsed() < self.patience, "the source timed out");
+            ensure!(heard_at.elapsed() < self.timeout, "the source timed out");
 
             // A change is copied into the keyspace, the log and the store's rows.
             let before = std::mem::replace(&mut received, len + unparsed_len(source));
             if received > UNCHECKED_LEN && memory::crosses_step(before, received) {
-                self.hold.wait_for_memory(3 * received)?;
+                self.access.wait_for_memory(3 * received)?;
             }
 
             loop {
                 let mut next = source.next_told()?;
-                let over = next.is_none();
+                let is_drained = next.is_none();
                 if let Some(ReplEvent::Change(change)) = &mut next {
                     self.translate(change);
                     len += change.words.iter().map(|w| w.len() + 32).sum::<usize>();
                 }
-                let behind = (source.place().offset, source.place().db);
-                told.extend(next.map(|next| (next, behind)));
+
+                let position_after = (source.place().offset, source.place().db);
+                steps.extend(next.map(|next| (next, position_after)));
                 ensure!(
                     len <= QUEUED_BYTES_MAX,
                     "a transaction from the source is larger than {QUEUED_BYTES_MAX} bytes"
                 );
-                let full = told.len() >= FOLLOW_BATCH_CHANGES || len >= FOLLOW_BATCH_LEN;
-                if (over || full) && !source.within() {
+
+                let full = steps.len() >= FOLLOW_BATCH_CHANGES || len >= FOLLOW_BATCH_LEN;
+                if (is_drained || full) && !source.within() {
                     let offset = source.place().offset;
-                    if !told.is_empty() || offset >= kept + KEEP_EVERY {
-                        self.apply(&told, source.place())?;
-                        (kept, len) = (offset, 0);
-                        told.clear();
+                    let save_at = saved_offset.saturating_add(SAVE_OFFSET_INTERVAL_BYTES);
+                    if !steps.is_empty() || offset >= save_at {
+                        self.apply(&steps, source.place())?;
+                        saved_offset = offset;
+                        len = 0;
+                        steps.clear();
                     }
+
                     source.applied()?;
-                    let more = offset - std::mem::replace(&mut counted, offset);
-                    let counters = &self.hold.server.counters;
-                    counters.source_bytes.fetch_add(more, Relaxed);
-                    self.hold
-                        .note(|link| (link.heard, link.offset) = (Some(heard), Some(offset)));
+                    let advanced = offset - std::mem::replace(&mut counted, offset);
+                    let counters = &self.access.server.counters;
+                    counters.source_bytes.fetch_add(advanced, Relaxed);
+                    self.access.update_link(|link| {
+                        link.heard = Some(heard_at);
+                        link.offset = Some(offset);
+                    });
                 }
-                if over {
+                if is_drained {
                     break;
                 }
             }
         }
     }
 
-    /// Rewrites a change for Pontoon. One without an effect loses its words, and keeps its place in
-    /// its transaction.
+    /// Rewrites a change for Pontoon. One without an effect is emptied rather than removed, which
+    /// preserves the boundaries of its transaction.
     fn translate(&mut self, change: &mut Change) {
         if let Some(what) = dropped(&change.words) {
             self.log_dropped(what);
@@ -241,25 +262,29 @@ impl Follower {
         }
     }
 
-    /// Applies changes, and keeps the place behind them; returns when that is committed. One batch, where that may hold them all.
-    fn apply(&mut self, told: &[Step], place: &ReplOffset) -> anyhow::Result<()> {
-        let hold = self.hold.clone();
-        let scripts = told.iter().any(|(told, _)| match told {
+    /// Applies changes, saves the offset after them, and waits for the commit. They go into one
+    /// batch if they fit.
+    fn apply(&mut self, steps: &[Step], position: &ReplOffset) -> anyhow::Result<()> {
+        let access = self.access.clone();
+        let has_scripts = steps.iter().any(|(event, _)| match event {
             ReplEvent::Change(change) => {
                 spec_of(change).is_some_and(|spec| spec.has(Flags::NO_MANDATORY_KEYS))
             }
             ReplEvent::Exec => false,
         });
-        let mut rest = told;
+
+        let mut rest = steps;
         loop {
-            // Others are answered meanwhile. Only sources before Redis 5 send scripts.
-            let long = scripts && hold.server.engine.long.begin();
-            let applied = self.apply_now(&hold, rest, place, BATCH_LEN_MAX);
+            // Keep the client threads from blocking on the engine lock during a script. Only
+            // sources before Redis 5 send scripts.
+            let long = has_scripts && access.server.engine.long.begin();
+            let applied = self.apply_batch(&access, rest, position, BATCH_LEN_MAX);
             if long {
-                hold.server.engine.long.end();
+                access.server.engine.long.end();
             }
+
             let (batch, count) = applied?;
-            hold.committed(batch)?;
+            access.wait_for_commit(batch)?;
             rest = &rest[count..];
             if rest.is_empty() {
                 return Ok(());
@@ -267,19 +292,20 @@ impl Follower {
         }
     }
 
-    /// Makes a batch of the first changes that are at most so many bytes together: its number, and how many steps they are.
-    fn apply_now(
+    /// Applies as many whole transactions or changes as fit in `bytes_max`. Returns the batch's
+    /// number and the number of steps applied.
+    fn apply_batch(
         &mut self,
-        hold: &Hold,
-        told: &[Step],
-        place: &ReplOffset,
-        most: usize,
+        access: &EngineAccess,
+        steps: &[Step],
+        position: &ReplOffset,
+        bytes_max: usize,
     ) -> anyhow::Result<(u64, usize)> {
-        let mut core = hold.engine()?;
-        hold.room(&core)?;
+        let mut core = access.engine()?;
+        access.check_capacity(&core)?;
         let databases = core.ks.selectable();
-        for (one, _) in told {
-            if let ReplEvent::Change(change) = one {
+        for (event, _) in steps {
+            if let ReplEvent::Change(change) = event {
                 ensure!(
                     change.db < databases,
                     "the source uses database {}, but the service has only {databases}; raise that with CONFIG SET databases",
@@ -287,48 +313,54 @@ impl Follower {
                 );
             }
         }
+
         let start = core.mark();
         self.session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
-        // What stays, and where the transaction or single change behind it begins.
+        // The number of completed steps, and the savepoint at the start of the current transaction.
         let mut count = 0;
-        let mut unit = start;
-        for (at, (one, _)) in told.iter().enumerate() {
+        let mut unit_start = start;
+        for (at, (event, _)) in steps.iter().enumerate() {
             let before = core.bytes_since(&start);
-            let (applied, ends) = match one {
-                ReplEvent::Change(change) => (self.change(&mut core, change), !change.within),
+            let (applied, ends_unit) = match event {
+                ReplEvent::Change(change) => (self.apply_change(&mut core, change), !change.within),
                 ReplEvent::Exec => (Ok(()), true),
             };
             let applied = applied.and_then(|()| check_growth(before, core.bytes_since(&start)));
             if let Err(error) = applied {
-                core.rollback(unit);
+                core.rollback(unit_start);
                 ensure!(count > 0, error);
                 break;
             }
-            if !ends {
+            if !ends_unit {
                 continue;
             }
-            if core.bytes_since(&start) > most {
-                core.rollback(unit);
+
+            if core.bytes_since(&start) > bytes_max {
+                core.rollback(unit_start);
                 ensure!(
                     count > 0,
                     "a transaction from the source exceeds the batch size limit"
                 );
                 break;
             }
+
             core.end_unit(true);
-            // Not before: who waits would read what is then taken back.
+            // Serve blocked clients only now, or they could read changes that are rolled back.
             core.serve_blocked();
-            (count, unit) = (at + 1, core.mark());
+            count = at + 1;
+            unit_start = core.mark();
         }
-        let behind = match told[..count].last() {
-            Some((_, (offset, db))) if count < told.len() => ReplOffset {
-                id: place.id.clone(),
+
+        let position_after = match steps[..count].last() {
+            Some((_, (offset, db))) if count < steps.len() => ReplOffset {
+                id: position.id.clone(),
                 offset: *offset,
                 db: *db,
             },
-            _ => place.clone(),
+            _ => position.clone(),
         };
-        keep(&mut core, &behind)?;
+
+        save_offset(&mut core, &position_after)?;
         core.settle_events();
         Ok((core.batch(), count))
     }
@@ -336,18 +368,19 @@ impl Follower {
     /// Applies one change. One that can never be applied is counted and reported.
     ///
     /// # Errors
-    /// When it needs a newer cluster version or more memory. It is not lost: replication stops
-    /// before it, and tries again.
-    pub fn change(&mut self, core: &mut EngineState, change: &Change) -> anyhow::Result<()> {
+    /// When the change needs a newer cluster version or more memory. It is not lost: replication
+    /// stops before it, and tries again.
+    pub fn apply_change(&mut self, core: &mut EngineState, change: &Change) -> anyhow::Result<()> {
         if change.words.is_empty() {
             return Ok(());
         }
+
         let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
         let mut out = ReplyBuffer::new(Proto::Resp2);
         self.session.db = change.db;
-        let fault = match spec_of(change) {
+        let reason = match spec_of(change) {
             Some(spec) => {
-                let server = &self.hold.server;
+                let server = &self.access.server;
                 let session = &mut self.session;
                 core.within_budget(|core| {
                     dispatch::execute(server, core, session, spec, &args, &mut out)
@@ -359,15 +392,16 @@ impl Follower {
             }
             None => Some("not a write command that Pontoon supports".into()),
         };
+
         self.session.show();
-        if let Some(fault) = fault {
+        if let Some(reason) = reason {
             ensure!(
-                !CommandError::text(fault.clone()).is_vocabulary(),
-                "cannot apply {} from the source: {fault}",
+                !CommandError::text(reason.clone()).is_vocabulary(),
+                "cannot apply {} from the source: {reason}",
                 args[0].escape_ascii()
             );
-            self.hold.server.follow.refused.fetch_add(1, Relaxed);
-            record_unapplied(core, &args, &fault);
+            self.access.server.follow.refused.fetch_add(1, Relaxed);
+            record_unapplied(core, &args, &reason);
         }
         Ok(())
     }
@@ -375,74 +409,75 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        self.hold.server.clients.remove(self.session.client.id);
+        self.access.server.clients.remove(self.session.client.id);
     }
 }
 
-/// Fails if a batch of many changes, which has grown from `before` to `after` bytes, has used up the
-/// free memory. The check of each single change would not notice.
+/// Fails if a batch of many changes, which has grown from `before` to `after` bytes, has used up
+/// the free memory. The check of each single change would not notice.
 fn check_growth(before: usize, after: usize) -> anyhow::Result<()> {
-    let asks = before > UNCHECKED_LEN && memory::crosses_step(before, after);
-    ensure!(!asks || memory::fits(UNCHECKED_LEN), NO_MEMORY);
+    let checks_budget = before > UNCHECKED_LEN && memory::crosses_step(before, after);
+    ensure!(!checks_budget || memory::fits(UNCHECKED_LEN), NO_MEMORY);
     Ok(())
 }
 
 /// Counts a change or key that could not be applied, in the batch that moves the position past it.
-pub(super) fn record_unapplied(core: &mut EngineState, args: &[&[u8]], fault: &str) {
-    let shown = |bytes: &[u8]| -> String {
+pub(super) fn record_unapplied(core: &mut EngineState, args: &[&[u8]], reason: &str) {
+    let escape = |bytes: &[u8]| -> String {
         let escaped = bytes.escape_ascii().take(SHOWN_LEN_MAX);
         escaped.map(char::from).collect()
     };
-    let words: Vec<String> = args.iter().take(2).map(|word| shown(word)).collect();
-    let last = format!("{}: {}", words.join(" "), shown(fault.as_bytes()));
+    let words: Vec<String> = args.iter().take(2).map(|word| escape(word)).collect();
+    let last = format!("{}: {}", words.join(" "), escape(reason.as_bytes()));
+
     let count = Unapplied::read(core).count + 1;
     // This fails only if the batch is too large, and then the change is rolled back as well.
-    let _ = put(core, UNAPPLIED, format!("{count} {last}").as_bytes());
+    let _ = put_row(core, UNAPPLIED_ROW, format!("{count} {last}").as_bytes());
     if count.is_power_of_two() {
         tracing::warn!(count, "a change from the source was not applied: {last}");
     }
 }
 
-/// The session of the source's commands: nothing is refused to it.
-fn session(hold: &Hold) -> Session {
-    let (host, port) = hold.aim.source.clone().unwrap_or_default();
-    let client = hold.server.clients.add_source(format!("{host}:{port}"));
+/// Creates the session for the source's commands, to which no restrictions apply.
+fn new_session(access: &EngineAccess) -> Session {
+    let (host, port) = access.upstream.source.clone().unwrap_or_default();
+    let client = access.server.clients.add_source(format!("{host}:{port}"));
     client.about.lock().source = true;
     let mut session = Session::new(client);
     session.authenticated = true;
     session.operator = true;
     session.source = true;
-    // What waits within a transaction does not wait, and units are ended here.
+    // With `in_exec`, commands never block, and `apply_batch` decides where a unit ends.
     session.in_exec = true;
     session
 }
 
-/// Keeps the place in the source's history that the data are at.
-pub(super) fn keep(core: &mut EngineState, place: &ReplOffset) -> anyhow::Result<()> {
-    put(core, PLACE, place.text().as_bytes())
+/// Saves the replication offset that the data has reached.
+pub(super) fn save_offset(core: &mut EngineState, position: &ReplOffset) -> anyhow::Result<()> {
+    put_row(core, OFFSET_ROW, position.text().as_bytes())
 }
 
-/// Says that the data are a part of the source's copy from now on.
-pub(super) fn keep_copying(core: &mut EngineState) -> anyhow::Result<()> {
-    put(core, COPYING, b"1")
+/// Marks the data as an incomplete copy of the source.
+pub(super) fn mark_partial_copy(core: &mut EngineState) -> anyhow::Result<()> {
+    put_row(core, COPYING_ROW, b"1")
 }
 
-fn put(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<()> {
+fn put_row(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<()> {
     let table = Table::Source as u8;
     let row = Mutation::SystemPut { table, name, value };
-    core.ctx(0).apply(row).map_err(failed)
+    core.ctx(0).apply(row).map_err(to_anyhow)
 }
 
-/// The command of a change, where it is one that a Redis sends its replicas.
+/// The command of a change, if it is one that Redis sends to its replicas.
 fn spec_of(change: &Change) -> Option<&'static Spec> {
     let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
     if args.is_empty() {
         return None;
     }
     let spec = table::resolve(&args).ok()?;
-    let told =
+    let is_replicated =
         spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) || spec.full_name == "script|load";
-    (told && spec.accepts(args.len()) && spec.full_name != "migrate").then_some(spec)
+    (is_replicated && spec.accepts(args.len()) && spec.full_name != "migrate").then_some(spec)
 }
 
 #[cfg(test)]
@@ -451,14 +486,16 @@ mod tests {
     use crate::testing::Shell;
 
     #[test]
-    fn what_is_too_much_for_one_batch_is_taken_back_before_anybody_reads_it() {
+    fn an_oversized_batch_is_rolled_back_before_blocked_clients_read_it() {
         let mut reader = Shell::new();
         assert_eq!(reader.run("xread block 0 streams s 0"), "(blocked)");
+
         let server = reader.server.clone();
-        let aim = server.follow.aim.borrow().clone();
-        let mut hold = Hold::new(server.clone(), aim, Default::default());
-        hold.begin();
-        let mut follower = Follower::new(hold.clone(), PathBuf::new());
+        let upstream = server.follow.upstream.borrow().clone();
+        let mut access = EngineAccess::new(server.clone(), upstream, Default::default());
+        access.start_attempt();
+        let mut follower = Follower::new(access.clone(), PathBuf::new());
+
         let step = |line: &str, offset| {
             let words = line.split(' ').map(|word| word.into()).collect();
             let db = 0;
@@ -470,25 +507,37 @@ mod tests {
         };
         let large = format!("xadd s 1-1 f {}", "v".repeat(1000));
         let steps = [step("set a 1", 1), step(&large, 2), step("incr a", 3)];
-        let place = ReplOffset {
+        let position = ReplOffset {
             id: "id".into(),
             offset: 3,
             db: 0,
         };
-        let kept = || {
+
+        let saved_offset = || {
             let core = server.engine.lock();
-            core.ks.system.get(Table::Source, PLACE).cloned()
+            core.ks.system.get(Table::Source, OFFSET_ROW).cloned()
         };
-        let (_, count) = follower.apply_now(&hold, &steps, &place, 500).unwrap();
-        assert_eq!((count, kept().as_deref()), (1, Some(&b"id 1 0"[..])));
-        let alone = follower.apply_now(&hold, &steps[1..], &place, 500);
+
+        let (_, count) = follower
+            .apply_batch(&access, &steps, &position, 500)
+            .unwrap();
+        assert_eq!(
+            (count, saved_offset().as_deref()),
+            (1, Some(&b"id 1 0"[..]))
+        );
+
+        let alone = follower.apply_batch(&access, &steps[1..], &position, 500);
         assert!(alone.is_err());
         reader.commit();
         assert_eq!(reader.served(), "(waits)");
+
         let (_, count) = follower
-            .apply_now(&hold, &steps[1..], &place, 5000)
+            .apply_batch(&access, &steps[1..], &position, 5000)
             .unwrap();
-        assert_eq!((count, kept().as_deref()), (2, Some(&b"id 3 0"[..])));
+        assert_eq!(
+            (count, saved_offset().as_deref()),
+            (2, Some(&b"id 3 0"[..]))
+        );
         reader.commit();
         assert!(reader.served().contains("1-1"));
         assert_eq!(reader.run("get a"), "\"2\"");

@@ -22,37 +22,35 @@ use pontoon_keyspace::types::Limits;
 use pontoon_psync::{Change, Source};
 
 use super::State;
-use super::follower::{Follower, keep, keep_copying, record_unapplied};
-use super::guard::{Hold, failed};
+use super::follower::{Follower, mark_partial_copy, record_unapplied, save_offset};
+use super::guard::{EngineAccess, to_anyhow};
 use crate::limits::FOLLOW_PIECE_LEN;
 
-/// Bytes between disk and reader.
-const BUFFER: usize = 1024 * 1024;
-/// Bytes of a copy after which is told how far it is, and looked whether there is room for more.
+/// The buffer size for reading and writing the temporary file.
+const FILE_BUFFER_LEN: usize = 1024 * 1024;
+/// The interval at which progress is reported and free disk space is checked.
 const PROGRESS_INTERVAL_BYTES: u64 = 256 * 1024;
 
 impl Follower {
-    /// Takes a copy of the source's data, which are about to come, in place of the service's.
-    pub fn copy(&mut self, source: &mut Source) -> anyhow::Result<()> {
+    /// Receives the source's full copy and replaces the service's data with it.
+    pub fn full_sync(&mut self, source: &mut Source) -> anyhow::Result<()> {
         let copy = source.copy_begins()?;
-        self.hold.note(|link| {
+        self.access.update_link(|link| {
             link.state = State::Sync;
             link.copy = (copy.len, 0);
         });
-        // It has no name: whatever becomes of this process, nothing of it stays.
-        let mut file = tempfile::tempfile_in(&self.folder).with_context(|| {
-            format!(
-                "cannot create a temporary file in {}",
-                self.folder.display()
-            )
-        })?;
-        let db = receive(&self.hold, source, &file).context("full sync failed")?;
+
+        // An unnamed file leaves nothing behind if the process crashes.
+        let mut file = tempfile::tempfile_in(&self.dir)
+            .with_context(|| format!("cannot create a temporary file in {}", self.dir.display()))?;
+        let db = receive(&self.access, source, &file).context("full sync failed")?;
         file.rewind()?;
         source.copy_ends(&copy, db)?;
+
         if let Err(error) = self.load(source, &file) {
-            // A part of it is of use to nobody.
-            if let Ok(mut core) = self.hold.engine() {
-                super::empty(&mut core.ctx(0)).map_err(failed)?;
+            // Discard the incomplete copy.
+            if let Ok(mut core) = self.access.engine() {
+                super::delete_data(&mut core.ctx(0)).map_err(to_anyhow)?;
             }
             return Err(error.context("cannot load the source's data"));
         }
@@ -60,28 +58,29 @@ impl Follower {
     }
 
     fn load(&mut self, source: &mut Source, file: &File) -> anyhow::Result<()> {
-        let hold = self.hold.clone();
+        let access = self.access.clone();
         let limits = {
-            let mut core = hold.engine()?;
-            super::empty(&mut core.ctx(0)).map_err(failed)?;
-            keep_copying(&mut core)?;
-            // Who reads this service's own stream begins anew, too.
-            hold.server.replicas.end();
+            let mut core = access.engine()?;
+            super::delete_data(&mut core.ctx(0)).map_err(to_anyhow)?;
+            mark_partial_copy(&mut core)?;
+            // This service's own replicas must sync again too.
+            access.server.replicas.end();
             core.ks.limits
         };
-        let mut reader = Reader::new(BufReader::with_capacity(BUFFER, file), limits)?;
-        let mut pen = Pen::new(&hold);
+
+        let mut reader = Reader::new(BufReader::with_capacity(FILE_BUFFER_LEN, file), limits)?;
+        let mut writer = BatchWriter::new(&access);
         while let Some(item) = reader.next_item()? {
             source.alive()?;
             match item {
-                // Also one whose time has come: the source says when it goes.
+                // Expired keys are loaded too, because the source sends their deletion.
                 Item::Key(key) => {
                     let at = (key.db, &key.key[..]);
-                    generic::build(at, &key.value, key.expire_at, &mut |m| {
+                    generic::build(at, &key.value, key.expire_at, &mut |mutation| {
                         source.alive()?;
-                        pen.write(&m)
+                        writer.write(&mutation)
                     })?;
-                    let core = pen.core()?;
+                    let core = writer.core()?;
                     generic::used(at, key.idle, key.freq, &mut core.ctx(key.db));
                 }
                 Item::Function(code) => {
@@ -91,11 +90,11 @@ impl Follower {
                         words: words.map(<[u8]>::to_vec).into(),
                         within: false,
                     };
-                    self.change(pen.core()?, &change)?;
+                    self.apply_change(writer.core()?, &change)?;
                 }
                 Item::Unsupported(value) => {
-                    let why = format!("{} in database {}", value.why, value.db);
-                    record_unapplied(pen.piece()?, &[b"key", &value.key], &why);
+                    let reason = format!("{} in database {}", value.why, value.db);
+                    record_unapplied(writer.core_with_room()?, &[b"key", &value.key], &reason);
                 }
                 Item::Dropped { what, .. } => self.log_dropped(what),
                 Item::ModuleAux(name) => {
@@ -104,23 +103,26 @@ impl Follower {
                 Item::About { .. } | Item::Size { .. } | Item::Empty { .. } => {}
             }
         }
-        let core = pen.core()?;
-        super::forget(&mut core.ctx(0)).map_err(failed)?;
-        keep(core, source.place())?;
-        pen.end()
+
+        let core = writer.core()?;
+        super::clear_sync_state(&mut core.ctx(0)).map_err(to_anyhow)?;
+        save_offset(core, source.place())?;
+        writer.finish()
     }
 }
 
-/// Writes the copy to a file as it comes, and reads it through; the database that the stream behind it begins in.
-fn receive(hold: &Hold, source: &mut Source, file: &File) -> anyhow::Result<u32> {
-    let databases = hold.engine()?.ks.selectable();
+/// Writes the copy to a file while validating it. Returns the database in which the following
+/// stream starts.
+fn receive(access: &EngineAccess, source: &mut Source, file: &File) -> anyhow::Result<u32> {
+    let databases = access.engine()?.ks.selectable();
     let mut tee = Tee {
-        hold,
+        access,
         source,
-        file: BufWriter::with_capacity(BUFFER, file),
+        file: BufWriter::with_capacity(FILE_BUFFER_LEN, file),
         len: 0,
-        looked: 0,
+        reported_len: 0,
     };
+
     let mut reader = Reader::new(&mut tee, Limits::default())?;
     let mut needs_version_2 = false;
     while let Some(item) = reader.next_item()? {
@@ -133,25 +135,27 @@ fn receive(hold: &Hold, source: &mut Source, file: &File) -> anyhow::Result<u32>
             needs_version_2 |= key.value.view().needs_version_2();
         }
     }
+
     if needs_version_2 {
         let needed = version::FIELD_EXPIRY.max(version::UNOWNED_PENDING);
-        let in_force = hold.engine()?.ctx(0).require_cluster_version(needed);
-        in_force
-            .map_err(failed)
+        let supported = access.engine()?.ctx(0).require_cluster_version(needed);
+        supported
+            .map_err(to_anyhow)
             .context("the source has expiring hash fields or pending entries without a consumer")?;
     }
+
     let db = reader.stream_db();
     tee.file.flush()?;
     Ok(db)
 }
 
-/// Gives what the source sends, and writes it down.
+/// Reads from the source, and copies everything to a file.
 struct Tee<'a> {
-    hold: &'a Hold,
+    access: &'a EngineAccess,
     source: &'a mut Source,
     file: BufWriter<&'a File>,
     len: u64,
-    looked: u64,
+    reported_len: u64,
 }
 
 impl Read for Tee<'_> {
@@ -159,13 +163,13 @@ impl Read for Tee<'_> {
         let count = self.source.read(out)?;
         self.file.write_all(&out[..count])?;
         self.len += count as u64;
-        let counters = &self.hold.server.counters;
+        let counters = &self.access.server.counters;
         counters.source_bytes.fetch_add(count as u64, Relaxed);
-        if self.len - self.looked >= PROGRESS_INTERVAL_BYTES {
-            self.looked = self.len;
-            let disk = self.hold.disk();
-            disk.map_err(io::Error::other)?;
-            self.hold.note(|link| {
+
+        if self.len - self.reported_len >= PROGRESS_INTERVAL_BYTES {
+            self.reported_len = self.len;
+            self.access.check_disk().map_err(io::Error::other)?;
+            self.access.update_link(|link| {
                 link.copy.1 = self.len;
                 link.heard = Some(Instant::now());
             });
@@ -174,32 +178,33 @@ impl Read for Tee<'_> {
     }
 }
 
-/// Writes to the engine piece by piece, each a batch of its own, while the one before is committed.
-struct Pen<'a> {
-    hold: &'a Hold,
+/// Writes to the engine in batches of limited size, filling one while the previous one commits.
+struct BatchWriter<'a> {
+    access: &'a EngineAccess,
     core: Option<(Guard<'a>, Savepoint)>,
-    /// The last piece.
-    before: u64,
+    /// The number of the previous batch.
+    previous_batch: u64,
 }
 
-impl<'a> Pen<'a> {
-    fn new(hold: &'a Hold) -> Pen<'a> {
-        Pen {
-            hold,
+impl<'a> BatchWriter<'a> {
+    fn new(access: &'a EngineAccess) -> BatchWriter<'a> {
+        BatchWriter {
+            access,
             core: None,
-            before: 0,
+            previous_batch: 0,
         }
     }
 
-    /// The engine, to write one thing more.
+    /// Locks the engine unless it is locked already, after checking for memory and disk space.
     fn core(&mut self) -> anyhow::Result<&mut EngineState> {
         if self.core.is_none() {
-            self.hold.wait_for_memory(3 * FOLLOW_PIECE_LEN)?;
-            let core = self.hold.engine()?;
-            self.hold.room(&core)?;
+            self.access.wait_for_memory(3 * FOLLOW_PIECE_LEN)?;
+            let core = self.access.engine()?;
+            self.access.check_capacity(&core)?;
             let mark = core.mark();
             self.core = Some((core, mark));
         }
+
         let (core, _) = self
             .core
             .as_mut()
@@ -207,30 +212,32 @@ impl<'a> Pen<'a> {
         Ok(core)
     }
 
-    fn write(&mut self, m: &Mutation<'_>) -> anyhow::Result<()> {
-        let apply = |core: &mut EngineState| core.ctx(0).apply(*m);
-        self.piece()?.within_budget(apply).map_err(failed)
+    fn write(&mut self, mutation: &Mutation<'_>) -> anyhow::Result<()> {
+        let apply = |core: &mut EngineState| core.ctx(0).apply(*mutation);
+        self.core_with_room()?
+            .within_budget(apply)
+            .map_err(to_anyhow)
     }
 
-    /// The engine, in a new piece if the current one is full.
-    fn piece(&mut self) -> anyhow::Result<&mut EngineState> {
+    /// Like `core`, but starts a new batch if the current one is full.
+    fn core_with_room(&mut self) -> anyhow::Result<&mut EngineState> {
         if let Some((core, mark)) = &self.core
             && core.bytes_since(mark) >= FOLLOW_PIECE_LEN
         {
             let batch = core.batch();
             self.core = None;
-            self.hold
-                .committed(std::mem::replace(&mut self.before, batch))?;
+            self.access
+                .wait_for_commit(std::mem::replace(&mut self.previous_batch, batch))?;
         }
         self.core()
     }
 
-    /// All is written: returns when it is committed.
-    fn end(mut self) -> anyhow::Result<()> {
+    /// Releases the engine and waits for the commit of the last batch.
+    fn finish(mut self) -> anyhow::Result<()> {
         let last = self
             .core
             .take()
-            .map_or(self.before, |(core, _)| core.batch());
-        self.hold.committed(last)
+            .map_or(self.previous_batch, |(core, _)| core.batch());
+        self.access.wait_for_commit(last)
     }
 }

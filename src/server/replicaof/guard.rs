@@ -19,32 +19,32 @@ use super::{Link, Upstream};
 use crate::limits::FOLLOW_EXCESS_PERCENT;
 use crate::{Server, dispatch};
 
-/// How long a read of the source, or between two looks at something else, may take.
-pub const TICK: Duration = Duration::from_millis(100);
+/// How long a read from the source, or any other wait, blocks before it checks for a halt.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the source's data waits for memory. Beyond: replication fails, and is retried.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub const NO_MEMORY: &str = "not enough free memory for the source's data; use a larger plan";
 
-/// A thread's hold on the service.
+/// A replication thread's access to the server and its engine.
 #[derive(Clone)]
-pub struct Hold {
+pub struct EngineAccess {
     pub server: Arc<Server>,
-    pub aim: Upstream,
-    /// Raised when the thread is to end.
+    pub upstream: Upstream,
+    /// Set when the thread must stop.
     pub halt: Arc<AtomicBool>,
-    /// Its number.
+    /// The thread's number, which identifies its status updates.
     thread: u64,
-    /// In which this node leads.
+    /// The era in which the current attempt started.
     era: u64,
 }
 
-impl Hold {
-    pub fn new(server: Arc<Server>, aim: Upstream, halt: Arc<AtomicBool>) -> Hold {
-        Hold {
-            thread: server.follow.begin(),
+impl EngineAccess {
+    pub fn new(server: Arc<Server>, upstream: Upstream, halt: Arc<AtomicBool>) -> EngineAccess {
+        EngineAccess {
+            thread: server.follow.reset_link(),
             server,
-            aim,
+            upstream,
             halt,
             era: 0,
         }
@@ -54,20 +54,20 @@ impl Hold {
         self.halt.load(Relaxed)
     }
 
-    /// An attempt begins.
-    pub fn begin(&mut self) {
+    /// Records the current era at the start of an attempt.
+    pub fn start_attempt(&mut self) {
         self.era = self.server.engine.lock().era();
     }
 
-    /// Notes something of the connection, for those who ask.
-    pub fn note(&self, change: impl FnOnce(&mut Link)) {
-        self.server.follow.note(self.thread, change);
+    /// Updates the connection status that INFO and ROLE report.
+    pub fn update_link(&self, change: impl FnOnce(&mut Link)) {
+        self.server.follow.update_link(self.thread, change);
     }
 
-    /// The engine, once nothing holds clients' writes back: the source's are held back as they are.
+    /// Locks the engine. Like a client's write, this first waits for any pause to end.
     ///
     /// # Errors
-    /// When this node leads no more, or the service follows somebody else.
+    /// When this node is no longer the primary, or the source has changed.
     pub fn engine(&self) -> anyhow::Result<Guard<'_>> {
         loop {
             ensure!(!self.halted(), "halted");
@@ -76,33 +76,35 @@ impl Hold {
             ensure!(
                 core.leading_role()
                     && core.era() == self.era
-                    && self.server.follow.aims_at(&self.aim),
+                    && self.server.follow.is_current(&self.upstream),
                 "this node is no longer the primary, or the source has changed"
             );
+
             core.tick();
             let asleep = self.server.live.asleep();
             let held = asleep.or_else(|| dispatch::held_back(&core, Flags::WRITE));
             if held.is_none() && !engine.pause.active() {
                 return Ok(core);
             }
+
             drop(core);
-            thread::park_timeout(TICK);
+            thread::park_timeout(POLL_INTERVAL);
         }
     }
 
-    /// Makes sure that the service has room for more.
+    /// Checks that the service has memory and disk space for more data.
     ///
     /// # Errors
-    /// Which it lacks.
-    pub fn room(&self, core: &EngineState) -> anyhow::Result<()> {
+    /// When the data is far above maxmemory, or the disk is nearly full.
+    pub fn check_capacity(&self, core: &EngineState) -> anyhow::Result<()> {
         let max = core.settings.maxmemory;
-        let most = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
+        let limit = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
         ensure!(
-            max == 0 || core.memory() <= most,
+            max == 0 || core.memory() <= limit,
             "the source's data uses {} bytes here, far more than maxmemory ({max}); raise maxmemory",
             core.memory()
         );
-        self.disk()
+        self.check_disk()
     }
 
     /// Waits until `bytes` of memory are free. The engine must not be locked.
@@ -114,26 +116,23 @@ impl Hold {
         while !memory::fits(bytes) {
             ensure!(!self.halted(), "halted");
             ensure!(since.elapsed() < MEMORY_TIMEOUT, NO_MEMORY);
-            thread::park_timeout(TICK);
+            thread::park_timeout(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    /// Makes sure that the disk has room for more.
-    ///
-    /// # Errors
-    /// When it has not.
-    pub fn disk(&self) -> anyhow::Result<()> {
+    /// Fails if the disk is nearly full.
+    pub fn check_disk(&self) -> anyhow::Result<()> {
         let grows = Flags::WRITE.union(Flags::DENYOOM);
-        let none = dispatch::no_room(self.server.disk.for_commands(), grows);
-        none.map_or(Ok(()), |fail| Err(failed(fail)))
+        let refusal = dispatch::no_room(self.server.disk.for_commands(), grows);
+        refusal.map_or(Ok(()), |error| Err(to_anyhow(error)))
     }
 
     /// Waits until a batch is committed.
     ///
     /// # Errors
-    /// When this node leads no more before that is known.
-    pub fn committed(&self, batch: u64) -> anyhow::Result<()> {
+    /// When this node stops being the primary before the outcome is known.
+    pub fn wait_for_commit(&self, batch: u64) -> anyhow::Result<()> {
         let engine = &self.server.engine;
         let waker = engine::unparks();
         loop {
@@ -142,15 +141,16 @@ impl Hold {
                 Outcome::Unknown => bail!("this node is no longer the primary"),
                 Outcome::Pending => {}
             }
+
             ensure!(!self.halted(), "halted");
             engine.lock().wait(batch, &waker);
             if engine.outcome(self.era, batch) == Outcome::Pending {
-                thread::park_timeout(TICK);
+                thread::park_timeout(POLL_INTERVAL);
             }
         }
     }
 }
 
-pub fn failed(fail: CommandError) -> anyhow::Error {
-    anyhow!(fail.as_str().to_string())
+pub fn to_anyhow(error: CommandError) -> anyhow::Error {
+    anyhow!(error.as_str().to_string())
 }

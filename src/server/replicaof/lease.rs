@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Lease {
     /// Chosen by the importer.
     id: u64,
-    /// When it ends, in cluster time.
+    /// When the lease expires, in cluster time.
     until_ms: u64,
     suspends_expiry: bool,
     /// Keys and changes that the importer could not apply.
@@ -60,7 +60,7 @@ impl Lease {
         self.until_ms > core.now_ms()
     }
 
-    /// The first number is the one that [`crate::keyspace::Keyspace::imports`] reads.
+    /// Encodes the row. [`pontoon_keyspace::Keyspace::imports`] reads its first number.
     fn encode(&self) -> String {
         let suspended_until = self.until_ms * u64::from(self.suspends_expiry);
         let until = self.until_ms;
@@ -79,19 +79,20 @@ fn put(row: &str) -> Mutation<'_> {
 }
 
 /// `BEGIN id suspend-expiry(0|1)`, `RENEW id unapplied` or `END id unapplied`.
-pub fn command(x: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> {
+pub fn command(exec: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let &[verb, id, value] = args else {
         return Err(CommandError::SYNTAX);
     };
     let (id, value) = parse_u64(id)
         .zip(parse_u64(value))
         .ok_or(CommandError::SYNTAX)?;
-    if !x.leading() {
+    if !exec.leading() {
         return Err(CommandError::LOADING);
     }
-    let mut lease = Lease::read(x.core);
-    let is_active = lease.is_active(x.core);
-    let until_ms = x.core.now_ms() + LEASE_TTL.as_millis() as u64;
+
+    let mut lease = Lease::read(exec.core);
+    let is_active = lease.is_active(exec.core);
+    let until_ms = exec.core.now_ms() + LEASE_TTL.as_millis() as u64;
     if is(verb, "begin") {
         if is_active {
             return Err(CommandError::text(format!(
@@ -113,9 +114,10 @@ pub fn command(x: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> {
     } else {
         return Err(CommandError::SYNTAX);
     }
-    x.change_system(put(&lease.encode()))?;
-    let holder = (lease.until_ms != 0).then_some(x.session.client.id);
-    x.server.follow.importer.send_replace(holder);
+
+    exec.change_system(put(&lease.encode()))?;
+    let holder = (lease.until_ms != 0).then_some(exec.session.client.id);
+    exec.server.follow.importer.send_replace(holder);
     Ok(())
 }
 
@@ -129,6 +131,7 @@ pub(super) async fn release_on_disconnect(server: Weak<Server>) {
         let Some(server) = server.upgrade() else {
             return;
         };
+
         let mut core = server.engine.locked().await;
         let holder = *importer.borrow();
         let is_connected = holder.is_some_and(|id| server.clients.get(id).is_some());
@@ -136,6 +139,7 @@ pub(super) async fn release_on_disconnect(server: Weak<Server>) {
         if core.leading_role() && (is_connected || server.engine.pause.active()) {
             continue;
         }
+
         server.follow.importer.send_replace(None);
         let mut lease = Lease::read(&core);
         if core.leading_role() && lease.is_active(&core) {

@@ -47,7 +47,7 @@ pub fn has_no_effect(words: &[Vec<u8>]) -> bool {
     }
 }
 
-/// What a change, not yet rewritten, carries that Pontoon does not keep.
+/// Names the state in a change, not yet rewritten, that Pontoon does not keep.
 pub fn dropped(words: &[Vec<u8>]) -> Option<&'static str> {
     match words {
         [name, ..] if is(name, "xadd") => producer_option(words).map(|_| PRODUCER_STATE),

@@ -14,20 +14,20 @@ use super::*;
 use crate::testing::{Shell, server};
 use crate::{Server, replicas};
 
-/// A listening source.
-struct Script(TcpListener);
+/// A fake Redis server that the test drives.
+struct FakeSource(TcpListener);
 
-impl Script {
-    fn new() -> Script {
-        Script(TcpListener::bind("127.0.0.1:0").expect("a port"))
+impl FakeSource {
+    fn new() -> FakeSource {
+        FakeSource(TcpListener::bind("127.0.0.1:0").expect("a port"))
     }
 
     fn port(&self) -> u16 {
         self.0.local_addr().expect("its address").port()
     }
 
-    /// Greets the next replica; what it asks PSYNC for, and its connection.
-    fn greet(&self) -> (String, TcpStream) {
+    /// Accepts a replica and answers its handshake. Returns its PSYNC arguments and its connection.
+    fn accept_replica(&self) -> (String, TcpStream) {
         let mut stream = self.0.accept().expect("a replica").0;
         let mut lines = BufReader::new(stream.try_clone().expect("a second end")).lines();
         let mut next = || lines.next().expect("a line").expect("text");
@@ -46,12 +46,13 @@ impl Script {
     }
 }
 
-/// Gives a replica all data of a service that holds what these lines made.
-fn give(stream: &mut TcpStream, lines: &[&str]) {
+/// Sends a full copy of the data that these commands create.
+fn send_copy(stream: &mut TcpStream, lines: &[&str]) {
     let mut other = Shell::new();
     for line in lines {
         other.run(line);
     }
+
     let data = replicas::copy(&other.server.engine.lock(), None).expect("a copy");
     let head = format!(
         "+FULLRESYNC {} 100\r\n\n${}\r\n",
@@ -62,7 +63,7 @@ fn give(stream: &mut TcpStream, lines: &[&str]) {
     stream.write_all(&data).expect("written");
 }
 
-fn tell(stream: &mut TcpStream, lines: &[&str]) -> usize {
+fn send_changes(stream: &mut TcpStream, lines: &[&str]) -> usize {
     let mut bytes = Vec::new();
     for line in lines {
         put_request(&mut bytes, &line.split(' ').collect::<Vec<_>>());
@@ -71,52 +72,54 @@ fn tell(stream: &mut TcpStream, lines: &[&str]) -> usize {
     bytes.len()
 }
 
-/// A client of a service whose source is followed as soon as there is one.
+/// Starts a server with its replication task, and returns a client of it.
 fn service() -> (Shell, tokio::runtime::Runtime, tempfile::TempDir) {
     let server: Arc<Server> = server(|_| {});
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let folder = tempfile::tempdir().expect("a folder");
-    runtime.spawn(run(Arc::downgrade(&server), folder.path().to_path_buf()));
-    (Shell::of(&server), runtime, folder)
+    let dir = tempfile::tempdir().expect("a directory");
+    runtime.spawn(run(Arc::downgrade(&server), dir.path().to_path_buf()));
+    (Shell::of(&server), runtime, dir)
 }
 
-/// Commits what the follower does until a line is answered so.
-fn until(shell: &mut Shell, line: &str, wanted: &str) {
-    let end = Instant::now() + Duration::from_secs(20);
+/// Commits the replicated changes until `line` gets the expected reply.
+fn wait_for_reply(shell: &mut Shell, line: &str, expected: &str) {
+    let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         shell.commit();
         let reply = shell.run(line);
-        if reply == wanted {
+        if reply == expected {
             return;
         }
-        assert!(Instant::now() < end, "{line}: {reply}, not {wanted}");
+        assert!(Instant::now() < deadline, "{line}: {reply}, not {expected}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
 
 #[test]
-fn data_and_changes_are_the_sources() {
-    let (mut shell, _runtime, _folder) = service();
-    let source = Script::new();
+fn replicates_the_copy_and_the_stream_and_resumes() {
+    let (mut shell, _runtime, _dir) = service();
+    let source = FakeSource::new();
     shell.run("set own 1");
     assert_eq!(
         shell.run(&format!("replicaof 127.0.0.1 {}", source.port())),
         "OK"
     );
-    let (asked, mut stream) = source.greet();
-    assert_eq!(asked, "? -1");
-    give(
+
+    let (psync_args, mut stream) = source.accept_replica();
+    assert_eq!(psync_args, "? -1");
+    send_copy(
         &mut stream,
         &["set a 1", "rpush l x y", "select 3", "sadd s m"],
     );
-    until(&mut shell, "lrange l 0 -1", "[\"x\", \"y\"]");
+    wait_for_reply(&mut shell, "lrange l 0 -1", "[\"x\", \"y\"]");
     shell.check(&[
         ("get own", "nil"),
         ("set a 2", &readonly()),
         ("dbsize", "2"),
     ]);
-    // What a transaction of it does, and a key whose time has come at once and that it keeps.
-    let sent = tell(
+
+    // Send a transaction, and a key that is already expired but that the source then persists.
+    let sent = send_changes(
         &mut stream,
         &[
             "SELECT 3",
@@ -129,21 +132,23 @@ fn data_and_changes_are_the_sources() {
             "INCR a",
         ],
     );
-    until(&mut shell, "get a", "\"2\"");
+    wait_for_reply(&mut shell, "get a", "\"2\"");
     shell.check(&[
         ("get e", "\"v\""),
         ("select 3", "OK"),
         ("scard s", "2"),
         ("select 0", "OK"),
     ]);
-    // It is told to have applied what is committed.
+
+    // The reported offset advances once the changes are committed.
     let offset = (100 + sent).to_string();
-    let end = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     while shell.info("replication", "slave_repl_offset") != offset {
-        assert!(Instant::now() < end, "{sent} bytes are not applied");
+        assert!(Instant::now() < deadline, "{sent} bytes are not applied");
         std::thread::sleep(Duration::from_millis(2));
     }
-    // Its copy and its changes.
+
+    // The count includes the full copy and the stream.
     let bytes = shell.info("stats", "total_net_repl_input_bytes");
     assert!(bytes.parse::<usize>().unwrap() > sent, "{bytes}");
     for (name, value) in [
@@ -153,13 +158,15 @@ fn data_and_changes_are_the_sources() {
     ] {
         assert_eq!(shell.info("replication", name), value, "{name}");
     }
-    // It goes on where it was left, and what was told before is not told again.
+
+    // After a reconnect, replication resumes from the saved offset.
     drop(stream);
-    let (asked, mut stream) = source.greet();
-    assert_eq!(asked, format!("{} {}", "a".repeat(40), 101 + sent));
+    let (psync_args, mut stream) = source.accept_replica();
+    assert_eq!(psync_args, format!("{} {}", "a".repeat(40), 101 + sent));
     stream.write_all(b"+CONTINUE\r\n").expect("written");
-    tell(&mut stream, &["INCR a"]);
-    until(&mut shell, "get a", "\"3\"");
+    send_changes(&mut stream, &["INCR a"]);
+    wait_for_reply(&mut shell, "get a", "\"3\"");
+
     shell.check(&[
         ("replicaof no one", "OK"),
         ("incr a", "4"),
@@ -173,30 +180,35 @@ fn readonly() -> String {
 }
 
 #[test]
-fn rubbish_costs_no_data() {
-    let (mut shell, _runtime, _folder) = service();
-    let source = Script::new();
+fn invalid_input_from_the_source_loses_no_data() {
+    let (mut shell, _runtime, _dir) = service();
+    let source = FakeSource::new();
     shell.run("set own 1");
     shell.run(&format!("replicaof 127.0.0.1 {}", source.port()));
-    let (_, mut stream) = source.greet();
+
+    let (_, mut stream) = source.accept_replica();
     stream
         .write_all(b"+FULLRESYNC x 1\r\n$20\r\nREDIS0011 no file, no")
         .expect("written");
     drop(stream);
-    // The next attempt: data that cannot be kept here.
-    let (_, mut stream) = source.greet();
-    give(
+
+    // The next attempt gets a copy with a database that this service does not have.
+    let (_, mut stream) = source.accept_replica();
+    send_copy(
         &mut stream,
         &["config set databases 30", "select 20", "set k v"],
     );
-    let (_, mut stream) = source.greet();
+    let (_, mut stream) = source.accept_replica();
     assert_eq!(shell.run("get own"), "\"1\"");
     let error = shell.info("pontoon", "source_error");
     assert!(error.contains("CONFIG SET databases"), "{error}");
-    give(&mut stream, &["set k v"]);
-    until(&mut shell, "get k", "\"v\"");
-    // A change that cannot be made is counted; one that no Redis replicates is not made.
-    tell(
+
+    send_copy(&mut stream, &["set k v"]);
+    wait_for_reply(&mut shell, "get k", "\"v\"");
+
+    // Failing changes are counted, and so are commands that Redis never replicates, which do not
+    // run.
+    send_changes(
         &mut stream,
         &[
             "NONSENSE x",
@@ -205,26 +217,29 @@ fn rubbish_costs_no_data() {
             "SET k w",
         ],
     );
-    until(&mut shell, "get k", "\"w\"");
+    wait_for_reply(&mut shell, "get k", "\"w\"");
     assert_eq!(shell.info("stats", "unexpected_error_replies"), "3");
-    // No stream at all.
+
+    // Send bytes that are not a valid replication stream.
     stream.write_all(b"*1\r\n:nonsense\r\n").expect("written");
-    until(&mut shell, "replicaof no one", "OK");
+    wait_for_reply(&mut shell, "replicaof no one", "OK");
     shell.check(&[("get k", "\"w\""), ("set k x", "OK")]);
 }
 
 #[test]
-fn a_part_of_a_copy_is_seen_by_nobody() {
+fn an_incomplete_copy_is_never_visible() {
     let mut shell = Shell::new();
     shell.run("set part 1");
     shell.run("replicaof localhost 1");
-    follower::keep_copying(&mut shell.server.engine.lock()).expect("kept");
+    follower::mark_partial_copy(&mut shell.server.engine.lock()).expect("kept");
+
     let loading = format!("-{}", CommandError::LOADING.as_str());
     shell.check(&[
         ("get part", &loading),
         ("ping", &loading),
         ("set a 1", &readonly()),
     ]);
+
     shell.check(&[
         ("replicaof no one", "OK"),
         ("get part", "nil"),
@@ -233,11 +248,12 @@ fn a_part_of_a_copy_is_seen_by_nobody() {
 }
 
 #[test]
-fn who_follows_is_refused_as_by_a_replica() {
+fn a_replicating_service_rejects_commands_like_a_redis_replica() {
     let mut shell = Shell::new();
     let mut other = Shell::of(&shell.server);
     let mut waiter = Shell::of(&shell.server);
     let readonly = readonly();
+
     shell.check(&[
         ("replicaof no one", "OK"),
         ("replicaof localhost x", "-ERR Invalid master port"),
@@ -249,7 +265,7 @@ fn who_follows_is_refused_as_by_a_replica() {
     assert_eq!(waiter.run("blpop l 0"), "(blocked)");
     shell.check(&[
         ("set z 1", "QUEUED"),
-        // What stands behind it in the same transaction still runs.
+        // The commands after REPLICAOF in the same transaction still run.
         ("exec", "[OK, OK, OK]"),
         ("get z", "\"1\""),
         ("set z 2", &readonly),
@@ -262,6 +278,7 @@ fn who_follows_is_refused_as_by_a_replica() {
         ("eval \"return redis.call('get', 'z')\" 0", "\"1\""),
         ("eval \"#!lua\\nreturn 1\" 0", &readonly),
     ]);
+
     assert!(
         shell
             .run("wait x 0")
@@ -271,13 +288,16 @@ fn who_follows_is_refused_as_by_a_replica() {
         waiter.served(),
         format!("-{}", CommandError::UNBLOCKED.as_str())
     );
+
     let written = shell.run("eval \"return redis.call('set', 'z', 3)\" 0");
     assert!(written.starts_with(&readonly), "{written}");
-    // Expired keys are not seen, and stay.
-    until(&mut shell, "get x", "nil");
+
+    // Expired keys are hidden but not deleted.
+    wait_for_reply(&mut shell, "get x", "nil");
     assert_eq!(shell.run("dbsize"), "3");
     shell.server.engine.lock().expire_due();
     assert_eq!(shell.run("dbsize"), "3");
+
     let down = format!("-{}", MASTER_DOWN.as_str());
     shell.check(&[("multi", "OK"), ("get z", "QUEUED")]);
     other.check(&[
@@ -296,6 +316,7 @@ fn who_follows_is_refused_as_by_a_replica() {
         ("eval \"return 1\" 0", &down),
         ("info nothing", "\"\""),
     ]);
+
     shell.run("replicaof no one");
     other.check(&[("get z", "QUEUED"), ("exec", "[\"1\"]")]);
     assert_eq!(shell.run("dbsize"), "3");
@@ -304,7 +325,7 @@ fn who_follows_is_refused_as_by_a_replica() {
 }
 
 /// Sends a full copy with these keys, in Redis 8.8's format.
-fn give_redis_8(stream: &mut TcpStream, keys: &[u8]) {
+fn send_redis_8_copy(stream: &mut TcpStream, keys: &[u8]) {
     let data = [b"REDIS0014", keys, b"\xff\0\0\0\0\0\0\0\0"].concat();
     let head = format!("+FULLRESYNC {} 100\r\n${}\r\n", "a".repeat(40), data.len());
     stream.write_all(head.as_bytes()).expect("written");
@@ -313,14 +334,16 @@ fn give_redis_8(stream: &mut TcpStream, keys: &[u8]) {
 
 #[test]
 fn a_value_of_an_unsupported_type_is_skipped_and_reported() {
-    let (mut shell, _runtime, _folder) = service();
-    let source = Script::new();
+    let (mut shell, _runtime, _dir) = service();
+    let source = FakeSource::new();
     shell.run(&format!("replicaof 127.0.0.1 {}", source.port()));
-    let (_, mut stream) = source.greet();
+    let (_, mut stream) = source.accept_replica();
+
     // An array, an empty set and a string.
     let keys = b"\x1c\x01a\x01\x00\x00\x03\x01x\x02\x01e\x00\x00\x01k\x01v";
-    give_redis_8(&mut stream, keys);
-    until(&mut shell, "get k", "\"v\"");
+    send_redis_8_copy(&mut stream, keys);
+    wait_for_reply(&mut shell, "get k", "\"v\"");
+
     let changes = [
         "XADD s IDMP p i 1-0 f v",
         "MULTI",
@@ -329,8 +352,9 @@ fn a_value_of_an_unsupported_type_is_skipped_and_reported() {
         "EXEC",
         "SET k w",
     ];
-    tell(&mut stream, &changes);
-    until(&mut shell, "get k", "\"w\"");
+    send_changes(&mut stream, &changes);
+    wait_for_reply(&mut shell, "get k", "\"w\"");
+
     assert_eq!(shell.run("xlen s"), "1");
     assert_eq!(shell.info("pontoon", "source_unapplied_changes"), "1");
     assert_eq!(
@@ -341,35 +365,37 @@ fn a_value_of_an_unsupported_type_is_skipped_and_reported() {
 
 #[test]
 fn replication_waits_for_the_cluster_version_that_it_needs() {
-    let (mut shell, _runtime, _folder) = service();
+    let (mut shell, _runtime, _dir) = service();
     shell.server.engine.lock().ks.set_cluster_version(1);
-    let source = Script::new();
+    let source = FakeSource::new();
     shell.run("set own 1");
     shell.run(&format!("replicaof 127.0.0.1 {}", source.port()));
-    let (_, mut stream) = source.greet();
+
+    let (_, mut stream) = source.accept_replica();
     let expiring = b"\x18\x01h\x00\x40\x94\x52\xa3\x03\x00\x00\x01\x01\x01f\x01v";
-    give_redis_8(&mut stream, expiring);
-    let (_, mut stream) = source.greet();
+    send_redis_8_copy(&mut stream, expiring);
+    let (_, mut stream) = source.accept_replica();
     let error = shell.info("pontoon", "source_error");
     assert!(error.contains("newer cluster version"), "{error}");
     assert_eq!(shell.run("get own"), "\"1\"");
 
-    give(&mut stream, &["hset h f v"]);
-    until(&mut shell, "hget h f", "\"v\"");
-    let applied = tell(&mut stream, &["SET a 1"]);
-    until(&mut shell, "get a", "\"1\"");
+    send_copy(&mut stream, &["hset h f v"]);
+    wait_for_reply(&mut shell, "hget h f", "\"v\"");
+    let applied = send_changes(&mut stream, &["SET a 1"]);
+    wait_for_reply(&mut shell, "get a", "\"1\"");
+
     let changes = ["HPEXPIREAT h 4000000000000 FIELDS 1 f", "INCR a"];
-    tell(&mut stream, &changes);
+    send_changes(&mut stream, &changes);
     shell.commit();
-    let (asked, mut stream) = source.greet();
-    assert_eq!(asked, format!("{} {}", "a".repeat(40), 101 + applied));
+    let (psync_args, mut stream) = source.accept_replica();
+    assert_eq!(psync_args, format!("{} {}", "a".repeat(40), 101 + applied));
     let error = shell.info("pontoon", "source_error");
     assert!(error.contains("cannot apply HPEXPIREAT"), "{error}");
 
     shell.server.engine.lock().ks.set_cluster_version(2);
     stream.write_all(b"+CONTINUE\r\n").expect("written");
-    tell(&mut stream, &changes);
-    until(&mut shell, "get a", "\"2\"");
+    send_changes(&mut stream, &changes);
+    wait_for_reply(&mut shell, "get a", "\"2\"");
     assert_eq!(shell.run("hpexpiretime h fields 1 f"), "[4000000000000]");
     assert_eq!(shell.info("pontoon", "source_unapplied_changes"), "0");
 }

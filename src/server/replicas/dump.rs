@@ -37,7 +37,7 @@ const PIECE_LEN: usize = 16 * 1024;
 /// Rows that a cursor steps over before it seeks instead, which costs a read in every run.
 const STEPS_BEFORE_SEEK: usize = 16;
 
-/// Where a copy goes.
+/// The destination of a copy.
 pub(super) trait Output: Write {
     /// Called for each row that is read. It may pause, and an error ends the copy.
     fn step(&mut self) -> io::Result<()>;
@@ -62,12 +62,12 @@ pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
     ]
 }
 
-/// A checkpoint, and what must be known of it before its first byte is written.
+/// A checkpoint, with the information that is needed before its first byte can be written.
 pub(super) struct Dump<'a> {
     checkpoint: &'a dyn Checkpoint,
     /// The database of each slot that was swapped.
     databases: BTreeMap<u32, u32>,
-    /// The keys of each database, and those among them that expire.
+    /// Each database's number of keys and of expiring keys.
     sizes: BTreeMap<u32, (u64, u64)>,
     owners: Owners<KeyFile<'a>>,
     pub additions: Additions,
@@ -88,6 +88,7 @@ impl<'a> Dump<'a> {
             owners: Owners::new(sort_limit, KeyFile::new(scratch)),
             additions: Additions::default(),
         };
+
         let mut slots = Scan::of(checkpoint, &[rows::SLOT])?;
         while let Some((db, slot)) = slots.row() {
             let number = |bytes| fixed(bytes).map(u32::from_be_bytes);
@@ -95,6 +96,7 @@ impl<'a> Dump<'a> {
             slots.advance()?;
         }
         drop(slots);
+
         each_key(checkpoint, |name, value| {
             let key = dump.key(name, value)?;
             let size = dump.sizes.entry(key.db).or_default();
@@ -109,6 +111,7 @@ impl<'a> Dump<'a> {
             }
             out.step()
         })?;
+
         dump.owners.finish();
         dump.additions = dump.find_additions(out)?;
         Ok(dump)
@@ -119,6 +122,7 @@ impl<'a> Dump<'a> {
         let mut groups = Scan::new(self.checkpoint);
         let mut found = Additions::default();
         let limits = Limits::default();
+
         self.owners.each(|owner| {
             match self.key(&owner.row_key, &owner.row_value)?.kind {
                 Kind::Hash(generation) if !found.field_expiry => {
@@ -171,6 +175,7 @@ impl<'a> Dump<'a> {
             piece: Vec::new(),
             format,
         };
+
         let mut libraries = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Libraries as u8])?;
         while let Some((_, code)) = libraries.row() {
             file.piece.push(kind::FUNCTION);
@@ -179,6 +184,7 @@ impl<'a> Dump<'a> {
             libraries.advance()?;
         }
         drop(libraries);
+
         self.write_strings(&mut file)?;
         let mut elements = Elements {
             ahead: Scan::new(self.checkpoint),
@@ -191,6 +197,7 @@ impl<'a> Dump<'a> {
             elements.write(&key, owner.generation, &mut file)?;
             file.flush()
         })?;
+
         let len = file.writer.written() + RDB_END_LEN as u64;
         file.writer.finish()?;
         Ok(len)
@@ -239,7 +246,7 @@ impl deltas::RowCursor for Box<dyn Cursor + '_> {
     }
 }
 
-/// What a key's row says.
+/// A decoded key row.
 struct Key<'a> {
     db: u32,
     name: &'a [u8],
@@ -259,7 +266,7 @@ fn fixed<const N: usize>(bytes: &[u8]) -> io::Result<[u8; N]> {
 /// A cursor that only moves forward, and sees the rows of one prefix at a time.
 struct Scan<'a> {
     cursor: Box<dyn Cursor + 'a>,
-    /// Empty until it has entered one.
+    /// Empty until the first call of `enter`.
     prefix: Vec<u8>,
 }
 
@@ -317,7 +324,7 @@ impl<'a> Scan<'a> {
 /// The file that is being written.
 struct Encoder<'a, 'o> {
     writer: Writer<&'a mut (dyn Output + 'o)>,
-    /// Bytes that the writer has yet to get.
+    /// Encoded bytes that have not been passed to the writer yet.
     piece: Vec<u8>,
     format: &'a Format,
 }
@@ -393,6 +400,7 @@ impl Elements<'_> {
             Kind::Hash(_) => kind::HASH,
             Kind::ZSet(_) => kind::ZSET_2,
         };
+
         let len = self.count(generation, file)?;
         if kind == kind::HASH
             && let Some(earliest) = self.earliest_time(generation, file)?
@@ -402,6 +410,7 @@ impl Elements<'_> {
             form.put_head(&mut file.piece, len);
             return self.write_expiring_fields(form, generation, file);
         }
+
         file.begin(key, kind)?;
         put_len(&mut file.piece, len);
         while let Some((name, value)) = self.rows.row() {
@@ -474,7 +483,8 @@ impl Elements<'_> {
         Ok(())
     }
 
-    /// Its rows are chunks without their trailing zeros, and a chunk of zeros may have no row.
+    /// Writes a string that is stored in chunks. The rows omit trailing zeros, and a chunk of only
+    /// zeros may have no row.
     fn write_long_string(
         &mut self,
         key: &Key<'_>,
@@ -483,6 +493,7 @@ impl Elements<'_> {
     ) -> io::Result<()> {
         file.begin(key, kind::STRING)?;
         put_len(&mut file.piece, len);
+
         let mut written = 0;
         let mut write = |chunk: Option<Chunk>| {
             if let Some(Chunk { start, bytes }) = chunk {
@@ -502,7 +513,7 @@ impl Elements<'_> {
         file.zeros(len - written)
     }
 
-    /// The number of nodes precedes them, so they are encoded twice.
+    /// Writes a stream. Its nodes are encoded twice, because their number must precede them.
     fn write_stream(
         &mut self,
         key: &Key<'_>,
@@ -511,11 +522,13 @@ impl Elements<'_> {
     ) -> io::Result<()> {
         let dialect = file.format.dialect;
         let limits = file.format.limits;
+
         self.ahead.enter_elements(generation)?;
         let mut nodes = 0;
         read_stream(&mut self.ahead, file, |entries, _| {
             nodes += stream::put_nodes(entries, dialect, &limits, &mut Vec::new());
         })?;
+
         file.begin(key, stream::kind_as(dialect))?;
         put_len(&mut file.piece, nodes);
         let mut len = 0;
@@ -525,6 +538,7 @@ impl Elements<'_> {
             first = first.or(entries.first());
             stream::put_nodes(entries, dialect, &limits, piece);
         })?;
+
         stream::put_tail(&rest, len, first.unwrap_or(0), dialect, &mut file.piece);
         Ok(())
     }
@@ -540,14 +554,17 @@ fn read_stream(
     let mut stream = Stream::new();
     let mut bytes = 0;
     let mut growth = Growth::default();
+
     while let Some((name, value)) = rows.row() {
         // Groups follow the last entry, so none is dropped here.
         if name.first() == Some(&streams::ENTRY) && bytes >= PIECE_LEN {
             take(&stream, &mut file.piece);
             let header = stream.header;
-            (stream, bytes) = (Stream::new(), 0);
+            stream = Stream::new();
+            bytes = 0;
             stream.header = header;
         }
+
         if name.first() >= Some(&streams::GROUP) {
             growth.add(name.len() + value.len())?;
         }
@@ -556,6 +573,7 @@ fn read_stream(
         file.step()?;
         rows.advance()?;
     }
+
     take(&stream, &mut file.piece);
     Ok(stream)
 }

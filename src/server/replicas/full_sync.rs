@@ -28,7 +28,7 @@ use pontoon_keyspace::rdb::Dialect;
 use super::copy_failed;
 use super::dump::{Dump, Format, Output, RDB_END_LEN};
 use super::link::{Link, POLL_INTERVAL};
-use super::replica::{Announced, Replica, State};
+use super::replica::{Replica, ReplicaCapabilities, State};
 use super::scratch::Scratch;
 use super::source::Checkpoints;
 use crate::Server;
@@ -40,16 +40,16 @@ const ERROR_DELAY: Duration = Duration::from_secs(1);
 const COPY_MEMORY: usize = 24 << 20;
 
 /// Where a node's full copies come from.
-pub(super) struct Copies {
+pub(super) struct CopySource {
     pub checkpoints: Box<dyn Checkpoints>,
-    /// The parent of their directories.
+    /// The parent of the copies' scratch directories.
     pub dir: PathBuf,
-    /// The threads that exist, and those among them that have a checkpoint.
+    /// The number of full-sync threads, and of those that are sending a copy.
     pub threads: AtomicUsize,
     pub running: AtomicUsize,
 }
 
-/// One of a limited number of places, which is given up when this is dropped.
+/// A unit of a limited count, which is released on drop.
 struct Permit<'a>(&'a AtomicUsize);
 
 impl Permit<'_> {
@@ -69,10 +69,10 @@ impl Drop for Permit<'_> {
 /// One full sync.
 pub(super) struct FullSync {
     pub server: Arc<Server>,
-    pub copies: Arc<Copies>,
+    pub copies: Arc<CopySource>,
     pub replica: Arc<Replica>,
-    pub announced: Announced,
-    /// It asked with PSYNC, and is told the replication ID and offset.
+    pub announced: ReplicaCapabilities,
+    /// The replica used PSYNC, so it gets the replication ID and offset.
     pub is_psync: bool,
     pub timeout: Duration,
     /// The era and number of a batch that was proposed after the request. Its commit proves that
@@ -84,22 +84,24 @@ pub(super) struct FullSync {
 impl FullSync {
     /// Sends the copy and the stream that was held back. Blocks.
     pub fn run(self) {
-        let mut has_begun = false;
+        let mut has_started = false;
         // A thread outlives its client while the store is too busy to make its checkpoint.
         let permit = Permit::take(&self.copies.threads, 2 * REPLICAS_MAX);
         let sent = match &permit {
-            Some(_) => self.send_all(&mut has_begun),
+            Some(_) => self.send_all(&mut has_started),
             None => Err(io::Error::other(
                 "earlier full syncs are still waiting for the store; try again later",
             )),
         };
         drop(permit);
+
         let Err(error) = sent else {
             return;
         };
         let addr = &self.replica.client.addr;
         tracing::warn!(addr, %error, "full sync failed");
-        if !has_begun {
+
+        if !has_started {
             self.deliver(format!("-{}\r\n", copy_failed(&error).as_str()).as_bytes());
             let since = Instant::now();
             while !self.replica.is_gone() && since.elapsed() < ERROR_DELAY {
@@ -109,18 +111,20 @@ impl FullSync {
         self.replica.client.kill();
     }
 
-    fn send_all(&self, has_begun: &mut bool) -> io::Result<()> {
+    fn send_all(&self, has_started: &mut bool) -> io::Result<()> {
         let scratch = Scratch::create(&self.copies.dir, self.server.disk.clone())?;
         let mut link = Link::new(&self.server, &self.replica, &scratch, self.timeout);
         let copied = self.send_copy(&mut link);
-        *has_begun = link.has_begun;
+        *has_started = link.has_started;
         copied?;
         if !self.replica.wants_stream {
             return Ok(());
         }
+
         scratch.remove_checkpoint();
         if self.announced.eof {
-            // A replica looks for the mark only at the end of what it has just read.
+            // A replica looks for the EOF marker only at the end of a read, so the stream must wait
+            // until it has acknowledged the copy.
             link.wait_for_replica(|_| self.replica.acknowledged.lock().is_some())?;
         }
         *self.replica.state.lock() = State::Online;
@@ -133,7 +137,7 @@ impl FullSync {
             if let Some(permit) = Permit::take(&self.copies.running, REPLICA_COPIES_MAX) {
                 break permit;
             }
-            link.attend()?;
+            link.maintain()?;
             thread::sleep(POLL_INTERVAL);
         };
         let reservation = self.reserve_memory(link)?;
@@ -165,23 +169,25 @@ impl FullSync {
             );
         }
 
-        let mut mark = String::new();
-        let form = if self.announced.eof {
-            mark = hex::encode(rand::random::<[u8; 20]>());
-            format!("EOF:{mark}")
+        let mut eof_marker = String::new();
+        let length_header = if self.announced.eof {
+            eof_marker = hex::encode(rand::random::<[u8; 20]>());
+            format!("EOF:{eof_marker}")
         } else {
             dump.write(&format, &mut Counter(link))?.to_string()
         };
+
         *self.replica.state.lock() = State::SendBulk;
         if self.is_psync {
             link.write_all(resync.as_bytes())?;
         }
-        write!(link, "${form}\r\n")?;
+        write!(link, "${length_header}\r\n")?;
         let bytes = dump.write(&format, link)?;
-        link.write_all(mark.as_bytes())?;
+        link.write_all(eof_marker.as_bytes())?;
+
         // The last bytes are the request's reply, so the client is unblocked before it has them.
         // They start with an opcode, which the connection cannot mistake for an error.
-        self.deliver(&link.finish_copy(RDB_END_LEN + mark.len())?);
+        self.deliver(&link.finish_copy(RDB_END_LEN + eof_marker.len())?);
         let ms = started.elapsed().as_millis() as u64;
         tracing::info!(addr, bytes, ms, "full sync sent");
         Ok(())
@@ -196,7 +202,7 @@ impl FullSync {
                     "not enough free memory; try again, or use a larger plan",
                 ));
             }
-            link.attend()?;
+            link.maintain()?;
             thread::sleep(10 * POLL_INTERVAL);
         }
         Ok(reservation)
@@ -209,24 +215,26 @@ impl FullSync {
             match engine.outcome(era, batch) {
                 Outcome::Committed => return Ok(()),
                 Outcome::Unknown => return Err(not_primary()),
-                Outcome::Pending => link.attend()?,
+                Outcome::Pending => link.maintain()?,
             }
             thread::sleep(POLL_INTERVAL / 10);
         }
     }
 
-    /// Makes the checkpoint. Returns the reply to PSYNC, and the format but for its dialect.
+    /// Creates the checkpoint. Returns the reply to PSYNC and the format, whose dialect is chosen
+    /// later.
     fn checkpoint(&self, link: &mut Link<'_>) -> io::Result<(String, Format)> {
         let mut core = loop {
             if let Some(core) = self.server.engine.try_lock() {
                 break core;
             }
-            link.attend()?;
+            link.maintain()?;
             thread::sleep(POLL_INTERVAL);
         };
         if core.era() != self.batch.0 || self.replica.is_gone() {
             return Err(not_primary());
         }
+
         let (done, result) = mpsc::channel();
         let done = Box::new(move |made| drop(done.send(made)));
         let dir = link.scratch.checkpoint();
@@ -235,7 +243,8 @@ impl FullSync {
         let (_, committed) = core.committed_digest();
         let format = Format {
             dialect: Dialect::default(),
-            // A file is kept, whereas a replica would only undo the work.
+            // Compress only for a client that keeps the file. A replica would decompress it at
+            // once.
             compress: !self.replica.wants_stream,
             now_ms: core.now_ms(),
             limits: core.ks.limits,
@@ -248,13 +257,14 @@ impl FullSync {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(error) => return Err(io::Error::other(error)),
             }
-            if let Err(error) = link.attend() {
+            if let Err(error) = link.maintain() {
                 self.replica.client.kill();
                 // The directory cannot be removed while the store may still write to it.
                 let _ = result.recv();
                 return Err(error);
             }
         };
+
         if digest != committed {
             return Err(io::Error::other(format!(
                 "the checkpoint has digest {digest:032x}, but the committed data had \

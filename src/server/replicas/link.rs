@@ -20,9 +20,9 @@ use bytes::Bytes;
 use pontoon_common::delete_scheduler;
 
 use super::dump::Output;
-use super::pace::Pace;
 use super::replica::Replica;
 use super::scratch::Scratch;
+use super::throttle::Throttle;
 use crate::Server;
 use crate::limits::{REPLICA_BACKLOG_MAX, REPLICA_HELD_MAX, REPLICA_SPILL_MAX};
 
@@ -34,10 +34,10 @@ const WINDOW: usize = 8 * CHUNK;
 /// these is sent instead while a huge value is being counted.
 const RESERVE: usize = 4096;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a wait looks at the replica.
+/// How often a waiting thread checks the replica.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the connection has yet to take.
+/// The number of bytes that the connection has yet to take, and the thread that waits for that.
 struct Unsent {
     bytes: AtomicUsize,
     sender: Thread,
@@ -59,20 +59,20 @@ impl Drop for Chunk {
     }
 }
 
-/// The connection. It belongs to the thread that made it.
+/// The connection to a replica. Only the thread that created it may use it.
 pub(super) struct Link<'a> {
     replica: &'a Replica,
     commands: &'a AtomicU64,
     pub scratch: &'a Scratch,
     /// How long the replica may neither read nor send anything: repl-timeout.
     timeout: Duration,
-    pace: Pace,
+    throttle: Throttle,
     unsent: Arc<Unsent>,
     sent_at: Instant,
     /// The part of the copy that has not been sent.
     buffer: Vec<u8>,
     /// A part of the reply has been sent, so it is too late for newlines or an error reply.
-    pub has_begun: bool,
+    pub has_started: bool,
     /// The parts of the stream on disk, oldest first, with their lengths.
     files: VecDeque<(PathBuf, u64)>,
     files_made: u64,
@@ -92,14 +92,14 @@ impl<'a> Link<'a> {
             commands,
             scratch,
             timeout,
-            pace: Pace::new(now, commands.load(Relaxed)),
+            throttle: Throttle::new(now, commands.load(Relaxed)),
             unsent: Arc::new(Unsent {
                 bytes: AtomicUsize::new(0),
                 sender: thread::current(),
             }),
             sent_at: now,
             buffer: Vec::new(),
-            has_begun: false,
+            has_started: false,
             files: VecDeque::new(),
             files_made: 0,
         }
@@ -118,12 +118,13 @@ impl<'a> Link<'a> {
         rest.extend(self.buffer.drain(self.buffer.len().saturating_sub(keep)..));
         let bytes = std::mem::replace(&mut self.buffer, rest);
         self.replica.copied.fetch_add(bytes.len() as u64, Relaxed);
-        self.has_begun = true;
+        self.has_started = true;
         self.send(bytes);
     }
 
-    /// The duties that cannot wait for the end of the copy. To be called many times a second.
-    pub fn attend(&mut self) -> io::Result<()> {
+    /// Checks for a disconnect and a full disk, spills the buffered stream, and sends keep-alives.
+    /// Must be called many times a second.
+    pub fn maintain(&mut self) -> io::Result<()> {
         if self.replica.is_gone() {
             return Err(io::Error::other("the connection was closed"));
         }
@@ -131,9 +132,10 @@ impl<'a> Link<'a> {
         if let Some(held) = self.replica.take_held(REPLICA_HELD_MAX) {
             self.spill(&held)?;
         }
+
         if self.sent_at.elapsed() >= KEEP_ALIVE_INTERVAL && self.unsent.bytes.load(Relaxed) == 0 {
             match self.buffer.len() {
-                _ if !self.has_begun => self.send(b"\n".to_vec()),
+                _ if !self.has_started => self.send(b"\n".to_vec()),
                 len if len > RESERVE / 2 => self.send_buffer(len - 1),
                 _ => {}
             }
@@ -149,6 +151,7 @@ impl<'a> Link<'a> {
                  sync at a lower write rate, or over a faster network"
             )));
         }
+
         self.files_made += 1;
         let name = format!("stream-{}", self.files_made);
         let path = self.scratch.append(&name, held)?;
@@ -158,14 +161,15 @@ impl<'a> Link<'a> {
 
     /// Waits until `is_done`, for as long as the replica reads or sends something.
     pub fn wait_for_replica(&mut self, is_done: impl Fn(&Link<'_>) -> bool) -> io::Result<()> {
-        let mut seen = None;
+        let mut last_progress = None;
         let mut since = Instant::now();
         while !is_done(self) {
-            self.attend()?;
+            self.maintain()?;
             let heard_ms = self.replica.client.about.lock().last_ms;
-            let signs = Some((self.unsent.bytes.load(Relaxed), heard_ms));
-            if signs != seen {
-                (seen, since) = (signs, Instant::now());
+            let progress = Some((self.unsent.bytes.load(Relaxed), heard_ms));
+            if progress != last_progress {
+                last_progress = progress;
+                since = Instant::now();
             } else if since.elapsed() > self.timeout {
                 return Err(io::Error::other(format!(
                     "the replica made no progress for {} s; check it, or raise repl-timeout",
@@ -209,16 +213,18 @@ impl<'a> Link<'a> {
                     self.end_turn()?;
                 }
             }
+
             delete_scheduler::remove_file(&path)?;
-            self.attend()?;
+            self.maintain()?;
         }
+
         self.replica.go_online();
         Ok(())
     }
 
     fn end_turn(&mut self) -> io::Result<()> {
-        self.attend()?;
-        self.pace.rest(self.commands.load(Relaxed));
+        self.maintain()?;
+        self.throttle.pause(self.commands.load(Relaxed));
         Ok(())
     }
 }
@@ -242,7 +248,7 @@ impl io::Write for Link<'_> {
 
 impl Output for Link<'_> {
     fn step(&mut self) -> io::Result<()> {
-        if self.pace.is_turn_over() {
+        if self.throttle.is_turn_over() {
             self.end_turn()?;
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! One client that reads a copy of the data or the replication stream: what it announced, and how
-//! far it is.
+//! One client that reads a copy of the data or the replication stream: its capabilities and its
+//! progress.
 //!
 //! Invariant: a unit of the stream is dropped before the replica's copy is fixed, held while the
 //! copy is under way, and sent directly afterwards. Nothing here waits for I/O, because units
@@ -22,10 +22,10 @@ use crate::limits::{REPLICA_BACKLOG_MAX, REPLICA_HELD_MAX};
 /// The first major version of Valkey with expiring hash fields.
 const VALKEY_FIELD_EXPIRY: u8 = 9;
 
-/// What a client announced with REPLCONF.
+/// The capabilities that a client announced with REPLCONF.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Announced {
-    /// `capa eof`: it takes a copy whose length is not known in advance.
+pub(crate) struct ReplicaCapabilities {
+    /// `capa eof`: the client accepts a copy whose length is not known in advance.
     pub eof: bool,
     /// `capa pontoon`.
     pub pontoon: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Announced {
     pub valkey: Option<u8>,
 }
 
-/// What the data has that RDB version 11 cannot hold.
+/// The features in the data that RDB version 11 cannot represent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Additions {
     pub field_expiry: bool,
@@ -41,9 +41,9 @@ pub(super) struct Additions {
     pub released_entries: bool,
 }
 
-impl Announced {
-    /// The oldest format that brings the data to this client. Redis does not announce its version,
-    /// so it gets no format that only Redis 8.8 can load.
+impl ReplicaCapabilities {
+    /// The oldest format that can transfer the data to this client. Redis does not announce its
+    /// version, so it gets no format that only Redis 8.8 can load.
     pub(super) fn dialect(self, additions: Additions) -> Result<Dialect, String> {
         match self.valkey {
             _ if self.pontoon && additions.released_entries => Ok(Dialect::Redis88),
@@ -60,41 +60,42 @@ impl Announced {
 
 /// Where the units of the stream go.
 enum Feed {
-    /// Nowhere: its copy will hold them, or it wants no stream.
+    /// They are dropped: the replica's copy will include them, or it wants no stream.
     Off,
     Held(Vec<u8>),
     Direct,
 }
 
-/// How far a replica is, by Redis's names.
+/// A replica's sync state, with Redis's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// It waits for its turn, or its copy is being prepared.
+    /// The replica waits for its turn, or its copy is being prepared.
     WaitBgsave,
     SendBulk,
     Online,
 }
 
-/// The client.
+/// A client that has sent SYNC or PSYNC.
 pub(super) struct Replica {
     pub client: Arc<Client>,
-    /// Where it listens, as it said.
+    /// The port from REPLCONF listening-port.
     pub port: u16,
-    /// False if it wants the copy alone.
+    /// False if the client wants only the copy.
     pub wants_stream: bool,
-    /// The last unit that was executed before it asked, which it never gets.
+    /// The number of the last unit executed before the request. The replica gets only later ones.
     pub from: u64,
     feed: Mutex<Feed>,
     /// Bytes of the stream so far.
     fed: AtomicU64,
     pub state: Mutex<State>,
-    /// Bytes of the stream that it says it has processed; `None` until it does.
+    /// The offset from the last REPLCONF ACK, if there was one.
     pub acknowledged: Mutex<Option<u64>>,
-    /// Bytes of its copy that were sent, and of its stream that wait on disk.
+    /// Bytes of the copy that were sent.
     pub copied: AtomicU64,
+    /// Bytes of the stream that wait on disk.
     pub spilled: AtomicU64,
-    /// Its connection has ended.
-    pub left: AtomicBool,
+    /// The connection has closed.
+    pub disconnected: AtomicBool,
 }
 
 impl Replica {
@@ -110,12 +111,12 @@ impl Replica {
             acknowledged: Mutex::default(),
             copied: AtomicU64::new(0),
             spilled: AtomicU64::new(0),
-            left: AtomicBool::new(false),
+            disconnected: AtomicBool::new(false),
         }
     }
 
     pub fn is_gone(&self) -> bool {
-        self.left.load(Relaxed) || self.client.killed()
+        self.disconnected.load(Relaxed) || self.client.killed()
     }
 
     /// Counts `len` more bytes of the stream, and returns how many may now wait in memory. Without
@@ -128,7 +129,7 @@ impl Replica {
         REPLICA_BACKLOG_MAX
     }
 
-    /// Takes the next bytes of the stream.
+    /// Sends, buffers or drops the next bytes of the stream.
     pub fn feed(&self, bytes: &Bytes) {
         let backlog_max = self.backlog_max(bytes.len());
         let mut feed = self.feed.lock();
@@ -148,7 +149,7 @@ impl Replica {
         }
     }
 
-    /// Its copy is fixed: the stream is kept for it from here on, after `first`.
+    /// Starts buffering the stream, after `first`. Called once the copy's content is fixed.
     pub fn hold(&self, first: Vec<u8>) {
         *self.feed.lock() = Feed::Held(first);
     }
@@ -173,14 +174,14 @@ impl Replica {
         *self.state.lock() = State::Online;
     }
 
-    pub fn describe(&self) -> Described {
+    pub fn describe(&self) -> ReplicaStatus {
         let held = match &*self.feed.lock() {
             Feed::Off => Some(0),
             Feed::Held(held) => Some(held.len() as u64),
             Feed::Direct => None,
         };
         let backlog = held.map(|held| held + self.spilled.load(Relaxed));
-        Described {
+        ReplicaStatus {
             addr: self.client.addr.clone(),
             port: self.port,
             state: *self.state.lock(),
@@ -191,16 +192,17 @@ impl Replica {
 }
 
 /// A replica as INFO shows it. It is displayed as the fields that follow `ip`.
-pub(crate) struct Described {
+pub(crate) struct ReplicaStatus {
     pub addr: String,
     pub port: u16,
     state: State,
     pub offset: u64,
-    /// Until it has caught up: the bytes of its copy that were sent, and of the stream that wait.
+    /// Until the replica has caught up: the bytes of the copy sent, and of the stream still
+    /// waiting.
     syncing: Option<(u64, u64)>,
 }
 
-impl fmt::Display for Described {
+impl fmt::Display for ReplicaStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match self.state {
             State::WaitBgsave => "wait_bgsave",

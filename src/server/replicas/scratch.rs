@@ -21,7 +21,7 @@ const MARGIN: u64 = 32 * 1024 * 1024;
 
 const CHECKPOINT: &str = "checkpoint";
 
-/// The directory.
+/// The scratch directory of one full copy. It is deleted on drop.
 pub(super) struct Scratch {
     dir: PathBuf,
     disk: Arc<DiskSpace>,
@@ -33,7 +33,7 @@ impl Scratch {
     /// Creates a new directory below `parent`.
     pub fn create(parent: &Path, disk: Arc<DiskSpace>) -> io::Result<Scratch> {
         let dir = parent.join(format!("{:016x}", rand::random::<u64>()));
-        fs::create_dir_all(&dir).map_err(|e| failed(&dir, &e))?;
+        fs::create_dir_all(&dir).map_err(|e| write_error(&dir, &e))?;
         Ok(Scratch {
             dir,
             space_at_start: disk.get(),
@@ -41,7 +41,7 @@ impl Scratch {
         })
     }
 
-    /// Where the checkpoint goes.
+    /// The path of the checkpoint.
     pub fn checkpoint(&self) -> PathBuf {
         self.dir.join(CHECKPOINT)
     }
@@ -71,7 +71,7 @@ impl Scratch {
             let mut parts = bytes.chunks(SYNC_BYTES as usize);
             parts.try_for_each(|part| file.write_all(part))
         };
-        write().map_err(|e| failed(&path, &e))?;
+        write().map_err(|e| write_error(&path, &e))?;
         Ok(path)
     }
 }
@@ -83,7 +83,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Removes what copies left below `parent` when the node was killed.
+/// Removes the directories that were left below `parent` when the node was killed.
 pub(super) fn clear(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         remove(&entry.path().join(CHECKPOINT));
@@ -103,7 +103,7 @@ fn nearly_full() -> io::Error {
     io::Error::other("the primary's disk is nearly full; free disk space, or use pontoon export")
 }
 
-fn failed(path: &Path, error: &io::Error) -> io::Error {
+fn write_error(path: &Path, error: &io::Error) -> io::Error {
     let text = format!("cannot write {}: {error}", path.display());
     io::Error::new(error.kind(), text)
 }

@@ -1,5 +1,5 @@
-//! What a full copy needs from the store. The node implements it, so that this crate does not link
-//! RocksDB.
+//! The interface to the store for full copies. The node implements it, so that this crate does not
+//! link RocksDB.
 //!
 //! Invariant: the rows of a checkpoint never change, so every pass over them gives the same result.
 
@@ -26,7 +26,7 @@ pub trait Checkpoint {
     fn cursor(&self) -> Box<dyn Cursor + '_>;
 }
 
-/// A place among the rows of a checkpoint, which are ordered by key.
+/// A position among the rows of a checkpoint, which are ordered by key.
 pub trait Cursor {
     /// The key and value of the current row; `None` after the last.
     fn row(&self) -> Option<(&[u8], &[u8])>;

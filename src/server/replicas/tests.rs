@@ -1,5 +1,5 @@
-//! Tests of full copies from a checkpoint. A map of rows stands for the store, and the test commits
-//! the batches and plays the connection.
+//! Tests of full copies from a checkpoint. A map of rows replaces the store, and the test commits
+//! the batches and acts as the connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ use pontoon_keyspace::types::Limits;
 use pontoon_resp::{Proto, ReplyBuffer, put_request, words};
 
 use super::dump::{Dump, Format, Output};
-use super::replica::{Additions, Announced};
+use super::replica::{Additions, ReplicaCapabilities};
 use super::scratch::Scratch;
 use super::{Checkpoint, Checkpoints, Cursor, Replicas};
 use crate::dispatch::{self, DispatchResult};
@@ -32,34 +32,34 @@ use crate::{Server, Session};
 #[derive(Clone, Default)]
 struct Rows(BTreeMap<Vec<u8>, Vec<u8>>);
 
-struct Place<'a>(&'a Rows, Option<(&'a Vec<u8>, &'a Vec<u8>)>);
+struct RowsCursor<'a>(&'a Rows, Option<(&'a Vec<u8>, &'a Vec<u8>)>);
 
 impl Checkpoint for Rows {
     fn cursor(&self) -> Box<dyn Cursor + '_> {
-        Box::new(Place(self, None))
+        Box::new(RowsCursor(self, None))
     }
 }
 
-impl Place<'_> {
-    fn go(&mut self, from: Bound<&[u8]>) -> io::Result<()> {
+impl RowsCursor<'_> {
+    fn move_to(&mut self, from: Bound<&[u8]>) -> io::Result<()> {
         let rows = self.0;
         self.1 = rows.0.range::<[u8], _>((from, Bound::Unbounded)).next();
         Ok(())
     }
 }
 
-impl Cursor for Place<'_> {
+impl Cursor for RowsCursor<'_> {
     fn row(&self) -> Option<(&[u8], &[u8])> {
         self.1.map(|(key, value)| (&key[..], &value[..]))
     }
 
     fn seek(&mut self, key: &[u8]) -> io::Result<()> {
-        self.go(Bound::Included(key))
+        self.move_to(Bound::Included(key))
     }
 
     fn advance(&mut self) -> io::Result<()> {
         let (key, _) = self.1.expect("a current row");
-        self.go(Bound::Excluded(key))
+        self.move_to(Bound::Excluded(key))
     }
 }
 
@@ -88,19 +88,20 @@ impl Checkpoints for Arc<Mutex<Store>> {
     }
 }
 
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
+    while !condition() {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
 
-/// Runs a line without committing it. Returns where the reply will be, if it blocks.
+/// Runs a line without committing it. Returns the reply slot if the command blocks.
 fn execute(server: &Server, session: &mut Session, line: &str) -> Option<Arc<ReplySlot>> {
     let words = words(line.as_bytes()).unwrap();
     let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let (mut core, mut out) = (server.engine.lock(), ReplyBuffer::new(Proto::Resp2));
+    let mut core = server.engine.lock();
+    let mut out = ReplyBuffer::new(Proto::Resp2);
     core.tick();
     let result = dispatch::run(server, &mut core, session, &args, &mut out);
     let reply = out.as_slice();
@@ -151,7 +152,8 @@ impl Primary {
         self.server.engine.lock().take_proposal()
     }
 
-    /// As the state machine does, under one hold of the lock.
+    /// Applies a proposal to the engine and the store under one hold of the lock, like the state
+    /// machine.
     fn apply(&self, proposal: &Proposal) {
         let mut core = self.server.engine.lock();
         let store = &mut *self.store.lock();
@@ -193,7 +195,7 @@ impl Primary {
     }
 
     fn wait_for_checkpoints(&self, count: usize) {
-        until("a checkpoint", || {
+        wait_until("a checkpoint", || {
             self.store.lock().checkpoints.len() == count
         });
     }
@@ -209,7 +211,7 @@ impl Primary {
 
     fn wait_until_clean(&self) {
         let is_empty = || std::fs::read_dir(self.dir.path()).unwrap().next().is_none();
-        until("the removal of the files", is_empty);
+        wait_until("the removal of the files", is_empty);
     }
 
     fn info(&self, name: &str) -> String {
@@ -228,7 +230,7 @@ impl Primary {
         keys
     }
 
-    /// Stores more than the connection takes at once.
+    /// Stores a value larger than the send window, so that a copy stalls until the replica reads.
     fn fill(&mut self) {
         self.run(&["setrange large 2000000 x"]);
     }
@@ -249,7 +251,7 @@ impl Replica {
     /// The whole reply, without the newlines before it.
     fn copy(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        until("the copy", || {
+        wait_until("the copy", || {
             let next = self.session.client.receive(Waker::noop());
             let end = self.reply.take(Waker::noop());
             bytes.extend_from_slice(&next.unwrap_or_default());
@@ -261,7 +263,7 @@ impl Replica {
 
     fn stream(&self, len: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
-        until("the stream", || {
+        wait_until("the stream", || {
             bytes.extend(self.received());
             bytes.len() >= len
         });
@@ -300,7 +302,7 @@ fn diskless(mut reply: &[u8]) -> (u64, &[u8]) {
     (offset.parse().unwrap(), file)
 }
 
-/// The keys of a file, and its libraries.
+/// The keys of an RDB file, and the number of its libraries.
 fn load(file: &[u8]) -> (Keys, usize) {
     let mut reader = Reader::new(file, Limits::default()).unwrap();
     let mut keys = Keys::new();
@@ -316,6 +318,7 @@ fn load(file: &[u8]) -> (Keys, usize) {
             other => panic!("{other:?}"),
         }
     }
+
     assert!(reader.into_inner().is_empty());
     (keys, libraries)
 }
@@ -328,7 +331,7 @@ fn requests(lines: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// The rows as a file. Sorting in 500 bytes makes many runs on disk.
+/// Dumps the rows as an RDB file. The sort limit of 500 bytes forces many runs on disk.
 fn dump(primary: &Primary, dialect: Dialect, compress: bool) -> (Vec<u8>, Additions) {
     let rows = primary.store.lock().rows.clone();
     let scratch = Scratch::create(primary.dir.path(), primary.server.disk.clone()).unwrap();
@@ -364,6 +367,7 @@ fn the_rows_of_every_type_become_the_same_values() {
         "swapdb 5 2",
         "select 0",
     ]);
+
     for n in 1..=700 {
         primary.execute(&[
             &format!("xadd stream {n}-1 field {n}{}", &wide[..50]),
@@ -372,6 +376,7 @@ fn the_rows_of_every_type_become_the_same_values() {
             &format!("rpush list {n}"),
         ]);
     }
+
     primary.run(&[
         "xgroup create stream g 0",
         "xreadgroup group g alice count 3 streams stream >",
@@ -382,6 +387,7 @@ fn the_rows_of_every_type_become_the_same_values() {
         "del set:2",
         "pexpireat list 99999999999999",
     ]);
+
     for compress in [false, true] {
         let (file, additions) = dump(&primary, Dialect::Redis72, compress);
         assert_eq!(additions, Additions::default());
@@ -398,6 +404,7 @@ fn the_rows_of_every_type_become_the_same_values() {
         assert!(additions.field_expiry && !additions.released_entries);
         assert_eq!(load(&file).0, primary.keys(), "{dialect:?}");
     }
+
     primary.run(&["xnack stream g fail ids 1 3-1"]);
     let (file, additions) = dump(&primary, Dialect::Redis88, false);
     assert!(additions.released_entries);
@@ -410,7 +417,7 @@ fn each_client_gets_the_oldest_format_that_holds_the_data() {
     let all = [(false, false), (true, false), (false, true), (true, true)];
     let of = |pontoon, valkey| {
         let eof = true;
-        let announced = Announced {
+        let announced = ReplicaCapabilities {
             eof,
             pontoon,
             valkey,
@@ -423,6 +430,7 @@ fn each_client_gets_the_oldest_format_that_holds_the_data() {
             announced.dialect(additions).ok()
         })
     };
+
     assert_eq!(
         of(false, None),
         [Redis72, Redis74, Redis72, Redis74].map(Some)
@@ -446,6 +454,7 @@ fn the_stream_continues_exactly_where_the_copy_ends() {
     let mut primary = Primary::new();
     primary.execute(&["select 3", "incr n"]);
     let mut replica = primary.replica(HANDSHAKE);
+
     // Recorded after the request, but committed before the checkpoint.
     primary.execute(&["incr n"]);
     let committed = primary.keys();
@@ -453,6 +462,7 @@ fn the_stream_continues_exactly_where_the_copy_ends() {
     // Executed before the checkpoint, but committed after it.
     primary.execute(&["incr n", "rpush l a"]);
     primary.apply(&batch);
+
     let reply = replica.copy();
     let (offset, file) = diskless(&reply);
     assert!(file.starts_with(b"REDIS0011"));
@@ -465,11 +475,13 @@ fn the_stream_continues_exactly_where_the_copy_ends() {
         replica.received().is_empty(),
         "the stream waits for the acknowledgement"
     );
+
     replica.acknowledge();
     let expected = requests(&["SELECT 3", "incr n", "rpush l a", "SELECT 3", "incr n"]);
     assert_eq!(replica.stream(expected.len()), expected);
     let end = offset + expected.len() as u64;
     assert_eq!(primary.info("master_repl_offset"), end.to_string());
+
     primary.wait_until_clean();
     assert!(
         primary
@@ -481,11 +493,12 @@ fn the_stream_continues_exactly_where_the_copy_ends() {
 }
 
 #[test]
-fn a_client_without_the_diskless_form_is_told_the_length() {
+fn a_client_without_capa_eof_gets_the_length_first() {
     let mut primary = Primary::new();
     primary.fill();
     let replica = primary.replica(&["replconf rdb-only 1", "sync"]);
     primary.commit();
+
     let reply = replica.copy();
     let mut file = &reply[..];
     let len = line(&mut file).to_owned();
@@ -502,6 +515,7 @@ fn writes_during_a_copy_wait_on_disk_and_arrive_in_order() {
     let mut replica = primary.replica(HANDSHAKE);
     primary.commit();
     primary.wait_for_checkpoints(1);
+
     let mut expected = requests(&["SELECT 0"]);
     let value = "v".repeat(REPLICA_HELD_MAX / 4);
     for n in 1..=10 {
@@ -515,11 +529,13 @@ fn writes_during_a_copy_wait_on_disk_and_arrive_in_order() {
                 .filter(|f| f.starts_with("stream"))
                 .count()
         };
-        until("the stream on disk", || files() == n / 4);
+        wait_until("the stream on disk", || files() == n / 4);
     }
+
     let shown = primary.info("slave1");
     let backlog = format!(",backlog_bytes={}", expected.len());
     assert!(shown.ends_with(&backlog), "{shown}");
+
     assert_eq!(load(diskless(&replica.copy()).1).0.len(), 1);
     replica.acknowledge();
     assert!(replica.stream(expected.len()) == expected);
@@ -536,6 +552,7 @@ fn a_copy_that_cannot_finish_disconnects_its_client_and_leaves_no_files() {
             primary.run(&[&format!("set k {}", "v".repeat(REPLICA_HELD_MAX))]);
         },
     ];
+
     for cause in causes {
         let mut primary = Primary::new();
         primary.fill();
@@ -543,7 +560,7 @@ fn a_copy_that_cannot_finish_disconnects_its_client_and_leaves_no_files() {
         primary.commit();
         primary.wait_for_checkpoints(1);
         cause(&mut primary);
-        until("the disconnect", || replica.session.client.killed());
+        wait_until("the disconnect", || replica.session.client.killed());
         primary.wait_until_clean();
     }
 }
@@ -555,7 +572,7 @@ fn a_replica_that_stops_reading_is_disconnected_after_the_timeout() {
     primary.run(&["config set repl-timeout 1"]);
     let replica = primary.replica(HANDSHAKE);
     primary.commit();
-    until("the disconnect", || replica.session.client.killed());
+    wait_until("the disconnect", || replica.session.client.killed());
     let (_, unread) = replica.session.client.unread();
     assert!((1..1_000_000).contains(&unread), "{unread} bytes");
     primary.wait_until_clean();
@@ -568,17 +585,19 @@ fn a_replica_gets_newlines_until_it_is_its_turn() {
     let mut first = [(); REPLICA_COPIES_MAX].map(|()| Some(primary.replica(HANDSHAKE)));
     primary.commit();
     primary.wait_for_checkpoints(REPLICA_COPIES_MAX);
+
     let last = primary.replica(HANDSHAKE);
     primary.run(&["set later 1"]);
     assert!(last.stream(1).iter().all(|&byte| byte == b'\n'));
     let shown = primary.info(&format!("slave{}", REPLICA_COPIES_MAX + 1));
     assert!(shown.contains("state=wait_bgsave"), "{shown}");
+
     drop(first[0].take());
     assert_eq!(load(diskless(&last.copy()).1).0, primary.keys());
 }
 
 #[test]
-fn a_valkey_that_cannot_load_the_data_is_told_why() {
+fn a_valkey_that_cannot_load_the_data_gets_an_error() {
     let mut primary = Primary::new();
     primary.run(&["hset h f v", "hexpire h 1000 fields 1 f"]);
     let replica = primary.replica(&["replconf version 8.1.3", "psync ? -1"]);

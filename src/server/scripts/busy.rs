@@ -10,19 +10,19 @@ use pontoon_resp::ReplyBuffer;
 use crate::commands::functions;
 use crate::{Server, Session, authorize, dispatch};
 
-/// From when on requests are answered BUSY; `None`: they wait.
+/// The time from which requests get BUSY. `None` if they wait instead.
 pub fn since(server: &Server) -> Option<Instant> {
-    let after = server.live.busy_after();
-    // Where it is about to begin, or between two of one transaction: counted from now.
-    let begun = server
+    let threshold = server.live.busy_after();
+    // If the script is about to start, or a transaction is between two scripts, count from now.
+    let started = server
         .scripts
         .running()
         .map_or_else(Instant::now, |r| r.since);
-    (after > Duration::ZERO).then(|| begun + after)
+    (threshold > Duration::ZERO).then(|| started + threshold)
 }
 
-/// Answers a request without the engine; false: it must wait. `core` stands in for the engine's own, for commands
-/// about connections.
+/// Answers a request without the engine lock. Returns false if the request must wait. `core` is an
+/// empty stand-in for the engine's state, which is enough for connection commands.
 pub fn answer(
     server: &Server,
     core: &mut EngineState,
@@ -33,39 +33,45 @@ pub fn answer(
     let Some(running) = server.scripts.running() else {
         return false;
     };
+
     let spec = table::resolve(args)
         .ok()
         .filter(|spec| spec.accepts(args.len()));
     let Some(spec) = spec else {
-        // Refused for what it is.
+        // Dispatch rejects an unknown command or a wrong number of arguments.
         dispatch::run(server, core, session, args, out);
         return true;
     };
-    // Who needs no password is told that it is busy, as others are: `core` has no data to answer from.
+
+    // Dispatch replies NOAUTH. A client that needs no password must get BUSY below instead, because
+    // `core` has no data to answer from.
     if !session.authenticated && !core.users.open() && !spec.has(Flags::NO_AUTH) {
         dispatch::run(server, core, session, args, out);
         return true;
     }
+
     let from = out.len();
-    // What its user may not do is refused as at any other time: a script is not ended by whoever wishes.
+    // Permissions apply as usual, so that not every user can kill a script.
     let refusal = dispatch::restricted(server, core, session, spec, args)
         .or_else(|| {
             let denied = authorize::check(server, core, session, spec, args).err()?;
             Some(authorize::fail(denied, session, spec))
         })
         .or_else(|| (!spec.has(Flags::ALLOW_BUSY)).then(|| running.busy()));
-    if let Some(fail) = refusal {
-        dispatch::refuse(server, session, Some(spec), out, &fail);
+    if let Some(error) = refusal {
+        dispatch::refuse(server, session, Some(spec), out, &error);
         dispatch::suppress_reply(session, out, from);
         return true;
     }
+
     if spec.full_name == "reset" && session.tracking.on {
-        // The engine's own core knows what it tracks.
+        // The tracking state is in the real engine.
         return false;
     }
+
     if session.multi.is_none() {
-        let ended = match spec.full_name {
-            // It looks at keys.
+        let result = match spec.full_name {
+            // WATCH needs the keyspace.
             "watch" => return false,
             "script|kill" => Some(server.scripts.kill(false, &server.engine.kill)),
             "function|kill" => Some(server.scripts.kill(true, &server.engine.kill)),
@@ -77,21 +83,23 @@ pub fn answer(
             }
             _ => None,
         };
-        match ended {
+
+        match result {
             Some(Ok(())) => {
                 out.ok();
                 dispatch::suppress_reply(session, out, from);
                 return true;
             }
-            Some(Err(fail)) => {
-                server.stats.error(fail.as_str().as_bytes());
-                out.error(fail.as_str());
+            Some(Err(error)) => {
+                server.stats.error(error.as_str().as_bytes());
+                out.error(error.as_str());
                 dispatch::suppress_reply(session, out, from);
                 return true;
             }
             None => {}
         }
     }
+
     dispatch::run(server, core, session, args, out);
     true
 }
@@ -104,7 +112,7 @@ mod tests {
     use crate::testing::{Shell, server};
 
     #[test]
-    fn who_needs_no_password_any_more_is_not_answered_from_no_data() {
+    fn a_client_that_no_longer_needs_a_password_gets_busy() {
         let server = server(|o| o.password = b"secret".to_vec());
         let mut early = Shell::of(&server);
         let mut admin = Shell::of(&server);
@@ -113,22 +121,25 @@ mod tests {
             ("acl setuser default nopass", "OK"),
             ("ping", "PONG"),
         ]);
+
         server.scripts.begin("a script", &[], false);
         let mut core = EngineState::without_data(server.engine.lock().users.clone());
         let mut out = ReplyBuffer::new(Proto::Resp2);
-        let (session, get): (_, [&[u8]; 2]) = (&mut early.session, [b"get", b"k"]);
+        let session = &mut early.session;
+        let get: [&[u8]; 2] = [b"get", b"k"];
         assert!(!session.authenticated);
         assert!(answer(&server, &mut core, session, &get, &mut out));
         assert!(out.as_slice().starts_with(b"-BUSY "));
     }
 
     #[test]
-    fn a_script_is_ended_by_who_may_end_it() {
+    fn killing_a_script_requires_permission() {
         let server = server(|_| {});
         let mut guest = Shell::of(&server);
         let mut admin = Shell::of(&server);
         admin.check(&[("acl setuser guest on nopass ~* +get", "OK")]);
         guest.check(&[("auth guest x", "OK")]);
+
         server.scripts.begin("a script", &[], false);
         let mut core = EngineState::without_data(server.engine.lock().users.clone());
         let mut ask = |shell: &mut Shell, words: &str| {
@@ -138,6 +149,7 @@ mod tests {
             assert!(answer(&server, &mut core, session, &args, &mut out));
             Shell::render(out.as_slice())
         };
+
         for (words, name) in [
             ("script kill", "script|kill"),
             ("function stats", "function|stats"),

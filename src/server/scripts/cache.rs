@@ -25,7 +25,7 @@ use crate::limits::{LIBRARY_AGAIN_MAX, SCRIPTS_MAX, script_share};
 
 /// A library of functions.
 pub struct Library {
-    /// As it was loaded, with its first line.
+    /// The source code, including its shebang line.
     pub code: Bytes,
     pub functions: Vec<Registered>,
 }
@@ -37,7 +37,7 @@ struct CachedScript {
     used_at: u64,
 }
 
-/// A virtual machine and what it has compiled.
+/// A Lua VM with its compiled scripts and libraries.
 pub struct CachedVm {
     pub vm: Vm,
     scripts: HashMap<String, CachedScript>,
@@ -47,17 +47,17 @@ pub struct CachedVm {
     /// Bytes of the VM when its libraries last changed.
     loaded_bytes: usize,
     libraries: BTreeMap<Vec<u8>, Library>,
-    /// Lower-case name of a function -> its library, and its place there.
+    /// Maps a function's lower-case name to its library and its index there.
     functions: HashMap<Vec<u8>, (Vec<u8>, usize)>,
-    /// The version of the table that the libraries are of.
+    /// The version of the system table that `libraries` reflects.
     version: u64,
 }
 
 impl Scripts {
-    /// The machine, made now if it must be, with the libraries of the table.
+    /// Calls `f` with the VM, after creating it if necessary and synchronizing its libraries.
     ///
     /// # Errors
-    /// There is no memory for it.
+    /// When there is no memory for the VM.
     pub fn machine<R>(
         &self,
         kill: &Arc<AtomicBool>,
@@ -65,30 +65,31 @@ impl Scripts {
         f: impl FnOnce(&mut CachedVm) -> R,
     ) -> Result<R, CommandError> {
         let mut slot = self.machine.lock();
-        let machine = match &mut *slot {
-            Some(machine) => machine,
+        let cached_vm = match &mut *slot {
+            Some(cached_vm) => cached_vm,
             slot => slot.insert(CachedVm::new(kill.clone())?),
         };
-        machine.sync(system);
-        let result = f(machine);
-        self.memory.store(machine.vm.memory(), Relaxed);
-        self.libraries.store(machine.libraries.len(), Relaxed);
-        self.functions.store(machine.functions.len(), Relaxed);
+
+        cached_vm.sync(system);
+        let result = f(cached_vm);
+        self.memory.store(cached_vm.vm.memory(), Relaxed);
+        self.libraries.store(cached_vm.libraries.len(), Relaxed);
+        self.functions.store(cached_vm.functions.len(), Relaxed);
         Ok(result)
     }
 
     /// Frees the compiled scripts, if they are large enough to be worth a garbage collection.
     pub(crate) fn shrink(&self) {
-        if let Some(machine) = &mut *self.machine.lock()
-            && machine.script_bytes > 2 * STEP
+        if let Some(cached_vm) = &mut *self.machine.lock()
+            && cached_vm.script_bytes > 2 * STEP
         {
-            machine.forget_scripts();
-            collect_garbage(&machine.vm);
-            self.memory.store(machine.vm.memory(), Relaxed);
+            cached_vm.forget_scripts();
+            collect_garbage(&cached_vm.vm);
+            self.memory.store(cached_vm.vm.memory(), Relaxed);
         }
     }
 
-    /// Drops the machine: it is made anew when it is needed.
+    /// Drops the VM. The next use creates a new one.
     pub fn forget_machine(&self) {
         *self.machine.lock() = None;
     }
@@ -108,10 +109,10 @@ impl CachedVm {
         })
     }
 
-    /// The script with that SHA-1 and body, compiled now or earlier, and what its first line declares.
+    /// Returns the compiled script and its declared flags, compiling it unless it is cached.
     ///
     /// # Errors
-    /// It cannot be compiled, or its first line not be understood.
+    /// When the script does not compile or its shebang is invalid.
     pub fn script(
         &mut self,
         sha: &str,
@@ -123,8 +124,8 @@ impl CachedVm {
             return Ok((found.script.clone(), found.flags));
         }
 
-        let (marks, skipped) = shebang(body)?;
-        let script = self.vm.compile(&body[skipped..]).map_err(|e| {
+        let (declared, code_start) = shebang(body)?;
+        let script = self.vm.compile(&body[code_start..]).map_err(|e| {
             CommandError::text(format!("ERR Error compiling script (new function): {e}"))
         })?;
 
@@ -135,11 +136,11 @@ impl CachedVm {
         self.script_bytes += compiled_bytes(&script);
         let cached = CachedScript {
             script: script.clone(),
-            flags: marks,
+            flags: declared,
             used_at: self.lookups,
         };
         self.scripts.insert(sha.to_owned(), cached);
-        Ok((script, marks))
+        Ok((script, declared))
     }
 
     /// Drops the least recently used quarter of the compiled scripts, and at least one.
@@ -163,7 +164,7 @@ impl CachedVm {
         is_large || held > expected && pressure::is_low()
     }
 
-    /// Forgets all compiled scripts.
+    /// Drops all compiled scripts.
     pub fn forget_scripts(&mut self) {
         self.scripts.clear();
         self.script_bytes = 0;
@@ -175,28 +176,30 @@ impl CachedVm {
         &self.libraries
     }
 
-    /// A function, by its name in any case.
+    /// Finds a function by name, ignoring case.
     pub fn function(&self, name: &[u8]) -> Option<&Registered> {
         let (library, at) = self.functions.get(&name.to_ascii_lowercase())?;
         self.libraries.get(library)?.functions.get(*at)
     }
 
-    /// Loads a library, without making it known. `check` sees its name before its code runs, for `time` at most.
+    /// Loads a library without registering it. `check` validates its name first, and then its code
+    /// may run for up to `timeout`.
     ///
     /// # Errors
-    /// What is wrong with its first line or its code, or what `check` says.
+    /// When the shebang or the code is invalid, or `check` fails.
     pub fn load(
         &self,
         code: &[u8],
-        time: Duration,
+        timeout: Duration,
         check: impl FnOnce(&[u8]) -> Result<(), CommandError>,
     ) -> Result<(Vec<u8>, Library), CommandError> {
-        let (name, skipped) = metadata(code)?;
+        let (name, code_start) = parse_library_shebang(code)?;
         check(&name)?;
+
         let fail = |text: &str| CommandError::text(format!("ERR {text}"));
         let functions = self
             .vm
-            .load_library(&code[skipped..], time)
+            .load_library(&code[code_start..], timeout)
             .map_err(|e| fail(&e))?;
         if functions.is_empty() {
             return Err(fail("No functions registered"));
@@ -205,29 +208,33 @@ impl CachedVm {
         Ok((name, Library { code, functions }))
     }
 
-    /// The function of a library that some other library, but for those in `gone`, has already.
+    /// Finds a function of `library` whose name another library uses, ignoring those that
+    /// `is_replaced`.
     pub fn collision<'l>(
         &self,
         library: &'l Library,
-        gone: impl Fn(&[u8]) -> bool,
+        is_replaced: impl Fn(&[u8]) -> bool,
     ) -> Option<&'l Registered> {
         library.functions.iter().find(|f| {
             let owner = self.functions.get(&f.name.to_ascii_lowercase());
-            owner.is_some_and(|(library, _)| !gone(library))
+            owner.is_some_and(|(library, _)| !is_replaced(library))
         })
     }
 
-    /// Brings the libraries to what the table has. One that cannot be loaded any more is left out, with a log line.
+    /// Synchronizes the libraries with the system table. One that fails to load is logged and
+    /// skipped.
     fn sync(&mut self, system: &System) {
         let version = system.version(Table::Libraries);
         if version == self.version {
             return;
         }
-        let mut known = std::mem::take(&mut self.libraries);
+
+        let mut previous = std::mem::take(&mut self.libraries);
         for (name, code) in system.iter(Table::Libraries) {
-            // Equal, as a rule, because it is the same: found without reading it.
+            // An unchanged library shares its buffer with the table, so comparing pointers is
+            // enough.
             let same = |l: &Library| l.code.as_ptr() == code.as_ptr() && l.code.len() == code.len();
-            let library = match known.remove(name).filter(same) {
+            let library = match previous.remove(name).filter(same) {
                 Some(library) => library,
                 None => match self.load(code, LIBRARY_AGAIN_MAX, |_| Ok(())) {
                     Ok((_, library)) => Library {
@@ -243,10 +250,11 @@ impl CachedVm {
             };
             self.libraries.insert(name.to_vec(), library);
         }
-        self.index(version);
+
+        self.rebuild_index(version);
     }
 
-    fn index(&mut self, version: u64) {
+    fn rebuild_index(&mut self, version: u64) {
         self.version = version;
         self.loaded_bytes = self.vm.memory();
         self.functions.clear();
@@ -258,31 +266,32 @@ impl CachedVm {
         }
     }
 
-    /// Takes over a library that was loaded here and is in the table now.
+    /// Registers a library that this VM loaded and that has been stored in the table.
     pub fn adopt(&mut self, name: Vec<u8>, library: Library, system: &System) {
         if let Some(code) = system.get(Table::Libraries, &name) {
             let code = code.clone();
             self.libraries.insert(name, Library { code, ..library });
-            self.index(system.version(Table::Libraries));
+            self.rebuild_index(system.version(Table::Libraries));
         }
     }
 }
 
-/// The words of a first line; `None`: its quotes are not closed.
+/// Splits a shebang line into words. Returns `None` for unbalanced quotes.
 fn words(line: &[u8]) -> Option<Vec<String>> {
     let words = resp::words(line)?;
     let text = |word: &Vec<u8>| String::from_utf8_lossy(word).into_owned();
     Some(words.iter().map(text).collect())
 }
 
-/// What the first line of a script declares, and how many bytes of it are no Lua.
+/// Parses a script's shebang. Returns its flags and the offset at which the Lua code starts.
 ///
 /// # Errors
-/// It begins with `#!` and cannot be understood.
+/// When the script starts with `#!` and that line is invalid.
 pub fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError> {
     if !body.starts_with(b"#!") {
         return Ok((None, 0));
     }
+
     let fail = |text: String| Err(CommandError::text(format!("ERR {text}")));
     let Some(end) = body.iter().position(|&b| b == b'\n') else {
         return fail("Invalid script shebang".into());
@@ -294,22 +303,23 @@ pub fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError
         let engine = &words[0];
         return fail(format!("Unexpected engine in script shebang: {engine}"));
     }
-    let mut marks = ScriptFlags::default();
+
+    let mut declared = ScriptFlags::default();
     for word in &words[1..] {
         let Some(flags) = word.strip_prefix("flags=") else {
             return fail(format!("Unknown lua shebang option: {word}"));
         };
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
-            if !marks.add(flag) {
+            if !declared.add(flag) {
                 return fail(format!("Unexpected flag in script shebang: {flag}"));
             }
         }
     }
-    Ok((Some(marks), end))
+    Ok((Some(declared), end))
 }
 
-/// The name that a library's first line gives it, and how many bytes of it are no Lua.
-fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), CommandError> {
+/// Parses a library's shebang. Returns its name and the offset at which the Lua code starts.
+fn parse_library_shebang(code: &[u8]) -> Result<(Vec<u8>, usize), CommandError> {
     let fail = |text: String| Err(CommandError::text(format!("ERR {text}")));
     if !code.starts_with(b"#!") {
         return fail("Missing library metadata".into());
@@ -320,6 +330,7 @@ fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), CommandError> {
     let Some(words) = words(&code[..end]) else {
         return fail("Invalid library metadata".into());
     };
+
     let engine = words[0].get(2..).unwrap_or_default();
     let mut name: Option<&str> = None;
     for word in &words[1..] {
@@ -335,6 +346,7 @@ fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), CommandError> {
             _ => return fail(format!("Invalid metadata value given: {word}")),
         }
     }
+
     let Some(name) = name else {
         return fail("Library name was not given".into());
     };

@@ -26,7 +26,7 @@ const WRITES_IN_RO: CommandError =
     CommandError::new("ERR Can not execute a script with write flag using *_ro command.");
 const TOO_LONG: CommandError =
     CommandError::new("ERR the script ran too long and was stopped; nothing was changed");
-const DEPOSED: CommandError = CommandError::new(
+const NOT_PRIMARY: CommandError = CommandError::new(
     "ERR the script was stopped because this node is no longer the primary; nothing was changed",
 );
 const KILLED: CommandError = CommandError::new("ERR Script killed by user with SCRIPT KILL...");
@@ -34,17 +34,17 @@ const KILLED: CommandError = CommandError::new("ERR Script killed by user with S
 /// Replies up to this many bytes are copied to the script, which costs less than a new buffer.
 const SMALL_REPLY_LEN: usize = 1024;
 
-/// What is to run.
+/// A script or function call that is ready to run.
 pub struct Plan<'a> {
-    /// The SHA-1 of a script, the name of a function.
+    /// The script's SHA-1 or the function's name.
     pub name: &'a str,
     pub script: Script,
-    /// What it declares; `None`: nothing, as scripts did before Redis 7.
+    /// The declared flags. `None` for a script without a shebang, as before Redis 7.
     pub marks: Option<ScriptFlags>,
     pub function: bool,
     /// Called by EVAL_RO, EVALSHA_RO or FCALL_RO.
     pub read_only: bool,
-    /// The command that calls it: name, script, number of keys, keys, arguments.
+    /// The calling command: its name, the script, the number of keys, the keys and the arguments.
     pub command: Args<'a>,
     pub keys: usize,
 }
@@ -52,7 +52,7 @@ pub struct Plan<'a> {
 /// The number of keys in a command that calls a script.
 ///
 /// # Errors
-/// It is negative, or there are fewer arguments. `parse` says what it is, or that it is no number.
+/// When `parse` fails, or the number is negative or exceeds the remaining arguments.
 pub fn number_of_keys(
     args: Args<'_>,
     parse: impl Fn(&[u8]) -> Result<i64, CommandError>,
@@ -66,10 +66,10 @@ pub fn number_of_keys(
     usize::try_from(keys).map_err(|_| CommandError::new("ERR Number of keys can't be negative"))
 }
 
-/// Shows a command that calls a script to those who monitor: ahead of what the script calls, and whatever comes of it.
-pub fn announce(x: &mut Exec<'_>, command: Args<'_>) {
-    let monitors = &x.server.monitors;
-    let session = &mut *x.session;
+/// Sends a script call to the monitors, before the script's own commands and even if it fails.
+pub fn announce(exec: &mut Exec<'_>, command: Args<'_>) {
+    let monitors = &exec.server.monitors;
+    let session = &mut *exec.session;
     if session.progress.is_new() && monitors.watched() {
         monitors.tell(wall_us(), session.db, &session.client.addr, command);
     }
@@ -79,48 +79,58 @@ pub fn announce(x: &mut Exec<'_>, command: Args<'_>) {
 /// Runs a script within the command that called it.
 ///
 /// # Errors
-/// It may not run here or now. What it raised itself is its reply.
-pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    // Room is made before a request alone: what a transaction has just written is there for its scripts.
-    let full = x.session.full;
-    if !x.session.source
-        && let Some(fail) = replicaof::script_refusal(x.server, x.core, plan.marks)
+/// When the script may not run, or is stopped. An error that it raises is written as its reply.
+pub fn run(
+    exec: &mut Exec<'_>,
+    plan: &Plan<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    // Keys are evicted only before a request, so a script sees everything that its transaction
+    // wrote.
+    let full = exec.session.full;
+    if !exec.session.source
+        && let Some(error) = replicaof::script_refusal(exec.server, exec.core, plan.marks)
     {
-        return Err(fail);
+        return Err(error);
     }
-    if let Some(marks) = plan.marks {
-        if marks.no_cluster() && x.server.live.redirects() {
+    if let Some(flags) = plan.marks {
+        if flags.no_cluster() && exec.server.live.redirects() {
             return Err(NO_CLUSTER);
         }
-        if plan.read_only && !marks.no_writes() {
+        if plan.read_only && !flags.no_writes() {
             return Err(WRITES_IN_RO);
         }
-        if full && !marks.runs_when_full() {
+        if full && !flags.runs_when_full() {
             return Err(OOM_FLAG);
         }
     }
-    // Starting it here would most likely waste `SCRIPT_INLINE_MAX` again.
-    if x.session.patient.is_none() && plan.script.take_slow() {
-        x.session.overran = true;
+
+    // The script was slow last time, so starting it inline would probably waste
+    // `SCRIPT_INLINE_MAX`.
+    if exec.session.patient.is_none() && plan.script.take_slow() {
+        exec.session.overran = true;
         return Ok(());
     }
-    let server = x.server;
+
+    let server = exec.server;
     let started = Instant::now();
-    let before = x.core.mark();
-    let db = x.session.db;
-    let last_command = x.session.last_command;
-    let in_exec = x.session.in_exec;
-    let memory = x.session.memory.args;
-    server.engine.begin_script(x.session.patient.is_some());
-    let until = match x.session.patient {
+    let savepoint = exec.core.mark();
+    let db = exec.session.db;
+    let last_command = exec.session.last_command;
+    let in_exec = exec.session.in_exec;
+    let args_bytes = exec.session.memory.args;
+
+    server.engine.begin_script(exec.session.patient.is_some());
+    let until = match exec.session.patient {
         Some(until) => {
             server.scripts.begin(plan.name, plan.command, plan.function);
             until
         }
         None => started + SCRIPT_INLINE_MAX,
     };
-    x.session.in_exec = true;
-    x.session.in_script = true;
+
+    exec.session.in_exec = true;
+    exec.session.in_script = true;
     let cross_slot = plan.marks.is_none_or(ScriptFlags::cross_slot);
     let mut host = Caller {
         read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
@@ -133,11 +143,12 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
             let first = plan.command.get(3).filter(|_| plan.keys > 0);
             first.map(|key| slot::of(key))
         }),
-        x,
+        exec,
     };
+
     let from = out.len();
     let errors = out.error_count();
-    let machine = server.scripts.machine.lock();
+    let vm_slot = server.scripts.machine.lock();
     let (keys, args) = plan.command[3..].split_at(plan.keys);
     let run = Run {
         name: plan.name,
@@ -146,21 +157,24 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
         function: plan.function,
         until,
     };
-    let ended = machine
+    let ended = vm_slot
         .as_ref()
-        .map(|m| m.vm.run(&plan.script, &run, &mut host, out));
+        .map(|cached| cached.vm.run(&plan.script, &run, &mut host, out));
     drop(host);
-    let held = machine.as_ref().map_or(0, |m| m.vm.memory());
-    pressure::note_growth(held.saturating_sub(server.scripts.memory.load(Relaxed)));
-    let is_overgrown = machine.as_ref().is_some_and(|m| m.is_overgrown());
-    drop(machine);
-    x.session.in_exec = in_exec;
-    x.session.in_script = false;
-    x.session.db = db;
-    x.session.last_command = last_command;
-    x.session.memory.args = memory;
-    let patient = x.session.patient.is_some();
-    if patient {
+
+    let vm_bytes = vm_slot.as_ref().map_or(0, |cached| cached.vm.memory());
+    pressure::note_growth(vm_bytes.saturating_sub(server.scripts.memory.load(Relaxed)));
+    let is_overgrown = vm_slot.as_ref().is_some_and(|cached| cached.is_overgrown());
+    drop(vm_slot);
+
+    exec.session.in_exec = in_exec;
+    exec.session.in_script = false;
+    exec.session.db = db;
+    exec.session.last_command = last_command;
+    exec.session.memory.args = args_bytes;
+
+    let on_worker = exec.session.patient.is_some();
+    if on_worker {
         server.scripts.end();
         if started.elapsed() > SCRIPT_INLINE_MAX {
             plan.script.note_slow();
@@ -169,34 +183,35 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
     if is_overgrown {
         server.scripts.forget_machine();
     }
+
     match ended {
-        Some(Ended::OutOfTime) if patient => {
-            x.core.rollback(before);
+        Some(Ended::OutOfTime) if on_worker => {
+            exec.core.rollback(savepoint);
             return Err(TOO_LONG);
         }
-        Some(Ended::OutOfTime) => x.session.overran = true,
-        // Half of it must not be proposed before the epoch's end takes it back.
+        Some(Ended::OutOfTime) => exec.session.overran = true,
+        // Roll back now, or the partial changes could be proposed before the epoch ends.
         Some(Ended::Failed { .. }) if server.engine.scripts_ended() => {
-            x.core.rollback(before);
-            return Err(DEPOSED);
+            exec.core.rollback(savepoint);
+            return Err(NOT_PRIMARY);
         }
         Some(Ended::Failed { text, counted }) => {
-            if !counted && x.session.counts() {
+            if !counted && exec.session.counts() {
                 server.stats.error(&text);
             }
-            x.session.errors_counted += u64::from(counted);
+            exec.session.errors_counted += u64::from(counted);
             out.error_bytes(&text);
         }
         Some(Ended::Replied { counted }) => {
             let reply = &out.as_slice()[from..];
             if reply.first() == Some(&b'-') {
-                x.session.errors_counted += u64::from(counted);
-                if !counted && x.session.counts() {
+                exec.session.errors_counted += u64::from(counted);
+                if !counted && exec.session.counts() {
                     server.stats.error(&reply[1..]);
                 }
             } else {
-                // What is within another reply comes from redis.pcall.
-                x.session.errors_counted += out.error_count() - errors;
+                // Errors nested in a reply come from redis.pcall, which has counted them.
+                exec.session.errors_counted += out.error_count() - errors;
             }
         }
         None => return Err(CommandError::new("ERR cannot start Lua")),
@@ -204,33 +219,34 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
     Ok(())
 }
 
-/// What a script reaches: the commands, as its client may run them.
+/// Runs the commands that a script calls, with its client's permissions.
 struct Caller<'a, 'b> {
-    x: &'a mut Exec<'b>,
+    exec: &'a mut Exec<'b>,
     read_only: bool,
-    /// Memory was full when the script began, and it may not grow the data.
+    /// Memory was full when the script started, and it lacks the flag allow-oom.
     full: bool,
-    /// It has called a command that writes: from here on it is not refused for what may change by itself.
+    /// The script has written. Memory, disk and replica checks no longer apply, so that it can
+    /// finish.
     wrote: bool,
     /// Bytes of the replies of commands that free memory.
     popped_bytes: usize,
     /// Lets the script return those replies. Never held while a command runs.
     exempt: Option<Freeing>,
-    /// All keys must be of one slot: the one that is known, if one is.
+    /// Set if all keys must be in one slot. The inner value is that slot, once it is known.
     slot: Option<Option<u16>>,
-    /// The empty buffer of the last command's reply.
+    /// The last command's reply buffer, kept for reuse.
     out: Option<ReplyBuffer>,
 }
 
 impl Caller<'_, '_> {
-    /// Whether policy and the rules of the script's user allow a command; a refusal is counted and noted.
-    fn allowed(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), Denied> {
+    /// Checks a command against the restricted list and the user's ACL rules, and logs a denial.
+    fn check_permission(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), Denied> {
         let Exec {
             server,
             core,
             session,
             ..
-        } = &mut *self.x;
+        } = &mut *self.exec;
         if dispatch::is_restricted(server, spec) {
             authorize::note_denied(server, core, session, spec, args, Denied::COMMAND);
             return Err(Denied::COMMAND);
@@ -238,9 +254,9 @@ impl Caller<'_, '_> {
         authorize::check(server, core, session, spec, args)
     }
 
-    /// Why a command is not run.
-    fn refused(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), CommandError> {
-        let server = self.x.server;
+    /// Checks that the script may run a command.
+    fn check_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), CommandError> {
+        let server = self.exec.server;
         let debug = || {
             let harmless = args
                 .get(1)
@@ -253,14 +269,16 @@ impl Caller<'_, '_> {
                 "ERR This Redis command is not allowed from script",
             ));
         }
-        let stale = !spec.has(Flags::STALE) && replicaof::stale(server, self.x.core);
-        if stale && !self.x.session.source {
+
+        let stale = !spec.has(Flags::STALE) && replicaof::stale(server, self.exec.core);
+        if stale && !self.exec.session.source {
             return Err(CommandError::new(
                 "ERR Can not execute the command on a stale replica",
             ));
         }
-        if let Err(denied) = self.allowed(spec, args) {
-            let user = self.x.session.identity.user();
+
+        if let Err(denied) = self.check_permission(spec, args) {
+            let user = self.exec.session.identity.user();
             return Err(CommandError::text(format!(
                 "ERR ACL failure in script: {}",
                 denied.message(user, spec)
@@ -271,35 +289,38 @@ impl Caller<'_, '_> {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
+
         if !self.wrote {
-            let follows = self.x.core.settings.follows && !self.x.session.source;
+            let follows = self.exec.core.settings.follows && !self.exec.session.source;
             if follows && spec.has(Flags::WRITE) {
                 return Err(CommandError::READONLY);
             }
-            if let Some(fail) = dispatch::no_room(server.disk.for_commands(), spec.flags) {
-                return Err(fail);
+            if let Some(error) = dispatch::no_room(server.disk.for_commands(), spec.flags) {
+                return Err(error);
             }
-            if let Some(fail) = dispatch::no_replicas(server, self.x.core, spec.flags) {
-                return Err(fail);
+            if let Some(error) = dispatch::no_replicas(server, self.exec.core, spec.flags) {
+                return Err(error);
             }
             if self.full && spec.has(Flags::DENYOOM) {
                 return Err(CommandError::OOM);
             }
         }
+
         if spec.has(Flags::WRITE) && !self.wrote {
-            if !server.scripts.writes() {
+            if !server.scripts.begin_writing() {
                 return Err(KILLED);
             }
             self.wrote = true;
         }
-        if server.live.redirects() && !self.x.session.source {
-            self.in_one_slot(spec, args)?;
+        if server.live.redirects() && !self.exec.session.source {
+            self.check_slot(spec, args)?;
         }
         Ok(())
     }
 
-    /// Refuses a command whose keys are in several slots, or in another than those before where the script keeps to one.
-    fn in_one_slot(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
+    /// Rejects a command whose keys span several slots, or leave the slot that the script is bound
+    /// to.
+    fn check_slot(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
         let keys = table::routed_keys(spec, args);
         let mut slots = keys.iter().map(|key| slot::of(args[key.at]));
         let Some(first) = slots.next() else {
@@ -310,6 +331,7 @@ impl Caller<'_, '_> {
                 "ERR Script attempted to access a non local key in a cluster node",
             ));
         }
+
         if let Some(known) = &mut self.slot
             && *known.get_or_insert(first) != first
         {
@@ -330,9 +352,10 @@ impl Host for Caller<'_, '_> {
             out.limited(SCRIPT_CALL_REPLY_MAX).budgeted()
         });
         out.set_proto(proto);
-        let counts = self.x.session.counts();
+
+        let should_count = self.exec.session.counts();
         let resolved = match table::resolve(args) {
-            Ok(spec) if spec.accepts(args.len()) => self.refused(spec, args).map(|()| spec),
+            Ok(spec) if spec.accepts(args.len()) => self.check_command(spec, args).map(|()| spec),
             Ok(_) => Err(CommandError::new(
                 "ERR Wrong number of args calling Redis command from script",
             )),
@@ -340,6 +363,7 @@ impl Host for Caller<'_, '_> {
                 "ERR Unknown Redis command called from script",
             )),
         };
+
         match resolved {
             Ok(spec) => {
                 let Exec {
@@ -348,35 +372,35 @@ impl Host for Caller<'_, '_> {
                     session,
                     wait,
                     ..
-                } = &mut *self.x;
-                let step = dispatch::execute(server, core, session, spec, args, &mut out);
-                if let DispatchResult::Replied { wait: waits } = step {
-                    *wait = (*wait).max(waits);
+                } = &mut *self.exec;
+                let result = dispatch::execute(server, core, session, spec, args, &mut out);
+                if let DispatchResult::Replied { wait: batch } = result {
+                    *wait = (*wait).max(batch);
                 }
                 if frees_memory(spec) {
                     self.popped_bytes += out.len();
                 }
             }
-            Err(fail) => {
-                let server = self.x.server;
-                if counts {
-                    server.stats.error(fail.as_str().as_bytes());
+            Err(error) => {
+                let server = self.exec.server;
+                if should_count {
+                    server.stats.error(error.as_str().as_bytes());
                     if let Ok(spec) = table::resolve(args) {
-                        server.counters.calls.of(spec.id)[3].fetch_add(1, Relaxed);
+                        server.counters.calls.count_rejected(spec.id);
                     }
                 }
-                self.x.session.progress.step();
-                out.error(fail.as_str());
+                self.exec.session.progress.step();
+                out.error(error.as_str());
             }
         }
 
         if self.popped_bytes >= STEP {
             self.exempt = Some(Freeing::begin());
-            self.x.session.client.footprint.spare();
+            self.exec.session.client.footprint.spare();
         }
 
-        if out.error_count() > 0 && counts {
-            self.x.server.counters.errors.fetch_add(1, Relaxed);
+        if out.error_count() > 0 && should_count {
+            self.exec.server.counters.errors.fetch_add(1, Relaxed);
         }
         if out.len() > SMALL_REPLY_LEN || out.error_count() > 0 {
             *reply = std::mem::take(out.buffer_mut()).into();
@@ -394,7 +418,7 @@ impl Host for Caller<'_, '_> {
             core,
             session,
             ..
-        } = &mut *self.x;
+        } = &mut *self.exec;
         core.refresh_users();
         let allowed = session.identity.check(&core.users, spec, args).is_ok();
         Some(allowed && !dispatch::is_restricted(server, spec))

@@ -14,7 +14,7 @@ use crate::dispatch::{self, DispatchResult};
 use crate::limits::{SCRIPT_GAP, SCRIPT_RUN_MAX};
 use crate::{Server, Session};
 
-/// A command to run. There is at most one of each connection.
+/// A command for the worker thread. Each connection has at most one at a time.
 pub struct Job {
     server: Arc<Server>,
     session: Session,
@@ -26,7 +26,7 @@ pub struct Job {
 /// The session as the command left it, with its reply.
 pub struct Done {
     pub session: Session,
-    /// `None`: it could not run now, and is to be tried as any other.
+    /// `None` if the command could not run now. The connection then dispatches it again.
     pub reply: Option<Reply>,
 }
 
@@ -38,7 +38,7 @@ pub struct Reply {
     pub wait: u64,
 }
 
-/// Hands a command over. The receiver fails only where the thread does.
+/// Passes a command to the worker thread. The receiver fails only if that thread does.
 pub fn hand(
     server: &Arc<Server>,
     session: Session,
@@ -57,8 +57,9 @@ pub fn hand(
         }
         jobs
     });
+
     let server = server.clone();
-    // Where there is no thread, the connection finds its receiver closed.
+    // If the thread could not start, the connection finds its receiver closed.
     let _ = thread.send(Job {
         server,
         session,
@@ -77,36 +78,42 @@ fn serve(job: Job) {
         proto,
         done,
     } = job;
-    // Nothing commits while it runs: who was told to wait for a commit would wait for the script.
+
+    // Nothing commits while a script runs, so commit the pending batches first. Their replies would
+    // otherwise wait for the script.
     server.engine.settling.begin();
     server.engine.settle();
     server.engine.long.begin();
     server.engine.settling.end();
+
     let reply = run(&server, &mut session, &args, proto);
     server.engine.long.end();
-    // Its connection may have been closed.
+    // The connection may have closed meanwhile.
     let _ = done.send(Done { session, reply });
-    // Whoever waited takes the engine before the next one does: commits, clients, a change of the leader.
+
+    // Let commits, other clients and role changes take the engine lock before the next script.
     std::thread::sleep(SCRIPT_GAP);
 }
 
 /// Runs a command that may take long, under a hold of the engine's lock.
 pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto) -> Option<Reply> {
     let mut core = server.engine.lock();
-    // The data or the leader is being exchanged: what it did would be lost.
+    // During a reload or a switchover, the script's changes would be lost.
     if server.engine.pause.active() {
         return None;
     }
+
     core.tick();
     session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
     let args: SmallVec<[&[u8]; 16]> = args.iter().map(|a| &a[..]).collect();
     let mut out = ReplyBuffer::new(proto).budgeted();
-    let step = dispatch::run(server, &mut core, session, &args, &mut out);
+    let result = dispatch::run(server, &mut core, session, &args, &mut out);
     session.patient = None;
-    let DispatchResult::Replied { mut wait } = step else {
+    let DispatchResult::Replied { mut wait } = result else {
         return None;
     };
-    // As a connection does: without a lease only a batch proposed from now on proves what was read.
+
+    // As in `Conn::execute`: without a lease, only a new batch proves that the reads were current.
     if core.leading_role() && wait < core.batch() && !server.engine.lease_valid() {
         wait = core.want_mark();
     }

@@ -18,25 +18,25 @@ pub enum Unit {
     Plain,
     /// With `k`, `kb`, `m`, `mb`, `g`, `gb`.
     Memory,
-    /// As Memory, or a percentage; a percentage is kept below zero.
+    /// Like `Memory`, or a percentage. As in Redis, a minimum of -100 allows up to 100%.
     Percent,
     Octal,
 }
 
-/// What a parameter accepts.
+/// The values that a parameter accepts.
 #[derive(Clone, Copy)]
 pub enum Kind {
     Bool,
-    /// Least, most, unit.
+    /// The minimum, the maximum and the unit.
     Number(i128, i128, Unit),
-    /// One of these.
+    /// One of these words.
     Word(&'static [&'static str]),
-    /// Some of these; the first stands for none.
+    /// Any subset of these words. The first word stands for the empty set.
     Words(&'static [&'static str]),
     Text,
     /// `seconds changes` pairs.
     Save,
-    /// `class hard soft seconds` groups; classes that are not named stay.
+    /// `class hard soft seconds` groups. Classes that are left out keep their limits.
     OutputLimits,
     OomScores,
     /// notify-keyspace-events.
@@ -50,8 +50,8 @@ pub enum Kind {
     TlsVersions,
 }
 
-/// Why a value is refused, as Redis says it.
-pub type Refusal = Cow<'static, str>;
+/// The reason for rejecting a value, in Redis's wording.
+pub type ParseError = Cow<'static, str>;
 
 impl Kind {
     /// A stored value as CONFIG GET shows it. Redis hides the event class `n` beside `A`.
@@ -62,8 +62,8 @@ impl Kind {
         }
     }
 
-    /// The value as it will be stored; `current` is what is shown now.
-    pub fn parse(&self, value: &[u8], current: &str) -> Result<String, Refusal> {
+    /// Validates a value and returns its stored form. `current` is the parameter's present value.
+    pub fn parse(&self, value: &[u8], current: &str) -> Result<String, ParseError> {
         let text = String::from_utf8_lossy(value).into_owned();
         match self {
             Kind::Bool => match text.to_ascii_lowercase().as_str() {
@@ -92,7 +92,7 @@ impl Kind {
     }
 }
 
-fn one_of(words: &[&str]) -> Refusal {
+fn one_of(words: &[&str]) -> ParseError {
     format!(
         "argument(s) must be one of the following: {}",
         words.join(", ")
@@ -100,7 +100,7 @@ fn one_of(words: &[&str]) -> Refusal {
     .into()
 }
 
-fn parse_words(text: &str, words: &'static [&'static str]) -> Result<String, Refusal> {
+fn parse_words(text: &str, words: &'static [&'static str]) -> Result<String, ParseError> {
     let mut chosen = vec![false; words.len()];
     for word in text.split_whitespace() {
         let at = words
@@ -109,18 +109,19 @@ fn parse_words(text: &str, words: &'static [&'static str]) -> Result<String, Ref
             .ok_or_else(|| one_of(words))?;
         chosen[at] = true;
     }
-    let shown: Vec<&str> = (1..words.len())
+
+    let words_set: Vec<&str> = (1..words.len())
         .filter(|&i| chosen[i])
         .map(|i| words[i])
         .collect();
-    Ok(if shown.is_empty() {
+    Ok(if words_set.is_empty() {
         words[0].into()
     } else {
-        shown.join(" ")
+        words_set.join(" ")
     })
 }
 
-/// Bytes with Redis's units; `None` where it is no such text.
+/// Parses a number of bytes with one of Redis's units. Returns `None` if it is invalid.
 pub fn memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|b| b.is_ascii_digit()).count();
     let factor: u64 = match text[digits..].to_ascii_lowercase().as_slice() {
@@ -133,11 +134,12 @@ pub fn memory(text: &[u8]) -> Option<u64> {
         b"gb" => 1 << 30,
         _ => return None,
     };
+
     let n: u64 = std::str::from_utf8(&text[..digits]).ok()?.parse().ok()?;
     n.checked_mul(factor)
 }
 
-fn parse_number(value: &[u8], min: i128, max: i128, unit: Unit) -> Result<String, Refusal> {
+fn parse_number(value: &[u8], min: i128, max: i128, unit: Unit) -> Result<String, ParseError> {
     let percent = value
         .strip_suffix(b"%")
         .filter(|_| unit == Unit::Percent)
@@ -149,7 +151,8 @@ fn parse_number(value: &[u8], min: i128, max: i128, unit: Unit) -> Result<String
         }
         return Ok(format!("{percent}%"));
     }
-    let (parsed, refusal) = match unit {
+
+    let (parsed, message) = match unit {
         Unit::Plain => (
             number::parse_i64(value).map(i128::from),
             "argument couldn't be parsed into an integer",
@@ -169,7 +172,8 @@ fn parse_number(value: &[u8], min: i128, max: i128, unit: Unit) -> Result<String
             "argument couldn't be parsed as an octal number",
         ),
     };
-    let n = parsed.ok_or(refusal)?;
+
+    let n = parsed.ok_or(message)?;
     if n < min || n > max {
         return Err(format!("argument must be between {min} and {max} inclusive").into());
     }
@@ -179,7 +183,7 @@ fn parse_number(value: &[u8], min: i128, max: i128, unit: Unit) -> Result<String
     })
 }
 
-fn parse_save(text: &str) -> Result<String, Refusal> {
+fn parse_save(text: &str) -> Result<String, ParseError> {
     let parts: Vec<&str> = text.split_whitespace().collect();
     let numbers: Option<Vec<i64>> = parts.iter().map(|p| p.parse().ok()).collect();
     let valid = numbers
@@ -191,14 +195,15 @@ fn parse_save(text: &str) -> Result<String, Refusal> {
     }
 }
 
-fn parse_output_limits(text: &str, current: &str) -> Result<String, Refusal> {
+fn parse_output_limits(text: &str, current: &str) -> Result<String, ParseError> {
     const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
     let parts: Vec<&str> = text.split_whitespace().collect();
     if !parts.len().is_multiple_of(4) {
         return Err("Wrong number of arguments in buffer limit configuration.".into());
     }
-    let shown: Vec<&str> = current.split_whitespace().collect();
-    let mut values: Vec<String> = shown.chunks(4).map(|c| c[1..].join(" ")).collect();
+
+    let current_words: Vec<&str> = current.split_whitespace().collect();
+    let mut values: Vec<String> = current_words.chunks(4).map(|c| c[1..].join(" ")).collect();
     values.resize(CLASSES.len(), "0 0 0".into());
     for group in parts.chunks(4) {
         let class = match group[0].to_ascii_lowercase().as_str() {
@@ -209,6 +214,7 @@ fn parse_output_limits(text: &str, current: &str) -> Result<String, Refusal> {
                 return Err("Invalid client class specified in buffer limit configuration.".into());
             }
         };
+
         let limits = (
             memory(group[1].as_bytes()),
             memory(group[2].as_bytes()),
@@ -221,15 +227,16 @@ fn parse_output_limits(text: &str, current: &str) -> Result<String, Refusal> {
         };
         values[class] = format!("{hard} {soft} {seconds}");
     }
-    let shown: Vec<String> = CLASSES
+
+    let groups: Vec<String> = CLASSES
         .iter()
         .zip(&values)
         .map(|(class, value)| format!("{class} {value}"))
         .collect();
-    Ok(shown.join(" "))
+    Ok(groups.join(" "))
 }
 
-fn parse_oom_scores(text: &str) -> Result<String, Refusal> {
+fn parse_oom_scores(text: &str) -> Result<String, ParseError> {
     let parts: Vec<&str> = text.split_whitespace().collect();
     if parts.len() != 3 {
         return Err("wrong number of arguments".into());
@@ -244,7 +251,7 @@ fn parse_oom_scores(text: &str) -> Result<String, Refusal> {
     }
 }
 
-fn parse_commands(text: &str) -> Result<String, Refusal> {
+fn parse_commands(text: &str) -> Result<String, ParseError> {
     let lower = text.to_ascii_lowercase();
     let mut names: Vec<&str> = lower.split_whitespace().collect();
     for name in &names {
@@ -257,8 +264,8 @@ fn parse_commands(text: &str) -> Result<String, Refusal> {
     Ok(names.join(" "))
 }
 
-fn parse_percentiles(text: &str) -> Result<String, Refusal> {
-    let mut shown = Vec::new();
+fn parse_percentiles(text: &str) -> Result<String, ParseError> {
+    let mut percentiles = Vec::new();
     for part in text.split_whitespace() {
         let p: f64 = part
             .parse()
@@ -269,9 +276,10 @@ fn parse_percentiles(text: &str) -> Result<String, Refusal> {
                     .into(),
             );
         }
-        shown.push(p.to_string());
+        percentiles.push(p.to_string());
     }
-    Ok(shown.join(" "))
+
+    Ok(percentiles.join(" "))
 }
 
 const EVENTS: [(u8, u32); 14] = [
@@ -291,7 +299,7 @@ const EVENTS: [(u8, u32); 14] = [
     (b'm', notify::KEY_MISS),
 ];
 
-/// The flags of notify-keyspace-events.
+/// Parses the flags of notify-keyspace-events.
 pub fn events(text: &[u8]) -> Option<u32> {
     text.iter().try_fold(0, |flags, &byte| {
         let flag = if byte == b'A' {
@@ -321,13 +329,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers() {
+    fn numbers_are_parsed_with_units_and_ranges() {
         let memory = Kind::Number(0, u64::MAX as i128, Unit::Memory);
         assert_eq!(memory.parse(b"10MB", "").as_deref(), Ok("10485760"));
         assert!(memory.parse(b"-1", "").is_err());
+
         let percent = Kind::Number(-100, i64::MAX as i128, Unit::Percent);
         assert_eq!(percent.parse(b"5%", "").as_deref(), Ok("5%"));
         assert!(percent.parse(b"101%", "").is_err());
+
         let plain = Kind::Number(0, 10, Unit::Plain);
         assert_eq!(
             plain.parse(b"11", "").unwrap_err(),
@@ -342,13 +352,14 @@ mod tests {
     }
 
     #[test]
-    fn groups() {
+    fn compound_values_are_normalized() {
         let now = "normal 0 0 0 slave 1 2 3 pubsub 4 5 6";
         let set = Kind::OutputLimits.parse(b"replica 1k 0 9", now);
         assert_eq!(
             set.as_deref(),
             Ok("normal 0 0 0 slave 1000 0 9 pubsub 4 5 6")
         );
+
         assert_eq!(Kind::Events.parse(b"KEA", "").as_deref(), Ok("AKE"));
         assert_eq!(Kind::Events.parse(b"$lK", "").as_deref(), Ok("$lK"));
         assert_eq!(Kind::Save.parse(b"", "").as_deref(), Ok(""));

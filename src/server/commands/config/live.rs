@@ -18,30 +18,30 @@ use crate::Server;
 use crate::clients::OUTPUT_LIMITS;
 use crate::replicaof;
 
-/// How a parameter is read and set; a value to set is one that its kind returned.
+/// The getter and setter of a parameter. The setter gets a value that `Kind::parse` has validated.
 pub struct Row {
     pub name: &'static str,
-    pub get: fn(&See<'_>) -> String,
-    /// `None`: it cannot be set.
-    pub set: Option<fn(&mut Change<'_>, &str)>,
+    pub get: fn(&ReadContext<'_>) -> String,
+    /// `None` for a read-only parameter.
+    pub set: Option<fn(&mut WriteContext<'_>, &str)>,
 }
 
-/// What a parameter is read from.
-pub struct See<'a> {
+/// The state that a getter reads.
+pub struct ReadContext<'a> {
     pub core: &'a EngineState,
     pub server: &'a Server,
 }
 
-/// What a parameter changes.
-pub struct Change<'a> {
+/// The state that a setter changes.
+pub struct WriteContext<'a> {
     pub core: &'a mut EngineState,
     pub server: &'a Server,
 }
 
 pub const fn row(
     name: &'static str,
-    get: fn(&See<'_>) -> String,
-    set: fn(&mut Change<'_>, &str),
+    get: fn(&ReadContext<'_>) -> String,
+    set: fn(&mut WriteContext<'_>, &str),
 ) -> Row {
     Row {
         name,
@@ -50,7 +50,7 @@ pub const fn row(
     }
 }
 
-pub const fn fixed(name: &'static str, get: fn(&See<'_>) -> String) -> Row {
+pub const fn fixed(name: &'static str, get: fn(&ReadContext<'_>) -> String) -> Row {
     Row {
         name,
         get,
@@ -58,327 +58,333 @@ pub const fn fixed(name: &'static str, get: fn(&See<'_>) -> String) -> Row {
     }
 }
 
-/// A number that its kind has checked, cut to what the type holds.
-fn n(text: &str) -> u64 {
+/// Parses an already validated number, saturating at the type's maximum.
+fn to_u64(text: &str) -> u64 {
     text.parse().unwrap_or(u64::MAX)
 }
 
-fn size(text: &str) -> usize {
-    usize::try_from(n(text)).unwrap_or(usize::MAX)
+fn to_usize(text: &str) -> usize {
+    usize::try_from(to_u64(text)).unwrap_or(usize::MAX)
 }
 
-fn n32(text: &str) -> u32 {
-    u32::try_from(n(text)).unwrap_or(u32::MAX)
+fn to_u32(text: &str) -> u32 {
+    u32::try_from(to_u64(text)).unwrap_or(u32::MAX)
 }
 
-fn limits<'a>(x: &'a mut Change<'_>) -> &'a mut Limits {
-    &mut x.core.ks.limits
+fn limits<'a>(ctx: &'a mut WriteContext<'_>) -> &'a mut Limits {
+    &mut ctx.core.ks.limits
 }
 
 pub fn yes_no(yes: bool) -> String {
     if yes { "yes" } else { "no" }.into()
 }
 
-/// All of them, except those in `security`.
+/// The parameters that take effect, except those in `security`.
 pub static ROWS: &[Row] = &[
     row(
         "maxmemory",
-        |x| x.core.settings.maxmemory.to_string(),
-        |x, v| x.core.settings.maxmemory = n(v),
+        |ctx| ctx.core.settings.maxmemory.to_string(),
+        |ctx, value| ctx.core.settings.maxmemory = to_u64(value),
     ),
     row(
         "maxmemory-policy",
-        |x| evict::policy_name(&x.core.ks, &x.core.settings.eviction).into(),
-        |x, v| evict::select(&mut x.core.ks, &mut x.core.settings.eviction, v),
+        |ctx| evict::policy_name(&ctx.core.ks, &ctx.core.settings.eviction).into(),
+        |ctx, value| evict::select(&mut ctx.core.ks, &mut ctx.core.settings.eviction, value),
     ),
     row(
         "maxmemory-samples",
-        |x| x.core.settings.eviction.samples.to_string(),
-        |x, v| x.core.settings.eviction.samples = size(v),
+        |ctx| ctx.core.settings.eviction.samples.to_string(),
+        |ctx, value| ctx.core.settings.eviction.samples = to_usize(value),
     ),
     row(
         "lfu-log-factor",
-        |x| x.core.settings.eviction.lfu_log_factor.to_string(),
-        |x, v| x.core.settings.eviction.lfu_log_factor = n32(v),
+        |ctx| ctx.core.settings.eviction.lfu_log_factor.to_string(),
+        |ctx, value| ctx.core.settings.eviction.lfu_log_factor = to_u32(value),
     ),
     row(
         "lfu-decay-time",
-        |x| x.core.settings.eviction.lfu_decay_minutes.to_string(),
-        |x, v| x.core.settings.eviction.lfu_decay_minutes = n32(v),
+        |ctx| ctx.core.settings.eviction.lfu_decay_minutes.to_string(),
+        |ctx, value| ctx.core.settings.eviction.lfu_decay_minutes = to_u32(value),
     ),
     row(
         "min-replicas-to-write",
-        |x| x.core.settings.replicas_to_write.to_string(),
-        |x, v| x.core.settings.replicas_to_write = size(v),
+        |ctx| ctx.core.settings.replicas_to_write.to_string(),
+        |ctx, value| ctx.core.settings.replicas_to_write = to_usize(value),
     ),
     row(
         "notify-keyspace-events",
-        |x| kinds::events_text(x.core.settings.notify),
-        |x, v| {
-            let flags = kinds::events(v.as_bytes()).unwrap_or(0);
-            x.core.settings.notify = flags;
-            x.server.hub.set_notify(flags);
+        |ctx| kinds::events_text(ctx.core.settings.notify),
+        |ctx, value| {
+            let flags = kinds::events(value.as_bytes()).unwrap_or(0);
+            ctx.core.settings.notify = flags;
+            ctx.server.hub.set_notify(flags);
         },
     ),
     row(
         "slowlog-log-slower-than",
-        |x| x.core.settings.slowlog_slower_than_us.to_string(),
-        |x, v| x.core.settings.slowlog_slower_than_us = v.parse().unwrap_or(i64::MAX),
+        |ctx| ctx.core.settings.slowlog_slower_than_us.to_string(),
+        |ctx, value| ctx.core.settings.slowlog_slower_than_us = value.parse().unwrap_or(i64::MAX),
     ),
     row(
         "slowlog-max-len",
-        |x| x.core.settings.slowlog_len_max.to_string(),
-        |x, v| {
-            x.core.settings.slowlog_len_max = size(v);
-            x.server.slowlog.lock().keep(size(v));
+        |ctx| ctx.core.settings.slowlog_len_max.to_string(),
+        |ctx, value| {
+            ctx.core.settings.slowlog_len_max = to_usize(value);
+            ctx.server.slowlog.lock().keep(to_usize(value));
         },
     ),
     row(
         "commandlog-request-larger-than",
-        |x| x.server.stats.large_requests.threshold().to_string(),
-        |x, v| {
-            x.server
+        |ctx| ctx.server.stats.large_requests.threshold().to_string(),
+        |ctx, value| {
+            ctx.server
                 .stats
                 .large_requests
-                .set_threshold(v.parse().unwrap_or(-1))
+                .set_threshold(value.parse().unwrap_or(-1))
         },
     ),
     row(
         "commandlog-large-request-max-len",
-        |x| x.server.stats.large_requests.len_max().to_string(),
-        |x, v| x.server.stats.large_requests.set_len_max(size(v)),
+        |ctx| ctx.server.stats.large_requests.len_max().to_string(),
+        |ctx, value| ctx.server.stats.large_requests.set_len_max(to_usize(value)),
     ),
     row(
         "commandlog-reply-larger-than",
-        |x| x.server.stats.large_replies.threshold().to_string(),
-        |x, v| {
-            x.server
+        |ctx| ctx.server.stats.large_replies.threshold().to_string(),
+        |ctx, value| {
+            ctx.server
                 .stats
                 .large_replies
-                .set_threshold(v.parse().unwrap_or(-1))
+                .set_threshold(value.parse().unwrap_or(-1))
         },
     ),
     row(
         "commandlog-large-reply-max-len",
-        |x| x.server.stats.large_replies.len_max().to_string(),
-        |x, v| x.server.stats.large_replies.set_len_max(size(v)),
+        |ctx| ctx.server.stats.large_replies.len_max().to_string(),
+        |ctx, value| ctx.server.stats.large_replies.set_len_max(to_usize(value)),
     ),
     row(
         "busy-reply-threshold",
-        |x| x.server.live.busy_after_ms.load(Relaxed).to_string(),
-        |x, v| x.server.live.busy_after_ms.store(n(v), Relaxed),
+        |ctx| ctx.server.live.busy_after_ms.load(Relaxed).to_string(),
+        |ctx, value| ctx.server.live.busy_after_ms.store(to_u64(value), Relaxed),
     ),
     row(
         "latency-monitor-threshold",
-        |x| x.core.settings.latency_monitor_ms.to_string(),
-        |x, v| x.core.settings.latency_monitor_ms = n(v),
+        |ctx| ctx.core.settings.latency_monitor_ms.to_string(),
+        |ctx, value| ctx.core.settings.latency_monitor_ms = to_u64(value),
     ),
     row(
         "latency-tracking",
-        |x| yes_no(x.server.stats.tracking.load(Relaxed)),
-        |x, v| x.server.stats.tracking.store(v == "yes", Relaxed),
+        |ctx| yes_no(ctx.server.stats.tracking.load(Relaxed)),
+        |ctx, value| ctx.server.stats.tracking.store(value == "yes", Relaxed),
     ),
     row(
         "proto-max-bulk-len",
-        |x| x.core.settings.bulk_len_max.to_string(),
-        |x, v| {
-            x.core.settings.bulk_len_max = n(v);
-            let max = size(v).min(REQUEST_LEN_MAX);
-            x.server.live.bulk_len_max.store(max, Relaxed);
+        |ctx| ctx.core.settings.bulk_len_max.to_string(),
+        |ctx, value| {
+            ctx.core.settings.bulk_len_max = to_u64(value);
+            let max = to_usize(value).min(REQUEST_LEN_MAX);
+            ctx.server.live.bulk_len_max.store(max, Relaxed);
         },
     ),
     row(
         "client-query-buffer-limit",
-        |x| x.server.live.request_len_max.load(Relaxed).to_string(),
-        |x, v| {
-            // Offsets into a request are 32 bits wide: this is the most there can be.
-            let max = size(v).min(REQUEST_LEN_MAX);
-            x.server.live.request_len_max.store(max, Relaxed);
+        |ctx| ctx.server.live.request_len_max.load(Relaxed).to_string(),
+        |ctx, value| {
+            // Offsets into a request are 32 bits wide, which caps this limit.
+            let max = to_usize(value).min(REQUEST_LEN_MAX);
+            ctx.server.live.request_len_max.store(max, Relaxed);
         },
     ),
     row(
         "timeout",
-        |x| x.server.live.timeout_s.load(Relaxed).to_string(),
-        |x, v| {
-            x.server.live.timeout_s.store(n(v), Relaxed);
-            x.server.clients.wake_all();
+        |ctx| ctx.server.live.timeout_s.load(Relaxed).to_string(),
+        |ctx, value| {
+            ctx.server.live.timeout_s.store(to_u64(value), Relaxed);
+            ctx.server.clients.wake_all();
         },
     ),
     row(
         "tcp-keepalive",
-        |x| x.server.live.keepalive_s.load(Relaxed).to_string(),
-        |x, v| x.server.live.keepalive_s.store(n(v), Relaxed),
+        |ctx| ctx.server.live.keepalive_s.load(Relaxed).to_string(),
+        |ctx, value| ctx.server.live.keepalive_s.store(to_u64(value), Relaxed),
     ),
     row(
         "maxclients",
-        |x| x.server.live.maxclients.load(Relaxed).to_string(),
-        |x, v| x.server.live.maxclients.store(size(v), Relaxed),
+        |ctx| ctx.server.live.maxclients.load(Relaxed).to_string(),
+        |ctx, value| ctx.server.live.maxclients.store(to_usize(value), Relaxed),
     ),
     row(
         "hash-max-listpack-entries",
-        |x| x.core.ks.limits.hash_max_listpack_entries.to_string(),
-        |x, v| limits(x).hash_max_listpack_entries = size(v),
+        |ctx| ctx.core.ks.limits.hash_max_listpack_entries.to_string(),
+        |ctx, value| limits(ctx).hash_max_listpack_entries = to_usize(value),
     ),
     row(
         "hash-max-listpack-value",
-        |x| x.core.ks.limits.hash_max_listpack_value.to_string(),
-        |x, v| limits(x).hash_max_listpack_value = size(v),
+        |ctx| ctx.core.ks.limits.hash_max_listpack_value.to_string(),
+        |ctx, value| limits(ctx).hash_max_listpack_value = to_usize(value),
     ),
     row(
         "set-max-intset-entries",
-        |x| x.core.ks.limits.set_max_intset_entries.to_string(),
-        |x, v| limits(x).set_max_intset_entries = size(v),
+        |ctx| ctx.core.ks.limits.set_max_intset_entries.to_string(),
+        |ctx, value| limits(ctx).set_max_intset_entries = to_usize(value),
     ),
     row(
         "set-max-listpack-entries",
-        |x| x.core.ks.limits.set_max_listpack_entries.to_string(),
-        |x, v| limits(x).set_max_listpack_entries = size(v),
+        |ctx| ctx.core.ks.limits.set_max_listpack_entries.to_string(),
+        |ctx, value| limits(ctx).set_max_listpack_entries = to_usize(value),
     ),
     row(
         "set-max-listpack-value",
-        |x| x.core.ks.limits.set_max_listpack_value.to_string(),
-        |x, v| limits(x).set_max_listpack_value = size(v),
+        |ctx| ctx.core.ks.limits.set_max_listpack_value.to_string(),
+        |ctx, value| limits(ctx).set_max_listpack_value = to_usize(value),
     ),
     row(
         "zset-max-listpack-entries",
-        |x| x.core.ks.limits.zset_max_listpack_entries.to_string(),
-        |x, v| limits(x).zset_max_listpack_entries = size(v),
+        |ctx| ctx.core.ks.limits.zset_max_listpack_entries.to_string(),
+        |ctx, value| limits(ctx).zset_max_listpack_entries = to_usize(value),
     ),
     row(
         "zset-max-listpack-value",
-        |x| x.core.ks.limits.zset_max_listpack_value.to_string(),
-        |x, v| limits(x).zset_max_listpack_value = size(v),
+        |ctx| ctx.core.ks.limits.zset_max_listpack_value.to_string(),
+        |ctx, value| limits(ctx).zset_max_listpack_value = to_usize(value),
     ),
     row(
         "hll-sparse-max-bytes",
-        |x| x.core.settings.hll_sparse_bytes_max.to_string(),
-        |x, v| x.core.settings.hll_sparse_bytes_max = size(v),
+        |ctx| ctx.core.settings.hll_sparse_bytes_max.to_string(),
+        |ctx, value| ctx.core.settings.hll_sparse_bytes_max = to_usize(value),
     ),
     row(
         "list-max-listpack-size",
-        |x| x.core.ks.limits.list_max_listpack_size.to_string(),
-        |x, v| limits(x).list_max_listpack_size = v.parse().unwrap_or(-2),
+        |ctx| ctx.core.ks.limits.list_max_listpack_size.to_string(),
+        |ctx, value| limits(ctx).list_max_listpack_size = value.parse().unwrap_or(-2),
     ),
     row(
         "tracking-table-max-keys",
-        |x| x.core.tracking.keys_max.to_string(),
-        |x, v| {
-            x.core.tracking.keys_max = size(v);
-            x.core.tracking.bound(&mut x.core.rng);
+        |ctx| ctx.core.tracking.keys_max.to_string(),
+        |ctx, value| {
+            ctx.core.tracking.keys_max = to_usize(value);
+            ctx.core.tracking.bound(&mut ctx.core.rng);
         },
     ),
     row(
         "stream-node-max-entries",
-        |x| x.core.ks.limits.stream_node_max_entries.to_string(),
-        |x, v| limits(x).stream_node_max_entries = size(v),
+        |ctx| ctx.core.ks.limits.stream_node_max_entries.to_string(),
+        |ctx, value| limits(ctx).stream_node_max_entries = to_usize(value),
     ),
     row(
         "stream-node-max-bytes",
-        |x| x.core.ks.limits.stream_node_max_bytes.to_string(),
-        |x, v| limits(x).stream_node_max_bytes = size(v),
+        |ctx| ctx.core.ks.limits.stream_node_max_bytes.to_string(),
+        |ctx, value| limits(ctx).stream_node_max_bytes = to_usize(value),
     ),
-    // It follows from the setting itself, which is part of the data.
+    // No setter is needed: the keyspace reads this setting from the system table.
     row(
         "databases",
-        |x| x.core.ks.selectable().to_string(),
+        |ctx| ctx.core.ks.selectable().to_string(),
         |_, _| (),
     ),
-    fixed("cluster-enabled", |x| yes_no(x.server.live.redirects())),
+    fixed("cluster-enabled", |ctx| yes_no(ctx.server.live.redirects())),
     row(
         "allow-list",
-        |x| x.server.live.allow.load().to_string(),
-        |x, v| {
-            x.server
+        |ctx| ctx.server.live.allow.load().to_string(),
+        |ctx, value| {
+            ctx.server
                 .live
                 .allow
-                .store(Arc::new(Allow::parse(v).unwrap_or_default()));
-            x.server.cut_off();
+                .store(Arc::new(Allow::parse(value).unwrap_or_default()));
+            ctx.server.cut_off();
         },
     ),
     row(
         "client-output-buffer-limit",
-        |x| {
-            let shown = x.core.settings.shown.get("client-output-buffer-limit");
+        |ctx| {
+            let shown = ctx.core.settings.shown.get("client-output-buffer-limit");
             shown.cloned().unwrap_or_else(|| OUTPUT_LIMITS.into())
         },
-        |x, v| {
-            let shown = &mut x.core.settings.shown;
-            shown.insert("client-output-buffer-limit".into(), v.into());
-            // Of the classes pubsub alone has a meaning here: replies are bounded for all, and a replica has its own bound.
-            x.server.clients.bounds.set(v);
+        |ctx, value| {
+            let shown = &mut ctx.core.settings.shown;
+            shown.insert("client-output-buffer-limit".into(), value.into());
+            // Only the class pubsub takes effect. Replies and replicas have built-in limits.
+            ctx.server.clients.bounds.set(value);
         },
     ),
     row(
         "loglevel",
-        |x| {
-            let shown = x.core.settings.shown.get("loglevel");
+        |ctx| {
+            let shown = ctx.core.settings.shown.get("loglevel");
             shown.map_or_else(|| telemetry::own_level().into(), String::clone)
         },
-        |x, v| {
-            let shown = &mut x.core.settings.shown;
-            shown.insert("loglevel".into(), v.into());
-            telemetry::set_level(v);
+        |ctx, value| {
+            let shown = &mut ctx.core.settings.shown;
+            shown.insert("loglevel".into(), value.into());
+            telemetry::set_level(value);
         },
     ),
     row(
         "close-subscribers-on-failover",
-        |x| yes_no(x.server.live.closes_subscribers()),
-        |x, v| x.server.live.close_subscribers.store(v == "yes", Relaxed),
+        |ctx| yes_no(ctx.server.live.closes_subscribers()),
+        |ctx, value| {
+            ctx.server
+                .live
+                .close_subscribers
+                .store(value == "yes", Relaxed)
+        },
     ),
     row(
         "functions",
-        |x| yes_no(x.server.live.functions.load(Relaxed)),
-        |x, v| x.server.live.functions.store(v == "yes", Relaxed),
+        |ctx| yes_no(ctx.server.live.functions.load(Relaxed)),
+        |ctx, value| ctx.server.live.functions.store(value == "yes", Relaxed),
     ),
     row(
         "lua-scripting",
-        |x| yes_no(x.server.live.scripting.load(Relaxed)),
-        |x, v| x.server.live.scripting.store(v == "yes", Relaxed),
+        |ctx| yes_no(ctx.server.live.scripting.load(Relaxed)),
+        |ctx, value| ctx.server.live.scripting.store(value == "yes", Relaxed),
     ),
     row(
         "redirect",
-        |x| yes_no(x.server.live.redirects()),
-        |x, v| x.server.live.redirect.store(v == "yes", Relaxed),
+        |ctx| yes_no(ctx.server.live.redirects()),
+        |ctx, value| ctx.server.live.redirect.store(value == "yes", Relaxed),
     ),
     row(
         "restricted-commands",
-        |x| x.server.live.restricted.names().join(" "),
-        |x, v| {
-            let list = v.split_whitespace().map(str::to_string).collect();
-            x.server.live.restricted.set(list);
+        |ctx| ctx.server.live.restricted.names().join(" "),
+        |ctx, value| {
+            let list = value.split_whitespace().map(str::to_string).collect();
+            ctx.server.live.restricted.set(list);
         },
     ),
     // Set by REPLICAOF.
     row(
         replicaof::SETTING,
-        |x| {
-            let source = x.server.follow.source();
+        |ctx| {
+            let source = ctx.server.follow.source();
             source.map_or_else(String::new, |(host, port)| format!("{host} {port}"))
         },
-        |x, v| {
-            x.core.settings.follows = !v.is_empty();
-            x.server.follow.set(v);
+        |ctx, value| {
+            ctx.core.settings.follows = !value.is_empty();
+            ctx.server.follow.set(value);
         },
     ),
     row(
         "durability",
-        |x| durability::mode(x.core).name().into(),
-        |x, v| durability::set_mode(x.core, Durability::parse(v).unwrap_or_default()),
+        |ctx| durability::mode(ctx.core).name().into(),
+        |ctx, value| durability::set_mode(ctx.core, Durability::parse(value).unwrap_or_default()),
     ),
     row(
         "async-lag-ms",
-        |x| durability::status(x.core).lag_limit_ms.to_string(),
-        |x, v| durability::set_lag_limit_ms(x.core, n(v)),
+        |ctx| durability::status(ctx.core).lag_limit_ms.to_string(),
+        |ctx, value| durability::set_lag_limit_ms(ctx.core, to_u64(value)),
     ),
-    // Tools read these to learn whether a reply follows the sync, so they show Redis's nearest mode.
+    // Tools read these to learn whether a reply follows the sync, so they show Redis's nearest
+    // mode.
     fixed("appendonly", |_| "yes".into()),
-    fixed("appendfsync", |x| match durability::mode(x.core) {
+    fixed("appendfsync", |ctx| match durability::mode(ctx.core) {
         Durability::Sync => "always".into(),
         Durability::Async => "everysec".into(),
     }),
 ];
 
-/// The row of a parameter, by its first name.
+/// The row of a parameter, by its canonical name.
 pub fn of(name: &str) -> Option<&'static Row> {
     let mut all = ROWS.iter().chain(security::ROWS);
     all.find(|row| row.name == name)

@@ -7,39 +7,41 @@
 use pontoon_engine::command::table::by_full_name;
 use pontoon_net::tls::client::SESSION_CACHE_LEN;
 
-use super::live::{Row, See, fixed, row, yes_no};
+use super::live::{ReadContext, Row, fixed, row, yes_no};
 use crate::dispatch::is_restricted;
 use crate::tls_policy::{Listener, Versions};
 
 pub static ROWS: &[Row] = &[
     row(
         "tls-protocols",
-        |x| x.server.live.tls.versions().text().into(),
-        // Release 382cf59 stored any text. One that is not valid leaves the default in force.
-        |x, v| {
-            let versions = Versions::parse(v).unwrap_or_default();
-            x.server.live.tls.set_versions(versions);
+        |ctx| ctx.server.live.tls.versions().text().into(),
+        // Release 0.1.0 stored any text. An invalid value leaves the default in effect.
+        |ctx, value| {
+            let versions = Versions::parse(value).unwrap_or_default();
+            ctx.server.live.tls.set_versions(versions);
         },
     ),
     fixed("port", |_| "0".into()),
-    fixed("tls-port", |x| x.server.options.port.to_string()),
-    fixed("bind", |x| of_listener(x, |l| l.address.to_string())),
+    fixed("tls-port", |ctx| ctx.server.options.port.to_string()),
+    fixed("bind", |ctx| {
+        of_listener(ctx, |listener| listener.address.to_string())
+    }),
     fixed("bind-source-addr", unset),
     fixed("protected-mode", no),
-    fixed("requirepass", |x| {
-        String::from_utf8_lossy(&x.server.options.password).into_owned()
+    fixed("requirepass", |ctx| {
+        String::from_utf8_lossy(&ctx.server.options.password).into_owned()
     }),
-    fixed("enable-debug-command", |x| {
+    fixed("enable-debug-command", |ctx| {
         let debug = by_full_name(b"debug");
-        yes_no(debug.is_some_and(|debug| !is_restricted(x.server, debug)))
+        yes_no(debug.is_some_and(|debug| !is_restricted(ctx.server, debug)))
     }),
     fixed("tls-auth-clients", no),
     fixed("tls-cluster", yes),
-    fixed("tls-cert-file", |x| {
-        of_listener(x, |l| l.files.cert.display().to_string())
+    fixed("tls-cert-file", |ctx| {
+        of_listener(ctx, |listener| listener.files.cert.display().to_string())
     }),
-    fixed("tls-key-file", |x| {
-        of_listener(x, |l| l.files.key.display().to_string())
+    fixed("tls-key-file", |ctx| {
+        of_listener(ctx, |listener| listener.files.key.display().to_string())
     }),
     fixed("tls-key-file-pass", unset),
     fixed("tls-ca-cert-dir", unset),
@@ -52,9 +54,11 @@ pub static ROWS: &[Row] = &[
     fixed("tls-prefer-server-ciphers", no),
     fixed("tls-session-caching", yes),
     fixed("tls-session-cache-size", |_| SESSION_CACHE_LEN.to_string()),
-    fixed("tls-session-cache-timeout", |x| {
-        let listener = x.server.live.tls.listener();
-        listener.map_or(0, |l| l.ticket_lifetime_s).to_string()
+    fixed("tls-session-cache-timeout", |ctx| {
+        let listener = ctx.server.live.tls.listener();
+        listener
+            .map_or(0, |listener| listener.ticket_lifetime_s)
+            .to_string()
     }),
 ];
 
@@ -79,18 +83,18 @@ pub fn refusal(name: &str) -> &'static str {
     }
 }
 
-fn of_listener(x: &See<'_>, get: fn(&Listener) -> String) -> String {
-    x.server.live.tls.listener().map(get).unwrap_or_default()
+fn of_listener(ctx: &ReadContext<'_>, get: fn(&Listener) -> String) -> String {
+    ctx.server.live.tls.listener().map(get).unwrap_or_default()
 }
 
-fn unset(_: &See<'_>) -> String {
+fn unset(_: &ReadContext<'_>) -> String {
     String::new()
 }
 
-fn yes(_: &See<'_>) -> String {
+fn yes(_: &ReadContext<'_>) -> String {
     yes_no(true)
 }
 
-fn no(_: &See<'_>) -> String {
+fn no(_: &ReadContext<'_>) -> String {
     yes_no(false)
 }

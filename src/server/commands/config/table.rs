@@ -8,13 +8,13 @@ use pontoon_common::limits::DATABASES_MAX;
 use super::kinds::Kind::{self, *};
 use super::kinds::Unit::*;
 
-/// Set at start alone.
+/// The parameter can be set only at startup.
 pub const IMMUTABLE: u8 = 1 << 0;
-/// Found by its exact name only.
+/// CONFIG GET shows the parameter only by its exact name, not for a pattern.
 pub const HIDDEN: u8 = 1 << 1;
-/// Never set at run time.
+/// CONFIG SET rejects the parameter as protected.
 pub const PROTECTED: u8 = 1 << 2;
-/// Never shown in logs.
+/// The value is a secret. This is informational: `monitor::redacted` has its own list.
 pub const SECRET: u8 = 1 << 3;
 
 const INT: i128 = i32::MAX as i128;
@@ -25,8 +25,8 @@ const ULLONG: i128 = u64::MAX as i128;
 /// One parameter.
 pub struct Parameter {
     pub name: &'static str,
-    /// A second name, from before Redis renamed it or from Valkey; may be empty. Settings are stored
-    /// under the first name.
+    /// A second name, from before Redis renamed it or from Valkey; may be empty. Settings are
+    /// stored under the first name.
     pub alias: &'static str,
     pub kind: Kind,
     pub default: &'static str,
@@ -249,7 +249,7 @@ pub static PARAMETERS: &[Parameter] = &[
     p("zset-max-listpack-value", "zset-max-ziplist-value", Number(0, LONG, Memory), "64", 0),
 ];
 
-/// The parameter of a name or second name, in any case.
+/// Finds a parameter by its name or alias, ignoring case.
 pub fn by_name(name: &[u8]) -> Option<&'static Parameter> {
     PARAMETERS.iter().find(|p| {
         p.name.as_bytes().eq_ignore_ascii_case(name)

@@ -7,9 +7,9 @@ use crate::replicaof::{Unapplied, lease::Lease};
 
 use super::field;
 
-pub fn fields(x: &Exec<'_>, text: &mut String) {
-    let core = &*x.core;
-    let settings = &x.core.settings;
+pub fn fields(exec: &Exec<'_>, text: &mut String) {
+    let core = &*exec.core;
+    let settings = &exec.core.settings;
     let lease = Lease::read(core);
     let pause_ms = settings.paused_until.saturating_sub(core.now_ms());
     let modes = [
@@ -19,6 +19,7 @@ pub fn fields(x: &Exec<'_>, text: &mut String) {
         ("client-pause", pause_ms > 0),
         ("active-expire-off", !settings.active_expire),
     ];
+
     let on: Vec<&str> = modes.iter().filter(|m| m.1).map(|m| m.0).collect();
     field(text, "modes", on.join(","));
     field(text, "client_pause_remaining_ms", pause_ms);
@@ -27,7 +28,7 @@ pub fn fields(x: &Exec<'_>, text: &mut String) {
     let unapplied = Unapplied::read(core);
     field(text, "source_unapplied_changes", unapplied.count);
     field(text, "source_last_unapplied", &unapplied.last);
-    let mut error = x.server.follow.link().error;
+    let mut error = exec.server.follow.link().error;
     if error.is_empty() && settings.follows && unapplied.count > 0 {
         error = format!("a change was not applied: {}", unapplied.last);
     }

@@ -17,7 +17,7 @@ use crate::dispatch::{Exec, wall_us};
 use crate::replicaof::State;
 use crate::replicas::Position;
 
-fn n(counter: &AtomicU64) -> u64 {
+fn load(counter: &AtomicU64) -> u64 {
     counter.load(Relaxed)
 }
 
@@ -36,86 +36,102 @@ fn cumulative_counts(histogram: &Histogram<u64>) -> String {
         if count > below {
             rows.push(format!("le_{bound}={count}"));
         }
-        (below, bound) = (count, bound * 2);
+        below = count;
+        bound *= 2;
     }
+
     if rows.is_empty() {
         return "le_1=0".into();
     }
     rows.join(",")
 }
 
-fn kernel(name: &str) -> String {
+fn kernel_setting(name: &str) -> String {
     std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))
         .map_or_else(|_| "unknown".into(), |t| t.trim().into())
 }
 
-pub fn server(x: &Exec<'_>, text: &mut String) {
-    let up = x.server.started.elapsed().as_secs();
+pub fn server(exec: &Exec<'_>, text: &mut String) {
+    let uptime = exec.server.started.elapsed().as_secs();
     field(text, "redis_version", REDIS_VERSION);
     field(text, "redis_git_sha1", "00000000");
     field(text, "redis_git_dirty", 0);
     field(text, "redis_build_id", "0000000000000000");
-    let mode = if x.server.live.redirects() {
+    let mode = if exec.server.live.redirects() {
         "cluster"
     } else {
         "standalone"
     };
     field(text, "redis_mode", mode);
+
     let os = format!(
         "{} {} {}",
-        kernel("ostype"),
-        kernel("osrelease"),
+        kernel_setting("ostype"),
+        kernel_setting("osrelease"),
         std::env::consts::ARCH
     );
     field(text, "os", os);
     field(text, "arch_bits", usize::BITS);
     field(text, "monotonic_clock", "POSIX clock_gettime");
     field(text, "multiplexing_api", "epoll");
+
     field(text, "process_id", std::process::id());
     field(text, "process_supervised", "no");
-    field(text, "run_id", &x.server.live.run_id);
-    field(text, "tcp_port", x.server.options.port);
+    field(text, "run_id", &exec.server.live.run_id);
+    field(text, "tcp_port", exec.server.options.port);
+
     field(text, "server_time_usec", wall_us());
-    field(text, "uptime_in_seconds", up);
-    field(text, "uptime_in_days", up / 86_400);
-    field(text, "hz", config::shown(x, "hz"));
-    field(text, "configured_hz", config::shown(x, "hz"));
+    field(text, "uptime_in_seconds", uptime);
+    field(text, "uptime_in_days", uptime / 86_400);
+    field(text, "hz", config::shown(exec, "hz"));
+    field(text, "configured_hz", config::shown(exec, "hz"));
     field(text, "lru_clock", evict::lru_clock(wall_us() / 1000));
+
     let executable = std::env::current_exe().unwrap_or_default();
     field(text, "executable", executable.display());
     field(text, "config_file", "");
     field(text, "io_threads_active", 0);
     field(text, "pontoon_version", env!("CARGO_PKG_VERSION"));
-    let listener = format!("name=tls,bind=*,port={}", x.server.options.port);
+    let listener = format!("name=tls,bind=*,port={}", exec.server.options.port);
     field(text, "listener0", listener);
 }
 
-pub fn clients(x: &Exec<'_>, text: &mut String) {
-    let all = x.server.clients.list();
-    let most = |of: fn(&crate::clients::About) -> usize| {
+pub fn clients(exec: &Exec<'_>, text: &mut String) {
+    let all = exec.server.clients.list();
+    let max_of = |of: fn(&crate::clients::About) -> usize| {
         all.iter().map(|c| of(&c.about.lock())).max().unwrap_or(0)
     };
     let replicas = all.iter().filter(|c| c.about.lock().replica).count();
+
     field(text, "connected_clients", all.len() - replicas);
     field(text, "cluster_connections", 0);
-    field(text, "maxclients", x.server.live.maxclients.load(Relaxed));
-    field(text, "client_recent_max_input_buffer", most(|a| a.input));
-    field(text, "client_recent_max_output_buffer", most(|a| a.output));
-    field(text, "blocked_clients", n(&x.server.counters.blocked));
-    field(text, "tracking_clients", x.core.tracking.clients());
-    let waited_for = &x.core.blocking;
-    field(text, "clients_in_timeout_table", waited_for.timed());
-    field(text, "total_blocking_keys", waited_for.keys());
+    field(
+        text,
+        "maxclients",
+        exec.server.live.maxclients.load(Relaxed),
+    );
+    field(text, "client_recent_max_input_buffer", max_of(|a| a.input));
+    field(
+        text,
+        "client_recent_max_output_buffer",
+        max_of(|a| a.output),
+    );
+    field(text, "blocked_clients", load(&exec.server.counters.blocked));
+    field(text, "tracking_clients", exec.core.tracking.clients());
+
+    let blocking = &exec.core.blocking;
+    field(text, "clients_in_timeout_table", blocking.timed());
+    field(text, "total_blocking_keys", blocking.keys());
     field(
         text,
         "total_blocking_keys_on_nokey",
-        waited_for.keys_on_gone(),
+        blocking.keys_on_gone(),
     );
 }
 
-pub fn persistence(x: &Exec<'_>, text: &mut String) {
-    let facts = (x.server.facts)();
-    field(text, "loading", u8::from(x.core.role == Role::Loading));
+pub fn persistence(exec: &Exec<'_>, text: &mut String) {
+    let raft_stats = (exec.server.facts)();
+    field(text, "loading", u8::from(exec.core.role == Role::Loading));
     field(text, "async_loading", 0);
     zeros(
         text,
@@ -130,7 +146,8 @@ pub fn persistence(x: &Exec<'_>, text: &mut String) {
         text,
         &["current_save_keys_processed", "current_save_keys_total"],
     );
-    field(text, "rdb_changes_since_last_save", x.core.unsaved());
+
+    field(text, "rdb_changes_since_last_save", exec.core.unsaved());
     field(text, "rdb_bgsave_in_progress", 0);
     field(text, "rdb_last_save_time", wall_us() / 1_000_000);
     field(text, "rdb_last_bgsave_status", "ok");
@@ -145,7 +162,8 @@ pub fn persistence(x: &Exec<'_>, text: &mut String) {
             "rdb_last_load_keys_loaded",
         ],
     );
-    // The log is what an AOF that syncs each write would be.
+
+    // The write-ahead log is reported as the AOF.
     field(text, "aof_enabled", 1);
     zeros(text, &["aof_rewrite_in_progress", "aof_rewrite_scheduled"]);
     field(text, "aof_last_rewrite_time_sec", -1);
@@ -156,7 +174,7 @@ pub fn persistence(x: &Exec<'_>, text: &mut String) {
     field(text, "aof_last_cow_size", 0);
     field(text, "module_fork_in_progress", 0);
     field(text, "module_fork_last_cow_size", 0);
-    field(text, "aof_current_size", facts.log_bytes);
+    field(text, "aof_current_size", raft_stats.log_bytes);
     zeros(
         text,
         &[
@@ -167,13 +185,14 @@ pub fn persistence(x: &Exec<'_>, text: &mut String) {
             "aof_delayed_fsync",
         ],
     );
-    durability(x, text);
+
+    durability(exec, text);
 }
 
-fn durability(x: &Exec<'_>, text: &mut String) {
-    let status = pontoon_engine::durability::status(x.core);
-    let clients = x.server.clients.list();
-    let async_clients = clients.iter().filter(|client| client.is_async(x.core));
+fn durability(exec: &Exec<'_>, text: &mut String) {
+    let status = pontoon_engine::durability::status(exec.core);
+    let clients = exec.server.clients.list();
+    let async_clients = clients.iter().filter(|client| client.is_async(exec.core));
 
     field(text, "durability", status.mode.name());
     field(text, "async_clients", async_clients.count());
@@ -188,25 +207,25 @@ fn durability(x: &Exec<'_>, text: &mut String) {
     field(text, "async_loss_after_ms", status.loss_after_ms);
 }
 
-/// Keys of a database that are looked at for those that are late to expire.
+/// The expiring keys that are sampled per database for `expired_stale_perc`.
 const STALE_SAMPLES: usize = 200;
 
-/// Of the keys that expire, how many percent have and are still there: an estimate, as Redis's.
-fn stale(x: &Exec<'_>) -> f64 {
-    let now = x.core.now_ms();
-    let mut late = 0_u32;
-    let mut all = 0_u32;
-    for i in 0..x.core.ks.databases() {
-        for at in x.core.ks.sample_expiries(i, STALE_SAMPLES) {
-            late += u32::from(at <= now);
-            all += 1;
+/// Estimates the percentage of expiring keys that have expired but are not deleted yet.
+fn expired_stale_percent(exec: &Exec<'_>) -> f64 {
+    let now = exec.core.now_ms();
+    let mut expired = 0_u32;
+    let mut sampled = 0_u32;
+    for i in 0..exec.core.ks.databases() {
+        for at in exec.core.ks.sample_expiries(i, STALE_SAMPLES) {
+            expired += u32::from(at <= now);
+            sampled += 1;
         }
     }
-    100.0 * f64::from(late) / f64::from(all.max(1))
+    100.0 * f64::from(expired) / f64::from(sampled.max(1))
 }
 
-fn hit_estimate(x: &Exec<'_>, text: &mut String) {
-    let estimate = evict::estimate(&x.core.ks);
+fn hit_estimate(exec: &Exec<'_>, text: &mut String) {
+    let estimate = evict::estimate(&exec.core.ks);
     field(text, "hit_estimate_lookups", estimate.lookups);
     field(text, "hit_estimate_hits_half", estimate.hits_half);
     field(text, "hit_estimate_hits_current", estimate.hits_current);
@@ -218,29 +237,48 @@ fn hit_estimate(x: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn stats(x: &Exec<'_>, text: &mut String) {
-    let c = &x.server.counters;
-    let rates = x.server.stats.rates(c.rated());
+pub fn stats(exec: &Exec<'_>, text: &mut String) {
+    let counters = &exec.server.counters;
+    let rates = exec.server.stats.rates(counters.rated());
     let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
-    field(text, "total_connections_received", n(&c.connections));
-    field(text, "total_commands_processed", n(&c.commands));
+
+    field(
+        text,
+        "total_connections_received",
+        load(&counters.connections),
+    );
+    field(text, "total_commands_processed", load(&counters.commands));
     field(text, "instantaneous_ops_per_sec", rates.commands);
-    let input = n(&c.bytes_in) + n(&c.source_bytes);
+    let input = load(&counters.bytes_in) + load(&counters.source_bytes);
     field(text, "total_net_input_bytes", input);
-    field(text, "total_net_output_bytes", n(&c.bytes_out));
-    field(text, "total_net_repl_input_bytes", n(&c.source_bytes));
-    field(text, "total_net_repl_output_bytes", n(&c.replica_bytes));
+    field(text, "total_net_output_bytes", load(&counters.bytes_out));
+    field(
+        text,
+        "total_net_repl_input_bytes",
+        load(&counters.source_bytes),
+    );
+    field(
+        text,
+        "total_net_repl_output_bytes",
+        load(&counters.replica_bytes),
+    );
     field(text, "instantaneous_input_kbps", kbps(rates.bytes_in));
     field(text, "instantaneous_output_kbps", kbps(rates.bytes_out));
     field(text, "instantaneous_input_repl_kbps", "0.00");
     field(text, "instantaneous_output_repl_kbps", "0.00");
-    field(text, "rejected_connections", n(&c.rejected));
-    field(text, "sync_full", n(&c.full_syncs));
+    field(text, "rejected_connections", load(&counters.rejected));
+
+    field(text, "sync_full", load(&counters.full_syncs));
     field(text, "sync_partial_ok", 0);
-    field(text, "sync_partial_err", n(&c.refused_syncs));
-    field(text, "expired_keys", x.core.stats.expired);
-    field(text, "expired_fields", x.core.expired_fields());
-    field(text, "expired_stale_perc", format!("{:.2}", stale(x)));
+    field(text, "sync_partial_err", load(&counters.refused_syncs));
+
+    field(text, "expired_keys", exec.core.stats.expired);
+    field(text, "expired_fields", exec.core.expired_fields());
+    field(
+        text,
+        "expired_stale_perc",
+        format!("{:.2}", expired_stale_percent(exec)),
+    );
     zeros(
         text,
         &[
@@ -248,8 +286,8 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
             "expire_cycle_cpu_milliseconds",
         ],
     );
-    field(text, "evicted_keys", x.core.stats.evicted);
-    field(text, "evicted_clients", n(&c.evicted));
+    field(text, "evicted_keys", exec.core.stats.evicted);
+    field(text, "evicted_clients", load(&counters.evicted));
     zeros(
         text,
         &[
@@ -257,13 +295,19 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
             "current_eviction_exceeded_time",
         ],
     );
-    field(text, "keyspace_hits", x.core.stats.hits);
-    field(text, "keyspace_misses", x.core.stats.misses);
-    hit_estimate(x, text);
-    let hub = &x.server.hub;
-    field(text, "pubsub_channels", hub.channels(None, false).len());
-    field(text, "pubsub_patterns", hub.patterns());
-    field(text, "pubsubshard_channels", hub.channels(None, true).len());
+
+    field(text, "keyspace_hits", exec.core.stats.hits);
+    field(text, "keyspace_misses", exec.core.stats.misses);
+    hit_estimate(exec, text);
+
+    let pubsub = &exec.server.hub;
+    field(text, "pubsub_channels", pubsub.channels(None, false).len());
+    field(text, "pubsub_patterns", pubsub.patterns());
+    field(
+        text,
+        "pubsubshard_channels",
+        pubsub.channels(None, true).len(),
+    );
     zeros(
         text,
         &[
@@ -278,23 +322,33 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
             "current_active_defrag_time",
         ],
     );
+
     field(
         text,
         "total_active_defrag_time",
         pontoon_engine::defrag::total_ms(),
     );
-    field(text, "tracking_total_keys", x.core.tracking.keys());
-    field(text, "tracking_total_items", x.core.tracking.items());
-    field(text, "tracking_total_prefixes", x.core.tracking.prefixes());
+    field(text, "tracking_total_keys", exec.core.tracking.keys());
+    field(text, "tracking_total_items", exec.core.tracking.items());
+    field(
+        text,
+        "tracking_total_prefixes",
+        exec.core.tracking.prefixes(),
+    );
+
     field(
         text,
         "unexpected_error_replies",
-        n(&x.server.follow.refused),
+        load(&exec.server.follow.refused),
     );
-    field(text, "total_error_replies", n(&c.errors));
-    field(text, "dump_payload_sanitizations", x.core.stats.sanitized);
-    field(text, "total_reads_processed", n(&c.reads));
-    field(text, "total_writes_processed", n(&c.writes));
+    field(text, "total_error_replies", load(&counters.errors));
+    field(
+        text,
+        "dump_payload_sanitizations",
+        exec.core.stats.sanitized,
+    );
+    field(text, "total_reads_processed", load(&counters.reads));
+    field(text, "total_writes_processed", load(&counters.writes));
     zeros(
         text,
         &[
@@ -304,30 +358,46 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
             "reply_buffer_expands",
         ],
     );
-    field(text, "acl_access_denied_auth", n(&c.denied_auth));
-    field(text, "acl_access_denied_cmd", n(&c.denied_command));
-    field(text, "acl_access_denied_key", n(&c.denied_key));
-    field(text, "acl_access_denied_channel", n(&c.denied_channel));
-    field(text, "relayed_connections", n(&c.relayed));
-    field(text, "returned_connections", n(&c.returned));
+
+    field(text, "acl_access_denied_auth", load(&counters.denied_auth));
+    field(
+        text,
+        "acl_access_denied_cmd",
+        load(&counters.denied_command),
+    );
+    field(text, "acl_access_denied_key", load(&counters.denied_key));
+    field(
+        text,
+        "acl_access_denied_channel",
+        load(&counters.denied_channel),
+    );
+    field(text, "relayed_connections", load(&counters.relayed));
+    field(text, "returned_connections", load(&counters.returned));
 }
 
-pub fn replication(x: &Exec<'_>, text: &mut String) {
-    let facts = (x.server.facts)();
-    let view = x.server.view.borrow().clone();
-    let position = Position::of(x.server, x.core, facts.applied);
-    if x.leading() {
-        match x.server.follow.source() {
-            Some((host, port)) => source(x, text, &host, port),
+pub fn replication(exec: &Exec<'_>, text: &mut String) {
+    let raft_stats = (exec.server.facts)();
+    let view = exec.server.view.borrow().clone();
+    let position = Position::of(exec.server, exec.core, raft_stats.applied);
+
+    if exec.leading() {
+        match exec.server.follow.source() {
+            Some((host, port)) => source(exec, text, &host, port),
             None => field(text, "role", "master"),
         }
-        // As in Redis, one that is gone is none: by their number monitoring learns of it.
-        let standbys: Vec<_> = facts.followers.iter().filter(|f| f.2).collect();
-        let replicas = x.server.replicas.described();
+
+        // As in Redis, only reachable standbys are listed. Monitoring tools watch their number.
+        let standbys: Vec<_> = raft_stats
+            .followers
+            .iter()
+            .filter(|(_, _, reachable)| *reachable)
+            .collect();
+        let replicas = exec.server.replicas.statuses();
         field(text, "connected_slaves", standbys.len() + replicas.len());
-        if x.core.settings.replicas_wanted() > 0 {
+        if exec.core.settings.replicas_wanted() > 0 {
             field(text, "min_slaves_good_slaves", standbys.len());
         }
+
         for (i, (announced, matched, _)) in standbys.iter().enumerate() {
             let (ip, port) = split(announced);
             let offset = position.of_standby(*matched);
@@ -350,44 +420,47 @@ pub fn replication(x: &Exec<'_>, text: &mut String) {
         field(
             text,
             "master_last_io_seconds_ago",
-            x.core.staleness_ms() / 1000,
+            exec.core.staleness_ms() / 1000,
         );
         field(text, "master_sync_in_progress", 0);
-        field(text, "slave_read_repl_offset", facts.last_log);
-        field(text, "slave_repl_offset", facts.applied);
+        field(text, "slave_read_repl_offset", raft_stats.last_log);
+        field(text, "slave_repl_offset", raft_stats.applied);
         field(text, "slave_priority", 100);
         field(text, "slave_read_only", 1);
         field(text, "replica_announced", 1);
         field(text, "connected_slaves", 0);
     }
+
     field(text, "master_failover_state", "no-failover");
     field(text, "master_replid", position.id);
     field(text, "master_replid2", "0".repeat(40));
     field(text, "master_repl_offset", position.offset);
     field(text, "second_repl_offset", -1);
     field(text, "repl_backlog_active", 1);
-    field(text, "repl_backlog_size", facts.log_bytes);
+    field(text, "repl_backlog_size", raft_stats.log_bytes);
     field(text, "repl_backlog_first_byte_offset", 0);
-    field(text, "repl_backlog_histlen", facts.log_bytes);
+    field(text, "repl_backlog_histlen", raft_stats.log_bytes);
 }
 
-/// The Redis that the service follows, as a replica of Redis shows its master.
-fn source(x: &Exec<'_>, text: &mut String, host: &str, port: u16) {
-    let link = x.server.follow.link();
+/// Reports the source of REPLICAOF, as a Redis replica reports its master.
+fn source(exec: &Exec<'_>, text: &mut String, host: &str, port: u16) {
+    let link = exec.server.follow.link();
     let ago = |at: Option<Instant>| at.map_or(-1, |at| at.elapsed().as_secs() as i64);
     let up = link.state == State::Connected;
-    let syncs = link.state == State::Sync;
+    let is_syncing = link.state == State::Sync;
+
     field(text, "role", "slave");
     field(text, "master_host", host);
     field(text, "master_port", port);
     field(text, "master_link_status", if up { "up" } else { "down" });
     let heard = link.heard.filter(|_| up);
     field(text, "master_last_io_seconds_ago", ago(heard));
-    field(text, "master_sync_in_progress", u8::from(syncs));
+    field(text, "master_sync_in_progress", u8::from(is_syncing));
     let offset = link.offset.unwrap_or(0);
     field(text, "slave_read_repl_offset", offset);
     field(text, "slave_repl_offset", offset);
-    if syncs {
+
+    if is_syncing {
         let (total, read) = link.copy;
         let percent = 100.0 * read as f64 / total.max(1) as f64;
         field(text, "master_sync_total_bytes", total);
@@ -398,15 +471,20 @@ fn source(x: &Exec<'_>, text: &mut String, host: &str, port: u16) {
         field(text, "master_sync_perc", format!("{percent:.2}"));
         field(text, "master_sync_last_io_seconds_ago", ago(link.heard));
     }
+
     if !up {
         field(text, "master_link_down_since_seconds", ago(link.down));
     }
-    field(text, "slave_priority", config::shown(x, "replica-priority"));
+    field(
+        text,
+        "slave_priority",
+        config::shown(exec, "replica-priority"),
+    );
     field(text, "slave_read_only", 1);
     field(text, "replica_announced", 1);
 }
 
-/// The log's identity: that of the cluster, at every node and after every failover.
+/// The replication ID of the log. It derives from the cluster id, so failovers do not change it.
 pub fn replication_id(cluster_id: &str) -> String {
     use sha2::{Digest, Sha256};
     hex::encode(&Sha256::digest(cluster_id)[..20])
@@ -414,13 +492,14 @@ pub fn replication_id(cluster_id: &str) -> String {
 
 pub fn cpu(_: &Exec<'_>, text: &mut String) {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Fields are counted behind the name, which may hold spaces.
+    // Count the fields after the process name, which may contain spaces.
     let fields: Vec<u64> = stat
         .rsplit_once(')')
         .map_or("", |(_, rest)| rest)
         .split_whitespace()
         .map(|f| f.parse().unwrap_or(0))
         .collect();
+
     let ticks = rustix::param::clock_ticks_per_second() as f64;
     let seconds = |i: usize| fields.get(i).copied().unwrap_or(0) as f64 / ticks;
     for (name, at) in [
@@ -433,22 +512,24 @@ pub fn cpu(_: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn commandstats(x: &Exec<'_>, text: &mut String) {
+pub fn commandstats(exec: &Exec<'_>, text: &mut String) {
     for spec in SPECS.iter().map(runs_as) {
-        let [calls, usec, failed, rejected] = x.server.counters.calls.of(spec.id).each_ref().map(n);
+        let [calls, usec, failed, rejected] =
+            exec.server.counters.calls.of(spec.id).each_ref().map(load);
         if calls == 0 && failed == 0 && rejected == 0 {
             continue;
         }
-        let each = usec as f64 / calls.max(1) as f64;
+
+        let per_call = usec as f64 / calls.max(1) as f64;
         let line = format!(
-            "calls={calls},usec={usec},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}"
+            "calls={calls},usec={usec},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}"
         );
         field(text, &format!("cmdstat_{}", spec.full_name), line);
     }
 }
 
-pub fn errorstats(x: &Exec<'_>, text: &mut String) {
-    for (prefix, count) in x.server.stats.errors() {
+pub fn errorstats(exec: &Exec<'_>, text: &mut String) {
+    for (prefix, count) in exec.server.stats.errors() {
         let safe: String = prefix
             .chars()
             .map(|c| if "#:\n\r".contains(c) { '_' } else { c })
@@ -457,19 +538,20 @@ pub fn errorstats(x: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn latencystats(x: &Exec<'_>, text: &mut String) {
-    if !x.server.stats.tracking.load(Relaxed) {
+pub fn latencystats(exec: &Exec<'_>, text: &mut String) {
+    if !exec.server.stats.tracking.load(Relaxed) {
         return;
     }
-    let percentiles = config::shown(x, "latency-tracking-info-percentiles");
+
+    let percentiles = config::shown(exec, "latency-tracking-info-percentiles");
     for spec in SPECS.iter().map(runs_as) {
-        let Some(h) = x.server.stats.latency(spec.id) else {
+        let Some(histogram) = exec.server.stats.latency(spec.id) else {
             continue;
         };
         let parts: Vec<String> = percentiles
             .split_whitespace()
             .map(|p| {
-                let ns = h.value_at_percentile(p.parse().unwrap_or(50.0));
+                let ns = histogram.value_at_percentile(p.parse().unwrap_or(50.0));
                 format!("p{p}={:.3}", ns as f64 / 1000.0)
             })
             .collect();
@@ -478,26 +560,31 @@ pub fn latencystats(x: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn cluster(x: &Exec<'_>, text: &mut String) {
-    field(text, "cluster_enabled", u8::from(x.server.live.redirects()));
+pub fn cluster(exec: &Exec<'_>, text: &mut String) {
+    field(
+        text,
+        "cluster_enabled",
+        u8::from(exec.server.live.redirects()),
+    );
 }
 
-/// Expiring keys that an average is taken over.
+/// The expiring keys that are sampled per database for `avg_ttl`.
 const TTL_SAMPLES: usize = 1000;
 
-pub fn keyspace(x: &Exec<'_>, text: &mut String) {
-    let now = x.core.now_ms();
-    for i in 0..x.core.ks.databases() {
-        let db = x.core.ks.db_size(i);
+pub fn keyspace(exec: &Exec<'_>, text: &mut String) {
+    let now = exec.core.now_ms();
+    for i in 0..exec.core.ks.databases() {
+        let db = exec.core.ks.db_size(i);
         if db.keys == 0 {
             continue;
         }
-        let times = x.core.ks.sample_expiries(i, TTL_SAMPLES);
+
+        let times = exec.core.ks.sample_expiries(i, TTL_SAMPLES);
         let ttls = times.iter().map(|at| u128::from(at.saturating_sub(now)));
         let average = ttls.sum::<u128>() / times.len().max(1) as u128;
         let mut line = format!("keys={},expires={},avg_ttl={average}", db.keys, db.expiring);
         // Only where the feature is in use: some parsers expect exactly Redis 7.2's three items.
-        let hashes = x.core.ks.expiring_hashes(i);
+        let hashes = exec.core.ks.expiring_hashes(i);
         if hashes > 0 {
             line += &format!(",keys_with_volatile_items={hashes}");
         }
@@ -505,42 +592,46 @@ pub fn keyspace(x: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn pontoon(x: &Exec<'_>, text: &mut String) {
-    let facts = (x.server.facts)();
-    let view = x.server.view.borrow().clone();
-    let role = match x.core.role {
+pub fn pontoon(exec: &Exec<'_>, text: &mut String) {
+    let raft_stats = (exec.server.facts)();
+    let view = exec.server.view.borrow().clone();
+    let role = match exec.core.role {
         Role::Loading => "loading",
         Role::Standby => "standby",
         Role::Opening { .. } => "opening",
         Role::Leading { .. } => "primary",
     };
+
     field(text, "node_id", view.node_id);
     field(text, "cluster_id", &view.cluster_id);
     field(text, "node_role", role);
     field(text, "leader_id", view.leader.map_or(0, |l| l.id));
     field(text, "term", view.term);
-    field(text, "epoch", x.core.sequence.epoch);
+    field(text, "epoch", exec.core.sequence.epoch);
     field(text, "members", view.members.len());
-    field(text, "log_last_index", facts.last_log);
-    field(text, "log_committed_index", facts.committed);
-    field(text, "log_applied_index", facts.applied);
-    field(text, "log_bytes", facts.log_bytes);
-    field(text, "log_syncs", facts.log_syncs);
-    field(text, "log_sync_p50_usec", facts.sync_p50_us);
-    field(text, "log_sync_p99_usec", facts.sync_p99_us);
-    let commits = cumulative_counts(x.core.commits());
+
+    field(text, "log_last_index", raft_stats.last_log);
+    field(text, "log_committed_index", raft_stats.committed);
+    field(text, "log_applied_index", raft_stats.applied);
+    field(text, "log_bytes", raft_stats.log_bytes);
+    field(text, "log_syncs", raft_stats.log_syncs);
+    field(text, "log_sync_p50_usec", raft_stats.sync_p50_us);
+    field(text, "log_sync_p99_usec", raft_stats.sync_p99_us);
+    let commits = cumulative_counts(exec.core.commits());
     field(text, "commit_histogram_usec", commits);
-    field(text, "batches_in_flight", x.core.in_flight());
-    field(text, "store_durable_index", facts.durable);
-    field(text, "store_backlog_bytes", facts.store_backlog_bytes);
-    field(text, "store_disk_bytes", facts.store_disk_bytes);
-    field(text, "data_bytes", x.core.ks.bytes());
-    field(text, "data_keys", x.core.ks.len());
-    field(text, "staleness_ms", x.core.staleness_ms());
-    let in_bytes = Position::of(x.server, x.core, facts.applied).in_bytes;
+    field(text, "batches_in_flight", exec.core.in_flight());
+
+    field(text, "store_durable_index", raft_stats.durable);
+    field(text, "store_backlog_bytes", raft_stats.store_backlog_bytes);
+    field(text, "store_disk_bytes", raft_stats.store_disk_bytes);
+    field(text, "data_bytes", exec.core.ks.bytes());
+    field(text, "data_keys", exec.core.ks.len());
+    field(text, "staleness_ms", exec.core.staleness_ms());
+
+    let in_bytes = Position::of(exec.server, exec.core, raft_stats.applied).in_bytes;
     let unit = if in_bytes { "bytes" } else { "log-entries" };
     field(text, "repl_offset_unit", unit);
-    super::modes::fields(x, text);
+    super::modes::fields(exec, text);
 }
 
 #[cfg(test)]

@@ -14,30 +14,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 
 use pontoon_net::transport::Stream;
 
-use super::forward::{self, Dial};
-use super::tests::{World, line, run, send};
-use super::*;
+use crate::Server;
+use crate::forward::{self, Dial};
+use crate::testing::{DirectDial, TestNode, line, run, send};
 
-/// The way to a primary in this process.
-pub(super) struct Way(pub Arc<Server>);
-
-impl Dial for Way {
-    fn dial(&self, _: u64) -> Pin<Box<dyn Future<Output = std::io::Result<Stream>> + Send + '_>> {
-        let (near, far) = tokio::io::duplex(1 << 16);
-        tokio::task::spawn_local(forward::accept(self.0.clone(), Box::new(far)));
-        Box::pin(async { Ok(Box::new(near) as Stream) })
-    }
-
-    fn read_index(&self) -> Pin<Box<dyn Future<Output = Result<u64, String>> + Send + '_>> {
-        Box::pin(async { Ok(self.0.engine.lock().applied.0) })
-    }
-}
-
-/// Has a node lead in a term, whose batches commit at once; answers its log.
-fn commits(world: &World, term: u64) -> Rc<RefCell<Vec<Bytes>>> {
-    let log = Rc::new(RefCell::new(vec![world.lead(term, 1)]));
-    let engine = world.server.engine.clone();
+/// Makes a node the primary of a term, with batches that commit at once. Returns its log.
+fn lead_with_autocommit(node: &TestNode, term: u64) -> Rc<RefCell<Vec<Bytes>>> {
+    let log = Rc::new(RefCell::new(vec![node.lead(term, 1)]));
+    let engine = node.server.engine.clone();
     let written = log.clone();
+
     tokio::task::spawn_local(async move {
         loop {
             let proposal = engine.lock().take_proposal();
@@ -52,20 +38,20 @@ fn commits(world: &World, term: u64) -> Rc<RefCell<Vec<Bytes>>> {
     log
 }
 
-/// A primary whose batches commit at once, and a standby that applies them when it is told to.
+/// A primary whose batches commit at once, and a standby that applies them in `catch_up`.
 struct Pair {
-    primary: World,
-    standby: World,
+    primary: TestNode,
+    standby: TestNode,
     log: Rc<RefCell<Vec<Bytes>>>,
 }
 
 impl Pair {
     fn new() -> Pair {
-        let primary = World::new(false);
-        let log = commits(&primary, 1);
-        let standby = World::beside(Arc::new(Way(primary.server.clone())));
-        for world in [&primary, &standby] {
-            world.server.listen_to_engine();
+        let primary = TestNode::new(false);
+        let log = lead_with_autocommit(&primary, 1);
+        let standby = TestNode::standby(Arc::new(DirectDial(primary.server.clone())));
+        for node in [&primary, &standby] {
+            node.server.listen_to_engine();
         }
         let pair = Pair {
             primary,
@@ -76,7 +62,7 @@ impl Pair {
         pair
     }
 
-    /// The standby applies what it lacks.
+    /// Applies the missing log entries at the standby.
     fn catch_up(&self) {
         let from = self.standby.server.engine.lock().applied.0;
         for (at, payload) in self.log.borrow().iter().enumerate().skip(from as usize) {
@@ -85,7 +71,7 @@ impl Pair {
     }
 }
 
-/// Everything that a client is sent until the request is answered, line by line.
+/// Sends a request, and returns all lines received up to the end of its reply, joined by spaces.
 async fn ask(client: &mut BufReader<DuplexStream>, request: &str) -> String {
     send(client, &format!("{request}\r\nECHO over\r\n")).await;
     let mut lines = Vec::new();
@@ -99,21 +85,23 @@ async fn ask(client: &mut BufReader<DuplexStream>, request: &str) -> String {
     lines.join(" ")
 }
 
-const FORGET_K: &str = ">2 $10 invalidate *1 $1 k";
-const FORGET_ALL: &str = ">2 $10 invalidate _";
+const INVALIDATE_K: &str = ">2 $10 invalidate *1 $1 k";
+const INVALIDATE_ALL: &str = ">2 $10 invalidate _";
 
 #[test]
-fn a_client_of_a_standby_is_one_of_the_services_clients() {
+fn a_forwarded_client_is_listed_at_the_primary() {
     run(async {
         let pair = Pair::new();
         let mut client = pair.standby.client();
         assert_eq!(ask(&mut client, "CLIENT SETNAME me").await, "+OK");
+
         let mut other = pair.primary.client();
-        for asked in [&mut client, &mut other] {
-            let list = ask(asked, "CLIENT LIST").await;
+        for caller in [&mut client, &mut other] {
+            let list = ask(caller, "CLIENT LIST").await;
             assert_eq!(list.matches("name=me ").count(), 1, "{list}");
             assert_eq!(list.matches("id=").count(), 2, "{list}");
         }
+
         let id = ask(&mut client, "CLIENT ID").await;
         assert_eq!(id, format!(":{}", 2_u64 << 40 | 1));
         assert_eq!(
@@ -125,33 +113,35 @@ fn a_client_of_a_standby_is_one_of_the_services_clients() {
 }
 
 #[test]
-fn a_client_that_reads_at_standbys_comes_back_to_its_own() {
+fn readonly_returns_a_session_to_its_standby() {
     run(async {
         let pair = Pair::new();
         let mut client = pair.standby.client();
         assert_eq!(ask(&mut client, "SET k old").await, "+OK");
         pair.catch_up();
         assert_eq!(pair.primary.server.clients.len(), 1);
-        // What is sent behind it is the standby's, too.
+
+        // The requests pipelined behind READONLY run at the standby too.
         assert_eq!(ask(&mut client, "READONLY\r\nGET k").await, "+OK $3 old");
         while !pair.primary.server.clients.is_empty() {
             tokio::task::yield_now().await;
         }
         assert_eq!(ask(&mut client, "SELECT 0\r\nGET k").await, "+OK $3 old");
         assert!(pair.primary.server.clients.is_empty());
-        // A transaction is not torn apart.
-        let torn = "READWRITE\r\nMULTI\r\nSET k new\r\nREADONLY\r\nEXEC";
+
+        // READONLY inside a transaction does not move the session.
+        let transaction = "READWRITE\r\nMULTI\r\nSET k new\r\nREADONLY\r\nEXEC";
         assert_eq!(
-            ask(&mut client, torn).await,
+            ask(&mut client, transaction).await,
             "+OK +OK +QUEUED +QUEUED *2 +OK +OK"
         );
     });
 }
 
 #[test]
-fn without_a_primary_a_standby_says_what_it_can() {
+fn without_a_primary_a_standby_runs_local_commands() {
     run(async {
-        let alone = World::beside(World::new(false).server.relay.clone());
+        let alone = TestNode::standby(TestNode::new(false).server.relay.clone());
         let mut client = alone.client();
         assert_eq!(
             ask(&mut client, "CLIENT SETNAME me\r\nCLIENT GETNAME").await,
@@ -160,32 +150,38 @@ fn without_a_primary_a_standby_says_what_it_can() {
     });
 }
 
-/// That the standby applies a change later than the primary did, or earlier, makes no difference to who caches.
+/// A forwarded client gets its invalidations from the primary only, whenever the standby applies
+/// them.
 #[test]
-fn a_change_is_told_once_through_a_standby() {
+fn a_forwarded_client_gets_each_invalidation_once() {
     run(async {
         let pair = Pair::new();
         let mut client = pair.standby.client();
         let mut writer = pair.primary.client();
         ask(&mut client, "HELLO 3").await;
         assert_eq!(ask(&mut client, "CLIENT TRACKING ON").await, "+OK");
+
         ask(&mut writer, "SET k 1").await;
         assert_eq!(ask(&mut client, "GET k").await, "$1 1");
         pair.catch_up();
         assert_eq!(
             ask(&mut client, "PING").await,
             "+PONG",
-            "it has read that change"
+            "the client has already read that change"
         );
+
         ask(&mut writer, "SET k 2").await;
-        assert_eq!(ask(&mut client, "PING").await, format!("{FORGET_K} +PONG"));
+        assert_eq!(
+            ask(&mut client, "PING").await,
+            format!("{INVALIDATE_K} +PONG")
+        );
         pair.catch_up();
         assert_eq!(ask(&mut client, "GET k").await, "$1 2");
     });
 }
 
 #[test]
-fn another_client_is_told_of_what_one_of_a_standby_read() {
+fn tracking_redirects_work_between_forwarded_clients() {
     run(async {
         let pair = Pair::new();
         let mut client = pair.standby.client();
@@ -196,13 +192,16 @@ fn another_client_is_told_of_what_one_of_a_standby_read() {
         assert_eq!(ask(&mut client, &redirect).await, "+OK");
         ask(&mut client, "GET k").await;
         ask(&mut pair.primary.client(), "SET k 1").await;
-        assert_eq!(ask(&mut other, "PING").await, format!("{FORGET_K} +PONG"));
+        assert_eq!(
+            ask(&mut other, "PING").await,
+            format!("{INVALIDATE_K} +PONG")
+        );
     });
 }
 
-/// What a client read at a standby nobody watches over once it is the primary's, and the other way round.
+/// Tracked keys do not move with a session, so each move invalidates the client's whole cache.
 #[test]
-fn a_cache_does_not_outlive_who_watched_over_it() {
+fn moving_a_session_invalidates_its_cache() {
     run(async {
         let pair = Pair::new();
         let mut client = pair.standby.client();
@@ -212,6 +211,7 @@ fn a_cache_does_not_outlive_who_watched_over_it() {
             ask(&mut client, "READONLY\r\nCLIENT TRACKING ON\r\nGET k").await,
             "+OK +OK _"
         );
+
         ask(&mut writer, "SET k 1").await;
         assert_eq!(
             ask(&mut client, "PING").await,
@@ -219,29 +219,34 @@ fn a_cache_does_not_outlive_who_watched_over_it() {
             "not applied here yet"
         );
         pair.catch_up();
-        assert_eq!(ask(&mut client, "GET k").await, format!("{FORGET_K} $1 1"));
+        assert_eq!(
+            ask(&mut client, "GET k").await,
+            format!("{INVALIDATE_K} $1 1")
+        );
+
         assert_eq!(
             ask(&mut client, "SET other 1").await,
-            format!("{FORGET_ALL} +OK")
+            format!("{INVALIDATE_ALL} +OK")
         );
         assert_eq!(ask(&mut client, "GET k").await, "$1 1");
+
         assert_eq!(
             ask(&mut client, "READONLY").await,
-            format!("+OK {FORGET_ALL}")
+            format!("+OK {INVALIDATE_ALL}")
         );
         ask(&mut writer, "SET k 2").await;
         assert_eq!(ask(&mut client, "PING").await, "+PONG");
     });
 }
 
-/// The ways between nodes of this process, by their numbers. One that is not there takes connections and never reads.
+/// Connects the nodes of this process by id. A missing node accepts connections and never reads.
 #[derive(Default)]
-struct Ways {
+struct Network {
     nodes: Mutex<BTreeMap<u64, Arc<Server>>>,
-    silent: Mutex<Vec<DuplexStream>>,
+    hung: Mutex<Vec<DuplexStream>>,
 }
 
-impl Dial for Ways {
+impl Dial for Network {
     fn dial(
         &self,
         node: u64,
@@ -251,7 +256,7 @@ impl Dial for Ways {
             Some(server) => {
                 tokio::task::spawn_local(forward::accept(server.clone(), Box::new(far)));
             }
-            None => self.silent.lock().push(far),
+            None => self.hung.lock().push(far),
         }
         Box::pin(async { Ok(Box::new(near) as Stream) })
     }
@@ -261,52 +266,55 @@ impl Dial for Ways {
     }
 }
 
-/// Nodes 1 to 3, of which the first leads.
-fn three() -> (Arc<Ways>, [World; 3]) {
-    let ways = Arc::new(Ways::default());
-    let worlds = [1, 2, 3].map(|id| World::one_of(id, ways.clone()));
-    for (id, world) in (1..).zip(&worlds) {
-        ways.nodes.lock().insert(id, world.server.clone());
+/// Nodes 1 to 3, with node 1 as the primary.
+fn three_nodes() -> (Arc<Network>, [TestNode; 3]) {
+    let network = Arc::new(Network::default());
+    let nodes = [1, 2, 3].map(|id| TestNode::member(id, network.clone()));
+    for (id, node) in (1..).zip(&nodes) {
+        network.nodes.lock().insert(id, node.server.clone());
     }
-    commits(&worlds[0], 1);
-    (ways, worlds)
+    lead_with_autocommit(&nodes[0], 1);
+    (network, nodes)
 }
 
-async fn waits(world: &World, clients: usize) {
-    while world.server.engine.lock().blocking.len() != clients {
+async fn wait_for_blocked(node: &TestNode, clients: usize) {
+    while node.server.engine.lock().blocking.len() != clients {
         tokio::task::yield_now().await;
     }
 }
 
-/// The second leads from now on, and all hear of it.
-fn hand_over(worlds: &[World; 3]) {
-    worlds[0].server.engine.lock().end_epoch();
-    commits(&worlds[1], 2);
-    worlds.iter().for_each(|world| world.hears_of(2));
+/// Makes node 2 the primary, and notifies all nodes.
+fn switch_over(nodes: &[TestNode; 3]) {
+    nodes[0].server.engine.lock().end_epoch();
+    lead_with_autocommit(&nodes[1], 2);
+    nodes.iter().for_each(|node| node.set_primary(2));
 }
 
 #[test]
-fn who_waits_when_the_primary_changes_is_served_by_the_next_in_its_turn() {
+fn blocked_clients_are_served_by_the_next_primary() {
     run(async {
-        let (_ways, worlds) = three();
-        let mut clients = [&worlds[0], &worlds[2]].map(World::client);
+        let (_network, nodes) = three_nodes();
+        let mut clients = [&nodes[0], &nodes[2]].map(TestNode::client);
         for client in &mut clients {
             send(client, "BLPOP k 0\r\nLLEN k\r\n").await;
         }
-        waits(&worlds[0], 2).await;
-        hand_over(&worlds);
-        waits(&worlds[1], 2).await;
-        let mut giver = worlds[1].client();
+        wait_for_blocked(&nodes[0], 2).await;
+
+        switch_over(&nodes);
+        wait_for_blocked(&nodes[1], 2).await;
+
+        let mut producer = nodes[1].client();
         for (at, client) in clients.iter_mut().enumerate() {
-            // Half a request that was sent meanwhile is one with its other half.
+            // Send half a request while blocked. It must be joined with its other half later.
             send(client, "PI").await;
-            assert_eq!(ask(&mut giver, &format!("LLEN k{at}")).await, ":0");
+            assert_eq!(ask(&mut producer, &format!("LLEN k{at}")).await, ":0");
         }
-        assert_eq!(ask(&mut giver, "RPUSH k a b c").await, ":3");
+
+        assert_eq!(ask(&mut producer, "RPUSH k a b c").await, ":3");
         let mut got = Vec::new();
         for client in &mut clients {
-            for wanted in ["*2", "$1", "k", "$1"] {
-                assert_eq!(line(client).await, wanted);
+            for expected in ["*2", "$1", "k", "$1"] {
+                assert_eq!(line(client).await, expected);
             }
             got.push(line(client).await);
             assert_eq!(line(client).await, ":1");
@@ -321,122 +329,131 @@ fn who_waits_when_the_primary_changes_is_served_by_the_next_in_its_turn() {
 #[test]
 fn a_capability_follows_its_client_to_the_next_primary() {
     run(async {
-        let (_ways, worlds) = three();
-        let mut clients = [&worlds[0], &worlds[2]].map(World::client);
+        let (_network, nodes) = three_nodes();
+        let mut clients = [&nodes[0], &nodes[2]].map(TestNode::client);
         for client in &mut clients {
             assert_eq!(ask(client, "CLIENT CAPA REDIRECT").await, "+OK");
             send(client, "BLPOP k 0\r\n").await;
         }
-        waits(&worlds[0], 2).await;
-        hand_over(&worlds);
-        waits(&worlds[1], 2).await;
-        let list = ask(&mut worlds[1].client(), "CLIENT LIST CAPA r").await;
+
+        wait_for_blocked(&nodes[0], 2).await;
+        switch_over(&nodes);
+        wait_for_blocked(&nodes[1], 2).await;
+        let list = ask(&mut nodes[1].client(), "CLIENT LIST CAPA r").await;
         assert_eq!(list.matches("id=").count(), 2, "{list}");
     });
 }
 
 #[test]
-fn who_left_while_the_primary_changed_is_served_nothing() {
+fn a_client_that_leaves_during_a_failover_pops_nothing() {
     run(async {
-        let (_ways, worlds) = three();
-        let mut client = worlds[0].client();
+        let (_network, nodes) = three_nodes();
+        let mut client = nodes[0].client();
         send(&mut client, "BLPOP k 0\r\n").await;
-        waits(&worlds[0], 1).await;
-        // Both come to this node at once, as when it was paused.
-        worlds[0].server.engine.lock().end_epoch();
+        wait_for_blocked(&nodes[0], 1).await;
+
+        // The node sees the failover and the disconnect together, as after a pause.
+        nodes[0].server.engine.lock().end_epoch();
         drop(client);
-        commits(&worlds[1], 2);
-        let mut giver = worlds[1].client();
-        assert_eq!(ask(&mut giver, "RPUSH k a").await, ":1");
-        worlds.iter().for_each(|world| world.hears_of(2));
-        while !worlds[0].server.clients.is_empty() {
+        lead_with_autocommit(&nodes[1], 2);
+        let mut producer = nodes[1].client();
+        assert_eq!(ask(&mut producer, "RPUSH k a").await, ":1");
+
+        nodes.iter().for_each(|node| node.set_primary(2));
+        while !nodes[0].server.clients.is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(ask(&mut giver, "LLEN k").await, ":1");
+        assert_eq!(ask(&mut producer, "LLEN k").await, ":1");
     });
 }
 
-/// What a client waits for may follow from what is taken back.
+/// The ID that `$` resolved to belongs to an entry that is undone, so the read cannot resume.
 #[test]
-fn who_waits_for_what_follows_an_entry_that_did_not_commit_is_told() {
+fn a_read_blocked_after_an_undone_entry_gets_an_error() {
     run(async {
-        let world = World::new(false);
-        world.lead(1, 1);
-        let mut writer = world.client();
-        let mut reader = world.client();
+        let node = TestNode::new(false);
+        node.lead(1, 1);
+        let mut writer = node.client();
+        let mut reader = node.client();
         send(&mut writer, "XADD s 5 f v\r\n").await;
-        world.ran(1).await;
+        node.wait_for_commands(1).await;
         send(&mut reader, "XREAD BLOCK 0 STREAMS s $\r\n").await;
-        waits(&world, 1).await;
-        world.server.engine.lock().end_epoch();
+        wait_for_blocked(&node, 1).await;
+
+        node.server.engine.lock().end_epoch();
         assert!(line(&mut reader).await.starts_with("-UNBLOCKED"));
         assert_eq!(line(&mut writer).await, "", "it is disconnected");
     });
 }
 
 #[test]
-fn a_node_of_the_version_before_is_told_that_its_client_was_not_served() {
+fn a_blocked_client_of_an_older_node_gets_an_error_at_a_failover() {
     run(async {
-        let (ways, worlds) = three();
-        let mut stream = ways.dial(1).await.unwrap();
-        let before = forward::Preamble {
+        let (network, nodes) = three_nodes();
+        let mut stream = network.dial(1).await.unwrap();
+        let old_preamble = forward::Preamble {
             authenticated: true,
             user: "default".into(),
             framed: true,
             ..forward::Preamble::default()
         };
-        stream.write_all(&before.encode()).await.unwrap();
+        stream.write_all(&old_preamble.encode()).await.unwrap();
         stream.write_all(b"BLPOP k 0\r\n").await.unwrap();
-        waits(&worlds[0], 1).await;
-        hand_over(&worlds);
-        let mut told = Vec::new();
-        while !String::from_utf8_lossy(&told).contains("-UNBLOCKED") {
-            assert_ne!(stream.read_buf(&mut told).await.unwrap(), 0);
+        wait_for_blocked(&nodes[0], 1).await;
+
+        switch_over(&nodes);
+        let mut received = Vec::new();
+        while !String::from_utf8_lossy(&received).contains("-UNBLOCKED") {
+            assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
         }
     });
 }
 
 #[test]
-fn a_subscriber_is_taken_over_where_its_user_is_there_yet() {
+fn a_subscriber_is_resumed_only_if_its_user_exists() {
     run(async {
-        let (ways, worlds) = three();
-        let server = &worlds[0].server;
+        let (network, nodes) = three_nodes();
+        let server = &nodes[0].server;
         let channel = Bytes::from_static(b"__redis__:invalidate");
-        let told = |user: &str| forward::Preamble {
+        let preamble = |user: &str| forward::Preamble {
             authenticated: true,
             user: user.into(),
             names: [vec![channel.clone()], Vec::new(), Vec::new()],
             ..forward::Preamble::default()
         };
-        let mut gone = ways.dial(1).await.unwrap();
-        gone.write_all(&told("gone").encode()).await.unwrap();
-        gone.read_to_end(&mut Vec::new()).await.unwrap();
+
+        let mut deleted = network.dial(1).await.unwrap();
+        deleted.write_all(&preamble("gone").encode()).await.unwrap();
+        deleted.read_to_end(&mut Vec::new()).await.unwrap();
         assert_eq!(server.hub.subscribers(&channel, false), 0);
 
-        let mut stays = ways.dial(1).await.unwrap();
-        stays.write_all(&told("default").encode()).await.unwrap();
-        // Others' caches were watched over by nobody for a moment.
-        let mut heard = [0; 49];
-        stays.read_exact(&mut heard).await.unwrap();
-        let text = String::from_utf8_lossy(&heard);
+        let mut existing = network.dial(1).await.unwrap();
+        existing
+            .write_all(&preamble("default").encode())
+            .await
+            .unwrap();
+        // Invalidations may have been missed during the move, so all keys are invalidated.
+        let mut message = [0; 49];
+        existing.read_exact(&mut message).await.unwrap();
+        let text = String::from_utf8_lossy(&message);
         assert!(text.contains("__redis__:invalidate"), "{text}");
         let clients = server.clients.list();
         assert_eq!(clients[0].about.lock().all_subscriptions(), 1);
     });
 }
 
-/// A primary that was stopped takes no more than the buffers between the nodes hold.
+/// A paused primary stops reading once the buffers between the nodes are full.
 #[test]
-fn a_request_is_not_stuck_on_its_way_to_a_primary_that_is_none_any_more() {
+fn a_write_to_a_hung_former_primary_closes_the_connection() {
     run(async {
-        let (ways, worlds) = three();
-        ways.nodes.lock().remove(&1);
-        let mut client = worlds[2].client();
+        let (network, nodes) = three_nodes();
+        network.nodes.lock().remove(&1);
+        let mut client = nodes[2].client();
         send(&mut client, &format!("SET k {}\r\n", "v".repeat(1 << 14))).await;
-        while ways.silent.lock().is_empty() {
+        while network.hung.lock().is_empty() {
             tokio::task::yield_now().await;
         }
-        worlds[2].hears_of(2);
+        nodes[2].set_primary(2);
         assert_eq!(line(&mut client).await, "", "its outcome is not known");
     });
 }
@@ -444,20 +461,22 @@ fn a_request_is_not_stuck_on_its_way_to_a_primary_that_is_none_any_more() {
 #[test]
 fn a_read_that_a_deposed_primary_cannot_confirm_is_run_again() {
     run(async {
-        let ways = Arc::new(Ways::default());
-        let worlds = [1, 2, 3].map(|id| World::one_of(id, ways.clone()));
-        for (id, world) in (1..).zip(&worlds) {
-            ways.nodes.lock().insert(id, world.server.clone());
+        let network = Arc::new(Network::default());
+        let nodes = [1, 2, 3].map(|id| TestNode::member(id, network.clone()));
+        for (id, node) in (1..).zip(&nodes) {
+            network.nodes.lock().insert(id, node.server.clone());
         }
+
         // Nothing commits here, so the read waits for the write.
-        worlds[0].lead(1, 1);
-        let mut writer = worlds[2].client();
-        let mut reader = worlds[2].client();
+        nodes[0].lead(1, 1);
+        let mut writer = nodes[2].client();
+        let mut reader = nodes[2].client();
         send(&mut writer, "INCR k\r\n").await;
-        worlds[0].ran(1).await;
+        nodes[0].wait_for_commands(1).await;
         send(&mut reader, "EXISTS k\r\n").await;
-        worlds[0].ran(2).await;
-        hand_over(&worlds);
+        nodes[0].wait_for_commands(2).await;
+
+        switch_over(&nodes);
         assert_eq!(line(&mut writer).await, "", "it is disconnected");
         assert_eq!(line(&mut reader).await, ":0");
     });
@@ -466,13 +485,13 @@ fn a_read_that_a_deposed_primary_cannot_confirm_is_run_again() {
 #[test]
 fn a_read_that_no_primary_survives_is_not_repeated_for_ever() {
     run(async {
-        let (ways, worlds) = three();
-        ways.nodes.lock().remove(&1);
-        let mut client = worlds[2].client();
+        let (network, nodes) = three_nodes();
+        network.nodes.lock().remove(&1);
+        let mut client = nodes[2].client();
         send(&mut client, "GET k\r\n").await;
         let mut attempts = 0;
-        while !worlds[2].server.clients.is_empty() {
-            attempts += ways.silent.lock().drain(..).count();
+        while !nodes[2].server.clients.is_empty() {
+            attempts += network.hung.lock().drain(..).count();
             tokio::task::yield_now().await;
         }
         assert_eq!((attempts, line(&mut client).await), (4, String::new()));
@@ -482,39 +501,42 @@ fn a_read_that_no_primary_survives_is_not_repeated_for_ever() {
 #[test]
 fn a_forwarded_client_that_leaves_between_two_primaries_pops_nothing() {
     run(async {
-        let (_ways, worlds) = three();
-        let mut client = worlds[2].client();
+        let (_network, nodes) = three_nodes();
+        let mut client = nodes[2].client();
         send(&mut client, "BLPOP k 0\r\n").await;
-        waits(&worlds[0], 1).await;
+        wait_for_blocked(&nodes[0], 1).await;
+
         // The standby gets the request back, but does not know the new primary yet.
-        worlds[2].view.send_modify(|view| view.leader = None);
-        worlds[0].server.engine.lock().end_epoch();
-        commits(&worlds[1], 2);
-        worlds[0].hears_of(2);
-        while worlds[2].server.counters.returned.load(Relaxed) == 0 {
+        nodes[2].view.send_modify(|view| view.leader = None);
+        nodes[0].server.engine.lock().end_epoch();
+        lead_with_autocommit(&nodes[1], 2);
+        nodes[0].set_primary(2);
+        while nodes[2].server.counters.returned.load(Relaxed) == 0 {
             tokio::task::yield_now().await;
         }
+
         drop(client);
-        let mut giver = worlds[1].client();
-        assert_eq!(ask(&mut giver, "RPUSH k a").await, ":1");
-        worlds[2].hears_of(2);
-        while !worlds[2].server.clients.is_empty() {
+        let mut producer = nodes[1].client();
+        assert_eq!(ask(&mut producer, "RPUSH k a").await, ":1");
+        nodes[2].set_primary(2);
+        while !nodes[2].server.clients.is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(ask(&mut giver, "LLEN k").await, ":1");
+        assert_eq!(ask(&mut producer, "LLEN k").await, ":1");
     });
 }
 
 #[test]
 fn a_session_whose_user_was_deleted_on_its_way_is_closed_without_a_reply() {
     run(async {
-        let (ways, _worlds) = three();
+        let (network, _nodes) = three_nodes();
         let preamble = forward::Preamble {
             authenticated: true,
             user: "deleted".into(),
             ..forward::Preamble::default()
         };
-        let mut stream = ways.dial(1).await.unwrap();
+
+        let mut stream = network.dial(1).await.unwrap();
         stream.write_all(&preamble.encode()).await.unwrap();
         stream.write_all(b"GET k\r\n").await.unwrap();
         let mut replies = String::new();
@@ -526,14 +548,15 @@ fn a_session_whose_user_was_deleted_on_its_way_is_closed_without_a_reply() {
 #[test]
 fn without_a_new_primary_only_a_new_session_gets_an_error() {
     run(async {
-        let (_ways, worlds) = three();
-        let mut clients = [&worlds[0], &worlds[2]].map(World::client);
+        let (_network, nodes) = three_nodes();
+        let mut clients = [&nodes[0], &nodes[2]].map(TestNode::client);
         for client in &mut clients {
             send(client, "BLPOP k 0\r\n").await;
         }
-        waits(&worlds[0], 2).await;
-        worlds[0].server.engine.lock().end_epoch();
-        let mut new = worlds[0].client();
+        wait_for_blocked(&nodes[0], 2).await;
+
+        nodes[0].server.engine.lock().end_epoch();
+        let mut new = nodes[0].client();
         send(&mut new, "GET k\r\n").await;
         assert!(line(&mut new).await.starts_with("-CLUSTERDOWN"));
         for client in &mut clients {

@@ -1,11 +1,11 @@
-//! Users as clients see them: logging in, being refused, and rules that change under a session.
+//! Tests of ACLs as clients see them: logins, denials, and rules that change during a session.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Server;
-use super::testing::{Shell, server};
+use crate::Server;
+use crate::testing::{Shell, server};
 
 fn bob(server: &Arc<Server>, rules: &str) -> Shell {
     let mut admin = Shell::of(server);
@@ -18,9 +18,9 @@ fn bob(server: &Arc<Server>, rules: &str) -> Shell {
 #[test]
 fn users_log_in() {
     let server = server(|_| {});
-    let mut s = Shell::of(&server);
+    let mut shell = Shell::of(&server);
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.";
-    s.check(&[
+    shell.check(&[
         ("acl setuser bob >pw", "OK"),
         ("auth bob pw", wrong),
         ("acl setuser bob on", "OK"),
@@ -36,18 +36,20 @@ fn users_log_in() {
         ("acl users", "[\"bob\", \"default\"]"),
         ("acl getuser nobody", "nil"),
     ]);
-    let line = s.text("client list id 1");
+
+    let line = shell.text("client list id 1");
     assert!(line.contains(" user=default "), "{line}");
-    assert_eq!(s.info("stats", "acl_access_denied_auth"), "3");
-    assert_eq!(s.info("stats", "acl_access_denied_cmd"), "2");
-    s.check(&[("config resetstat", "OK")]);
-    assert_eq!(s.info("stats", "acl_access_denied_cmd"), "2");
+    assert_eq!(shell.info("stats", "acl_access_denied_auth"), "3");
+    assert_eq!(shell.info("stats", "acl_access_denied_cmd"), "2");
+
+    shell.check(&[("config resetstat", "OK")]);
+    assert_eq!(shell.info("stats", "acl_access_denied_cmd"), "2");
 }
 
 #[test]
 fn getuser_shows_selectors() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         ("acl setuser u on nopass ~a %R~b +@read (&c +publish)", "OK"),
         ("acl getuser u", "[\"flags\", [\"on\", \"nopass\", \"sanitize-payload\"], \"passwords\", [], \"commands\", \"-@all +@read\", \"keys\", \"~a %R~b\", \"channels\", \"\", \"selectors\", [[\"commands\", \"-@all +publish\", \"keys\", \"\", \"channels\", \"&c\"]]]"),
         ("hello 3", "{\"server\": \"redis\", \"version\": \"7.2.6\", \"proto\": 3, \"id\": 1, \"mode\": \"standalone\", \"role\": \"master\", \"modules\": []}"),
@@ -59,7 +61,7 @@ fn getuser_shows_selectors() {
 }
 
 #[test]
-fn requests_are_held_against_the_rules_of_now() {
+fn requests_are_checked_against_the_current_rules() {
     let server = server(|_| {});
     let mut bob = bob(&server, "+@all -@dangerous ~a* resetchannels &c");
     bob.check(&[
@@ -75,6 +77,7 @@ fn requests_are_held_against_the_rules_of_now() {
         ("set a 2", "QUEUED"),
         ("get a", "QUEUED"),
     ]);
+
     Shell::of(&server).check(&[("acl setuser bob -set", "OK")]);
     bob.check(&[
         ("exec", "[-NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer allowed for the following reason: no permission to execute the command or subcommand, \"1\"]"),
@@ -82,8 +85,10 @@ fn requests_are_held_against_the_rules_of_now() {
         ("set a 2", "-NOPERM User bob has no permissions to run the 'set' command"),
         ("exec", "-EXECABORT Transaction discarded because of previous errors."),
     ]);
+
     Shell::of(&server).check(&[("acl setuser bob +@all ~* allchannels", "OK")]);
     bob.check(&[("set b 2", "OK"), ("dbsize", "2")]);
+
     Shell::of(&server).check(&[("acl setuser bob resetkeys", "OK")]);
     bob.check(&[("get b", "-NOPERM No permissions to access a key")]);
 }
@@ -106,6 +111,7 @@ fn sort_reads_keys_that_it_does_not_name() {
         ),
         ("sort l store m", "-NOPERM No permissions to access a key"),
     ]);
+
     Shell::of(&server).check(&[("acl setuser bob %R~*", "OK")]);
     bob.check(&[("sort l get x*", "[nil, nil]")]);
 }
@@ -122,17 +128,19 @@ fn a_waiting_command_is_checked_when_it_is_served() {
 }
 
 #[test]
-fn clients_go_with_their_user_and_their_channels() {
+fn clients_are_closed_when_they_lose_their_user_or_channel() {
     let server = server(|_| {});
     let mut one = bob(&server, "+@all &a &b");
     let mut two = bob(&server, "");
     let mut admin = Shell::of(&server);
     one.check(&[("subscribe a", "[\"subscribe\", \"a\", 1]")]);
     two.check(&[("psubscribe b", "[\"psubscribe\", \"b\", 1]")]);
+
     admin.check(&[("acl setuser bob resetchannels &a &b &c", "OK")]);
     assert!(!one.session.client.killed() && !two.session.client.killed());
     admin.check(&[("acl setuser bob resetchannels &a", "OK")]);
     assert!(!one.session.client.killed() && two.session.client.killed());
+
     let mut three = bob(&server, "");
     three.check(&[(
         "acl deluser default",
@@ -142,14 +150,14 @@ fn clients_go_with_their_user_and_their_channels() {
     assert!(one.session.client.killed());
     assert!(
         three.session.closing && !three.session.client.killed(),
-        "its reply is to leave"
+        "the caller still gets its reply"
     );
     assert!(!admin.session.client.killed());
     admin.check(&[("client kill user bob", "-ERR No such user 'bob'")]);
 }
 
 #[test]
-fn what_was_refused_is_noted() {
+fn denials_are_recorded_in_acl_log() {
     let server = server(|_| {});
     let mut bob = bob(&server, "+get +acl +multi +exec +config|get ~a");
     bob.run("get b");
@@ -159,6 +167,7 @@ fn what_was_refused_is_noted() {
     bob.run("get c");
     bob.run("exec");
     bob.run("auth bob wrong");
+
     let log = bob.run("acl log");
     let entries: Vec<&str> = log.split("\"count\", ").skip(1).collect();
     for (entry, expected) in entries.iter().zip([
@@ -173,12 +182,14 @@ fn what_was_refused_is_noted() {
     assert!(entries[3].contains("cmd=get user=bob"), "{}", entries[3]);
     assert!(entries[3].contains("\"entry-id\", 0, "), "{}", entries[3]);
     assert_eq!(bob.run("acl log 1").matches("\"count\"").count(), 1);
+
     bob.check(&[
         ("acl log -1", "[]"),
         ("acl log x", "-ERR value is not an integer or out of range"),
         ("acl log reset", "OK"),
         ("acl log", "[]"),
     ]);
+
     assert_eq!(
         bob.info("stats", "acl_access_denied_key"),
         "(absent)",
@@ -198,8 +209,8 @@ fn a_dry_run_runs_nothing() {
     let server = server(|o| {
         o.restricted.insert("monitor".into());
     });
-    let mut s = Shell::of(&server);
-    s.check(&[
+    let mut shell = Shell::of(&server);
+    shell.check(&[
         ("acl setuser bob +set +publish ~a", "OK"),
         ("acl dryrun nobody get x", "-ERR User 'nobody' not found"),
         ("acl dryrun bob foo x", "-ERR Command 'foo' not found"),
@@ -235,8 +246,8 @@ fn a_dry_run_runs_nothing() {
 #[test]
 fn default_without_password_lets_everybody_in() {
     let server = server(|o| o.password = b"secret".to_vec());
-    let mut s = Shell::of(&server);
-    s.check(&[
+    let mut shell = Shell::of(&server);
+    shell.check(&[
         ("ping", "-NOAUTH Authentication required."),
         ("auth secret", "OK"),
         ("acl setuser default off", "OK"),
@@ -250,12 +261,14 @@ fn default_without_password_lets_everybody_in() {
         ("auth secret", "OK"),
         ("acl setuser default nopass", "OK"),
     ]);
+
     let mut other = Shell::of(&server);
     other.check(&[
         ("ping", "PONG"),
         ("auth x", "-ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?"),
     ]);
-    s.check(&[("acl setuser default resetpass >new", "OK")]);
+
+    shell.check(&[("acl setuser default resetpass >new", "OK")]);
     other.check(&[
         ("ping", "PONG"),
         ("reset", "RESET"),
@@ -264,30 +277,33 @@ fn default_without_password_lets_everybody_in() {
     other.check(&[("auth new", "OK")]);
 }
 
-/// Replies tell of rules that could be taken back; so they wait for the batch that made them.
+/// Every reply depends on the ACL rules, so it waits for the batch that changed them.
 #[test]
-fn nothing_is_told_of_rules_that_are_not_committed() {
+fn replies_wait_for_uncommitted_acl_changes() {
     let server = server(|_| {});
     let mut admin = Shell::of(&server);
     let mut other = Shell::of(&server);
+
     let mut core = server.engine.lock();
     core.tick();
     let mut out = pontoon_resp::ReplyBuffer::new(pontoon_resp::Proto::Resp2);
     let request: [&[u8]; 3] = [b"acl", b"setuser", b"bob"];
-    super::dispatch::run(&server, &mut core, &mut admin.session, &request, &mut out);
-    let step = super::dispatch::run(&server, &mut core, &mut other.session, &[b"ping"], &mut out);
+    crate::dispatch::run(&server, &mut core, &mut admin.session, &request, &mut out);
+
+    let result = crate::dispatch::run(&server, &mut core, &mut other.session, &[b"ping"], &mut out);
     let batch = core.batch();
     assert!(
-        matches!(step, super::dispatch::DispatchResult::Replied { wait } if wait == batch && wait > 0)
+        matches!(result, crate::dispatch::DispatchResult::Replied { wait } if wait == batch && wait > 0)
     );
     assert!(core.users.get(b"bob").is_some());
-    // The epoch ends before it commits: the user was never there.
+
+    // The epoch ends before the commit, which undoes the user's creation.
     core.end_epoch();
     core.refresh_users();
     assert!(core.users.get(b"bob").is_none());
 }
 
-/// A primary, and a standby to which its log comes by [`run_at`].
+/// A primary and a standby. [`run_and_replicate`] copies the log from one to the other.
 fn pair() -> (Arc<Server>, Arc<Server>) {
     let leader = server(|_| {});
     let standby = server(|_| {});
@@ -296,13 +312,14 @@ fn pair() -> (Arc<Server>, Arc<Server>) {
 }
 
 /// Runs a line that changes something at the primary, and applies it at both.
-fn run_at((leader, standby): (&Arc<Server>, &Arc<Server>), line: &str) {
+fn run_and_replicate((leader, standby): (&Arc<Server>, &Arc<Server>), line: &str) {
     let mut admin = Shell::of(leader);
     let request: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let mut core = leader.engine.lock();
     core.tick();
     let mut out = pontoon_resp::ReplyBuffer::new(pontoon_resp::Proto::Resp2);
-    super::dispatch::run(leader, &mut core, &mut admin.session, &request, &mut out);
+    crate::dispatch::run(leader, &mut core, &mut admin.session, &request, &mut out);
+
     let proposal = core.take_proposal().expect("a change");
     for payload in &proposal.payloads {
         let mut other = standby.engine.lock();
@@ -313,14 +330,15 @@ fn run_at((leader, standby): (&Arc<Server>, &Arc<Server>), line: &str) {
     }
 }
 
-/// A standby learns of users through the log, and its sessions heed them.
+/// A standby receives users through the log, and enforces their rules.
 #[test]
 fn users_reach_other_nodes() {
     let (leader, standby) = pair();
-    let apply = |line: &str| run_at((&leader, &standby), line);
+    let apply = |line: &str| run_and_replicate((&leader, &standby), line);
     apply("acl setuser bob on >pw +ping");
-    let mut s = Shell::of(&standby);
-    s.check(&[
+
+    let mut shell = Shell::of(&standby);
+    shell.check(&[
         ("auth bob pw", "OK"),
         ("ping", "PONG"),
         (
@@ -330,15 +348,16 @@ fn users_reach_other_nodes() {
         ("get x", "(needs the primary)"),
         ("auth bob wrong", "(needs a read index)"),
     ]);
-    assert_eq!(s.session.identity.user(), &Bytes::from_static(b"bob"));
+    assert_eq!(shell.session.identity.user(), &Bytes::from_static(b"bob"));
+
     apply("acl setuser bob +echo");
-    s.check(&[("echo x", "\"x\"")]);
+    shell.check(&[("echo x", "\"x\"")]);
     apply("acl deluser bob");
-    assert!(s.session.client.killed());
+    assert!(shell.session.client.killed());
 }
 
-/// As in Redis. But where a standby let somebody in by its configuration, and has not caught up since, the password may be one
-/// that was there before.
+/// As in Redis, a new password closes no session. The exception is a client that a standby admitted
+/// by its configuration and before catching up, because the password may predate that login.
 #[test]
 fn a_first_password_ends_no_session_at_a_standby() {
     let (leader, standby) = pair();
@@ -347,10 +366,11 @@ fn a_first_password_ends_no_session_at_a_standby() {
         standby.note_early(&shell.session.client, true);
         shell
     };
+
     let known = early();
     standby.freshness.confirm(1, standby.freshness.now());
     let unknown = early();
-    run_at((&leader, &standby), "acl setuser default resetpass >new");
+    run_and_replicate((&leader, &standby), "acl setuser default resetpass >new");
     assert!(!known.session.client.killed());
     assert!(unknown.session.client.killed());
 }

@@ -68,6 +68,7 @@ fn each_filter_selects_clients_and_its_negation_the_others() {
         assert_eq!(listed(&mut a, filter), matching, "{filter}");
         assert_eq!(listed(&mut a, &format!("NOT-{filter}")), others, "{filter}");
     }
+
     for (filter, matching) in [
         ("skipme yes", "b c"),
         ("maxage 100000", ""),
@@ -123,18 +124,18 @@ fn kill_spares_the_caller_and_counts_each_client_once() {
 
 #[test]
 fn large_requests_and_replies_are_logged_from_their_thresholds() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         ("config set commandlog-request-larger-than 33", "OK"),
         ("commandlog reset large-request", "OK"),
         ("echo 12345678901", "\"12345678901\""),
         ("echo 123456789012", "\"123456789012\""),
     ]);
-    let log = s.run("commandlog get 2 LARGE-REQUEST");
+    let log = shell.run("commandlog get 2 LARGE-REQUEST");
     assert!(log.contains(", 33, [\"echo\", \"123456789012\"], \"127.0.0.1:1000\""));
     assert!(!log.contains("\"12345678901\""), "{log}");
 
-    s.check(&[
+    shell.check(&[
         ("config set commandlog-request-larger-than -1", "OK"),
         ("config set commandlog-reply-larger-than 8", "OK"),
         ("commandlog reset large-request", "OK"),
@@ -143,9 +144,10 @@ fn large_requests_and_replies_are_logged_from_their_thresholds() {
         ("commandlog len large-request", "0"),
         ("commandlog len large-reply", "1"),
     ]);
-    let log = s.run("commandlog get -1 large-reply");
+    let log = shell.run("commandlog get -1 large-reply");
     assert!(log.contains(", 8, [\"echo\", \"ab\"]"), "{log}");
-    s.check(&[
+
+    shell.check(&[
         ("commandlog len large-reply", "2"),
         ("config set commandlog-large-reply-max-len 1", "OK"),
         ("echo abc", "\"abc\""),
@@ -157,30 +159,35 @@ fn large_requests_and_replies_are_logged_from_their_thresholds() {
 fn the_reply_of_a_blocked_command_is_measured_when_it_is_served() {
     let server = server(|_| {});
     let mut waiter = Shell::of(&server);
-    let mut giver = Shell::of(&server);
-    giver.check(&[("config set commandlog-reply-larger-than 20", "OK")]);
+    let mut producer = Shell::of(&server);
+    producer.check(&[("config set commandlog-reply-larger-than 20", "OK")]);
     waiter.check(&[("blpop qqqq 0", "(blocked)")]);
-    giver.check(&[("rpush qqqq 1234", "1")]);
+    producer.check(&[("rpush qqqq 1234", "1")]);
     assert_eq!(waiter.served(), "[\"qqqq\", \"1234\"]");
-    let log = giver.run("commandlog get -1 large-reply");
+    let log = producer.run("commandlog get -1 large-reply");
     assert!(log.contains(", 24, [\"blpop\", \"qqqq\", \"0\"]"), "{log}");
 }
 
 #[test]
 fn no_command_log_shows_a_secret() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     for setting in [
         "execution-slower-than",
         "request-larger-than",
         "reply-larger-than",
     ] {
-        assert_eq!(s.run(&format!("config set commandlog-{setting} 0")), "OK");
+        assert_eq!(
+            shell.run(&format!("config set commandlog-{setting} 0")),
+            "OK"
+        );
     }
-    s.run("auth somebody hunter2");
-    s.run("acl setuser somebody >hunter2");
-    s.run("config set masterauth hunter2");
+
+    shell.run("auth somebody hunter2");
+    shell.run("acl setuser somebody >hunter2");
+    shell.run("config set masterauth hunter2");
+
     for kind in ["slow", "large-request", "large-reply"] {
-        let log = s.run(&format!("commandlog get -1 {kind}"));
+        let log = shell.run(&format!("commandlog get -1 {kind}"));
         assert!(log.contains("\"masterauth\", \"(redacted)\""), "{log}");
         assert!(!log.contains("hunter2"), "{log}");
     }
@@ -208,17 +215,17 @@ fn the_slow_command_log_is_the_slow_log() {
 
 #[test]
 fn the_event_class_for_new_keys_works_beside_all_classes() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     for (classes, reports_new) in [("EAn", true), ("EA", false)] {
         let set = format!("config set notify-keyspace-events {classes}");
-        s.check(&[
+        shell.check(&[
             (&set, "OK"),
             (
                 "config get notify-keyspace-events",
                 "[\"notify-keyspace-events\", \"AE\"]",
             ),
         ]);
-        let flags = s.server.engine.lock().settings.notify;
+        let flags = shell.server.engine.lock().settings.notify;
         assert_eq!(flags & notify::NEW != 0, reports_new);
     }
 }
@@ -235,8 +242,8 @@ fn script_show_returns_a_cached_script() {
 
 #[test]
 fn categories_include_the_additions_and_key_rules_apply() {
-    let mut s = Shell::new();
-    s.check(&[("acl setuser u +@string +@hash ~own* %R~seen*", "OK")]);
+    let mut shell = Shell::new();
+    shell.check(&[("acl setuser u +@string +@hash ~own* %R~seen*", "OK")]);
     for (request, allowed) in [
         ("increx own", true),
         ("httl seen fields 1 f", true),
@@ -249,27 +256,29 @@ fn categories_include_the_additions_and_key_rules_apply() {
         ("hgetex seen pxat 1 fields 1 f", false),
         ("xdelex own ids 1 1-1", false),
     ] {
-        let reply = s.run(&format!("acl dryrun u {request}"));
+        let reply = shell.run(&format!("acl dryrun u {request}"));
         assert_eq!(reply == "OK", allowed, "{request}: {reply}");
     }
 }
 
 #[test]
 fn a_rule_names_an_addition_only_once_every_node_knows_it() {
-    let mut s = Shell::new();
-    s.server.engine.lock().ks.set_cluster_version(1);
+    let mut shell = Shell::new();
+    shell.server.engine.lock().ks.set_cluster_version(1);
     let rules = ["+hexpire", "-client|capa", "+digest|key", "(+commandlog)"];
     for rule in rules {
-        let reply = s.run(&format!("acl setuser u {rule}"));
+        let reply = shell.run(&format!("acl setuser u {rule}"));
         assert!(reply.contains("newer cluster version"), "{rule}: {reply}");
     }
-    s.check(&[
+
+    shell.check(&[
         ("acl users", "[\"default\"]"),
         ("acl setuser u +@hash +client +select|0", "OK"),
     ]);
-    s.server.engine.lock().ks.set_cluster_version(2);
+
+    shell.server.engine.lock().ks.set_cluster_version(2);
     for rule in rules {
-        assert_eq!(s.run(&format!("acl setuser u {rule}")), "OK");
+        assert_eq!(shell.run(&format!("acl setuser u {rule}")), "OK");
     }
 }
 
@@ -279,12 +288,14 @@ fn replicas_get_the_string_additions_as_commands_of_redis_7_2() {
     let mut writer = Shell::of(&server);
     let mut replica = Shell::of(&server);
     replica.run("sync");
+
     let mut sent = |request: &str| {
         writer.run(request);
         let mut bytes = Vec::new();
         while let Some(message) = replica.session.client.receive(Waker::noop()) {
             bytes.extend_from_slice(&message);
         }
+
         let mut commands = Vec::new();
         let mut rest = &bytes[..];
         while let Some((value, used)) = parse_value(rest).expect("commands") {
@@ -295,6 +306,7 @@ fn replicas_get_the_string_additions_as_commands_of_redis_7_2() {
         }
         commands.join("; ")
     };
+
     for (request, expected) in [
         ("set a ex ifne v", "SELECT 0; SET a ex"),
         ("set a 1 ifeq other", ""),

@@ -23,20 +23,20 @@ const TURNS_OWED_MAX: u128 = 32;
 const ACTIVE_COMMANDS: u64 = 10;
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The pace of one copy.
-pub(super) struct Pace {
-    turn_began: Instant,
+/// The rate limiter of one copy.
+pub(super) struct Throttle {
+    turn_started: Instant,
     turns_owed: u128,
     clients_active: bool,
     /// When the commands were last counted, and their count.
     counted: (Instant, u64),
 }
 
-impl Pace {
+impl Throttle {
     /// `commands` is the number of commands that the node has run, here and below.
-    pub fn new(now: Instant, commands: u64) -> Pace {
-        Pace {
-            turn_began: now,
+    pub fn new(now: Instant, commands: u64) -> Throttle {
+        Throttle {
+            turn_started: now,
             turns_owed: 0,
             clients_active: true,
             counted: (now, commands),
@@ -44,23 +44,26 @@ impl Pace {
     }
 
     pub fn is_turn_over(&self) -> bool {
-        self.turn_began.elapsed() >= TURN
+        self.turn_started.elapsed() >= TURN
     }
 
-    /// Leaves the core to others, and starts the next turn.
-    pub fn rest(&mut self, commands: u64) {
+    /// Yields the CPU to other threads, and starts the next turn.
+    pub fn pause(&mut self, commands: u64) {
         let now = Instant::now();
         if self.turns_owed > 0 {
-            (self.turns_owed, self.turn_began) = (self.turns_owed - 1, now);
+            self.turns_owed -= 1;
+            self.turn_started = now;
             return;
         }
+
         if self.are_clients_active(now, commands) {
             std::thread::sleep(PAUSE);
         } else {
             background::maybe_yield();
         }
-        self.turn_began = Instant::now();
-        let paused = self.turn_began.duration_since(now);
+
+        self.turn_started = Instant::now();
+        let paused = self.turn_started.duration_since(now);
         self.turns_owed = (paused.as_micros() / SLOWEST_PAUSE.as_micros()).min(TURNS_OWED_MAX);
     }
 
@@ -83,7 +86,7 @@ mod tests {
     #[test]
     fn a_copy_slows_down_at_once_and_speeds_up_after_a_quiet_interval() {
         let start = Instant::now();
-        let mut pace = Pace::new(start, 1000);
+        let mut throttle = Throttle::new(start, 1000);
         let steps = [
             (50, 1000, true),
             (100, 1002, false),
@@ -92,9 +95,14 @@ mod tests {
             (299, 1020, true),
             (300, 1021, false),
         ];
+
         for (ms, commands, active) in steps {
             let now = start + Duration::from_millis(ms);
-            assert_eq!(pace.are_clients_active(now, commands), active, "at {ms} ms");
+            assert_eq!(
+                throttle.are_clients_active(now, commands),
+                active,
+                "at {ms} ms"
+            );
         }
     }
 }

@@ -4,10 +4,10 @@ use std::task::Waker;
 
 use pontoon_resp::{Value, parse_value};
 
-use super::testing::{Shell, server};
+use crate::testing::{Shell, server};
 
 /// A client that writes, and one that reads the stream of the same server.
-fn attached() -> (Shell, Shell) {
+fn writer_and_replica() -> (Shell, Shell) {
     let server = server(|_| {});
     let mut writer = Shell::of(&server);
     let mut reader = Shell::of(&server);
@@ -18,13 +18,14 @@ fn attached() -> (Shell, Shell) {
     (writer, reader)
 }
 
-/// The commands that were told since the last call.
-fn told(reader: &mut Shell) -> Vec<String> {
+/// The commands that the replica has received since the last call.
+fn received(reader: &mut Shell) -> Vec<String> {
     let mut bytes = Vec::new();
     while let Some(message) = reader.session.client.receive(Waker::noop()) {
         bytes.extend_from_slice(&message);
     }
-    let mut said = Vec::new();
+
+    let mut commands = Vec::new();
     let mut rest = &bytes[..];
     while let Some((value, used)) = parse_value(rest).expect("commands") {
         let words = value.as_slice().expect("an array").iter();
@@ -32,15 +33,15 @@ fn told(reader: &mut Shell) -> Vec<String> {
             .filter_map(Value::as_bytes)
             .map(String::from_utf8_lossy)
             .collect();
-        said.push(words.join(" "));
+        commands.push(words.join(" "));
         rest = &rest[used..];
     }
-    said
+    commands
 }
 
 #[test]
-fn a_unit_of_several_commands_stands_in_multi() {
-    let (mut writer, mut reader) = attached();
+fn a_unit_of_several_commands_is_wrapped_in_multi() {
+    let (mut writer, mut reader) = writer_and_replica();
     writer.run("set a 1");
     for line in ["multi", "set b 2", "get b", "select 3", "incr c", "exec"] {
         writer.run(line);
@@ -49,23 +50,25 @@ fn a_unit_of_several_commands_stands_in_multi() {
     writer.run("incr c");
     writer.run("exec");
     writer.run("get c");
+
     assert_eq!(
-        told(&mut reader),
+        received(&mut reader),
         [
             "SELECT 0", "set a 1", "MULTI", "set b 2", "SELECT 3", "incr c", "EXEC", "incr c"
         ]
     );
-    // What a script says of replication changes nothing.
+
+    // `redis.set_repl` has no effect.
     writer
         .run("eval \"redis.set_repl(0) redis.call('set','x','1') redis.call('del','nothing')\" 0");
     writer.run("publish ch m");
     writer.run("script flush");
-    assert_eq!(told(&mut reader), ["set x 1", "publish ch m"]);
+    assert_eq!(received(&mut reader), ["set x 1", "publish ch m"]);
 }
 
 #[test]
-fn what_depends_on_time_or_chance_is_told_by_what_came_of_it() {
-    for (given, asked, said) in [
+fn nondeterministic_commands_are_replicated_by_their_effect() {
+    for (setup, request, expected) in [
         (
             "set k v",
             "set k w exat 9999999999",
@@ -117,19 +120,20 @@ fn what_depends_on_time_or_chance_is_told_by_what_came_of_it() {
         ("set k v", "append k w", "append k w"),
         ("set k v", "flushdb", "flushdb"),
     ] {
-        let (mut writer, mut reader) = attached();
-        writer.run(given);
-        told(&mut reader);
-        writer.run(asked);
-        assert_eq!(told(&mut reader), [said], "{asked}");
+        let (mut writer, mut reader) = writer_and_replica();
+        writer.run(setup);
+        received(&mut reader);
+        writer.run(request);
+        assert_eq!(received(&mut reader), [expected], "{request}");
     }
 }
 
 #[test]
-fn what_changes_nothing_is_not_told() {
-    let (mut writer, mut reader) = attached();
+fn commands_that_change_no_data_are_not_replicated() {
+    let (mut writer, mut reader) = writer_and_replica();
     writer.run("sadd s a");
-    told(&mut reader);
+    received(&mut reader);
+
     for line in [
         "del nothing",
         "sadd s a",
@@ -140,30 +144,32 @@ fn what_changes_nothing_is_not_told() {
     ] {
         writer.run(line);
     }
-    assert_eq!(told(&mut reader), Vec::<String>::new());
+    assert_eq!(received(&mut reader), Vec::<String>::new());
 }
 
 #[test]
-fn who_waited_is_told_behind_what_served_it() {
-    let (mut writer, mut reader) = attached();
+fn a_blocked_pop_is_replicated_after_its_push() {
+    let (mut writer, mut reader) = writer_and_replica();
     let mut waiter = Shell::of(&writer.server);
     assert_eq!(waiter.run("blpop k 0"), "(blocked)");
     writer.run("rpush k a");
-    assert_eq!(told(&mut reader), ["SELECT 0", "rpush k a", "LPOP k"]);
+    assert_eq!(received(&mut reader), ["SELECT 0", "rpush k a", "LPOP k"]);
 }
 
 #[test]
-fn a_second_reader_is_told_only_what_its_copy_does_not_hold() {
-    let (mut writer, mut first) = attached();
+fn a_second_replica_gets_only_the_writes_after_its_copy() {
+    let (mut writer, mut first) = writer_and_replica();
     writer.run("set a 1");
     let mut second = Shell::of(&writer.server);
     second.run("replconf listening-port 7000");
     second.run("psync ? -1");
     writer.run("set b 2");
+
     // As in Redis, all readers get the same bytes, so the first sees the second one's SELECT too.
     let stream = ["SELECT 0", "set a 1", "SELECT 0", "set b 2"];
-    assert_eq!(told(&mut first), stream);
-    assert_eq!(told(&mut second), ["SELECT 0", "set b 2"]);
+    assert_eq!(received(&mut first), stream);
+    assert_eq!(received(&mut second), ["SELECT 0", "set b 2"]);
+
     assert_eq!(second.run("replconf ack 77"), "(none)");
     let slaves = writer.text("info replication");
     assert!(
@@ -176,13 +182,13 @@ fn a_second_reader_is_told_only_what_its_copy_does_not_hold() {
 
 #[test]
 fn the_stream_ends_with_the_leader() {
-    let (writer, reader) = attached();
+    let (writer, reader) = writer_and_replica();
     writer.server.engine.lock().end_epoch();
     assert!(reader.session.client.killed());
 }
 
 #[test]
-fn a_source_keeps_its_role() {
+fn psync_failover_is_rejected() {
     let mut shell = Shell::new();
     let is_master = "-ERR PSYNC FAILOVER can't be sent to a master.";
     let not_mine = "-ERR PSYNC FAILOVER replid must match my replid.";
@@ -195,7 +201,7 @@ fn a_source_keeps_its_role() {
 }
 
 #[test]
-fn what_replconf_does_not_know_is_refused() {
+fn an_unknown_replconf_option_is_rejected() {
     let mut shell = Shell::new();
     assert_eq!(
         shell.run("replconf nonsense 1"),
@@ -203,9 +209,9 @@ fn what_replconf_does_not_know_is_refused() {
     );
 }
 
-/// As `redis-cli --rdb` asks.
+/// This is the request of `redis-cli --rdb`.
 #[test]
-fn who_wants_the_copy_alone_is_let_go_with_it() {
+fn an_rdb_only_client_is_closed_after_its_copy() {
     let mut shell = Shell::new();
     shell.check(&[
         (
@@ -220,7 +226,7 @@ fn who_wants_the_copy_alone_is_let_go_with_it() {
 }
 
 #[test]
-fn a_copy_may_be_of_functions_alone() {
+fn a_copy_can_be_limited_to_functions() {
     let server = server(|_| {});
     let mut shell = Shell::of(&server);
     shell.check(&[
@@ -231,8 +237,9 @@ fn a_copy_may_be_of_functions_alone() {
         ),
         ("replconf rdb-filter-only functions", "OK"),
     ]);
+
     let has_key = |only| {
-        let copy = super::replicas::copy(&server.engine.lock(), only).expect("a copy");
+        let copy = crate::replicas::copy(&server.engine.lock(), only).expect("a copy");
         copy.windows(5).any(|part| part == b"a-key")
     };
     assert!(has_key(None) && !has_key(shell.session.only));

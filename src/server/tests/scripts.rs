@@ -1,22 +1,23 @@
-//! Scripts and functions, by sessions of one server whose batches commit at once.
+//! Tests of scripts and functions, on a server whose batches commit at once.
 
 use std::time::Duration;
 
 use pontoon_common::disk_space::Space;
 use pontoon_script::sha1_hex;
 
-use super::testing::{Shell, server};
+use crate::testing::{Shell, server};
 
 #[test]
 fn replies_and_errors_are_those_of_redis() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     let sha = |body: &str| sha1_hex(body.as_bytes());
     let body = "return redis.call('incr', KEYS[1], 'x')";
     let wrong = format!(
         "-ERR Wrong number of args calling Redis command from script script: {}, on @user_script:1.",
         sha(body)
     );
-    s.check(&[
+
+    shell.check(&[
         (
             "eval \"return {KEYS[1], ARGV[1], 3.9, true, false}\" 1 k a",
             "[\"k\", \"a\", 3, 1, nil]",
@@ -93,20 +94,20 @@ fn replies_and_errors_are_those_of_redis() {
 
 #[test]
 fn an_error_keeps_what_was_written_before() {
-    let mut s = Shell::new();
-    let reply = s.run("eval \"redis.call('set', 'a', 1); redis.call('lpush', 'a', 1)\" 0");
+    let mut shell = Shell::new();
+    let reply = shell.run("eval \"redis.call('set', 'a', 1); redis.call('lpush', 'a', 1)\" 0");
     assert!(
         reply.starts_with("-WRONGTYPE Operation against a key"),
         "{reply}"
     );
-    s.check(&[("get a", "\"1\"")]);
+    shell.check(&[("get a", "\"1\"")]);
 }
 
 #[test]
 fn scripts_are_kept_and_found_by_their_hash() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     let sha = sha1_hex(b"return 7");
-    s.check(&[
+    shell.check(&[
         (&format!("evalsha {sha} 0"), "-NOSCRIPT No matching script. Please use EVAL."),
         ("script load \"return 7\"", &format!("\"{sha}\"")),
         (&format!("evalsha {} 0", sha.to_ascii_uppercase()), "7"),
@@ -116,8 +117,9 @@ fn scripts_are_kept_and_found_by_their_hash() {
         ("script kill", "-NOTBUSY No scripts in execution right now."),
         ("script debug yes", "-ERR the Lua debugger is not supported"),
     ]);
-    lead_anew(&s);
-    s.check(&[
+
+    simulate_failover(&shell);
+    shell.check(&[
         (&format!("evalsha {sha} 0"), "7"),
         (
             "script flush foo",
@@ -129,12 +131,13 @@ fn scripts_are_kept_and_found_by_their_hash() {
 }
 
 #[test]
-fn where_the_disk_is_full_scripts_run_and_are_not_kept() {
-    let mut s = Shell::new();
+fn with_a_full_disk_scripts_run_but_are_not_stored() {
+    let mut shell = Shell::new();
     let [old, new] = ["return 1", "return 2"].map(|body| sha1_hex(body.as_bytes()));
-    s.check(&[("eval \"return 1\" 0", "1")]);
-    s.server.disk.set(Space::Full);
-    s.check(&[
+    shell.check(&[("eval \"return 1\" 0", "1")]);
+
+    shell.server.disk.set(Space::Full);
+    shell.check(&[
         ("eval \"return 2\" 0", "2"),
         (
             &format!("evalsha {new} 0"),
@@ -149,18 +152,18 @@ fn where_the_disk_is_full_scripts_run_and_are_not_kept() {
     ]);
 }
 
-/// As after a failover: another epoch, and nothing derived is left.
-fn lead_anew(s: &Shell) {
-    let mut core = s.server.engine.lock();
+/// Simulates a failover: opens a new epoch and drops the VM with its caches.
+fn simulate_failover(shell: &Shell) {
+    let mut core = shell.server.engine.lock();
     core.end_epoch();
     let open = core.open_epoch(9);
     let index = core.applied.0 + 1;
     core.apply(index, 9, &open).unwrap();
-    s.server.scripts.forget_machine();
+    shell.server.scripts.forget_machine();
 }
 
 #[test]
-fn a_standby_runs_none() {
+fn a_standby_runs_no_scripts() {
     let standby = server(|o| o.staleness_ms = u64::MAX);
     standby.engine.lock().end_epoch();
     Shell::of(&standby).check(&[
@@ -171,11 +174,11 @@ fn a_standby_runs_none() {
 }
 
 #[test]
-fn within_transactions() {
+fn scripts_run_inside_transactions_and_trigger_watches() {
     let server = server(|_| {});
-    let mut s = Shell::of(&server);
+    let mut shell = Shell::of(&server);
     let mut other = Shell::of(&server);
-    s.check(&[
+    shell.check(&[
         ("set k 1", "OK"),
         ("watch k", "OK"),
         ("multi", "OK"),
@@ -184,8 +187,9 @@ fn within_transactions() {
         ("exec", "[2, \"2\"]"),
         ("watch k", "OK"),
     ]);
+
     other.run("eval \"redis.call('incr', 'k')\" 1 k");
-    s.check(&[
+    shell.check(&[
         ("multi", "OK"),
         ("get k", "QUEUED"),
         ("exec", "nil*"),
@@ -198,8 +202,8 @@ const SLOW: &str = "for i = 1, 3e7 do end";
 
 #[test]
 fn a_long_script_has_its_effects_once() {
-    let mut s = Shell::new();
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.check(&[
         (
             &format!("eval \"redis.call('incr', 'k'); {SLOW} return redis.call('incr', 'k')\" 1 k"),
             "2",
@@ -216,81 +220,86 @@ fn a_long_script_has_its_effects_once() {
     ]);
 }
 
-/// What is done again, since it was begun anew, was counted and shown to monitors the first time.
+/// The commands that a restarted script repeats are not counted or sent to monitors again.
 #[test]
 fn a_long_script_is_counted_once() {
     let server = server(|_| {});
-    let mut s = Shell::of(&server);
+    let mut shell = Shell::of(&server);
     let mut monitor = Shell::of(&server);
     let script = format!(
         "eval \"redis.call('get', 'k'); redis.pcall('get'); {SLOW} return redis.call('incr', 'k')\" 0"
     );
-    s.check(&[("set k 1", "OK"), ("config resetstat", "OK")]);
+
+    shell.check(&[("set k 1", "OK"), ("config resetstat", "OK")]);
     monitor.check(&[("monitor", "OK")]);
-    s.check(&[(&script, "2")]);
+    shell.check(&[(&script, "2")]);
+
     let waker = std::task::Waker::noop();
     let shown = std::iter::from_fn(|| monitor.session.client.receive(waker));
     assert_eq!(shown.count(), 3, "EVAL, GET and INCR");
-    assert_eq!(s.info("stats", "keyspace_hits"), "1");
-    assert_eq!(s.info("stats", "total_error_replies"), "1");
-    assert_eq!(s.info("errorstats", "errorstat_ERR"), "count=1");
-    let calls = |s: &mut Shell, name: &str| {
-        let all = s.info("commandstats", &format!("cmdstat_{name}"));
+    assert_eq!(shell.info("stats", "keyspace_hits"), "1");
+    assert_eq!(shell.info("stats", "total_error_replies"), "1");
+    assert_eq!(shell.info("errorstats", "errorstat_ERR"), "count=1");
+
+    let calls = |shell: &mut Shell, name: &str| {
+        let all = shell.info("commandstats", &format!("cmdstat_{name}"));
         let fields = all.split(',').filter(|f| !f.starts_with("usec"));
         fields.collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
-        calls(&mut s, "get"),
+        calls(&mut shell, "get"),
         "calls=1 rejected_calls=1 failed_calls=0"
     );
     for name in ["eval", "incr"] {
         assert_eq!(
-            calls(&mut s, name),
+            calls(&mut shell, name),
             "calls=1 rejected_calls=0 failed_calls=0"
         );
     }
-    // So it is where a transaction is begun anew.
-    s.check(&[
+
+    // The same holds for a restarted transaction.
+    shell.check(&[
         ("config resetstat", "OK"),
         ("multi", "OK"),
         ("get k", "QUEUED"),
         ("lpush k x", "QUEUED"),
         (&script, "QUEUED"),
     ]);
-    assert!(s.run("exec").ends_with(", 3]"));
-    assert_eq!(s.info("stats", "total_error_replies"), "2");
-    assert_eq!(s.info("errorstats", "errorstat_WRONGTYPE"), "count=1");
+    assert!(shell.run("exec").ends_with(", 3]"));
+    assert_eq!(shell.info("stats", "total_error_replies"), "2");
+    assert_eq!(shell.info("errorstats", "errorstat_WRONGTYPE"), "count=1");
     assert_eq!(
-        calls(&mut s, "get"),
+        calls(&mut shell, "get"),
         "calls=2 rejected_calls=1 failed_calls=0"
     );
 }
 
-/// Whatever its client did before it, and what it was refused as well.
+/// An earlier blocking command does not affect the count, and a denial is counted only once too.
 #[test]
 fn a_long_script_behind_a_wait_is_counted_once() {
     let server = server(|_| {});
-    let mut s = Shell::of(&server);
+    let mut shell = Shell::of(&server);
     let mut other = Shell::of(&server);
     other.check(&[("acl setuser guest on nopass ~* +eval +incr +blpop", "OK")]);
-    s.check(&[("auth guest x", "OK"), ("blpop l 0", "(blocked)")]);
+    shell.check(&[("auth guest x", "OK"), ("blpop l 0", "(blocked)")]);
     other.check(&[("rpush l x", "1")]);
-    assert_eq!(s.served(), "[\"l\", \"x\"]");
+    assert_eq!(shell.served(), "[\"l\", \"x\"]");
+
     let script =
         format!("eval \"redis.pcall('get', 'k'); {SLOW} return redis.call('incr', 'k')\" 0");
-    s.check(&[(&script, "1")]);
+    shell.check(&[(&script, "1")]);
     let incr = other.info("commandstats", "cmdstat_incr");
     assert!(incr.starts_with("calls=1,"), "{incr}");
     assert_eq!(other.info("stats", "acl_access_denied_cmd"), "1");
 }
 
 #[test]
-fn monitors_see_who_calls_a_script_that_is_not_there() {
+fn monitors_see_a_call_of_a_missing_script() {
     let server = server(|_| {});
-    let mut s = Shell::of(&server);
+    let mut shell = Shell::of(&server);
     let mut monitor = Shell::of(&server);
     monitor.check(&[("monitor", "OK")]);
-    s.check(&[(
+    shell.check(&[(
         "evalsha 0 0",
         "-NOSCRIPT No matching script. Please use EVAL.",
     )]);
@@ -300,8 +309,8 @@ fn monitors_see_who_calls_a_script_that_is_not_there() {
 
 #[test]
 fn in_a_cluster_a_script_keeps_to_slots() {
-    let mut s = Shell::of(&server(|o| o.redirect = true));
-    s.check(&[
+    let mut shell = Shell::of(&server(|o| o.redirect = true));
+    shell.check(&[
         (
             "eval \"return redis.pcall('mset', 'a', 1, 'b', 2)\" 0",
             "-ERR Script attempted to access a non local key in a cluster node",
@@ -317,49 +326,52 @@ fn in_a_cluster_a_script_keeps_to_slots() {
     ]);
 }
 
-/// One that takes long is run from its beginning again: in its own database, and not where another has written meanwhile.
+/// A slow transaction restarts in its original database, and fails if a watched key changed
+/// meanwhile.
 #[test]
-fn a_transaction_that_is_begun_again_is_as_it_was() {
+fn a_restarted_transaction_keeps_its_database_and_watches() {
     let server = server(|_| {});
-    let mut s = Shell::of(&server);
+    let mut shell = Shell::of(&server);
     let mut other = Shell::of(&server);
-    let begun = |s: &mut Shell| {
-        s.check(&[("watch k", "OK"), ("multi", "OK"), ("incr k", "QUEUED")]);
-        s.check(&[("select 1", "QUEUED")]);
-        s.check(&[(&format!("eval \"{SLOW}\" 0"), "QUEUED")]);
+    let queue_transaction = |shell: &mut Shell| {
+        shell.check(&[("watch k", "OK"), ("multi", "OK"), ("incr k", "QUEUED")]);
+        shell.check(&[("select 1", "QUEUED")]);
+        shell.check(&[(&format!("eval \"{SLOW}\" 0"), "QUEUED")]);
     };
-    begun(&mut s);
-    s.check(&[
+
+    queue_transaction(&mut shell);
+    shell.check(&[
         ("exec", "[1, OK, nil]"),
         ("exists k", "0"),
         ("select 0", "OK"),
         ("get k", "\"1\""),
     ]);
-    begun(&mut s);
-    assert!(s.is_long("exec"));
+
+    queue_transaction(&mut shell);
+    assert!(shell.is_long("exec"));
     other.check(&[("set k 7", "OK")]);
-    s.check(&[("exec", "nil*"), ("get k", "\"7\"")]);
+    shell.check(&[("exec", "nil*"), ("get k", "\"7\"")]);
 }
 
 #[test]
 fn a_script_that_was_slow_is_not_run_twice_the_next_time() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     // A rollback does not reach cjson's settings, so this counts the script's starts.
     let count = "local starts = cjson.encode_max_depth(cjson.encode_max_depth() + 1) - 1000";
     let eval = format!("eval \"{count} {SLOW} return starts\" 0");
-    s.check(&[(&eval, "2"), (&eval, "3"), (&eval, "4")]);
+    shell.check(&[(&eval, "2"), (&eval, "3"), (&eval, "4")]);
 }
 
 #[test]
-fn a_script_without_end_is_ended_and_undone() {
-    let mut s = Shell::new();
-    let patience = std::mem::replace(&mut s.patience, Duration::from_millis(60));
-    s.check(&[
+fn an_endless_script_is_stopped_and_rolled_back() {
+    let mut shell = Shell::new();
+    let script_timeout = std::mem::replace(&mut shell.script_timeout, Duration::from_millis(60));
+    shell.check(&[
         ("eval \"redis.call('set', 'k', 1); while true do pcall(function() while true do end end) end\" 0", "-ERR the script ran too long and was stopped; nothing was changed"),
     ]);
-    // What has an end is given the time for it.
-    s.patience = patience;
-    s.check(&[
+    // Restore the normal timeout for the script that terminates.
+    shell.script_timeout = script_timeout;
+    shell.check(&[
         ("exists k", "0"),
         ("eval \"return redis.call('set', 'k', 2)\" 0", "OK"),
         ("get k", "\"2\""),
@@ -367,9 +379,9 @@ fn a_script_without_end_is_ended_and_undone() {
 }
 
 #[test]
-fn where_memory_is_full() {
-    let mut s = Shell::new();
-    s.check(&[
+fn script_flags_decide_whether_it_runs_above_maxmemory() {
+    let mut shell = Shell::new();
+    shell.check(&[
         ("set k 1", "OK"),
         ("config set maxmemory 1", "OK"),
         (
@@ -396,12 +408,12 @@ fn where_memory_is_full() {
     ]);
 }
 
-/// Room is made before a transaction, not within it.
+/// Keys are evicted before a transaction, not during it.
 #[test]
 fn scripts_find_what_their_transaction_wrote() {
-    let mut s = Shell::new();
-    let max = s.server.engine.lock().memory() + 5000;
-    s.check(&[
+    let mut shell = Shell::new();
+    let max = shell.server.engine.lock().memory() + 5000;
+    shell.check(&[
         ("config set maxmemory-policy allkeys-random", "OK"),
         (&format!("config set maxmemory {max}"), "OK"),
         ("multi", "OK"),
@@ -414,19 +426,19 @@ fn scripts_find_what_their_transaction_wrote() {
 
 #[test]
 fn time_stands_still_within_a_script() {
-    let mut s = Shell::new();
+    let mut shell = Shell::new();
     let code =
         format!("redis.call('set', 'k', 1, 'px', 1); {SLOW} return redis.call('exists', 'k')");
-    s.check(&[(&format!("eval \"{code}\" 0"), "1")]);
+    shell.check(&[(&format!("eval \"{code}\" 0"), "1")]);
 }
 
 const LIB: &str = "#!lua name=lib\\nredis.register_function('f', function(keys, args) return redis.call('set', keys[1], args[1]) end)\\nredis.register_function{function_name='g', callback=function() return redis.call('get', 'k') end, flags={'no-writes'}, description='reads'}";
 
 #[test]
-fn functions() {
-    let mut s = Shell::new();
+fn functions_are_loaded_called_listed_and_deleted() {
+    let mut shell = Shell::new();
     let list = "[[\"library_name\", \"lib\", \"engine\", \"LUA\", \"functions\", [[\"name\", \"f\", \"description\", nil, \"flags\", []], [\"name\", \"g\", \"description\", \"reads\", \"flags\", [no-writes]]]]]";
-    s.check(&[
+    shell.check(&[
         ("fcall f 1 k v", "-ERR Function not found"),
         (&format!("function load \"{LIB}\""), "\"lib\""),
         (&format!("function load \"{LIB}\""), "-ERR Library 'lib' already exists"),
@@ -447,8 +459,9 @@ fn functions() {
         ("function stats", "[\"running_script\", nil, \"engines\", [\"LUA\", [\"libraries_count\", 1, \"functions_count\", 2]]]"),
         ("function kill", "-NOTBUSY No scripts in execution right now."),
     ]);
-    lead_anew(&s);
-    s.check(&[
+
+    simulate_failover(&shell);
+    shell.check(&[
         ("fcall g 0", "\"v\""),
         ("flushall", "OK"),
         ("function list", list),
@@ -460,36 +473,42 @@ fn functions() {
 
 #[test]
 fn functions_are_dumped_and_restored() {
-    let mut s = Shell::new();
-    s.run(&format!("function load \"{LIB}\""));
-    let dump = s.run("function dump");
-    let restore = |s: &mut Shell, how: &str| s.run(&format!("function restore {dump} {how}"));
-    assert_eq!(restore(&mut s, ""), "-ERR Library lib already exists");
-    assert_eq!(restore(&mut s, "replace"), "OK");
-    s.check(&[
+    let mut shell = Shell::new();
+    shell.run(&format!("function load \"{LIB}\""));
+    let dump = shell.run("function dump");
+    let restore =
+        |shell: &mut Shell, policy: &str| shell.run(&format!("function restore {dump} {policy}"));
+    assert_eq!(restore(&mut shell, ""), "-ERR Library lib already exists");
+    assert_eq!(restore(&mut shell, "replace"), "OK");
+
+    shell.check(&[
         ("function flush", "OK"),
         ("function load \"#!lua name=other\\nredis.register_function('g', function() return 9 end)\"", "\"other\""),
     ]);
-    assert_eq!(restore(&mut s, "replace"), "-ERR Function g already exists");
-    assert_eq!(s.run("fcall g 0"), "9");
-    assert_eq!(restore(&mut s, "flush"), "OK");
-    s.check(&[
+    assert_eq!(
+        restore(&mut shell, "replace"),
+        "-ERR Function g already exists"
+    );
+    assert_eq!(shell.run("fcall g 0"), "9");
+
+    assert_eq!(restore(&mut shell, "flush"), "OK");
+    shell.check(&[
         ("fcall f 1 k v", "OK"),
         ("fcall g 0", "\"v\""),
         ("function stats", "[\"running_script\", nil, \"engines\", [\"LUA\", [\"libraries_count\", 1, \"functions_count\", 2]]]"),
         ("function restore bad", "-ERR DUMP payload version or checksum are wrong"),
         ("function restore a b c", "-ERR unknown subcommand or wrong number of arguments for 'restore'. Try FUNCTION HELP."),
     ]);
-    assert!(restore(&mut s, "x").starts_with("-ERR Wrong restore policy given"));
+    assert!(restore(&mut shell, "x").starts_with("-ERR Wrong restore policy given"));
 }
 
 #[test]
-fn closed_by_policy() {
-    let mut s = Shell::of(&server(|o| {
+fn disabled_functions_are_rejected() {
+    let mut shell = Shell::of(&server(|o| {
         o.restricted.insert("config".into());
         o.functions = false;
     }));
-    s.check(&[
+    shell.check(&[
         (
             "fcall f 0",
             "-NOPERM User default has no permissions to run the 'fcall' command",

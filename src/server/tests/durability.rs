@@ -12,29 +12,27 @@ use pontoon_keyspace::mutation::version;
 
 use crate::durability::review_window;
 use crate::forward;
-use crate::testing::Shell;
-use crate::tests::{World, line, run, send};
-use crate::tests_relay::Way;
+use crate::testing::{DirectDial, Shell, TestNode, line, run, send};
 
 type Client = BufReader<DuplexStream>;
 
-/// What `line` returns at the end of a connection.
+/// The result of `line` at the end of a connection.
 const CLOSED: &str = "";
 
-struct Primary(World);
+struct Primary(TestNode);
 
 impl Primary {
     fn new() -> Primary {
-        let world = World::new(false);
-        world.server.listen_to_engine();
-        world.lead(1, 1);
-        tokio::task::spawn_local(forward::wake_on_change(Arc::downgrade(&world.server)));
+        let node = TestNode::new(false);
+        node.server.listen_to_engine();
+        node.lead(1, 1);
+        tokio::task::spawn_local(forward::wake_on_change(Arc::downgrade(&node.server)));
 
-        let mut core = world.server.engine.lock();
+        let mut core = node.server.engine.lock();
         core.ks.set_cluster_version(version::known());
         durability::set_lag_limit_ms(&mut core, 3_600_000);
         drop(core);
-        Primary(world)
+        Primary(node)
     }
 
     async fn async_client(&self) -> Client {
@@ -42,8 +40,8 @@ impl Primary {
     }
 
     /// A standby, and a client of it that has had an early reply.
-    async fn forwarded_writer(&self) -> (World, Client) {
-        let standby = World::beside(Arc::new(Way(self.0.server.clone())));
+    async fn forwarded_writer(&self) -> (TestNode, Client) {
+        let standby = TestNode::standby(Arc::new(DirectDial(self.0.server.clone())));
         let mut client = self.make_async(standby.client()).await;
         assert_eq!(ask(&mut client, "SET k v").await, "+OK");
         (standby, client)
@@ -81,7 +79,7 @@ impl Primary {
     }
 
     /// Asserts that a request is answered only after a commit, and returns its first line.
-    async fn waits(&self, client: &mut Client, request: &str) -> String {
+    async fn ask_and_commit(&self, client: &mut Client, request: &str) -> String {
         send(client, &format!("{request}\r\n")).await;
         assert!(is_silent(client).await, "{request:.40} did not wait");
         assert!(self.commit(), "{request:.40} left the batch deferred");
@@ -130,12 +128,17 @@ fn only_asynchronous_connections_see_uncommitted_writes() {
 
         let mut synchronous = primary.0.client();
         assert_eq!(ask(&mut synchronous, "EXISTS other").await, ":0");
-        assert_eq!(primary.waits(&mut synchronous, "EXISTS k").await, ":1");
+        assert_eq!(
+            primary.ask_and_commit(&mut synchronous, "EXISTS k").await,
+            ":1"
+        );
         assert_eq!(primary.status().lag_bytes, 0);
         assert_eq!(primary.status().replies, 2);
 
         ask(&mut writer, "SET n 1").await;
-        let description = primary.waits(&mut synchronous, "DEBUG OBJECT n").await;
+        let description = primary
+            .ask_and_commit(&mut synchronous, "DEBUG OBJECT n")
+            .await;
         assert!(description.contains("encoding:int"), "{description}");
     });
 }
@@ -161,17 +164,17 @@ fn replies_wait_beyond_each_limit() {
         let mut client = primary.async_client().await;
 
         primary.0.lease.store(false, SeqCst);
-        assert_eq!(primary.waits(&mut client, "INCR n").await, ":1");
+        assert_eq!(primary.ask_and_commit(&mut client, "INCR n").await, ":1");
         primary.0.lease.store(true, SeqCst);
 
         let value = "x".repeat(ASYNC_BYTES_MAX);
         let large = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${ASYNC_BYTES_MAX}\r\n{value}");
-        assert_eq!(primary.waits(&mut client, &large).await, "+OK");
+        assert_eq!(primary.ask_and_commit(&mut client, &large).await, "+OK");
 
         assert_eq!(ask(&mut client, "INCR n").await, ":2");
         durability::set_lag_limit_ms(&mut primary.0.server.engine.lock(), 1);
         tokio::time::sleep(Duration::from_millis(2)).await;
-        assert_eq!(primary.waits(&mut client, "INCR n").await, ":3");
+        assert_eq!(primary.ask_and_commit(&mut client, "INCR n").await, ":3");
         assert_eq!(primary.status().waits, 3);
     });
 }
@@ -182,7 +185,7 @@ fn replies_wait_during_a_shutdown() {
         let primary = Primary::new();
         let mut client = primary.async_client().await;
         durability::stop_early_replies(&primary.0.server.engine);
-        assert_eq!(primary.waits(&mut client, "SET k v").await, "+OK");
+        assert_eq!(primary.ask_and_commit(&mut client, "SET k v").await, "+OK");
     });
 }
 
@@ -228,7 +231,9 @@ fn a_pipeline_keeps_the_mode_of_each_request() {
 
         let switching = "INCR n\r\nCLIENT DURABILITY ASYNC\r\nINCR n";
         assert_eq!(
-            primary.waits(&mut primary.0.client(), switching).await,
+            primary
+                .ask_and_commit(&mut primary.0.client(), switching)
+                .await,
             ":3"
         );
     });
@@ -290,7 +295,7 @@ fn an_undo_closes_the_connections_that_saw_it() {
         let mut reader = primary.async_client().await;
         let mut bystander = primary.async_client().await;
         ask(&mut bystander, "SET kept v").await;
-        primary.waits(&mut bystander, "WAIT 0 0").await;
+        primary.ask_and_commit(&mut bystander, "WAIT 0 0").await;
         ask(&mut writer, "SET lost v").await;
         ask(&mut reader, "EXISTS lost").await;
 
@@ -298,7 +303,9 @@ fn an_undo_closes_the_connections_that_saw_it() {
         assert_eq!(line(&mut writer).await, CLOSED);
         assert_eq!(line(&mut reader).await, CLOSED);
         assert_eq!(
-            primary.waits(&mut bystander, "EXISTS kept lost").await,
+            primary
+                .ask_and_commit(&mut bystander, "EXISTS kept lost")
+                .await,
             ":1"
         );
         assert_eq!(primary.status().closed_clients, 2);
@@ -316,7 +323,7 @@ fn a_clean_handover_closes_nothing_and_reports_no_loss() {
         durability::close_window(&mut primary.0.server.engine.lock());
         assert!(primary.commit());
         primary.reopen();
-        assert_eq!(primary.waits(&mut client, "EXISTS k").await, ":1");
+        assert_eq!(primary.ask_and_commit(&mut client, "EXISTS k").await, ":1");
         assert_eq!(primary.status().loss_term, 0);
     });
 }
@@ -328,7 +335,7 @@ fn a_standby_closes_an_exposed_session_whose_primary_is_replaced() {
         let (standby, mut client) = primary.forwarded_writer().await;
 
         standby.lead(2, 1);
-        standby.hears_of(2);
+        standby.set_primary(2);
         assert_eq!(line(&mut client).await, CLOSED);
     });
 }
@@ -338,11 +345,13 @@ fn a_forwarded_session_that_is_synchronous_again_outlives_its_primary() {
     run(async {
         let primary = Primary::new();
         let (standby, mut client) = primary.forwarded_writer().await;
-        primary.waits(&mut client, "CLIENT DURABILITY SYNC").await;
+        primary
+            .ask_and_commit(&mut client, "CLIENT DURABILITY SYNC")
+            .await;
         settle().await;
 
         standby.lead(2, 1);
-        standby.hears_of(2);
+        standby.set_primary(2);
         assert_eq!(ask(&mut client, "PING").await, "+PONG");
     });
 }
@@ -361,7 +370,9 @@ fn no_loss_is_reported_after_the_last_asynchronous_connection() {
         let mut client = primary.async_client().await;
         assert!(is_open_after_review(0), "an idle connection may write");
         ask(&mut client, "SET k v").await;
-        primary.waits(&mut client, "CLIENT DURABILITY SYNC").await;
+        primary
+            .ask_and_commit(&mut client, "CLIENT DURABILITY SYNC")
+            .await;
         assert!(is_open_after_review(0), "a reply has just left early");
         assert!(!is_open_after_review(1));
 

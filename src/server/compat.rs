@@ -1,0 +1,32 @@
+//! Items that exist only because a past release exported them. Product code must not use them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use pontoon_engine::command::table::CommandId;
+use pontoon_net::transport::Stream;
+
+use crate::clients::Client;
+use crate::forward::{After, Preamble, forward};
+use crate::{Server, Stats};
+
+/// Like [`forward`], but returns only the state of the session.
+pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
+    server: &Server,
+    client: (&mut C, &Arc<Client>),
+    node: u64,
+    stream: Stream,
+    session: (Preamble, BytesMut),
+) -> After {
+    forward(server, client, node, stream, session).await.0
+}
+
+impl Stats {
+    /// Records the latency of one command.
+    pub fn took(&self, id: CommandId, elapsed: Duration) {
+        self.record_latencies(&[(id, elapsed.as_nanos() as u64)]);
+    }
+}
