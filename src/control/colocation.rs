@@ -2,22 +2,24 @@
 
 use std::collections::BTreeMap;
 
-/// For people, one text for each host that several have. `nodes`: ids, each with its host.
+/// Returns a warning for each host that runs several nodes. `nodes` yields node IDs with their
+/// hosts.
 pub fn sharing<'a>(nodes: impl Iterator<Item = (u64, &'a str)>) -> Vec<String> {
     let mut hosts: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (id, host) in nodes {
         hosts.entry(host).or_default().push(id.to_string());
     }
     hosts.retain(|_, ids| ids.len() > 1);
-    let mut all = Vec::new();
+
+    let mut warnings = Vec::new();
     for (host, ids) in hosts {
         let (others, last) = ids.split_at(ids.len() - 1);
         let ids = format!("{} and {}", others.join(", "), last[0]);
-        all.push(format!(
+        warnings.push(format!(
             "nodes {ids} share the host {host}: if it goes down, so do they"
         ));
     }
-    all
+    warnings
 }
 
 #[cfg(test)]
@@ -26,11 +28,14 @@ mod tests {
 
     #[test]
     fn nodes_that_share_a_host_are_named() {
-        let said = sharing([(1, "a"), (2, "b"), (3, "a")].into_iter());
+        let warnings = sharing([(1, "a"), (2, "b"), (3, "a")].into_iter());
         let text = "nodes 1 and 3 share the host a: if it goes down, so do they";
-        assert_eq!(said, [text]);
-        let all = sharing([(1, "a"), (2, "a"), (3, "a")].into_iter());
-        assert!(all[0].starts_with("nodes 1, 2 and 3 share"), "{all:?}");
+        assert_eq!(warnings, [text]);
+        let warnings = sharing([(1, "a"), (2, "a"), (3, "a")].into_iter());
+        assert!(
+            warnings[0].starts_with("nodes 1, 2 and 3 share"),
+            "{warnings:?}"
+        );
         assert!(sharing([(1, "a"), (2, "b")].into_iter()).is_empty());
     }
 }

@@ -194,7 +194,7 @@ impl Details {
         }
     }
 
-    /// The same event as the report of an outage.
+    /// Attaches the outage that the event reports.
     #[must_use]
     pub fn with_outage(self, outage: impl Into<Option<Outage>>) -> Details {
         Details {

@@ -156,7 +156,7 @@ pub enum Day {
 }
 
 impl Day {
-    /// All of them, Monday first.
+    /// All days, Monday first.
     pub const ALL: [Day; 7] = [
         Day::Monday,
         Day::Tuesday,
@@ -179,7 +179,7 @@ impl Day {
 }
 
 impl Window {
-    /// Whether it is open at a time, Unix milliseconds.
+    /// Whether the window is open at `at_ms`, in Unix milliseconds.
     pub fn is_open(self, at_ms: i64) -> bool {
         let hours = at_ms.div_euclid(3_600_000);
         // The first day of 1970 was a Thursday.
@@ -188,40 +188,9 @@ impl Window {
             && hours.rem_euclid(24) == i64::from(self.hour)
     }
 
-    /// For people.
+    /// The window for display, such as `wednesday 14:00 UTC`.
     pub fn text(self) -> String {
         format!("{} {:02}:00 UTC", self.day.name(), self.hour)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stored_names_are_lowercase_and_parse_back() {
-        let states = [DesiredState::On, DesiredState::Off, DesiredState::Gone];
-        assert_eq!(states.map(DesiredState::name), ["on", "off", "gone"]);
-        assert_eq!(Role::ALL.map(Role::name), ["viewer", "operator", "admin"]);
-        assert_eq!(Health::Degraded.name(), "degraded");
-        assert_eq!(DesiredState::of("gone"), Some(DesiredState::Gone));
-        assert_eq!(Day::of("sunday"), Some(Day::Sunday));
-        assert_eq!(Role::of("Admin"), None);
-    }
-
-    #[test]
-    fn a_window_is_an_hour_of_the_week() {
-        let window = Window {
-            day: Day::Wednesday,
-            hour: 14,
-        };
-        // 2026-11-25 14:00 UTC, a Wednesday.
-        let begin = 1_795_615_200_000;
-        assert!(window.is_open(begin) && window.is_open(begin + 3_599_999));
-        assert!(!window.is_open(begin - 1) && !window.is_open(begin + 3_600_000));
-        assert!(!window.is_open(begin + 86_400_000));
-        assert!(window.is_open(begin + 7 * 86_400_000));
-        assert_eq!(window.text(), "wednesday 14:00 UTC");
     }
 }
 
@@ -281,7 +250,7 @@ pub enum Health {
 }
 
 impl Health {
-    /// All of them.
+    /// All health states.
     pub const ALL: [Health; 7] = [
         Health::Starting,
         Health::Running,
@@ -358,13 +327,14 @@ impl RecoveryOption {
         }
     }
 
-    /// The node and its last log index, where [`RecoveryOption::confirm`] names a disk.
+    /// Parses a [`RecoveryOption::confirm`] value that names a disk into the node ID and last log
+    /// index.
     pub fn disk_of(confirm: &str) -> Option<(u64, u64)> {
         let (node, last) = confirm.strip_prefix("node-")?.split_once('@')?;
         Some((node.parse().ok()?, last.parse().ok()?))
     }
 
-    /// For people.
+    /// Describes the source for display.
     pub fn text(&self) -> String {
         match self.node {
             Some(node) => format!(
@@ -466,7 +436,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// All of them, the least first.
+    /// All roles, least privileged first.
     pub const ALL: [Role; 3] = [Role::Viewer, Role::Operator, Role::Admin];
 
     /// The name used in the API and the database.
@@ -523,4 +493,35 @@ pub struct Token {
     pub by: String,
     /// Expiry time, in Unix milliseconds; null if the token never expires.
     pub expires_ms: Option<i64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_names_are_lowercase_and_parse_back() {
+        let states = [DesiredState::On, DesiredState::Off, DesiredState::Gone];
+        assert_eq!(states.map(DesiredState::name), ["on", "off", "gone"]);
+        assert_eq!(Role::ALL.map(Role::name), ["viewer", "operator", "admin"]);
+        assert_eq!(Health::Degraded.name(), "degraded");
+        assert_eq!(DesiredState::of("gone"), Some(DesiredState::Gone));
+        assert_eq!(Day::of("sunday"), Some(Day::Sunday));
+        assert_eq!(Role::of("Admin"), None);
+    }
+
+    #[test]
+    fn a_window_is_an_hour_of_the_week() {
+        let window = Window {
+            day: Day::Wednesday,
+            hour: 14,
+        };
+        // 2026-11-25 14:00 UTC, a Wednesday.
+        let start = 1_795_615_200_000;
+        assert!(window.is_open(start) && window.is_open(start + 3_599_999));
+        assert!(!window.is_open(start - 1) && !window.is_open(start + 3_600_000));
+        assert!(!window.is_open(start + 86_400_000));
+        assert!(window.is_open(start + 7 * 86_400_000));
+        assert_eq!(window.text(), "wednesday 14:00 UTC");
+    }
 }

@@ -13,22 +13,22 @@
 use super::model::DesiredState;
 use super::plan::Plan;
 
-/// How many entries a voter may lag and still count as one that has all.
+/// The number of entries by which a voter may lag and still count as caught up.
 const LAG_MAX: u64 = 1000;
 
-/// With that many voters one can begin anew, and the others are a majority.
+/// The number of voters needed to keep a majority while one of them restarts.
 const VOTERS_TO_RESTART: usize = 3;
 
-/// What is wanted of a service.
+/// The desired state of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceSpec {
-    /// On, off or gone.
+    /// Whether the service should be running, powered off or deleted.
     pub wanted: DesiredState,
-    /// How many nodes with data its plan has.
+    /// The number of data nodes in the plan.
     pub data: usize,
-    /// How many witnesses.
+    /// The number of witnesses in the plan.
     pub witnesses: usize,
-    /// What it holds is to be replaced by what a backup has.
+    /// A restore in place has been requested.
     pub restore: bool,
 }
 
@@ -38,77 +38,79 @@ pub fn shape_of(plan: &str) -> (usize, usize) {
     Plan::of_id(plan).unwrap_or(Plan::Hobbyist).shape()
 }
 
-/// What is seen of a service.
+/// The observed state of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceStatus {
-    /// There is something of it on the host.
+    /// The service's directory exists.
     pub exists: bool,
-    /// What keeps its processes running runs.
+    /// The supervisor is running.
     pub supervised: bool,
-    /// New nodes are begun as its plan has it.
+    /// New nodes start with the desired plan and release.
     pub planned: bool,
-    /// Something of it is archived.
+    /// The service has at least one backup.
     pub archived: bool,
-    /// For so long nobody could write that what its nodes said last of their logs holds.
+    /// Writes have been impossible for long enough that the reported log indexes are final.
     pub quiet: bool,
-    /// Up to which index its log is archived, where a majority of its disks is gone and that was asked.
+    /// The last archived log index. It is looked up only after a majority of the disks is lost.
     pub archived_to: Option<u64>,
-    /// The witness keeps what a node with data lacks, and has no room for more.
+    /// The witness has run out of space for the log that it retains for a lagging data node.
     pub witness_full: bool,
-    /// The node that serves as primary.
+    /// The ID of the current primary.
     pub primary: Option<u64>,
-    /// Its nodes.
+    /// All deployed nodes, including those that are not members.
     pub nodes: Vec<NodeStatus>,
 }
 
-/// What is seen of a node.
+/// The observed state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Its id.
+    /// The node ID.
     pub id: u64,
-    /// Whether the primary counts it as a member: as voter or learner.
+    /// The primary lists the node as a voter or learner.
     pub member: bool,
-    /// Whether it votes.
+    /// The node is a voting member.
     pub voter: bool,
-    /// Whether it keeps the log alone.
+    /// The node is a witness, which stores only the log.
     pub witness: bool,
-    /// Whether its process runs.
+    /// The node's process is running.
     pub running: bool,
-    /// Whether it answers.
+    /// The node responds to status requests.
     pub answers: bool,
-    /// It has not answered for longer than a node takes that is begun anew.
+    /// The node has been unreachable for longer than a restart takes.
     pub silent: bool,
-    /// Its process runs and has answered nobody for minutes, the primary neither; its disk and host are fine, and it loads nothing.
+    /// The process is running, but has not responded to the controller or the primary for minutes,
+    /// although its disk and host are healthy and it is not loading data.
     pub hangs: bool,
-    /// Its disk is gone, or damaged.
+    /// The node's disk is missing or corrupt.
     pub lost: bool,
-    /// It is there, and damaged: something of it may be saved.
+    /// The disk is corrupt rather than missing, so some data may be recoverable.
     pub damaged: bool,
-    /// It is silent, and so is its host, for so long that both are given up.
+    /// The node and its host have been unreachable for so long that both count as failed.
     pub away: bool,
-    /// It votes on a host with others, while another host is free.
+    /// The node is a voter that shares its host with other nodes while another host is free.
     pub crowded: bool,
-    /// It runs with another memory than the plan has, or another release.
+    /// The node's memory size or release differs from the desired one.
     pub outdated: bool,
-    /// Entries that the primary committed and it has not.
+    /// The number of entries by which the node is behind the primary's commit index.
     pub lag: u64,
-    /// The last index of its log, while it answers.
+    /// The node's last log index, if it responds.
     pub last: Option<u64>,
 }
 
 impl ServiceStatus {
-    /// No primary serves, and so many disks are gone that none will.
+    /// Whether there is no primary, and too many disks are lost to elect one.
     pub fn has_lost_majority(&self) -> bool {
         self.lacks_majority(|n| n.lost)
     }
 
-    /// No primary is heard of, and none can be until hosts answer that have been silent for long.
+    /// Whether no primary is reachable, and lost disks and failed hosts together leave no majority.
     pub fn is_cut_off(&self) -> bool {
         self.lacks_majority(|n| n.lost || n.away)
     }
 
     fn lacks_majority(&self, is_gone: impl Fn(&NodeStatus) -> bool) -> bool {
-        // Where nobody says who votes, all do that are not empty still.
+        // If no node reports the membership, assume that all nodes vote except those with an empty
+        // log.
         let is_known = self.nodes.iter().any(|n| n.voter);
         let voters = self
             .nodes
@@ -118,23 +120,24 @@ impl ServiceStatus {
         self.supervised && self.primary.is_none() && !gone.is_empty() && gone.len() >= left.len()
     }
 
-    /// Another node is to take its place.
+    /// Whether the node must be replaced.
     fn is_gone(&self, n: &NodeStatus) -> bool {
-        // Without it the log could be purged, and no write is taken once the witness's disk is full.
+        // The witness cannot purge its log while a data node is unreachable, and writes stop once
+        // the witness's disk is full.
         let blocks = self.witness_full && n.silent && n.voter && !n.witness;
         n.lost || n.away || blocks
     }
 
-    /// One that hangs, where those that answer are a majority without it.
-    fn hanging(&self) -> Option<u64> {
+    /// Finds a hung node to restart, provided that the responsive voters form a majority.
+    fn hung_node(&self) -> Option<u64> {
         let hangs = |n: &&NodeStatus| n.hangs && !n.answers && !self.is_gone(n);
         let node = self.nodes.iter().find(hangs)?;
         let voters = || self.nodes.iter().filter(|n| n.voter);
-        let answer = voters().filter(|n| n.answers && !n.lost).count();
-        (answer * 2 > voters().count()).then_some(node.id)
+        let responsive = voters().filter(|n| n.answers && !n.lost).count();
+        (responsive * 2 > voters().count()).then_some(node.id)
     }
 
-    /// The new nodes that do not answer, although they are not lost.
+    /// The non-voters that are unreachable but have not been declared failed.
     fn stalled(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes
             .iter()
@@ -142,61 +145,61 @@ impl ServiceStatus {
     }
 
     fn voters_are_up(&self) -> bool {
-        self.nodes.iter().filter(|n| n.voter).all(NodeStatus::up)
+        self.nodes.iter().filter(|n| n.voter).all(NodeStatus::is_up)
     }
 }
 
 impl NodeStatus {
-    /// It answers and has all.
-    fn up(&self) -> bool {
+    /// Whether the node is responsive, has its disk and is caught up.
+    fn is_up(&self) -> bool {
         self.answers && !self.lost && self.lag <= LAG_MAX
     }
 }
 
-/// One step.
+/// One step towards the desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Start what keeps its processes running.
+    /// Start the supervisor.
     Start,
-    /// Stop all its processes.
+    /// Stop all processes of the service.
     Stop,
-    /// Remove all that it has on the host, and then the service itself.
+    /// Delete the service's data, and then its record.
     Delete,
-    /// Stop it, and replace what it holds by what its newest backup has, or by the one that was asked for.
+    /// Stop the service and replace its data with the requested backup, by default the newest.
     Restore,
-    /// Have new nodes begun as the plan has it.
+    /// Apply the desired plan and release to nodes that start from now on.
     SetPlan,
-    /// Hand the primary's place to that node.
+    /// Switch over to this node.
     HandOver(u64),
-    /// Begin an empty node.
+    /// Start an empty node.
     AddNode {
-        /// One that keeps the log alone.
+        /// Whether the new node is a witness.
         witness: bool,
-        /// For the place of that one.
+        /// The node that the new one will replace.
         lost: Option<u64>,
     },
-    /// Make that node a member, and a voter once it has caught up.
+    /// Add this node as a learner, and promote it to voter once it has caught up.
     Join(u64),
-    /// Put the node `new` in the place of `old`, once it has caught up.
+    /// Replace `old` with `new` once `new` has caught up.
     Replace {
-        /// Whose disk or host is gone, which is silent, or which shares its host.
+        /// A node that has failed or shares its host.
         old: u64,
-        /// Which takes its place.
+        /// The replacement node.
         new: u64,
     },
-    /// Begin that standby or witness anew, as the plan and the release have it.
+    /// Restart this standby or witness with the desired plan and release.
     Restart(u64),
-    /// Begin that one anew, whose process hangs.
+    /// Restart this hung node.
     Revive(u64),
-    /// Take that member out, and remove it.
+    /// Remove this node from the membership and delete it.
     Leave(u64),
-    /// Remove a node that is no member.
+    /// Delete a node that is not a member.
     RemoveNode(u64),
-    /// Nothing can be done: someone has to know why.
+    /// Report a problem that needs manual intervention.
     Alarm(String),
 }
 
-/// What is being done, for people.
+/// Describes an action in progress, for display.
 pub fn doing(action: &Action) -> String {
     match action {
         Action::Start => "starting the service".into(),
@@ -221,75 +224,83 @@ pub fn doing(action: &Action) -> String {
     }
 }
 
-/// The next step; none where all is as wanted, or has to be waited for.
-pub fn next(wish: &ServiceSpec, seen: &ServiceStatus) -> Option<Action> {
-    match wish.wanted {
-        DesiredState::Gone if seen.supervised => Some(Action::Stop),
+/// Returns the next step, or `None` if the service has converged or the planner must wait.
+pub fn next(spec: &ServiceSpec, status: &ServiceStatus) -> Option<Action> {
+    match spec.wanted {
+        DesiredState::Gone if status.supervised => Some(Action::Stop),
         DesiredState::Gone => Some(Action::Delete),
-        DesiredState::Off => seen.supervised.then_some(Action::Stop),
-        // An empty one must not take its place, there and then in the archive.
-        DesiredState::On if !seen.exists && seen.archived => Some(Action::Alarm(
+        DesiredState::Off => status.supervised.then_some(Action::Stop),
+        // Starting would create an empty service, whose backups would then supersede the real ones.
+        DesiredState::On if !status.exists && status.archived => Some(Action::Alarm(
             "the service directory is missing, so the data exists only in the backups; create a \
              new service from them with `pontoon service fork`"
                 .into(),
         )),
-        DesiredState::On if wish.restore => Some(Action::Restore),
-        DesiredState::On if !seen.supervised => Some(Action::Start),
-        DesiredState::On => match seen.primary {
-            // Before all else: what takes another's place may hang itself.
-            Some(_) if seen.hanging().is_some() => seen.hanging().map(Action::Revive),
+        DesiredState::On if spec.restore => Some(Action::Restore),
+        DesiredState::On if !status.supervised => Some(Action::Start),
+        DesiredState::On => match status.primary {
+            // This comes first, because a replacement node can hang too.
+            Some(_) if status.hung_node().is_some() => status.hung_node().map(Action::Revive),
             // A new node may be unable to start with a size or a release that has been reverted.
-            Some(_) if !seen.planned && seen.stalled().next().is_some() => Some(Action::SetPlan),
-            Some(_) if seen.stalled().any(|n| n.outdated) => seen
+            Some(_) if !status.planned && status.stalled().next().is_some() => {
+                Some(Action::SetPlan)
+            }
+            Some(_) if status.stalled().any(|n| n.outdated) => status
                 .stalled()
                 .find(|n| n.outdated)
                 .map(|n| Action::Restart(n.id)),
-            Some(primary) if seen.nodes.iter().any(|n| seen.is_gone(n) && n.voter) => {
-                replace(primary, seen, |n| seen.is_gone(n) && n.voter)
+            Some(primary) if status.nodes.iter().any(|n| status.is_gone(n) && n.voter) => {
+                plan_replacement(primary, status, |n| status.is_gone(n) && n.voter)
             }
-            Some(primary) if seen.nodes.iter().any(|n| n.crowded) && seen.voters_are_up() => {
-                replace(primary, seen, |n| n.crowded)
+            Some(primary) if status.nodes.iter().any(|n| n.crowded) && status.voters_are_up() => {
+                plan_replacement(primary, status, |n| n.crowded)
             }
-            Some(primary) => match seen.nodes.iter().find(|n| seen.is_gone(n) && n.member) {
-                // It was lost while it caught up.
+            Some(primary) => match status.nodes.iter().find(|n| status.is_gone(n) && n.member) {
+                // The learner failed while it was catching up.
                 Some(learner) => Some(Action::Leave(learner.id)),
-                None => shape(wish, primary, seen),
+                None => plan_resize(spec, primary, status),
             },
-            None => leaderless(seen),
+            None => plan_without_primary(status),
         },
     }
 }
 
-/// Without a primary nobody knows who is a member.
-fn leaderless(seen: &ServiceStatus) -> Option<Action> {
-    if !seen.has_lost_majority() {
-        // The others elect one of themselves, unless too few hosts answer. Those may live, and serve clients that reach them.
-        return seen.is_cut_off().then(|| cut_off(seen));
+/// Plans for a service without a primary, whose membership cannot be changed.
+fn plan_without_primary(status: &ServiceStatus) -> Option<Action> {
+    if !status.has_lost_majority() {
+        // The remaining nodes elect a primary unless too many hosts are unreachable. Such hosts may
+        // still be serving other clients, so only raise an alarm.
+        return status
+            .is_cut_off()
+            .then(|| unreachable_majority_alarm(status));
     }
-    // It may serve on without its disk, and only not be heard at this moment.
+
+    // A node that lost its disk may still be serving from memory and be only briefly unreachable.
     let serves = |n: &NodeStatus| n.lost && n.running && !n.silent;
-    if seen.nodes.iter().any(serves) {
+    if status.nodes.iter().any(serves) {
         return None;
     }
-    if !seen.quiet && seen.nodes.iter().any(|n| !n.lost) {
-        // What is left has not said yet how far it reaches.
+    if !status.quiet && status.nodes.iter().any(|n| !n.lost) {
+        // The surviving nodes have not reported their final log indexes yet.
         return None;
     }
+
     let ids = |lost: bool| {
-        let nodes = seen.nodes.iter().filter(move |n| n.lost == lost);
+        let nodes = status.nodes.iter().filter(move |n| n.lost == lost);
         nodes.map(|n| n.id.to_string()).collect::<Vec<_>>()
     };
     let gone = ids(true);
     let left = ids(false);
-    let damaged = seen.nodes.iter().any(|n| n.damaged);
-    // What is left holds nothing that the archive has not.
-    let is_archived = |n: &NodeStatus| n.last.is_some() && n.last <= seen.archived_to;
-    let mut others = seen.nodes.iter().filter(|n| !n.lost);
-    if others.all(is_archived) && seen.archived && !damaged {
+    let damaged = status.nodes.iter().any(|n| n.damaged);
+
+    // Restore automatically only if the surviving disks hold nothing newer than the archive.
+    let is_archived = |n: &NodeStatus| n.last.is_some() && n.last <= status.archived_to;
+    let mut others = status.nodes.iter().filter(|n| !n.lost);
+    if others.all(is_archived) && status.archived && !damaged {
         return Some(Action::Restore);
     }
     if damaged {
-        // What is left may hold more than the archive: a person decides.
+        // A corrupt disk may hold newer data than the archive, so an operator must decide.
         return Some(Action::Alarm(format!(
             "no primary is available: disk lost or corrupt on {}. Either restore the newest \
              backup, which may be older than the remaining data, or start the node with its \
@@ -297,10 +308,10 @@ fn leaderless(seen: &ServiceStatus) -> Option<Action> {
             node_list(&gone)
         )));
     }
-    let what = if left.is_empty() {
+
+    let advice = if left.is_empty() {
         "The service has no backups, so its data is lost".to_string()
     } else {
-        // A disk that is left may hold more than the archive.
         format!(
             "The data on {} may be newer than the archive; choose which to recover from on the \
              service page or with `pontoon service recover`",
@@ -308,7 +319,7 @@ fn leaderless(seen: &ServiceStatus) -> Option<Action> {
         )
     };
     Some(Action::Alarm(format!(
-        "no primary is available: disk lost on {}. {what}",
+        "no primary is available: disk lost on {}. {advice}",
         node_list(&gone)
     )))
 }
@@ -319,9 +330,10 @@ fn node_list(ids: &[String]) -> String {
     format!("{noun} {}", ids.join(" and "))
 }
 
-/// Hosts are silent without which there is no majority: a person knows whether they come back.
-fn cut_off(seen: &ServiceStatus) -> Action {
-    let away = seen.nodes.iter().filter(|n| n.away);
+/// The alarm for a majority that is unreachable. Only an operator knows whether the hosts will
+/// return.
+fn unreachable_majority_alarm(status: &ServiceStatus) -> Action {
+    let away = status.nodes.iter().filter(|n| n.away);
     let away: Vec<_> = away.map(|n| n.id.to_string()).collect();
     Action::Alarm(format!(
         "no primary is reachable: cannot reach the host of {}. The service recovers automatically \
@@ -331,24 +343,25 @@ fn cut_off(seen: &ServiceStatus) -> Action {
     ))
 }
 
-/// What to do about a member that is to give its place to another node.
-fn replace(
+/// The next step in replacing the first node that matches `must_go`.
+fn plan_replacement(
     primary: u64,
-    seen: &ServiceStatus,
-    which: impl Fn(&NodeStatus) -> bool,
+    status: &ServiceStatus,
+    must_go: impl Fn(&NodeStatus) -> bool,
 ) -> Option<Action> {
-    let old = seen.nodes.iter().find(|n| which(n))?;
+    let old = status.nodes.iter().find(|n| must_go(n))?;
     if old.id == primary {
-        let heir = seen
+        let successor = status
             .nodes
             .iter()
-            .find(|n| n.voter && n.answers && !seen.is_gone(n) && !n.witness && n.id != primary);
-        return heir.map(|n| Action::HandOver(n.id));
+            .find(|n| n.voter && n.answers && !status.is_gone(n) && !n.witness && n.id != primary);
+        return successor.map(|n| Action::HandOver(n.id));
     }
-    let spare = seen
+
+    let spare = status
         .nodes
         .iter()
-        .find(|n| !seen.is_gone(n) && !n.voter && n.witness == old.witness);
+        .find(|n| !status.is_gone(n) && !n.voter && n.witness == old.witness);
     Some(match spare {
         Some(new) => Action::Replace {
             old: old.id,
@@ -361,43 +374,48 @@ fn replace(
     })
 }
 
-/// Brings the nodes to what the plan has, a step at a time and never below a majority: what is missing joins first, then
-/// standbys begin anew, then the primary's place is handed over, then what is too many leaves.
-fn shape(wish: &ServiceSpec, primary: u64, seen: &ServiceStatus) -> Option<Action> {
-    if !seen.planned {
+/// The next step in matching the nodes to the plan without losing the majority. Missing nodes join
+/// first, then outdated standbys restart, then the primary switches over, and finally surplus nodes
+/// leave.
+fn plan_resize(spec: &ServiceSpec, primary: u64, status: &ServiceStatus) -> Option<Action> {
+    if !status.planned {
         return Some(Action::SetPlan);
     }
+
     let voters = |witness: bool| {
-        let nodes = seen.nodes.iter();
+        let nodes = status.nodes.iter();
         nodes.filter(move |n| n.voter && !n.lost && n.witness == witness)
     };
     let data = voters(false).count();
     let witnesses = voters(true).count();
     let outdated = voters(false).any(|n| n.outdated);
-    let fresh = voters(false).filter(|n| !n.outdated).count();
-    // A node cannot begin anew without a gap where fewer than three vote: another one takes its place.
-    let room = match outdated && wish.data == 1 {
-        true if fresh == 0 && data + witnesses < VOTERS_TO_RESTART => data + 1,
+    let up_to_date = voters(false).filter(|n| !n.outdated).count();
+
+    // With fewer than three voters a restart causes an outage, so add a replacement node instead.
+    let data_needed = match outdated && spec.data == 1 {
+        true if up_to_date == 0 && data + witnesses < VOTERS_TO_RESTART => data + 1,
         true => 2,
-        false => wish.data,
+        false => spec.data,
     };
     let missing = |witness: bool| {
         if witness {
-            // A witness beside one node with data would only be in the way.
-            witnesses < wish.witnesses && data > 1
+            // A witness beside a single data node would only add a point of failure.
+            witnesses < spec.witnesses && data > 1
         } else {
-            data < room
+            data < data_needed
         }
     };
-    if let Some(new) = seen.nodes.iter().find(|n| !n.voter && !seen.is_gone(n)) {
+
+    if let Some(new) = status.nodes.iter().find(|n| !n.voter && !status.is_gone(n)) {
         return match (missing(new.witness), new.member) {
             (true, _) => Some(Action::Join(new.id)),
             (false, true) => Some(Action::Leave(new.id)),
             (false, false) => Some(Action::RemoveNode(new.id)),
         };
     }
-    // What was replaced.
-    if let Some(left) = seen.nodes.iter().find(|n| !n.member) {
+
+    // Delete nodes that have been replaced.
+    if let Some(left) = status.nodes.iter().find(|n| !n.member) {
         return Some(Action::RemoveNode(left.id));
     }
     for witness in [false, true] {
@@ -406,39 +424,46 @@ fn shape(wish: &ServiceSpec, primary: u64, seen: &ServiceStatus) -> Option<Actio
             return Some(Action::AddNode { witness, lost });
         }
     }
-    // What keeps it from answering may be the release or memory that is not wanted any more, and it is missed already.
-    let mut others = seen.nodes.iter().filter(|n| n.id != primary);
+
+    // An outdated release or memory size may be why a node is unreachable. Restarting it costs
+    // nothing, because it is already down.
+    let mut others = status.nodes.iter().filter(|n| n.id != primary);
     if let Some(down) = others.find(|n| n.outdated && n.silent) {
         return Some(Action::Restart(down.id));
     }
-    // From here on something is taken away for a while or for good.
-    if !seen.nodes.iter().all(NodeStatus::up) {
+
+    // The remaining steps restart or remove a node, so all nodes must be healthy.
+    if !status.nodes.iter().all(NodeStatus::is_up) {
         return None;
     }
     let standby = |outdated: bool| {
         let others = voters(false).filter(move |n| n.id != primary && n.outdated == outdated);
         others.max_by_key(|n| n.id).map(|n| n.id)
     };
-    if fresh < wish.data {
+    if up_to_date < spec.data {
         return match standby(true) {
             Some(next) => Some(Action::Restart(next)),
             None => standby(false).map(Action::HandOver),
         };
     }
-    // A witness that stays: the two with data are a majority meanwhile.
-    if witnesses <= wish.witnesses
+
+    // Update a witness that the plan keeps. The data nodes form a majority while it restarts.
+    if witnesses <= spec.witnesses
         && data + witnesses >= VOTERS_TO_RESTART
         && let Some(witness) = voters(true).find(|n| n.outdated)
     {
         return Some(Action::Restart(witness.id));
     }
-    // What is too many goes: the witness before the last standby, and the primary not before it has handed over.
-    if witnesses > wish.witnesses {
+
+    // Remove surplus nodes: the witness before the last standby, and the primary only after a
+    // switchover.
+    if witnesses > spec.witnesses {
         return voters(true).next().map(|n| Action::Leave(n.id));
     }
-    if data <= wish.data {
+    if data <= spec.data {
         return None;
     }
+
     let primary_outdated = voters(false).any(|n| n.id == primary && n.outdated);
     match standby(true) {
         Some(victim) => Some(Action::Leave(victim)),
@@ -447,7 +472,5 @@ fn shape(wish: &ServiceSpec, primary: u64, seen: &ServiceStatus) -> Option<Actio
     }
 }
 
-#[cfg(test)]
-mod convergence_tests;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::*;
+use crate::planner::*;
 
 const SEEDS: u64 = 20_000;
 const EVENTS: usize = 60;
