@@ -54,7 +54,9 @@ pub mod imports {
     pub use pontoon_console::imports::{Import, Imports};
 }
 pub mod inside {
-    pub use pontoon_console::inside::{Key, Keys, Preset, SETTINGS, Set, Setting, Slow, User};
+    pub use pontoon_console::service_admin::{
+        Key, Keys, Preset, SETTINGS, Set, Setting, Slow, User,
+    };
 }
 pub mod limits {
     pub use pontoon_console::limits::{
@@ -70,7 +72,7 @@ pub mod limits {
     };
 }
 pub mod metrics_history {
-    pub use pontoon_console::metrics_history::released::{Metric, Metrics, Series};
+    pub use pontoon_console::compat::{Metric, Metrics, Series};
     pub use pontoon_console::metrics_history::{Marker, Range, Sample, Sampler, Unit};
 }
 pub mod model {
@@ -98,7 +100,7 @@ pub mod provider {
     };
 }
 pub mod samples {
-    pub use pontoon_console::metrics_history::released::{Metric, Metrics, Series};
+    pub use pontoon_console::compat::{Metric, Metrics, Series};
     pub use pontoon_console::metrics_history::{Marker, Range, Sample, Sampler, Unit};
 }
 pub mod store {

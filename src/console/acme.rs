@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use axum::body::Body;
-use axum::extract::{Path as Of, State};
+use axum::extract::{Path as UrlPath, State};
 use axum::http::{Request, Response, StatusCode};
 use axum::routing::get;
 use instant_acme::{
@@ -34,60 +34,61 @@ use pontoon_supervisor::{Endpoint, ExternalCert};
 
 use super::{Console, now_ms};
 
-/// The folder, within the console's.
-const FOLDER: &str = "acme";
-/// What the certificate and its key are called in it.
+/// The subdirectory of the console's directory that holds the ACME files.
+const ACME_DIR: &str = "acme";
+/// The file stem of the certificate and its key.
 const NAME: &str = "service";
-/// What an answer of the server may take.
+/// The timeout for one request to the ACME server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// What the server may take to look at the proofs, and to issue.
+/// The timeout for validating the challenges, and again for issuing the certificate.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
-/// The largest request to it, bytes.
+/// The maximum size of a request body, in bytes.
 const REQUEST_LEN_MAX: usize = 1 << 20;
 /// Connections served at once on port 80 while a challenge is pending.
 const CHALLENGE_CONNECTIONS_MAX: usize = 64;
-/// The pause after the first failure; it doubles up to a day, so that no server's bound on failures is reached.
+/// The delay after the first failure. It doubles up to a day to stay within the server's rate
+/// limits.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Which server, and for what.
+/// The ACME server and the names to request a certificate for.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Its directory's address.
+    /// The URL of the ACME directory.
     pub directory: String,
-    /// Where it reaches a person, such as `mailto:ops@example.com`.
+    /// The account's contact URLs, such as `mailto:ops@example.com`.
     pub contact: Vec<String>,
-    /// A CA that its own certificate is verified with, besides those of this machine.
+    /// A CA to trust for the ACME server's own certificate, in addition to the system roots.
     pub server_ca: Option<PathBuf>,
-    /// The host in the URIs of services, which leads to the gateways.
+    /// The host name in service URIs, which resolves to the gateways.
     pub host: String,
-    /// Where the server's questions about the host are answered.
+    /// The listen address for HTTP-01 challenges.
     pub http: SocketAddr,
-    /// The zone whose names services have, all of which the certificate is for.
+    /// The DNS zone of the services, for which a wildcard certificate is requested.
     pub zone: Option<String>,
-    /// What clients verify the certificate with; none is what this machine trusts.
+    /// The root CA that clients should trust. By default, it is looked up in the system roots.
     pub root: Option<PathBuf>,
 }
 
-/// What is being proven.
+/// The responses to pending challenges.
 #[derive(Default)]
 pub struct Challenges {
-    /// By a question's token, what port 80 answers.
-    pages: Mutex<Vec<(String, String)>>,
-    /// What the name server answers as the zone's text.
+    /// HTTP-01 tokens with their key authorizations.
+    http_responses: Mutex<Vec<(String, String)>>,
+    /// DNS-01 TXT record values.
     texts: Mutex<Vec<String>>,
 }
 
 impl Challenges {
-    /// The texts of `_acme-challenge` in the zone.
+    /// The TXT records of `_acme-challenge` in the zone.
     pub fn texts(&self) -> Vec<String> {
         self.texts.lock().clone()
     }
 }
 
-/// What the files hold.
+/// The server and names for which the current certificate was issued; stored in `issue.json`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Issue {
+struct Issuance {
     directory: String,
     names: Vec<String>,
 }
@@ -102,15 +103,15 @@ impl Options {
             .host
             .strip_suffix(zone)
             .and_then(|h| h.strip_suffix('.'));
-        let all = format!("*.{zone}");
+        let wildcard = format!("*.{zone}");
         match is_within {
-            Some(label) if !label.contains('.') => vec![all],
-            _ => vec![all, self.host.clone()],
+            Some(label) if !label.contains('.') => vec![wildcard],
+            _ => vec![wildcard, self.host.clone()],
         }
     }
 
-    fn issue(&self) -> Issue {
-        Issue {
+    fn issuance(&self) -> Issuance {
+        Issuance {
             directory: self.directory.clone(),
             names: self.names(),
         }
@@ -130,14 +131,16 @@ impl Options {
     /// # Errors
     /// When the certificate cannot be created.
     pub fn endpoint(&self, dir: &Path, own: &Authority) -> anyhow::Result<Endpoint> {
-        let dir = dir.join(FOLDER);
+        let dir = dir.join(ACME_DIR);
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
         let file = |name: &str| dir.join(name);
-        // What is written last: one that was killed before that begins anew.
+
+        // `ca.pem` is written last, so an interrupted attempt is repeated.
         if !file("ca.pem").exists() {
             own.issue_server(&self.names())?.write(&dir, NAME)?;
             std::fs::write(file("ca.pem"), own.cert_pem())?;
         }
+
         Ok(Endpoint::External(ExternalCert {
             cert: file("service.pem"),
             key: file("service.key"),
@@ -147,9 +150,9 @@ impl Options {
     }
 }
 
-/// Keeps the certificate in the console's folder `dir` valid, for as long as the console is there.
+/// Renews the certificate in the console's directory `dir` until the console is dropped.
 pub async fn keep(console: Weak<Console>, dir: PathBuf, options: Options) {
-    let dir = dir.join(FOLDER);
+    let dir = dir.join(ACME_DIR);
     let mut failures = 0;
     loop {
         let wait = match until_due(&dir, &options) {
@@ -157,12 +160,12 @@ pub async fn keep(console: Weak<Console>, dir: PathBuf, options: Options) {
                 let Some(console) = console.upgrade() else {
                     return;
                 };
-                match renew(&console.proofs, &dir, &options).await {
-                    Ok(ends_s) => {
-                        let ends = stamp(u64::try_from(ends_s * 1000).unwrap_or(0));
+                match renew(&console.acme_challenges, &dir, &options).await {
+                    Ok(expires_s) => {
+                        let expires = stamp(u64::try_from(expires_s * 1000).unwrap_or(0));
                         let names = options.names().join(" and ");
                         let text = format!(
-                            "{} issued a certificate for {names}, valid until {ends}",
+                            "{} issued a certificate for {names}, valid until {expires}",
                             options.directory
                         );
                         console.note(None, "certificate", &text);
@@ -183,18 +186,19 @@ pub async fn keep(console: Weak<Console>, dir: PathBuf, options: Options) {
                     }
                 }
             }
-            // A clock may be set meanwhile.
+            // Check at least daily, because the clock may be adjusted.
             wait => wait.min(DAY),
         };
+
         tokio::time::sleep(wait).await;
     }
 }
 
-/// How long the certificate in `dir` is good for.
+/// The time until the certificate in `dir` must be renewed.
 fn until_due(dir: &Path, options: &Options) -> Duration {
-    let known = std::fs::read(dir.join("issue.json")).ok();
-    let known: Option<Issue> = known.and_then(|text| serde_json::from_slice(&text).ok());
-    if known != Some(options.issue()) {
+    let stored = std::fs::read(dir.join("issue.json")).ok();
+    let stored: Option<Issuance> = stored.and_then(|text| serde_json::from_slice(&text).ok());
+    if stored != Some(options.issuance()) {
         return Duration::ZERO;
     }
     let due = files::renewal(&dir.join("service.pem")).unwrap_or(0);
@@ -202,15 +206,16 @@ fn until_due(dir: &Path, options: &Options) -> Duration {
     Duration::from_millis(u64::try_from(left).unwrap_or(0))
 }
 
-/// A new certificate in the place of the one in `dir`: when it ends, Unix seconds.
-async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyhow::Result<i64> {
+/// Replaces the certificate in `dir` and returns the new expiry time, in Unix seconds.
+async fn renew(challenges: &Arc<Challenges>, dir: &Path, options: &Options) -> anyhow::Result<i64> {
     let account = account(dir, options).await?;
     let names = options.names();
     let identifiers: Vec<_> = names.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
-    // Nobody is answered any more once it is over, however it ends.
-    let listening = prove(&mut order, proofs, options).await;
-    let ready = match &listening {
+
+    // Errors are returned only after the challenge responses have been withdrawn.
+    let listener = publish_challenges(&mut order, challenges, options).await;
+    let ready = match &listener {
         Ok(_) => {
             order
                 .poll_ready(&RetryPolicy::new().timeout(ORDER_TIMEOUT))
@@ -218,12 +223,13 @@ async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyho
         }
         Err(_) => Ok(OrderStatus::Invalid),
     };
-    proofs.pages.lock().clear();
-    proofs.texts.lock().clear();
-    drop(listening?);
+    challenges.http_responses.lock().clear();
+    challenges.texts.lock().clear();
+    drop(listener?);
     if ready? != OrderStatus::Ready {
-        bail!("{}", refusal(&mut order).await);
+        bail!("{}", describe_rejection(&mut order).await);
     }
+
     let key = rcgen::KeyPair::generate()?;
     let mut request = rcgen::CertificateParams::new(names)?;
     // rcgen's default subject has a common name that is not in the order, which CAs reject.
@@ -238,19 +244,21 @@ async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyho
         cert_pem: chain,
         key_pem: key.serialize_pem(),
     };
-    // What clients verify it with is found before it takes the place of the one that is in use.
+
+    // Find the root CA first, so that a failure leaves the current certificate in place.
     let (next, _) = issued.write(dir, "next")?;
     let ca = root(&next, options)?;
     let (file, _) = issued.write(dir, NAME)?;
+
     let write = |name: &str, text: &str| {
         secret::write(&dir.join(name), text).with_context(|| name.to_string())
     };
     write("ca.pem", &ca)?;
-    write("issue.json", &serde_json::to_string(&options.issue())?)?;
+    write("issue.json", &serde_json::to_string(&options.issuance())?)?;
     files::ends(&file).context("cannot read the expiry time of the new certificate")
 }
 
-/// What clients verify the certificate in `file` with, PEM.
+/// Returns the root CA, in PEM format, with which clients verify the certificate in `file`.
 fn root(file: &Path, options: &Options) -> anyhow::Result<String> {
     if let Some(path) = &options.root {
         return pontoon_common::input::read_text(path).with_context(|| path.display().to_string());
@@ -267,44 +275,48 @@ fn root(file: &Path, options: &Options) -> anyhow::Result<String> {
     Ok(found.iter().map(pem).collect())
 }
 
-/// The account at the server, made at the first time.
+/// Loads the ACME account, creating it on first use.
 async fn account(dir: &Path, options: &Options) -> anyhow::Result<Account> {
     let client =
         || -> anyhow::Result<_> { Ok(Account::builder_with_http(Box::new(Client::new(options)?))) };
     let path = dir.join("account.json");
+
     #[derive(Serialize, Deserialize)]
-    struct Known {
+    struct StoredAccount {
         directory: String,
         credentials: AccountCredentials,
     }
-    let known = std::fs::read(&path).ok();
-    let known: Option<Known> = known.and_then(|text| serde_json::from_slice(&text).ok());
-    if let Some(known) = known.filter(|k| k.directory == options.directory) {
-        return Ok(client()?.from_credentials(known.credentials).await?);
+
+    let stored = std::fs::read(&path).ok();
+    let stored: Option<StoredAccount> = stored.and_then(|text| serde_json::from_slice(&text).ok());
+    if let Some(stored) = stored.filter(|k| k.directory == options.directory) {
+        return Ok(client()?.from_credentials(stored.credentials).await?);
     }
+
     let contact: Vec<&str> = options.contact.iter().map(String::as_str).collect();
     let new = NewAccount {
         contact: &contact,
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
-    let made = client()?
+    let created = client()?
         .create(&new, options.directory.clone(), None)
         .await;
-    let (account, credentials) = made.context("cannot create an ACME account")?;
-    let known = Known {
+    let (account, credentials) = created.context("cannot create an ACME account")?;
+
+    let stored = StoredAccount {
         directory: options.directory.clone(),
         credentials,
     };
-    secret::write(&path, &serde_json::to_string(&known)?)
+    secret::write(&path, &serde_json::to_string(&stored)?)
         .with_context(|| path.display().to_string())?;
     Ok(account)
 }
 
-/// Port 80, while it is listened on.
-struct Listening(Option<tokio::task::JoinHandle<()>>);
+/// Stops the HTTP-01 listener when dropped.
+struct ChallengeListener(Option<tokio::task::JoinHandle<()>>);
 
-impl Drop for Listening {
+impl Drop for ChallengeListener {
     fn drop(&mut self) {
         if let Some(task) = &self.0 {
             task.abort();
@@ -312,83 +324,93 @@ impl Drop for Listening {
     }
 }
 
-/// Puts what proves each name where the server looks, and tells it.
-async fn prove(
+/// Publishes the response to each pending challenge and asks the server to validate it.
+async fn publish_challenges(
     order: &mut Order,
-    proofs: &Arc<Challenges>,
+    challenges: &Arc<Challenges>,
     options: &Options,
-) -> anyhow::Result<Listening> {
-    let mut listening = Listening(None);
-    let mut all = order.authorizations();
-    while let Some(one) = all.next().await {
-        let mut one = one?;
-        if one.status == AuthorizationStatus::Valid {
+) -> anyhow::Result<ChallengeListener> {
+    let mut listener = ChallengeListener(None);
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        if authorization.status == AuthorizationStatus::Valid {
             continue;
         }
-        let kind = if one.wildcard {
+
+        let kind = if authorization.wildcard {
             ChallengeType::Dns01
         } else {
             ChallengeType::Http01
         };
-        let challenge = one.challenge(kind.clone());
+        let challenge = authorization.challenge(kind.clone());
         let mut challenge = challenge
             .with_context(|| format!("the ACME server does not offer a {kind:?} challenge"))?;
-        let proof = challenge.key_authorization();
+
+        let key_authorization = challenge.key_authorization();
         match kind {
-            ChallengeType::Dns01 => proofs.texts.lock().push(proof.dns_value()),
+            ChallengeType::Dns01 => challenges.texts.lock().push(key_authorization.dns_value()),
             _ => {
-                let page = (challenge.token.clone(), proof.as_str().to_string());
-                proofs.pages.lock().push(page);
-                if listening.0.is_none() {
-                    listening.0 = Some(listen(proofs.clone(), options.http).await?);
+                let page = (
+                    challenge.token.clone(),
+                    key_authorization.as_str().to_string(),
+                );
+                challenges.http_responses.lock().push(page);
+                if listener.0.is_none() {
+                    listener.0 = Some(listen(challenges.clone(), options.http).await?);
                 }
             }
         }
         challenge.set_ready().await?;
     }
-    Ok(listening)
+    Ok(listener)
 }
 
 async fn listen(
-    proofs: Arc<Challenges>,
-    at: SocketAddr,
+    challenges: Arc<Challenges>,
+    addr: SocketAddr,
 ) -> anyhow::Result<tokio::task::JoinHandle<()>> {
-    let answer = async |State(proofs): State<Arc<Challenges>>, Of(token): Of<String>| {
-        let pages = proofs.pages.lock();
-        let page = pages.iter().find(|(t, _)| *t == token);
+    let respond = async |State(challenges): State<Arc<Challenges>>,
+                         UrlPath(token): UrlPath<String>| {
+        let http_responses = challenges.http_responses.lock();
+        let page = http_responses.iter().find(|(t, _)| *t == token);
         page.map(|(_, text)| text.clone())
             .ok_or(StatusCode::NOT_FOUND)
     };
+
     let routes = axum::Router::new()
-        .route("/.well-known/acme-challenge/{token}", get(answer))
-        .with_state(proofs);
-    let listener = tokio::net::TcpListener::bind(at).await;
+        .route("/.well-known/acme-challenge/{token}", get(respond))
+        .with_state(challenges);
+
+    let listener = tokio::net::TcpListener::bind(addr).await;
     let listener =
-        listener.with_context(|| format!("cannot listen on {at} for ACME challenges"))?;
+        listener.with_context(|| format!("cannot listen on {addr} for ACME challenges"))?;
     let serving = http::serve(listener, routes, CHALLENGE_CONNECTIONS_MAX);
     Ok(tokio::spawn(serving))
 }
 
-/// Why names were not taken for ours.
-async fn refusal(order: &mut Order) -> String {
-    let mut why = Vec::new();
-    let mut all = order.authorizations();
-    while let Some(one) = all.next().await {
-        let Ok(mut one) = one else { continue };
-        let Ok(state) = one.refresh().await else {
+/// Describes why the server rejected the challenges.
+async fn describe_rejection(order: &mut Order) -> String {
+    let mut reasons = Vec::new();
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let Ok(mut authorization) = authorization else {
+            continue;
+        };
+        let Ok(state) = authorization.refresh().await else {
             continue;
         };
         let problems = state.challenges.iter().filter_map(|c| c.error.as_ref());
-        why.extend(problems.map(|p| format!("{}: {p}", state.identifier())));
+        reasons.extend(problems.map(|p| format!("{}: {p}", state.identifier())));
     }
-    if why.is_empty() {
+    if reasons.is_empty() {
         "the ACME server did not validate the challenges in time".into()
     } else {
-        why.join("; ")
+        reasons.join("; ")
     }
 }
 
-/// How the server is reached: as everything else is from here.
+/// Adapts `reqwest`, the console's HTTP client, to the ACME library.
 struct Client(reqwest::Client);
 
 impl Client {
@@ -407,13 +429,13 @@ impl Client {
     }
 }
 
-type Answer = Result<BytesResponse, instant_acme::Error>;
+type HttpResult = Result<BytesResponse, instant_acme::Error>;
 
 impl HttpClient for Client {
     fn request(
         &self,
         request: Request<BodyWrapper<bytes::Bytes>>,
-    ) -> Pin<Box<dyn Future<Output = Answer> + Send>> {
+    ) -> Pin<Box<dyn Future<Output = HttpResult> + Send>> {
         let client = self.0.clone();
         Box::pin(async move {
             let sent = async {
@@ -423,7 +445,7 @@ impl HttpClient for Client {
                 anyhow::Ok(client.execute(request).await?)
             };
             match sent.await {
-                Ok(answer) => Ok(Response::<reqwest::Body>::from(answer).into()),
+                Ok(response) => Ok(Response::<reqwest::Body>::from(response).into()),
                 Err(error) => Err(instant_acme::Error::Other(error.into())),
             }
         })
@@ -462,32 +484,35 @@ mod tests {
     }
 
     #[test]
-    fn one_of_the_consoles_own_is_there_until_the_servers_is_and_then_it_is_kept() {
+    fn a_certificate_from_the_consoles_ca_is_used_until_one_is_issued() {
         let dir = tempfile::tempdir().unwrap();
         let own = Authority::create(dir.path(), "own").unwrap();
-        let wish = options("db.test", None);
-        let flags = wish.prepare(dir.path(), &own).unwrap();
-        let acme = dir.path().join(FOLDER);
+        let acme_options = options("db.test", None);
+        let flags = acme_options.prepare(dir.path(), &own).unwrap();
+        let acme = dir.path().join(ACME_DIR);
         assert!(flags[0].ends_with("acme/service.pem") && flags[3] == "--service-host=db.test");
-        assert_eq!(until_due(&acme, &wish), Duration::ZERO);
-        // As if the server had given it: good for two thirds of its time, unless other names are wanted.
+        assert_eq!(until_due(&acme, &acme_options), Duration::ZERO);
+
+        // Pretend that the server issued the certificate. Renewal is due after two thirds of its
+        // lifetime, or when the names change.
         std::fs::write(
             acme.join("issue.json"),
-            serde_json::to_vec(&wish.issue()).unwrap(),
+            serde_json::to_vec(&acme_options.issuance()).unwrap(),
         )
         .unwrap();
-        let left = until_due(&acme, &wish);
-        let whole = pontoon_net::tls::ca::LEAF_VALID;
+        let left = until_due(&acme, &acme_options);
+        let lifetime = pontoon_net::tls::ca::LEAF_VALID;
         assert!(
-            left < whole * 2 / 3 && left > whole * 2 / 3 - DAY * 2,
+            left < lifetime * 2 / 3 && left > lifetime * 2 / 3 - DAY * 2,
             "{left:?}"
         );
         assert_eq!(
             until_due(&acme, &options("other.test", None)),
             Duration::ZERO
         );
+
         let before = std::fs::read(acme.join("service.pem")).unwrap();
-        wish.prepare(dir.path(), &own).unwrap();
+        acme_options.prepare(dir.path(), &own).unwrap();
         assert_eq!(std::fs::read(acme.join("service.pem")).unwrap(), before);
     }
 }

@@ -17,28 +17,30 @@ use pontoon_proto::StatusReply;
 
 use crate::events::Report;
 
-/// How long a trouble lasts before it is told, and how long it is gone before it is over.
+/// How long a condition must persist before it is reported, and be absent before it is resolved.
 const ALERT_DELAY: Duration = Duration::from_secs(5);
-/// As long for silence: a node that is begun anew is silent while it loads.
+/// The alert delay for an unreachable node, which may only be restarting.
 const UNREACHABLE_ALERT_DELAY: Duration = Duration::from_secs(30);
-/// The share of the memory at which writes are refused, %.
+/// The memory usage that raises an alert, in percent of the limit at which writes are refused.
 const MEMORY_ALERT_PERCENT: u64 = 90;
-/// A node's clock may differ by so much from the console's: expiry and restores by time follow it.
+/// The tolerated offset between a node's clock and the console's. Key expiry and point-in-time
+/// restores depend on the node's clock.
 const CLOCK_MAX_MS: i64 = 1000;
-/// A sync of the log may take as long, microseconds. Writes wait for it.
+/// The tolerated fsync latency of the log, in microseconds.
 const SYNC_MAX_US: u64 = 1_000_000;
-/// A certificate is renewed long before so much of its time is left, s. That is for nodes of earlier releases, which say when any ends.
-const CERTIFICATE_LEFT_S: u64 = 14 * 24 * 3600;
-/// The log of a service is archived every five minutes, or is late after so long, milliseconds.
+/// The remaining certificate lifetime that raises an alert, in seconds. Renewal normally happens
+/// much earlier. Nodes of earlier releases report their expiry time even when it is far away.
+const CERTIFICATE_ALERT_S: u64 = 14 * 24 * 3600;
+/// The age at which the log archive is overdue. The log is normally archived every five minutes.
 const ARCHIVE_LATE_MS: i64 = 15 * 60 * 1000;
-/// As long as a console takes that was begun just now, or begins a service again.
+/// The alert delay for service-level conditions, which allows for a console or service restart.
 const SERVICE_ALERT_DELAY: Duration = Duration::from_secs(60);
-/// The service itself, among its nodes.
+/// The pseudo node ID under which service-level conditions are recorded.
 pub const SERVICE: u64 = 0;
-/// Log entries that a node may lack of what is committed.
+/// The tolerated replication lag, in log entries.
 pub const LAG_MAX: u64 = 10_000;
 
-/// What may be wrong.
+/// The kinds of alert conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Disk,
@@ -54,7 +56,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn lasting(self) -> Duration {
+    fn alert_delay(self) -> Duration {
         match self {
             Kind::Silent => UNREACHABLE_ALERT_DELAY,
             Kind::Archive | Kind::Standby | Kind::Host => SERVICE_ALERT_DELAY,
@@ -63,51 +65,56 @@ impl Kind {
     }
 }
 
-/// What is wrong with a node that does not answer.
+/// The conditions of an unreachable node.
 pub fn silent() -> BTreeMap<Kind, String> {
     BTreeMap::from([(Kind::Silent, "unreachable".to_string())])
 }
 
-/// What is wrong with a node by what it said, heard when the console's clock showed `heard_ms`.
-pub fn troubles(said: &StatusReply, heard_ms: i64, lag: u64) -> BTreeMap<Kind, String> {
+/// Finds the alert conditions in a node's status, received at `received_ms` on the console's clock.
+pub fn troubles(reply: &StatusReply, received_ms: i64, lag: u64) -> BTreeMap<Kind, String> {
     let mut found = BTreeMap::new();
-    match said.state.as_str() {
+    match reply.state.as_str() {
         "" | "running" | "loading" => {}
-        // The service's own trouble, whatever its plan: see `standby`.
+        // `standby` reports this for the service as a whole.
         "alarm: no standby" => {}
         state => drop(found.insert(Kind::Disk, format!("reported state: {state}"))),
     }
-    if said.sync_worst_us > SYNC_MAX_US {
-        let seconds = said.sync_worst_us / 1_000_000;
+
+    if reply.sync_worst_us > SYNC_MAX_US {
+        let seconds = reply.sync_worst_us / 1_000_000;
         found.insert(
             Kind::Sync,
             format!("slow disk: an fsync took at least {seconds} s"),
         );
     }
-    // A node before these fields says nothing of its clock.
-    let offset = said.wall_ms.cast_signed() - heard_ms;
-    if said.wall_ms != 0 && offset.abs() > CLOCK_MAX_MS {
+
+    // Nodes of earlier releases do not report their clock, so `wall_ms` is 0.
+    let offset = reply.wall_ms.cast_signed() - received_ms;
+    if reply.wall_ms != 0 && offset.abs() > CLOCK_MAX_MS {
         let seconds = offset.abs() / 1000;
-        let where_ = if offset > 0 { "ahead of" } else { "behind" };
+        let direction = if offset > 0 { "ahead of" } else { "behind" };
         found.insert(
             Kind::Clock,
-            format!("clock is {seconds} s {where_} the console's"),
+            format!("clock is {seconds} s {direction} the console's"),
         );
     }
-    let left_s = said
+
+    let left_s = reply
         .certificate_ends_s
-        .saturating_sub(heard_ms.unsigned_abs() / 1000);
-    if said.certificate_ends_s != 0 && left_s < CERTIFICATE_LEFT_S {
+        .saturating_sub(received_ms.unsigned_abs() / 1000);
+    if reply.certificate_ends_s != 0 && left_s < CERTIFICATE_ALERT_S {
         let text = format!("a certificate expires in {} hours", left_s / 3600);
         found.insert(Kind::Certificate, text);
     }
+
     if lag > LAG_MAX {
         found.insert(
             Kind::Lag,
             format!("replication lag exceeds {LAG_MAX} log entries"),
         );
     }
-    if said.refuses_at > 0 && said.used_memory > said.refuses_at / 100 * MEMORY_ALERT_PERCENT {
+
+    if reply.refuses_at > 0 && reply.used_memory > reply.refuses_at / 100 * MEMORY_ALERT_PERCENT {
         found.insert(
             Kind::Memory,
             format!("memory usage is above {MEMORY_ALERT_PERCENT}% and eviction is disabled"),
@@ -116,7 +123,8 @@ pub fn troubles(said: &StatusReply, heard_ms: i64, lag: u64) -> BTreeMap<Kind, S
     found
 }
 
-/// What is wrong with a running service whose log was last archived then, if ever, and that was created then.
+/// Checks whether a running service's log archive is overdue. `last_ms` is when it was last
+/// written.
 pub fn archive(last_ms: Option<i64>, created_ms: i64, now_ms: i64) -> BTreeMap<Kind, String> {
     let since = now_ms - last_ms.unwrap_or(created_ms).max(created_ms);
     let late = (since > ARCHIVE_LATE_MS).then(|| {
@@ -129,32 +137,32 @@ pub fn archive(last_ms: Option<i64>, created_ms: i64, now_ms: i64) -> BTreeMap<K
     late.into_iter().collect()
 }
 
-/// What is wrong with a service whose primary nobody can take the place of, though others with data vote.
-pub fn standby(seen: &ServiceStatus) -> Option<(Kind, String)> {
-    let primary = seen.primary?;
-    let others = seen.nodes.iter();
+/// Checks whether the service has standbys but none that could be promoted.
+pub fn standby(status: &ServiceStatus) -> Option<(Kind, String)> {
+    let primary = status.primary?;
+    let others = status.nodes.iter();
     let others = others.filter(|n| n.id != primary && n.voter && !n.witness);
     let (up, down): (Vec<_>, Vec<_>) = others.partition(|n| n.answers && !n.lost);
     let text = "no healthy standby: if the primary fails, the service goes down";
     (up.is_empty() && !down.is_empty()).then(|| (Kind::Standby, text.into()))
 }
 
-/// What is wrong with a service of which nodes share a host; `shared` says which, for people.
+/// Combines the warnings about nodes that share a host into one condition.
 pub fn hosts(shared: &[String]) -> Option<(Kind, String)> {
     (!shared.is_empty()).then(|| (Kind::Host, shared.join("; ")))
 }
 
-/// The troubles of a service's nodes, and which were told.
+/// Tracks a service's alert conditions and which of them have been reported.
 #[derive(Debug, Default)]
-pub struct Record(BTreeMap<(u64, Kind), Trouble>);
+pub struct Record(BTreeMap<(u64, Kind), Condition>);
 
 #[derive(Debug)]
-struct Trouble {
+struct Condition {
     text: String,
-    /// Since when it is there, or, where it was told, gone.
+    /// When `is_active` last changed.
     since: Instant,
-    there: bool,
-    told: bool,
+    is_active: bool,
+    is_reported: bool,
 }
 
 fn report(event: &str, node: u64, text: &str) -> Report {
@@ -168,25 +176,26 @@ fn report(event: &str, node: u64, text: &str) -> Report {
 }
 
 impl Record {
-    /// Whether that is wrong with a node, and was told.
+    /// Whether the condition is active on the node and has been reported.
     pub fn lasts(&self, node: u64, kind: Kind) -> bool {
-        let trouble = self.0.get(&(node, kind));
-        trouble.is_some_and(|t| t.there && t.told)
+        let condition = self.0.get(&(node, kind));
+        condition.is_some_and(|t| t.is_active && t.is_reported)
     }
 
-    /// Since when that is wrong with a node, if it is.
+    /// When the condition became active on the node, or `None` if it is not active.
     pub fn since(&self, node: u64, kind: Kind) -> Option<Instant> {
-        let trouble = self.0.get(&(node, kind)).filter(|t| t.there)?;
-        Some(trouble.since)
+        let condition = self.0.get(&(node, kind)).filter(|t| t.is_active)?;
+        Some(condition.since)
     }
 
-    /// What is to be told now that the nodes have these troubles. Of a node that is not in `now` nothing is known any more.
+    /// Records the `current` conditions by node ID and returns the texts of the events that are
+    /// due. Nodes that are missing from `current` are forgotten.
     pub fn update(
         &mut self,
         at: Instant,
-        now: &BTreeMap<u64, BTreeMap<Kind, String>>,
+        current: &BTreeMap<u64, BTreeMap<Kind, String>>,
     ) -> Vec<String> {
-        let reports = self.take_reports(at, now);
+        let reports = self.take_reports(at, current);
         reports.into_iter().map(|report| report.text).collect()
     }
 
@@ -194,43 +203,49 @@ impl Record {
     pub(crate) fn take_reports(
         &mut self,
         at: Instant,
-        now: &BTreeMap<u64, BTreeMap<Kind, String>>,
+        current: &BTreeMap<u64, BTreeMap<Kind, String>>,
     ) -> Vec<Report> {
-        let mut told = Vec::new();
-        self.0.retain(|(node, _), _| now.contains_key(node));
-        for (node, troubles) in now {
+        let mut reports = Vec::new();
+        self.0.retain(|(node, _), _| current.contains_key(node));
+
+        for (node, troubles) in current {
             for (kind, text) in troubles {
-                let trouble = self.0.entry((*node, *kind)).or_insert(Trouble {
+                let condition = self.0.entry((*node, *kind)).or_insert(Condition {
                     text: String::new(),
                     since: at,
-                    there: true,
-                    told: false,
+                    is_active: true,
+                    is_reported: false,
                 });
-                if !trouble.there {
-                    (trouble.there, trouble.since) = (true, at);
+                if !condition.is_active {
+                    (condition.is_active, condition.since) = (true, at);
                 }
-                trouble.text.clone_from(text);
-                if !trouble.told && at.saturating_duration_since(trouble.since) >= kind.lasting() {
-                    trouble.told = true;
-                    told.push(report(PROBLEM, *node, text));
+                condition.text.clone_from(text);
+
+                if !condition.is_reported
+                    && at.saturating_duration_since(condition.since) >= kind.alert_delay()
+                {
+                    condition.is_reported = true;
+                    reports.push(report(PROBLEM, *node, text));
                 }
             }
         }
-        self.0.retain(|(node, kind), trouble| {
-            if now[node].contains_key(kind) {
+
+        self.0.retain(|(node, kind), condition| {
+            if current[node].contains_key(kind) {
                 return true;
             }
-            if trouble.there {
-                (trouble.there, trouble.since) = (false, at);
+            if condition.is_active {
+                (condition.is_active, condition.since) = (false, at);
             }
-            let over = at.saturating_duration_since(trouble.since) >= ALERT_DELAY;
-            if over && trouble.told {
-                let text = format!("resolved: {}", trouble.text);
-                told.push(report(RESOLVED, *node, &text));
+
+            let resolved = at.saturating_duration_since(condition.since) >= ALERT_DELAY;
+            if resolved && condition.is_reported {
+                let text = format!("resolved: {}", condition.text);
+                reports.push(report(RESOLVED, *node, &text));
             }
-            trouble.told && !over
+            condition.is_reported && !resolved
         });
-        told
+        reports
     }
 }
 
@@ -240,7 +255,7 @@ mod tests {
 
     use super::*;
 
-    fn said(state: &str, wall_ms: u64, sync_worst_us: u64) -> StatusReply {
+    fn reply(state: &str, wall_ms: u64, sync_worst_us: u64) -> StatusReply {
         StatusReply {
             state: state.into(),
             wall_ms,
@@ -250,90 +265,102 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_ends_soon_is_told_and_an_archive_that_is_late() {
+    fn an_expiring_certificate_and_an_overdue_archive_are_reported() {
         let day = 24 * 3600;
         let ends = |s: u64| {
-            let said = StatusReply {
+            let reply = StatusReply {
                 certificate_ends_s: s,
-                ..said("running", 0, 0)
+                ..reply("running", 0, 0)
             };
-            troubles(&said, 1_000_000_000, 0)
+            troubles(&reply, 1_000_000_000, 0)
         };
-        assert!(ends(0).is_empty(), "one without");
+        assert!(ends(0).is_empty(), "no certificate");
         assert!(ends(1_000_000 + 15 * day).is_empty());
         assert!(ends(1_000_000 + 13 * day)[&Kind::Certificate].contains("312 hours"));
         assert!(ends(5)[&Kind::Certificate].contains("in 0 hours"));
+
         let minute = 60_000;
         assert!(archive(None, 0, 15 * minute).is_empty());
         assert!(archive(Some(10 * minute), 0, 25 * minute).is_empty());
         let late = archive(Some(10 * minute), 0, 26 * minute);
         assert!(late[&Kind::Archive].contains("16 minutes"), "{late:?}");
+
         let mut record = Record::default();
-        let begin = Instant::now();
-        let now = BTreeMap::from([(SERVICE, late)]);
-        assert!(record.update(begin, &now).is_empty());
-        let told = record.update(begin + SERVICE_ALERT_DELAY, &now);
-        assert_eq!(told, ["the log has not been archived for 16 minutes"]);
-        let over = BTreeMap::from([(SERVICE, BTreeMap::new())]);
-        assert!(record.update(begin + SERVICE_ALERT_DELAY, &over).is_empty());
-        let told = record.update(begin + SERVICE_ALERT_DELAY * 2, &over);
+        let start = Instant::now();
+        let current = BTreeMap::from([(SERVICE, late)]);
+        assert!(record.update(start, &current).is_empty());
+        let reports = record.update(start + SERVICE_ALERT_DELAY, &current);
+        assert_eq!(reports, ["the log has not been archived for 16 minutes"]);
+
+        let resolved = BTreeMap::from([(SERVICE, BTreeMap::new())]);
+        assert!(
+            record
+                .update(start + SERVICE_ALERT_DELAY, &resolved)
+                .is_empty()
+        );
+        let reports = record.update(start + SERVICE_ALERT_DELAY * 2, &resolved);
         assert_eq!(
-            told,
+            reports,
             ["resolved: the log has not been archived for 16 minutes"]
         );
     }
 
     #[test]
-    fn a_service_that_one_failure_would_stop_is_told_of() {
+    fn a_single_point_of_failure_is_reported() {
         let node = |id| NodeStatus {
             id,
             voter: true,
             answers: true,
             ..NodeStatus::default()
         };
-        let mut seen = ServiceStatus {
+        let mut status = ServiceStatus {
             primary: Some(1),
             nodes: vec![node(1), node(2), node(3)],
             ..ServiceStatus::default()
         };
-        seen.nodes[1].answers = false;
-        assert_eq!(standby(&seen), None, "node 3 does");
-        seen.nodes[2].witness = true;
-        let (kind, text) = standby(&seen).unwrap();
+
+        status.nodes[1].answers = false;
+        assert_eq!(standby(&status), None, "node 3 can be promoted");
+        status.nodes[2].witness = true;
+        let (kind, text) = standby(&status).unwrap();
         assert!(text.starts_with("no healthy standby"), "{text}");
-        (seen.nodes[1].answers, seen.nodes[1].lost) = (true, true);
-        assert!(standby(&seen).is_some(), "it answers without its disk");
-        seen.nodes[1].voter = false;
-        assert_eq!(standby(&seen), None, "it is being given its first one");
-        // Told like all else: once it has lasted.
+        (status.nodes[1].answers, status.nodes[1].lost) = (true, true);
+        assert!(standby(&status).is_some(), "the standby has lost its disk");
+        status.nodes[1].voter = false;
+        assert_eq!(standby(&status), None, "the first standby is still joining");
+
+        // Like other conditions, these are reported only after a delay.
         assert_eq!(hosts(&[]), None);
         let shared = ["nodes 1 and 2 share the host a".to_string()];
-        let wrong = BTreeMap::from([(kind, text.clone()), hosts(&shared).unwrap()]);
-        let now = BTreeMap::from([(SERVICE, wrong)]);
+        let conditions = BTreeMap::from([(kind, text.clone()), hosts(&shared).unwrap()]);
+        let current = BTreeMap::from([(SERVICE, conditions)]);
         let mut record = Record::default();
-        let begin = Instant::now();
-        assert!(record.update(begin, &now).is_empty());
-        let told = record.update(begin + SERVICE_ALERT_DELAY, &now);
-        assert_eq!(told, [text, shared[0].clone()]);
+        let start = Instant::now();
+        assert!(record.update(start, &current).is_empty());
+        let reports = record.update(start + SERVICE_ALERT_DELAY, &current);
+        assert_eq!(reports, [text, shared[0].clone()]);
     }
 
     #[test]
-    fn a_sound_node_has_none() {
-        assert!(troubles(&said("running", 5_000, 900_000), 5_900, 10_000).is_empty());
-        assert!(troubles(&said("loading", 0, 0), 1_700_000_000_000, 0).is_empty());
+    fn a_healthy_node_has_no_conditions() {
+        assert!(troubles(&reply("running", 5_000, 900_000), 5_900, 10_000).is_empty());
+        assert!(troubles(&reply("loading", 0, 0), 1_700_000_000_000, 0).is_empty());
         let full = |used_memory, refuses_at| StatusReply {
             used_memory,
             refuses_at,
-            ..said("running", 0, 0)
+            ..reply("running", 0, 0)
         };
         assert!(troubles(&full(90_000, 100_000), 0, 0).is_empty());
         assert_eq!(troubles(&full(90_001, 100_000), 0, 0).len(), 1);
-        assert!(troubles(&full(100_000, 0), 0, 0).is_empty(), "it evicts");
+        assert!(
+            troubles(&full(100_000, 0), 0, 0).is_empty(),
+            "eviction is enabled"
+        );
     }
 
     #[test]
-    fn each_is_found() {
-        let found = troubles(&said("disk low", 10_000, 2_500_000), 4_000, 10_001);
+    fn each_node_condition_is_detected() {
+        let found = troubles(&reply("disk low", 10_000, 2_500_000), 4_000, 10_001);
         let text: Vec<_> = found.values().map(String::as_str).collect();
         assert_eq!(
             text,
@@ -344,37 +371,49 @@ mod tests {
                 "replication lag exceeds 10000 log entries",
             ]
         );
-        let behind = troubles(&said("running", 1_000, 0), 3_001, 0);
+        let behind = troubles(&reply("running", 1_000, 0), 3_001, 0);
         assert_eq!(behind[&Kind::Clock], "clock is 2 s behind the console's");
     }
 
     #[test]
-    fn what_lasts_is_told_once_and_once_when_it_is_over() {
+    fn a_lasting_condition_is_reported_once_and_resolved_once() {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
-        let sick = BTreeMap::from([(2, troubles(&said("disk low", 0, 0), 0, 0))]);
-        let well = BTreeMap::from([(2, BTreeMap::new())]);
+        let unhealthy = BTreeMap::from([(2, troubles(&reply("disk low", 0, 0), 0, 0))]);
+        let healthy = BTreeMap::from([(2, BTreeMap::new())]);
         let mut record = Record::default();
-        assert!(record.update(at(0), &sick).is_empty());
-        assert!(record.update(at(4), &well).is_empty(), "it was short");
-        assert!(record.update(at(10), &sick).is_empty());
+
+        assert!(record.update(at(0), &unhealthy).is_empty());
+        assert!(
+            record.update(at(4), &healthy).is_empty(),
+            "too short to report"
+        );
+        assert!(record.update(at(10), &unhealthy).is_empty());
         assert!(!record.lasts(2, Kind::Disk));
         assert_eq!(
-            record.update(at(15), &sick),
+            record.update(at(15), &unhealthy),
             ["node 2: reported state: disk low"]
         );
         assert!(record.lasts(2, Kind::Disk) && !record.lasts(2, Kind::Silent));
         assert_eq!(record.since(2, Kind::Disk), Some(at(10)));
-        assert!(record.update(at(30), &sick).is_empty(), "told already");
-        assert!(record.update(at(31), &well).is_empty());
-        assert!(!record.lasts(2, Kind::Disk), "it is gone for now");
+        assert!(
+            record.update(at(30), &unhealthy).is_empty(),
+            "already reported"
+        );
+
+        assert!(record.update(at(31), &healthy).is_empty());
+        assert!(!record.lasts(2, Kind::Disk), "no longer active");
         assert_eq!(record.since(2, Kind::Disk), None);
-        assert!(record.update(at(33), &sick).is_empty(), "still the same");
-        assert!(record.update(at(40), &well).is_empty());
+        assert!(
+            record.update(at(33), &unhealthy).is_empty(),
+            "still the same"
+        );
+
+        assert!(record.update(at(40), &healthy).is_empty());
         assert_eq!(
-            record.update(at(45), &well),
+            record.update(at(45), &healthy),
             ["node 2: resolved: reported state: disk low"]
         );
-        assert!(record.update(at(50), &well).is_empty());
+        assert!(record.update(at(50), &healthy).is_empty());
     }
 }

@@ -39,82 +39,83 @@ const NAME_FAILURES_MAX: u32 = 50;
 const NAME_WINDOW: Duration = Duration::from_secs(3600);
 /// The first member's name.
 pub const OPERATOR: &str = "operator";
-/// The file of their password, as it was made.
+/// The file that holds the first member's initial password.
 pub const PASSWORD: &str = "operator-password";
 /// The file of an administrator's API token.
 pub const TOKEN: &str = "token";
 /// The first organization.
 pub const MAIN: &str = "main";
-/// The least characters of a password that a member chooses.
+/// The minimum length of a password, in characters.
 pub const PASSWORD_MIN: usize = 12;
-/// The most, so that hashing is bounded.
+/// The maximum length of a password, which bounds the cost of hashing.
 const PASSWORD_MAX: usize = 256;
 
-/// Why nobody was let in.
+/// Why a sign-in was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
     /// The name or the password is wrong.
     Wrong,
-    /// Too many were wrong; seconds until the next is looked at.
+    /// Too many attempts failed. Holds the seconds until the next attempt is accepted.
     TooMany(u64),
 }
 
-/// Counts wrong passwords and bounds how many are looked at.
+/// Limits failed sign-ins and concurrent password checks.
 pub struct LoginThrottle {
-    wrong: Mutex<HashMap<IpAddr, (Instant, u32)>>,
-    /// By the name's hash: anything can be typed there.
-    names: Mutex<HashMap<u64, (Instant, u32)>>,
-    one: Semaphore,
+    by_address: Mutex<HashMap<IpAddr, (Instant, u32)>>,
+    /// Keyed by a hash, because the submitted name can be arbitrarily long.
+    by_name: Mutex<HashMap<u64, (Instant, u32)>>,
+    hashing: Semaphore,
     waiting: Semaphore,
-    /// What is verified where there is no such member, so that both take as long.
-    nobody: String,
+    /// Verified for unknown members, so that timing does not reveal which names exist.
+    dummy_hash: String,
 }
 
 impl LoginThrottle {
-    /// A guard that has seen nobody.
+    /// Creates a throttle with no recorded attempts.
     ///
     /// # Errors
-    /// When nothing can be hashed.
+    /// When password hashing fails.
     pub fn new() -> anyhow::Result<LoginThrottle> {
         Ok(LoginThrottle {
-            wrong: Mutex::default(),
-            names: Mutex::default(),
-            one: Semaphore::new(1),
+            by_address: Mutex::default(),
+            by_name: Mutex::default(),
+            hashing: Semaphore::new(1),
             waiting: Semaphore::new(limits::SIGN_INS_WAITING_MAX),
-            nobody: hash(&secret::make())?,
+            dummy_hash: hash(&secret::make())?,
         })
     }
 
-    /// Counts an attempt from `from`, which is taken back where it was right.
-    fn attempt(&self, from: IpAddr, now: Instant) -> Result<(), Refused> {
+    /// Counts an attempt against its address. [`Self::refund`] undoes this if the attempt succeeds.
+    fn count_address(&self, from: IpAddr, now: Instant) -> Result<(), Refused> {
         let bounds = (
             limits::SIGN_IN_ADDRESSES_MAX,
             ADDRESS_FAILURES_MAX,
             ADDRESS_WINDOW,
         );
-        count(&mut self.wrong.lock(), network(from), now, bounds)
+        count(&mut self.by_address.lock(), network(from), now, bounds)
     }
 
-    /// Counts an attempt for `name`, likewise. Whom `is_known` says to be where they signed in before is let through.
-    fn attempt_for(&self, name: &str, is_known: bool, now: Instant) -> Result<(), Refused> {
+    /// Counts an attempt against `name`. An address that `is_known` to the member is never refused.
+    fn count_name(&self, name: &str, is_known: bool, now: Instant) -> Result<(), Refused> {
         let bounds = (limits::SIGN_IN_NAMES_MAX, NAME_FAILURES_MAX, NAME_WINDOW);
-        let counted = count(&mut self.names.lock(), hash_of(name), now, bounds);
+        let counted = count(&mut self.by_name.lock(), hash_of(name), now, bounds);
         if is_known { Ok(()) } else { counted }
     }
 
-    /// The attempt is taken back, where the address and where the name are counted.
-    fn right(&self, from: IpAddr, name: &str) {
-        // Whoever has an account of their own does not get others' guesses back by it.
-        if let Some((_, count)) = self.wrong.lock().get_mut(&network(from)) {
+    /// Removes one attempt from the counts of the address and the name.
+    fn refund(&self, from: IpAddr, name: &str) {
+        // Resetting the count would let an attacker gain guesses by signing in to their own
+        // account.
+        if let Some((_, count)) = self.by_address.lock().get_mut(&network(from)) {
             *count = count.saturating_sub(1);
         }
-        if let Some((_, count)) = self.names.lock().get_mut(&hash_of(name)) {
+        if let Some((_, count)) = self.by_name.lock().get_mut(&hash_of(name)) {
             *count = count.saturating_sub(1);
         }
     }
 }
 
-/// Whoever has one IPv6 address has all of its /64.
+/// The address to rate-limit by. An IPv6 client controls a whole /64, so only that prefix counts.
 pub fn network(from: IpAddr) -> IpAddr {
     match from {
         IpAddr::V4(_) => from,
@@ -126,36 +127,39 @@ fn hash_of(name: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64(name.as_bytes())
 }
 
-/// Counts one more for `key`, unless it has `most` within `window`, or `keys` others are counted.
+/// Counts an attempt for `key`. Refuses it if `key` has reached `attempts_max` within `window`, or
+/// if `keys_max` other keys are being tracked.
 fn count<K: Eq + std::hash::Hash>(
-    all: &mut HashMap<K, (Instant, u32)>,
+    attempts: &mut HashMap<K, (Instant, u32)>,
     key: K,
     now: Instant,
-    (keys, most, window): (usize, u32, Duration),
+    (keys_max, attempts_max, window): (usize, u32, Duration),
 ) -> Result<(), Refused> {
-    if all.len() >= keys && !all.contains_key(&key) {
-        all.retain(|_, (since, _)| now.duration_since(*since) < window);
-        if all.len() >= keys {
+    if attempts.len() >= keys_max && !attempts.contains_key(&key) {
+        attempts.retain(|_, (since, _)| now.duration_since(*since) < window);
+        if attempts.len() >= keys_max {
             return Err(Refused::TooMany(window.as_secs()));
         }
     }
-    let (since, count) = all.entry(key).or_insert((now, 0));
+
+    let (since, count) = attempts.entry(key).or_insert((now, 0));
     match window.checked_sub(now.duration_since(*since)) {
         None => (*since, *count) = (now, 0),
-        Some(left) if *count >= most => return Err(Refused::TooMany(left.as_secs() + 1)),
+        Some(left) if *count >= attempts_max => return Err(Refused::TooMany(left.as_secs() + 1)),
         Some(_) => {}
     }
     *count += 1;
     Ok(())
 }
 
-/// Makes the first member's password and a token where there are none yet, in files of `dir` that only its owner reads.
+/// Creates the first member and an API token if they are missing, and writes their secrets to
+/// owner-only files in `dir`.
 ///
 /// # Errors
 /// When a file or the store cannot be written.
 pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
-    // A database that is new while the files are not was lost: what they say holds again.
-    let kept = |name: &str| {
+    // If the database was lost but the files survived, reuse their secrets.
+    let read_secret = |name: &str| {
         let secret = input::read_token(dir.join(name)).ok();
         secret.filter(|secret| !secret.is_empty())
     };
@@ -163,9 +167,10 @@ pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
         let path = dir.join(name);
         secret::write(&path, secret).with_context(|| path.display().to_string())
     };
-    let new = store.members(MAIN)?.is_empty();
-    if new {
-        let password = match kept(PASSWORD) {
+
+    let is_new = store.members(MAIN)?.is_empty();
+    if is_new {
+        let password = match read_secret(PASSWORD) {
             Some(password) => password,
             None => {
                 let password = secret::make();
@@ -173,16 +178,18 @@ pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
                 password
             }
         };
+
         let operator = Member {
             name: OPERATOR.into(),
             role: Role::Admin,
         };
-        let made = store.add_member(MAIN, &operator, &hash(&password)?, now_ms())?;
-        made.map_err(|why| anyhow!(why.0))?;
+        let added = store.add_member(MAIN, &operator, &hash(&password)?, now_ms())?;
+        added.map_err(|why| anyhow!(why.0))?;
     }
-    if new || kept(TOKEN).is_none() {
-        let known = kept(TOKEN);
-        let secret = known.clone().unwrap_or_else(secret::make);
+
+    if is_new || read_secret(TOKEN).is_none() {
+        let existing = read_secret(TOKEN);
+        let secret = existing.clone().unwrap_or_else(secret::make);
         let token = Token {
             id: new_token_id(),
             name: "token file".into(),
@@ -191,26 +198,27 @@ pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
             expires_ms: None,
         };
         match store.add_token(MAIN, &token, &hashed(&secret), now_ms())? {
-            Ok(()) if known.is_none() => write(TOKEN, &secret)?,
+            Ok(()) if existing.is_none() => write(TOKEN, &secret)?,
             Ok(()) => {}
-            // Others are removed by a console that runs.
+            // The token limit is reached. Start anyway, because tokens are revoked through the
+            // console.
             Err(why) => tracing::error!("cannot create the API token file {TOKEN:?}: {}", why.0),
         }
     }
     Ok(())
 }
 
-/// An id for a new token.
+/// Generates a token ID.
 pub fn new_token_id() -> String {
     format!("t-{:010x}", rand::random::<u64>() >> 24)
 }
 
-/// A random secret as it is stored.
+/// Hashes a random secret for storage, with SHA-256.
 pub fn hashed(secret: &str) -> String {
     hex::encode(Sha256::digest(secret))
 }
 
-/// A password as it is stored. Takes a core for a while.
+/// Hashes a password for storage, with Argon2. This is CPU-intensive.
 ///
 /// # Errors
 /// When it cannot be hashed.
@@ -221,10 +229,10 @@ pub fn hash(password: &str) -> anyhow::Result<String> {
         .to_string())
 }
 
-/// Whether a member may have that password; what would be right where not.
+/// Checks the length of a new password.
 ///
 /// # Errors
-/// For people.
+/// A message for the user that states the allowed length.
 pub fn fits(password: &str) -> Result<(), String> {
     let length = password.chars().count();
     if (PASSWORD_MIN..=PASSWORD_MAX).contains(&length) {
@@ -235,7 +243,7 @@ pub fn fits(password: &str) -> Result<(), String> {
     ))
 }
 
-/// Checks a member's password, which came from `from`.
+/// Authenticates a sign-in attempt from the address `from`.
 ///
 /// # Errors
 /// When the store fails.
@@ -245,59 +253,75 @@ pub async fn check(
     name: &str,
     password: &str,
 ) -> anyhow::Result<Result<Principal, Refused>> {
-    let guard = &console.guard;
+    let throttle = &console.login_throttle;
     // Phones capitalize a name and add a space. All spellings share one count of attempts.
     let typed = input::trim(name);
     let name = &typed.to_ascii_lowercase();
     let found = console.store.member(typed)?.or(console.store.member(name)?);
-    let member = found.as_ref().map_or(typed, |(who, _)| who.name.as_str());
-    // Addresses within an IPv6 network change by themselves.
-    let at = network(from).to_string();
-    // This machine is where the first password is.
-    let is_known = from.is_loopback() || console.store.knows(member, &at)?;
+    let member = found
+        .as_ref()
+        .map_or(typed, |(principal, _)| principal.name.as_str());
+
+    // IPv6 clients rotate their addresses within a network.
+    let address = network(from).to_string();
+    // Loopback is trusted, because the initial password is stored on this machine.
+    let is_known = from.is_loopback() || console.store.knows(member, &address)?;
     let now = Instant::now();
-    let counted = guard.attempt(from, now);
-    if let Err(refused) = counted.and_then(|()| guard.attempt_for(name, is_known, now)) {
+    let counted = throttle.count_address(from, now);
+    if let Err(refused) = counted.and_then(|()| throttle.count_name(name, is_known, now)) {
         return Ok(Err(refused));
     }
-    let Ok(_place) = guard.waiting.try_acquire() else {
-        // It was not looked at, so it was not wrong.
-        guard.right(from, name);
+
+    let Ok(_queue_slot) = throttle.waiting.try_acquire() else {
+        // The password was not checked, so this is not a failed attempt.
+        throttle.refund(from, name);
         return Ok(Err(Refused::TooMany(1)));
     };
-    let _one = guard.one.acquire().await?;
+    let _hash_permit = throttle.hashing.acquire().await?;
+
     // Read again, because the password may have changed during the wait.
     let found = console.store.member(member)?;
-    let stored = found.as_ref().map_or(&guard.nobody, |(_, hash)| hash);
+    let stored = found
+        .as_ref()
+        .map_or(&throttle.dummy_hash, |(_, hash)| hash);
     let stored = stored.clone();
     let password = password.to_string();
     let verify = tokio::task::spawn_blocking(move || {
         let hash = PasswordHash::new(&stored).map_err(|e| anyhow!("corrupt password hash: {e}"))?;
-        let right = password.chars().count() <= PASSWORD_MAX
+        let matches = password.chars().count() <= PASSWORD_MAX
             && Argon2::default()
                 .verify_password(password.as_bytes(), &hash)
                 .is_ok();
-        anyhow::Ok(right)
+        anyhow::Ok(matches)
     });
+
     match (found, verify.await??) {
-        (Some((who, _)), true) => {
-            guard.right(from, name);
-            console.store.signed_in(&who.name, &at, now_ms())?;
-            Ok(Ok(who))
+        (Some((principal, _)), true) => {
+            throttle.refund(from, name);
+            console
+                .store
+                .signed_in(&principal.name, &address, now_ms())?;
+            Ok(Ok(principal))
         }
         _ => Ok(Err(Refused::Wrong)),
     }
 }
 
-/// Begins a browser's session: the cookie's value.
+/// Creates a browser session and returns the value of its cookie.
 ///
 /// # Errors
 /// When the store fails.
-pub fn begin(store: &Store, who: &Principal) -> anyhow::Result<String> {
+pub fn begin(store: &Store, principal: &Principal) -> anyhow::Result<String> {
     let cookie = secret::make();
     let now = now_ms();
     let until = now + i64::try_from(SESSION_LIFETIME.as_millis())?;
-    store.add_session(&hashed(&cookie), &secret::make(), &who.name, now, until)?;
+    store.add_session(
+        &hashed(&cookie),
+        &secret::make(),
+        &principal.name,
+        now,
+        until,
+    )?;
     Ok(cookie)
 }
 
@@ -312,14 +336,20 @@ mod tests {
         prepare(&store, dir.path()).unwrap();
         let password = std::fs::read_to_string(dir.path().join(PASSWORD)).unwrap();
         prepare(&store, dir.path()).unwrap();
+
         let token = std::fs::read_to_string(dir.path().join(TOKEN)).unwrap();
-        let who = store.token(&hashed(token.trim()), 0).unwrap().unwrap();
-        assert_eq!((who.role, who.org.as_str()), (Role::Admin, MAIN));
+        let principal = store.token(&hashed(token.trim()), 0).unwrap().unwrap();
+        assert_eq!(
+            (principal.role, principal.org.as_str()),
+            (Role::Admin, MAIN)
+        );
+
         let (_, stored) = store.member(OPERATOR).unwrap().unwrap();
         let stored = PasswordHash::new(&stored).unwrap();
-        let right = |p: &str| Argon2::default().verify_password(p.as_bytes(), &stored);
-        assert!(right(password.trim()).is_ok());
-        assert!(right("guess").is_err());
+        let matches = |p: &str| Argon2::default().verify_password(p.as_bytes(), &stored);
+        assert!(matches(password.trim()).is_ok());
+        assert!(matches("guess").is_err());
+
         // The database is lost, and the files are not.
         let store = Store::open(&dir.path().join("another")).unwrap();
         prepare(&store, dir.path()).unwrap();
@@ -330,56 +360,60 @@ mod tests {
 
     #[test]
     fn wrong_passwords_are_counted_by_address() {
-        let guard = LoginThrottle::new().unwrap();
+        let throttle = LoginThrottle::new().unwrap();
         let (one, other): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let now = Instant::now();
         for _ in 0..ADDRESS_FAILURES_MAX {
-            guard.attempt(one, now).unwrap();
+            throttle.count_address(one, now).unwrap();
         }
         assert!(matches!(
-            guard.attempt(one, now),
+            throttle.count_address(one, now),
             Err(Refused::TooMany(1..=61))
         ));
-        guard.attempt(other, now).unwrap();
-        guard
-            .attempt(one, now + ADDRESS_WINDOW + Duration::from_secs(1))
+        throttle.count_address(other, now).unwrap();
+        throttle
+            .count_address(one, now + ADDRESS_WINDOW + Duration::from_secs(1))
             .unwrap();
-        // One who is right takes back that attempt, and nobody else's.
+
+        // A successful sign-in refunds only its own attempt.
         let later = now + ADDRESS_WINDOW * 3;
         for _ in 0..ADDRESS_FAILURES_MAX - 1 {
-            guard.attempt(one, later).unwrap();
+            throttle.count_address(one, later).unwrap();
         }
         for _ in 0..5 {
-            guard.attempt(one, later).unwrap();
-            guard.right(one, "ada");
+            throttle.count_address(one, later).unwrap();
+            throttle.refund(one, "ada");
         }
-        guard.attempt(one, later).unwrap();
-        assert!(guard.attempt(one, later).is_err());
+        throttle.count_address(one, later).unwrap();
+        assert!(throttle.count_address(one, later).is_err());
+
         // An IPv6 network counts as one address.
         let host = |n: u16| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, n]);
         for n in 0..ADDRESS_FAILURES_MAX {
-            guard.attempt(host(n as u16), now).unwrap();
+            throttle.count_address(host(n as u16), now).unwrap();
         }
-        assert!(guard.attempt(host(99), now).is_err());
+        assert!(throttle.count_address(host(99), now).is_err());
     }
 
     #[test]
     fn wrong_passwords_from_many_addresses_are_counted_together() {
-        let guard = LoginThrottle::new().unwrap();
+        let throttle = LoginThrottle::new().unwrap();
         let now = Instant::now();
         for _ in 0..NAME_FAILURES_MAX {
-            guard.attempt_for("ada", false, now).unwrap();
+            throttle.count_name("ada", false, now).unwrap();
         }
-        let refused = guard.attempt_for("ada", false, now);
+        let refused = throttle.count_name("ada", false, now);
         assert!(matches!(refused, Err(Refused::TooMany(1..=3601))));
-        guard.attempt_for("ada", true, now).unwrap();
-        guard.attempt_for("bob", false, now).unwrap();
-        guard.right(IpAddr::from([10, 0, 0, 1]), "ada");
-        guard.attempt_for("ada", false, now).unwrap();
-        assert!(guard.attempt_for("ada", false, now).is_err());
+        throttle.count_name("ada", true, now).unwrap();
+        throttle.count_name("bob", false, now).unwrap();
+
+        throttle.refund(IpAddr::from([10, 0, 0, 1]), "ada");
+        throttle.count_name("ada", false, now).unwrap();
+        assert!(throttle.count_name("ada", false, now).is_err());
         let later = now + NAME_WINDOW + Duration::from_secs(1);
-        guard.attempt_for("ada", false, later).unwrap();
-        // Where a member was is remembered, of the newest few addresses.
+        throttle.count_name("ada", false, later).unwrap();
+
+        // Only a member's most recent addresses are remembered.
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("db")).unwrap();
         for n in 0..=limits::MEMBER_ADDRESSES_MAX {
@@ -393,16 +427,16 @@ mod tests {
 
     #[test]
     fn the_addresses_that_are_counted_are_bounded() {
-        let guard = LoginThrottle::new().unwrap();
+        let throttle = LoginThrottle::new().unwrap();
         let now = Instant::now();
         let address = |n: usize| IpAddr::from(u32::try_from(n).unwrap().to_be_bytes());
         for n in 0..limits::SIGN_IN_ADDRESSES_MAX {
-            guard.attempt(address(n), now).unwrap();
+            throttle.count_address(address(n), now).unwrap();
         }
         let next = address(limits::SIGN_IN_ADDRESSES_MAX);
-        assert!(guard.attempt(next, now).is_err());
-        guard.attempt(address(0), now).unwrap();
-        guard.attempt(next, now + ADDRESS_WINDOW).unwrap();
-        assert_eq!(guard.wrong.lock().len(), 1);
+        assert!(throttle.count_address(next, now).is_err());
+        throttle.count_address(address(0), now).unwrap();
+        throttle.count_address(next, now + ADDRESS_WINDOW).unwrap();
+        assert_eq!(throttle.by_address.lock().len(), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! Raises `outage` events for the periods in which a service's nodes commit no writes.
 //!
-//! `observation` reads the nodes' statuses, `detector` finds the outages, and `interruptions` limits
-//! the rate of events about short ones.
+//! `observation` reads the nodes' statuses, `detector` finds the outages, and `interruptions`
+//! limits the rate of events about short ones.
 //!
 //! Invariants:
 //! - Each service is observed by a task of its own, because a reconciler can be blocked for the
@@ -38,14 +38,15 @@ pub enum Scope {
     ClosedEpochs,
 }
 
-/// What the console expects of a service.
+/// The state in which the console expects a service to be.
 #[derive(Clone)]
 pub enum Expectation {
-    /// It is to accept writes. There is no view while the console cannot follow its nodes.
+    /// The service should accept writes. The view is `None` while the console cannot watch the
+    /// nodes.
     Running(Option<watch::Receiver<Topology>>),
-    /// It is being stopped for a restore that a user requested.
+    /// The service is being stopped for a restore that a user requested.
     Restoring,
-    /// It is powered off or being deleted.
+    /// The service is powered off or being deleted.
     Off,
 }
 
@@ -115,8 +116,8 @@ async fn run(
             Expectation::Running(_) if !is_tick && detector.has_seen_primary() => continue,
             Expectation::Running(view) => {
                 let restart_ms = console.board.last_restart_ms(&id);
-                let seen = view.map(|view| Observation::of(&view.borrow(), Instant::now()));
-                detector.observe(seen, restart_ms, now_ms())
+                let observation = view.map(|view| Observation::of(&view.borrow(), Instant::now()));
+                detector.observe(observation, restart_ms, now_ms())
             }
             Expectation::Restoring => detector.expect_stop(),
             Expectation::Off => detector.power_off(now_ms()),

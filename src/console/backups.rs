@@ -431,7 +431,7 @@ pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forks::tests::console;
+    use crate::testing::console;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn an_adopted_service_gets_the_region_whose_store_has_its_archive() {

@@ -1,8 +1,8 @@
 //! The catalog: the plans, clouds, regions and releases that a service can use. An operator can
 //! replace the default with a file.
 //!
-//! A region can have Docker hosts, on which its services run as containers, or a Kubernetes cluster.
-//! Otherwise clouds and regions are only labels.
+//! A region can have Docker hosts, on which its services run as containers, or a Kubernetes
+//! cluster. Otherwise clouds and regions are only labels.
 
 mod source;
 
@@ -22,7 +22,7 @@ use super::kubernetes::Regions;
 use super::provider::Deployment;
 pub(crate) use source::Source;
 
-/// The default one.
+/// The built-in catalog.
 const DEFAULT: &str = include_str!("catalog.toml");
 
 /// The plans, clouds and releases that are available for services.
@@ -57,7 +57,7 @@ pub struct Release {
     pub image: String,
 }
 
-/// The id of the console's own program as a release.
+/// The release ID of the console's own binary.
 pub const OWN: &str = "console";
 
 /// A service plan.
@@ -116,11 +116,12 @@ pub struct Region {
     /// Prices by plan ID, which override those of the cloud and the plans.
     #[serde(default)]
     pub prices: BTreeMap<String, String>,
-    /// The file of the Docker engines on which its services run; none, they are processes of the console's machine.
+    /// The file that lists the region's Docker hosts. Without it, services run as processes on the
+    /// console's machine.
     #[serde(skip_serializing, default)]
     #[schema(ignore)]
     pub engines: Option<PathBuf>,
-    /// Where the backups of its services are, as `--backup-store` has it; none, there.
+    /// The region's backup store, which overrides `--backup-store` and has the same syntax.
     #[serde(skip_serializing, default)]
     #[schema(ignore)]
     pub backup_store: Option<String>,
@@ -168,7 +169,8 @@ impl Plan {
         parts.join(", ")
     }
 
-    /// What it costs in a region: as that says, or its cloud, or else the plan.
+    /// The plan's price in a region. A region's price overrides its cloud's, which overrides the
+    /// plan's.
     pub fn price_in<'a>(&'a self, cloud: &'a Cloud, region: &'a Region) -> &'a str {
         let own = region.prices.get(&self.id);
         let own = own.or_else(|| cloud.prices.get(&self.id));
@@ -177,7 +179,8 @@ impl Plan {
 }
 
 impl Release {
-    /// What nodes are begun with: an image where they are containers, else a program.
+    /// The image that nodes start from if they are `containers`, and otherwise the path of the
+    /// binary.
     pub fn begins(&self, containers: bool) -> &str {
         if containers {
             &self.image
@@ -186,7 +189,8 @@ impl Release {
         }
     }
 
-    /// Whether it can be had there: the console's own is the engines' default image.
+    /// Whether the release is available for containers or for processes. The console's own release
+    /// always is: containers use the Docker hosts' default image.
     pub fn is_for(&self, containers: bool) -> bool {
         self.id == OWN || !self.begins(containers).is_empty()
     }
@@ -214,7 +218,7 @@ impl Catalog {
     /// Validates the catalog, and the files that it names, as the console does when it starts.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Catalog::open`].
     pub fn check(path: &Path, engines: Option<&Path>) -> anyhow::Result<()> {
         Catalog::read(path, engines).map(drop)
     }
@@ -226,12 +230,14 @@ impl Catalog {
             read => read.with_context(|| path.display().to_string())?,
         };
         let (mut catalog, regions) = Source { path, text: &text }.load()?;
+
         catalog.releases.push(Release {
             id: OWN.into(),
             name: format!("Console version ({})", env!("CARGO_PKG_VERSION")),
             program: String::new(),
             image: String::new(),
         });
+
         if let Some(engines) = engines {
             source::check_engines(engines)?;
             for region in catalog.clouds.iter_mut().flat_map(|c| &mut c.regions) {
@@ -252,7 +258,7 @@ impl Catalog {
         plan::Plan::NAMES.iter().filter_map(sizes).collect()
     }
 
-    /// The plan of that id.
+    /// Looks up a plan by its exact ID.
     pub fn plan(&self, id: &str) -> Option<&Plan> {
         self.plans.iter().find(|p| p.id == id)
     }
@@ -287,24 +293,26 @@ impl Catalog {
 
     /// Like [`Catalog::located`], with the region's cloud.
     pub(crate) fn place(&self, cloud: &str, region: &str) -> Result<(&Cloud, &Region), Error> {
-        let fits = |typed: &str, id: &str| input::trim(typed).is_empty() || input::same(typed, id);
+        let matches =
+            |typed: &str, id: &str| input::trim(typed).is_empty() || input::same(typed, id);
         let mut places = self.places();
-        let similar = places.find(|(c, r)| fits(cloud, &c.id) && fits(region, &r.id));
+        let similar = places.find(|(c, r)| matches(cloud, &c.id) && matches(region, &r.id));
         if let Some(found) = self.region(cloud, region).or(similar) {
             return Ok(found);
         }
-        let of = |c: &Cloud| {
+
+        let describe = |c: &Cloud| {
             let ids: Vec<&str> = c.regions.iter().map(|r| r.id.as_str()).collect();
             format!("{} ({})", c.id, ids.join(", "))
         };
-        let all: Vec<String> = self.clouds.iter().map(of).collect();
+        let all: Vec<String> = self.clouds.iter().map(describe).collect();
         Err(Error::Invalid(format!(
             "unknown region {region:?} in cloud {cloud:?}; available clouds and regions: {}",
             all.join(", ")
         )))
     }
 
-    /// What a plan costs where a service is.
+    /// The price of `plan` in the service's region.
     pub fn price<'a>(&'a self, plan: &'a Plan, service: &Service) -> &'a str {
         let place = self.region(&service.cloud, &service.region);
         place.map_or(plan.price.as_str(), |(cloud, region)| {
@@ -312,40 +320,34 @@ impl Catalog {
         })
     }
 
-    /// The release of that id.
+    /// Looks up a release by its exact ID.
     pub fn release(&self, id: &str) -> Option<&Release> {
         self.releases.iter().find(|r| r.id == id)
     }
 
-    /// The engines of a service's region, if it has some.
+    /// The file of Docker hosts for the service's region, if there is one.
     pub fn engines(&self, service: &Service) -> Option<&Path> {
         let (_, region) = self.region(&service.cloud, &service.region)?;
         region.engines.as_deref()
     }
 
-    /// Where the backups of a service's region are, if it has a store of its own.
+    /// The backup store of the service's region, if it overrides the default.
     pub fn backup_store(&self, service: &Service) -> Option<&String> {
         let (_, region) = self.region(&service.cloud, &service.region)?;
         region.backup_store.as_ref()
     }
 
-    /// All stores that regions have of their own.
-    pub fn backup_stores(&self) -> impl Iterator<Item = &String> {
-        let regions = self.clouds.iter().flat_map(|c| &c.regions);
-        regions.filter_map(|r| r.backup_store.as_ref())
-    }
-
-    /// Whether a service's nodes are containers, or will be: what it is counts once it is, since its region may have got
-    /// engines since, or lost them.
-    pub fn has_containers(&self, service: &Service, place: Option<&Deployment>) -> bool {
-        let known = place.filter(|p| !p.nodes.is_empty());
+    /// Whether the service's nodes run in containers. An existing deployment takes precedence over
+    /// the catalog, because the region may have gained or lost its Docker hosts since.
+    pub fn has_containers(&self, service: &Service, deployment: Option<&Deployment>) -> bool {
+        let known = deployment.filter(|p| !p.nodes.is_empty());
         known.map_or(
             self.engines(service).is_some(),
             Deployment::is_of_containers,
         )
     }
 
-    /// The cloud and region of those ids.
+    /// Looks up a cloud and region by their exact IDs.
     pub fn region(&self, cloud: &str, region: &str) -> Option<(&Cloud, &Region)> {
         let cloud = self.clouds.iter().find(|c| c.id == cloud)?;
         let region = cloud.regions.iter().find(|r| r.id == region)?;
@@ -370,6 +372,7 @@ mod tests {
         ];
         let expected = expected.map(|(id, size)| (id, size.to_string()));
         assert_eq!(smallest.collect::<Vec<_>>(), expected);
+
         for sizes in tiers {
             assert_eq!(sizes.last().unwrap().memory_mib, 64 * 1024);
             for size in &sizes[1..] {
@@ -434,9 +437,9 @@ mod tests {
         let more = format!("{region}\nbackup_store = \"s3://eu/backups\"");
         std::fs::write(&path, DEFAULT.replacen(region, &more, 1)).unwrap();
         let catalog = Catalog::open(&path, None).unwrap();
-        let of = |id| &catalog.region("aws", id).unwrap().1.backup_store;
-        assert_eq!(of("eu-central-1").as_deref(), Some("s3://eu/backups"));
-        assert_eq!(of("us-east-1"), &None);
+        let store_of = |id| &catalog.region("aws", id).unwrap().1.backup_store;
+        assert_eq!(store_of("eu-central-1").as_deref(), Some("s3://eu/backups"));
+        assert_eq!(store_of("us-east-1"), &None);
     }
 
     #[test]
@@ -456,25 +459,27 @@ mod tests {
             );
         std::fs::write(&path, text).unwrap();
         let catalog = Catalog::open(&path, None).unwrap();
-        let of = |cloud, region, plan| {
+
+        let price = |cloud, region, plan| {
             let (cloud, region) = catalog.region(cloud, region).unwrap();
             catalog.plan(plan).unwrap().price_in(cloud, region)
         };
-        assert_eq!(of("aws", "eu-central-1", "premium"), "$4");
-        assert_eq!(of("aws", "eu-central-1", "business"), "$2");
-        assert_eq!(of("aws", "eu-central-1", "startup"), "$25 / month");
-        assert_eq!(of("aws", "us-east-1", "premium"), "$3");
-        assert_eq!(of("gcp", "us-central1", "premium"), "$90 / month");
+        assert_eq!(price("aws", "eu-central-1", "premium"), "$4");
+        assert_eq!(price("aws", "eu-central-1", "business"), "$2");
+        assert_eq!(price("aws", "eu-central-1", "startup"), "$25 / month");
+        assert_eq!(price("aws", "us-east-1", "premium"), "$3");
+        assert_eq!(price("gcp", "us-central1", "premium"), "$90 / month");
     }
 
     #[test]
-    fn a_wrong_file_says_what_would_be_right() {
+    fn errors_list_the_valid_values() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("catalog.toml");
         let with = |from: &str, to: &str| {
             std::fs::write(&path, DEFAULT.replacen(from, to, 1)).unwrap();
             format!("{:#}", Catalog::open(&path, None).unwrap_err())
         };
+
         let plan = with("\"startup\"", "\"tiny\"");
         assert!(
             plan.contains("unknown plan \"tiny\"; expected one of hobbyist"),
@@ -482,11 +487,13 @@ mod tests {
         );
         let memory = with("memory_mib = 256", "memory_mib = 1");
         assert!(memory.contains("between 64 and 1048576"), "{memory}");
+
         let release = with(
             "[[plan]]",
             "[[release]]\nid = \"8\"\nname = \"8\"\nprogram = \"pontoon\"\n[[plan]]",
         );
         assert!(release.contains("absolute path of a file"), "{release}");
+
         for place in ["name = \"AWS\"", "name = \"EU (Frankfurt)\""] {
             let price = with(place, &format!("{place}\nprices = {{ tiny = \"$1\" }}"));
             assert!(

@@ -33,28 +33,29 @@ pub use accounts::Denied;
 pub(crate) use events::Delivery;
 pub(crate) use tombstones::Tombstone;
 
-/// The kind of the event that a service's log was archived. There are hundreds a day, which would push out all others: of each service the
-/// newest alone is kept.
+/// The event kind for an archived log. Only the newest is kept per service, because hundreds a day
+/// would displace all other events.
 pub const ARCHIVED: &str = "archive";
-/// The kind of the event that somebody signed in, or was refused. Anybody can have one noted: they push out one another, and no others.
+/// The event kind for a successful or refused sign-in. Anyone can cause these, so they have a
+/// separate retention limit.
 pub const SIGN_IN: &str = "sign-in";
 
-/// What is noted of something that happened.
+/// An event to be recorded.
 #[derive(Debug, Clone, Copy)]
 pub struct NewEvent<'a> {
-    /// The service, if it concerns one.
+    /// The ID of the affected service, if any.
     pub service: Option<&'a str>,
-    /// The organization, where it concerns no service.
+    /// The organization, used if the event has no service.
     pub org: &'a str,
-    /// Who asked for it; empty where the console did it by itself.
+    /// The requesting member or token; empty for automatic actions.
     pub by: &'a str,
-    /// In one word.
+    /// The event type, such as `failover`.
     pub kind: &'a str,
-    /// What happened and why.
+    /// A description of the event and its cause.
     pub text: &'a str,
 }
 
-/// Each brings the file one version further.
+/// The schema migrations. Entry `n` upgrades version `n` to `n + 1`.
 const MIGRATIONS: &[&str] = &["
     CREATE TABLE services (
         id TEXT PRIMARY KEY, name TEXT NOT NULL, cloud TEXT NOT NULL, region TEXT NOT NULL, plan TEXT NOT NULL,
@@ -68,7 +69,7 @@ const MIGRATIONS: &[&str] = &["
     CREATE TABLE tokens (hash TEXT PRIMARY KEY, role TEXT NOT NULL, expires_ms INTEGER) STRICT;
     CREATE TABLE sessions (hash TEXT PRIMARY KEY, csrf TEXT NOT NULL, expires_ms INTEGER NOT NULL) STRICT;
 ",
-    // Organizations, their members and their tokens. The operator of before is the first organization's administrator.
+    // Organizations, members and tokens. The existing operator becomes the first administrator.
     "
     CREATE TABLE organizations (id TEXT PRIMARY KEY, name TEXT NOT NULL, created_ms INTEGER NOT NULL) STRICT;
     INSERT INTO organizations VALUES ('main', 'Main', 0);
@@ -93,7 +94,7 @@ const MIGRATIONS: &[&str] = &["
         hash TEXT PRIMARY KEY, csrf TEXT NOT NULL, member TEXT NOT NULL, expires_ms INTEGER NOT NULL
     ) STRICT;
 ",
-    // Plans change, and a service may be restored. A memory of 0 is the catalog's.
+    // Plan changes and restores. A `memory_mib` of 0 means the catalog's value.
     "
     ALTER TABLE services ADD COLUMN memory_mib INTEGER NOT NULL DEFAULT 0;
     ALTER TABLE services ADD COLUMN restore TEXT NOT NULL DEFAULT '';
@@ -107,23 +108,23 @@ const MIGRATIONS: &[&str] = &["
     DELETE FROM settings WHERE name LIKE 'cluster/%' OR name LIKE 'seen/%';
     CREATE TABLE graves (service TEXT PRIMARY KEY, until_ms INTEGER NOT NULL) STRICT;
 ",
-    // Passwords that are valid beside a newer one, by their hash.
+    // Hashes of rotated passwords that are still in their grace period.
     "
     CREATE TABLE old_passwords (service TEXT NOT NULL, hash TEXT NOT NULL, until_ms INTEGER NOT NULL,
         PRIMARY KEY (service, hash)) STRICT;
 ",
-    // Upgrades, which may wait for an hour of the week.
+    // Upgrades and maintenance windows.
     "
     ALTER TABLE services ADD COLUMN release TEXT NOT NULL DEFAULT 'console';
     ALTER TABLE services ADD COLUMN next_release TEXT NOT NULL DEFAULT '';
     ALTER TABLE services ADD COLUMN window_day TEXT NOT NULL DEFAULT 'sunday';
     ALTER TABLE services ADD COLUMN window_hour INTEGER NOT NULL DEFAULT 3;
 ",
-    // The hour of the day in which a base is taken; -1: a day after the last one.
+    // The hour of the daily full backup; -1 means 24 hours after the previous one.
     "
     ALTER TABLE services ADD COLUMN backup_hour INTEGER NOT NULL DEFAULT -1;
 ",
-    // Where members signed in from.
+    // The addresses from which members have signed in.
     "
     CREATE TABLE addresses (member TEXT NOT NULL, address TEXT NOT NULL, at_ms INTEGER NOT NULL, PRIMARY KEY (member, address)) STRICT;
 "];
@@ -135,37 +136,46 @@ const INDEXES: &str = "CREATE INDEX IF NOT EXISTS events_of_org_by_kind ON event
 const SET: &str =
     "INSERT INTO settings VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value";
 
-/// The open file. The second connection only reads, so that pages do not wait while the first one
-/// syncs a write or copies the file. It sees every write that has returned.
-pub struct Store(Mutex<Connection>, Mutex<Connection>);
+/// The console's database.
+pub struct Store {
+    writer: Mutex<Connection>,
+    /// Lets pages read while `writer` syncs or copies the file. It sees every completed write.
+    reader: Mutex<Connection>,
+}
 
 impl Store {
-    /// Opens the file, made where it is missing, and brings it to this version.
+    /// Opens or creates the database and migrates it to the current schema.
     ///
     /// # Errors
     /// When it cannot be used, or is of a newer version.
     pub fn open(path: &Path) -> anyhow::Result<Store> {
         let mut db = Connection::open(path).with_context(|| path.display().to_string())?;
-        // While an import runs it has the password of where that comes from.
+        // During an import, the database holds the source's password.
         std::fs::set_permissions(path, Permissions::from_mode(0o600))
             .with_context(|| path.display().to_string())?;
         db.pragma_update(None, "journal_mode", "WAL")?;
         db.pragma_update(None, "synchronous", "FULL")?;
+
         let version = schema_version(&db, path)?;
         for (before, migration) in MIGRATIONS.iter().enumerate().skip(version) {
-            let step = db.transaction()?;
-            step.execute_batch(migration)?;
-            step.pragma_update(None, "user_version", u32::try_from(before + 1)?)?;
-            step.commit()?;
+            let tx = db.transaction()?;
+            tx.execute_batch(migration)?;
+            tx.pragma_update(None, "user_version", u32::try_from(before + 1)?)?;
+            tx.commit()?;
         }
+
         events::extend_schema(&db)?;
         if let Err(error) = db.execute_batch(INDEXES) {
             // On a full disk, for example. Without them the console is only slower.
             tracing::warn!(%error, "cannot create the database indexes");
         }
+
         let reader = Connection::open(path).with_context(|| path.display().to_string())?;
         reader.pragma_update(None, "query_only", true)?;
-        Ok(Store(Mutex::new(db), Mutex::new(reader)))
+        Ok(Store {
+            writer: Mutex::new(db),
+            reader: Mutex::new(reader),
+        })
     }
 
     /// Checks that [`Store::open`] could use the file, without changing it. A missing file passes.
@@ -176,6 +186,7 @@ impl Store {
         if !path.exists() {
             return Ok(());
         }
+
         let check = || {
             // On closing, a writable connection merges and removes the journal, and a read-only one
             // leaves behind the journal that it created.
@@ -193,14 +204,14 @@ impl Store {
         check().with_context(|| format!("cannot use the database {}", path.display()))
     }
 
-    /// A copy of the file as it is at this moment, at `to`, which must not exist.
+    /// Writes a consistent copy of the database to `to`, which must not exist.
     pub fn copy(&self, to: &Path) -> anyhow::Result<()> {
         let to = to.to_str().context("the path is not UTF-8")?;
-        self.0.lock().execute("VACUUM INTO ?", [to])?;
+        self.writer.lock().execute("VACUUM INTO ?", [to])?;
         Ok(())
     }
 
-    /// Notes a new service; `port` gives its port from those that are taken.
+    /// Inserts a service. `port` chooses its port, given the ports in use.
     pub fn create(
         &self,
         id: &str,
@@ -209,9 +220,9 @@ impl Store {
         now_ms: i64,
         port: impl FnOnce(&[u16]) -> anyhow::Result<u16>,
     ) -> anyhow::Result<Service> {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
-        let taken: Vec<u16> = step
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        let taken: Vec<u16> = tx
             .prepare("SELECT port FROM services")?
             .query_map([], port_of)?
             .collect::<Result<_, _>>()?;
@@ -220,8 +231,9 @@ impl Store {
             "service limit reached ({} services); delete a service first",
             taken.len()
         );
+
         let port = port(&taken)?;
-        step.execute(
+        tx.execute(
             "INSERT INTO services
              (id, name, cloud, region, plan, port, wanted, created_ms, org, memory_mib, release)
              VALUES (?, ?, ?, ?, ?, ?, 'on', ?, ?, ?, ?)",
@@ -238,249 +250,266 @@ impl Store {
                 release
             ],
         )?;
-        step.commit()?;
+        tx.commit()?;
         drop(db);
+
         self.service(id)?
             .context("the new service is missing from the database")
     }
 
-    /// Notes a service that is there already.
-    pub fn adopt(&self, found: &DiscoveredService, org: &str, now_ms: i64) -> anyhow::Result<()> {
-        let name = if found.name.is_empty() {
-            &found.id
+    /// Inserts a service that was discovered on disk.
+    pub fn adopt(
+        &self,
+        discovered: &DiscoveredService,
+        org: &str,
+        now_ms: i64,
+    ) -> anyhow::Result<()> {
+        let name = if discovered.name.is_empty() {
+            &discovered.id
         } else {
-            &found.name
+            &discovered.name
         };
-        self.0.lock().execute(
+        self.writer.lock().execute(
             "INSERT INTO services (id, name, cloud, region, plan, port, wanted, created_ms, org, memory_mib)
              VALUES (?, ?, 'here', '', ?, ?, 'on', ?, ?, ?)",
-            params![found.id, name, found.plan, found.port, now_ms, org, found.memory_mib],
+            params![discovered.id, name, discovered.plan, discovered.port, now_ms, org, discovered.memory_mib],
         )?;
         Ok(())
     }
 
-    /// Notes of which region such a service is.
+    /// Sets the cloud and region of an adopted service.
     pub fn set_region(&self, id: &str, cloud: &str, region: &str) -> anyhow::Result<()> {
         let sql = "UPDATE services SET cloud = ?2, region = ?3 WHERE id = ?1";
-        self.0.lock().execute(sql, [id, cloud, region])?;
+        self.writer.lock().execute(sql, [id, cloud, region])?;
         Ok(())
     }
 
     /// All services, oldest first.
     pub fn services(&self) -> anyhow::Result<Vec<Service>> {
-        let db = self.1.lock();
-        let mut all = db.prepare("SELECT * FROM services ORDER BY created_ms, id")?;
-        let services = all.query_map([], service)?.collect::<Result<_, _>>()?;
+        let db = self.reader.lock();
+        let mut query = db.prepare("SELECT * FROM services ORDER BY created_ms, id")?;
+        let services = query.query_map([], service)?.collect::<Result<_, _>>()?;
         Ok(services)
     }
 
-    /// One of them.
+    /// Looks up a service by ID.
     pub fn service(&self, id: &str) -> anyhow::Result<Option<Service>> {
-        let db = self.1.lock();
-        let mut one = db.prepare("SELECT * FROM services WHERE id = ?")?;
-        Ok(one.query_row([id], service).optional()?)
+        let db = self.reader.lock();
+        let mut query = db.prepare("SELECT * FROM services WHERE id = ?")?;
+        Ok(query.query_row([id], service).optional()?)
     }
 
-    /// Changes what is wanted of a service. What is to be gone stays so. False where nothing changed.
+    /// Sets a service's desired state and returns whether it changed. Deletion cannot be reverted.
     pub fn want(&self, id: &str, wanted: DesiredState) -> anyhow::Result<bool> {
         let sql = "UPDATE services SET wanted = ?2 WHERE id = ?1 AND wanted NOT IN ('gone', ?2)";
-        Ok(self.0.lock().execute(sql, params![id, wanted.name()])? > 0)
+        Ok(self
+            .writer
+            .lock()
+            .execute(sql, params![id, wanted.name()])?
+            > 0)
     }
 
-    /// Gives a service another name.
+    /// Sets a service's display name.
     pub fn rename(&self, id: &str, name: &str) -> anyhow::Result<()> {
         let sql = "UPDATE services SET name = ?2 WHERE id = ?1";
-        self.0.lock().execute(sql, params![id, name])?;
+        self.writer.lock().execute(sql, params![id, name])?;
         Ok(())
     }
 
-    /// Gives a service another plan.
+    /// Sets a service's plan and memory size.
     pub fn set_plan(&self, id: &str, plan: &str, memory_mib: u32) -> anyhow::Result<()> {
         let sql = "UPDATE services SET plan = ?2, memory_mib = ?3 WHERE id = ?1";
-        self.0.lock().execute(sql, params![id, plan, memory_mib])?;
+        self.writer
+            .lock()
+            .execute(sql, params![id, plan, memory_mib])?;
         Ok(())
     }
 
-    /// Gives a service another release, now or in its maintenance window; what waited before waits no more.
+    /// Sets a service's release, now or for its next maintenance window. This replaces any
+    /// scheduled upgrade.
     pub fn set_release(&self, id: &str, release: &str, now: bool) -> anyhow::Result<()> {
         let sql = if now {
             "UPDATE services SET release = ?2, next_release = '' WHERE id = ?1"
         } else {
             "UPDATE services SET next_release = ?2 WHERE id = ?1"
         };
-        self.0.lock().execute(sql, [id, release])?;
+        self.writer.lock().execute(sql, [id, release])?;
         Ok(())
     }
 
-    /// The hour of the day in which a service's bases are taken.
+    /// Sets the hour (UTC) of a service's daily full backup.
     pub fn set_backup_hour(&self, id: &str, hour: u8) -> anyhow::Result<()> {
         let sql = "UPDATE services SET backup_hour = ?2 WHERE id = ?1";
-        self.0.lock().execute(sql, params![id, hour])?;
+        self.writer.lock().execute(sql, params![id, hour])?;
         Ok(())
     }
 
-    /// Gives a service another maintenance window.
+    /// Sets a service's maintenance window.
     pub fn set_window(&self, id: &str, window: Window) -> anyhow::Result<()> {
         let sql = "UPDATE services SET window_day = ?2, window_hour = ?3 WHERE id = ?1";
         let params = params![id, window.day.name(), window.hour];
-        self.0.lock().execute(sql, params)?;
+        self.writer.lock().execute(sql, params)?;
         Ok(())
     }
 
-    /// What a service is to be restored to; empty where it is not.
+    /// Sets the target of a pending restore. An empty string clears it.
     pub fn set_restore(&self, id: &str, to: &str) -> anyhow::Result<()> {
         let sql = "UPDATE services SET restore = ?2 WHERE id = ?1";
-        self.0.lock().execute(sql, [id, to])?;
+        self.writer.lock().execute(sql, [id, to])?;
         Ok(())
     }
 
-    /// A service was restored to that; what was asked for meanwhile stays.
+    /// Clears the pending restore, unless its target has changed from `to` in the meantime.
     pub fn end_restore(&self, id: &str, to: &str) -> anyhow::Result<()> {
         let sql = "UPDATE services SET restore = '' WHERE id = ?1 AND restore = ?2";
-        self.0.lock().execute(sql, [id, to])?;
+        self.writer.lock().execute(sql, [id, to])?;
         Ok(())
     }
 
-    /// The names that a service's cluster had, the newest first, each with the newest manifest of its archive that was
-    /// seen written: kept here, so that an archive that was rolled back is noticed.
+    /// A service's timelines, newest first: each cluster name with its highest known manifest
+    /// number. The number is stored here so that a rollback of the archive can be detected.
     pub fn timelines(&self, id: &str) -> anyhow::Result<Vec<(String, u64)>> {
-        let db = self.1.lock();
+        let db = self.reader.lock();
         let sql = "SELECT cluster, seen FROM timelines WHERE service = ? ORDER BY number DESC";
-        let mut all = db.prepare(sql)?;
-        let all = all.query_map([id], |row| {
+        let mut query = db.prepare(sql)?;
+        let query = query.query_map([id], |row| {
             Ok((row.get(0)?, row.get::<_, i64>(1)?.cast_unsigned()))
         })?;
-        Ok(all.collect::<Result<_, _>>()?)
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// Notes that a manifest of a cluster's archive was written; a cluster of another name begins a timeline.
+    /// Records that a manifest was written to a cluster's archive. A new cluster name starts a
+    /// timeline.
     pub fn archived(&self, id: &str, cluster: &str, manifest: u64) -> anyhow::Result<()> {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
         let manifest = i64::try_from(manifest)?;
         let sql = "UPDATE timelines SET seen = max(seen, ?3) WHERE service = ?1 AND cluster = ?2";
-        if step.execute(sql, params![id, cluster, manifest])? == 0 {
-            step.execute(
+        if tx.execute(sql, params![id, cluster, manifest])? == 0 {
+            tx.execute(
                 "INSERT INTO timelines VALUES
                  (?1, (SELECT 1 + COALESCE(max(number), 0) FROM timelines WHERE service = ?1), ?2, ?3)",
                 params![id, cluster, manifest],
             )?;
         }
-        Ok(step.commit()?)
+        Ok(tx.commit()?)
     }
 
-    /// Notes that a password, by its hash, is valid until then.
+    /// Records the hash of a rotated password that stays valid until `until_ms`.
     pub fn add_old_password(&self, id: &str, hash: &str, until_ms: i64) -> anyhow::Result<()> {
         let sql = "INSERT OR REPLACE INTO old_passwords VALUES (?, ?, ?)";
-        self.0.lock().execute(sql, params![id, hash, until_ms])?;
+        self.writer
+            .lock()
+            .execute(sql, params![id, hash, until_ms])?;
         Ok(())
     }
 
-    /// The hashes of a service's passwords that are valid beside the newest.
+    /// The hashes of a service's rotated passwords that have not been revoked yet.
     pub fn old_passwords(&self, id: &str) -> anyhow::Result<Vec<String>> {
-        let db = self.0.lock();
-        let mut all = db.prepare("SELECT hash FROM old_passwords WHERE service = ?")?;
-        let all = all.query_map([id], |row| row.get(0))?;
-        Ok(all.collect::<Result<_, _>>()?)
+        let db = self.writer.lock();
+        let mut query = db.prepare("SELECT hash FROM old_passwords WHERE service = ?")?;
+        let query = query.query_map([id], |row| row.get(0))?;
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// The passwords whose time is over: service and hash.
+    /// The service IDs and hashes of rotated passwords whose grace period has expired.
     pub fn ended_passwords(&self, now_ms: i64) -> anyhow::Result<Vec<(String, String)>> {
-        let db = self.0.lock();
+        let db = self.writer.lock();
         let sql = "SELECT service, hash FROM old_passwords WHERE until_ms <= ?";
-        let mut all = db.prepare(sql)?;
-        let all = all.query_map([now_ms], |row| Ok((row.get(0)?, row.get(1)?)))?;
-        Ok(all.collect::<Result<_, _>>()?)
+        let mut query = db.prepare(sql)?;
+        let query = query.query_map([now_ms], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// Such a password is not valid any more.
+    /// Removes the record of a rotated password after it has been revoked.
     pub fn forget_password(&self, id: &str, hash: &str) -> anyhow::Result<()> {
         let sql = "DELETE FROM old_passwords WHERE service = ? AND hash = ?";
-        self.0.lock().execute(sql, [id, hash])?;
+        self.writer.lock().execute(sql, [id, hash])?;
         Ok(())
     }
 
-    /// Forgets a timeline, whose archive is gone.
+    /// Removes a timeline whose archive has been deleted.
     pub fn forget_timeline(&self, id: &str, cluster: &str) -> anyhow::Result<()> {
         let sql = "DELETE FROM timelines WHERE service = ? AND cluster = ?";
-        self.0.lock().execute(sql, [id, cluster])?;
+        self.writer.lock().execute(sql, [id, cluster])?;
         Ok(())
     }
 
-    /// A timeline is the service's no more: its archive is to be removed as that of a service of the cluster's name.
+    /// Detaches a timeline from its service and schedules its archive for deletion at `until_ms`.
+    /// It is recorded as a deleted service whose ID is the cluster name.
     pub fn bury_timeline(&self, id: &str, cluster: &str, until_ms: i64) -> anyhow::Result<()> {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
         let sql = "UPDATE timelines SET service = ?2 WHERE service = ?1 AND cluster = ?2";
-        step.execute(sql, [id, cluster])?;
+        tx.execute(sql, [id, cluster])?;
         let sql = "INSERT OR REPLACE INTO graves VALUES (?, ?)";
-        step.execute(sql, params![cluster, until_ms])?;
-        Ok(step.commit()?)
+        tx.execute(sql, params![cluster, until_ms])?;
+        Ok(tx.commit()?)
     }
 
-    /// Forgets a service that is gone; what is archived of it stays until `until_ms`.
+    /// Removes a deleted service. Its archives are retained until `until_ms`.
     pub fn forget(&self, id: &str, until_ms: i64) -> anyhow::Result<()> {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
         let sql = "DELETE FROM services WHERE id = ? AND wanted = 'gone' RETURNING *";
-        let deleted = step.query_row(sql, [id], service).optional()?;
+        let deleted = tx.query_row(sql, [id], service).optional()?;
         if let Some(deleted) = deleted {
-            let tombstone = Tombstone::of(&step, deleted, until_ms)?;
+            let tombstone = Tombstone::of(&tx, deleted, until_ms)?;
             let sql = "INSERT OR REPLACE INTO graves VALUES (?, ?)";
-            step.execute(sql, params![id, until_ms])?;
-            step.execute("DELETE FROM settings WHERE name LIKE '%/' || ?", [id])?;
-            step.execute("DELETE FROM old_passwords WHERE service = ?", [id])?;
+            tx.execute(sql, params![id, until_ms])?;
+            tx.execute("DELETE FROM settings WHERE name LIKE '%/' || ?", [id])?;
+            tx.execute("DELETE FROM old_passwords WHERE service = ?", [id])?;
             if let Some(tombstone) = tombstone {
-                tombstone.insert(&step, id)?;
+                tombstone.insert(&tx, id)?;
             }
         }
-        Ok(step.commit()?)
+        Ok(tx.commit()?)
     }
 
-    /// The services that are gone and whose archives are kept no longer than `now_ms`.
+    /// The IDs of deleted services whose archive retention has expired by `now_ms`.
     pub fn graves(&self, now_ms: i64) -> anyhow::Result<Vec<String>> {
-        let db = self.0.lock();
-        let mut all = db.prepare("SELECT service FROM graves WHERE until_ms <= ?")?;
-        let all = all.query_map([now_ms], |row| row.get(0))?;
-        Ok(all.collect::<Result<_, _>>()?)
+        let db = self.writer.lock();
+        let mut query = db.prepare("SELECT service FROM graves WHERE until_ms <= ?")?;
+        let query = query.query_map([now_ms], |row| row.get(0))?;
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// Nothing of that service is left.
+    /// Removes the last records of a deleted service, after its archives have been deleted.
     pub fn forget_grave(&self, id: &str) -> anyhow::Result<()> {
         self.remove_tombstone(id)?;
         let sql = "DELETE FROM graves WHERE service = ?";
-        self.0.lock().execute(sql, [id])?;
+        self.writer.lock().execute(sql, [id])?;
         Ok(())
     }
 
-    /// A value of the console itself.
+    /// Reads a value from the console's key-value table.
     pub fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
-        let db = self.1.lock();
-        let mut one = db.prepare("SELECT value FROM settings WHERE name = ?")?;
-        Ok(one.query_row([name], |row| row.get(0)).optional()?)
+        let db = self.reader.lock();
+        let mut query = db.prepare("SELECT value FROM settings WHERE name = ?")?;
+        Ok(query.query_row([name], |row| row.get(0)).optional()?)
     }
 
-    /// Those whose names begin with `of` and a slash, by what follows that.
-    pub fn settings(&self, of: &str) -> anyhow::Result<Vec<(String, String)>> {
-        let db = self.1.lock();
+    /// The settings named `PREFIX/KEY`, as pairs of key and value.
+    pub fn settings(&self, prefix: &str) -> anyhow::Result<Vec<(String, String)>> {
+        let db = self.reader.lock();
         // A range uses the index, and LIKE does not. The character after the slash is 0.
         let sql = "SELECT substr(name, length(?1) + 2), value FROM settings
                    WHERE name > ?1 || '/' AND name < ?1 || '0' ORDER BY name";
-        let mut all = db.prepare(sql)?;
-        let all = all.query_map([of], |row| Ok((row.get(0)?, row.get(1)?)))?;
-        Ok(all.collect::<Result<_, _>>()?)
+        let mut query = db.prepare(sql)?;
+        let query = query.query_map([prefix], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// Forgets it.
+    /// Deletes a setting.
     pub fn unset(&self, name: &str) -> anyhow::Result<()> {
         let sql = "DELETE FROM settings WHERE name = ?";
-        self.0.lock().execute(sql, [name])?;
+        self.writer.lock().execute(sql, [name])?;
         Ok(())
     }
 
-    /// Sets it.
+    /// Stores a setting.
     pub fn set(&self, name: &str, value: &str) -> anyhow::Result<()> {
-        self.0.lock().execute(SET, [name, value])?;
+        self.writer.lock().execute(SET, [name, value])?;
         Ok(())
     }
 
@@ -525,7 +554,7 @@ fn service(row: &Row<'_>) -> rusqlite::Result<Service> {
         region: row.get("region")?,
         plan: row.get("plan")?,
         port: port_of(row)?,
-        // Written by `DesiredState::name` alone; an unknown one is left alone.
+        // Treat an unknown state as powered off, which keeps the data.
         wanted: DesiredState::of(&wanted).unwrap_or(DesiredState::Off),
         created_ms: row.get("created_ms")?,
         org: row.get("org")?,
@@ -555,15 +584,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wanted_survives_and_gone_is_for_good() {
+    fn desired_state_persists_and_deletion_is_final() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("console.db");
         let store = Store::open(&path).unwrap();
-        let made = store.create("a1", "main", (&create(), 1024, "console"), 7, |taken| {
+        let created = store.create("a1", "main", (&create(), 1024, "console"), 7, |taken| {
             assert!(taken.is_empty());
             Ok(7000)
         });
-        assert_eq!(made.unwrap().port, 7000);
+        assert_eq!(created.unwrap().port, 7000);
         assert!(
             store
                 .create("a2", "main", (&create(), 1024, "console"), 8, |_| Ok(7000))
@@ -572,6 +601,7 @@ mod tests {
         );
         assert!(store.want("a1", DesiredState::Off).unwrap());
         assert!(!store.want("a1", DesiredState::Off).unwrap());
+
         drop(store);
         let store = Store::open(&path).unwrap();
         assert_eq!(
@@ -584,6 +614,7 @@ mod tests {
             1,
             "only what is gone is forgotten"
         );
+
         assert!(store.want("a1", DesiredState::Gone).unwrap());
         assert!(!store.want("a1", DesiredState::On).unwrap());
         store.forget("a1", 5).unwrap();
@@ -609,17 +640,19 @@ mod tests {
             };
             store.note(at_ms, note).unwrap();
         };
+
         store
             .create("a1", "main", (&create(), 1024, "console"), 7, |_| Ok(7000))
             .unwrap();
         for n in 0..5 {
             note(n, (n % 2 == 0).then_some("a1"), "main");
         }
-        // What concerns a service is its organization's, whoever did it.
+        // An event about a service belongs to the service's organization, not the requester's.
         note(5, Some("a1"), "other");
         note(6, None, "other");
-        let texts = |org, of| -> Vec<String> {
-            let newest = store.events(org, of, 3).unwrap();
+
+        let texts = |org, service| -> Vec<String> {
+            let newest = store.events(org, service, 3).unwrap();
             newest.into_iter().map(|e| e.text).collect()
         };
         assert_eq!(texts("main", None), ["5", "4", "3"]);
@@ -628,10 +661,10 @@ mod tests {
         assert!(texts("other", Some("a1")).is_empty());
 
         // Reads go on while the writing connection is busy.
-        let _writing = store.0.lock();
+        let _writing = store.writer.lock();
         let last = store.events("main", None, 3).unwrap()[2].id;
-        for (of, expected) in [(None, ["2", "1"]), (Some("a1"), ["2", "0"])] {
-            let older = store.events_before("main", of, Some(last), 2).unwrap();
+        for (service, expected) in [(None, ["2", "1"]), (Some("a1"), ["2", "0"])] {
+            let older = store.events_before("main", service, Some(last), 2).unwrap();
             assert_eq!([&*older[0].text, &*older[1].text], expected);
         }
     }
@@ -650,11 +683,13 @@ mod tests {
             };
             store.note(0, note).unwrap();
         };
+
         note("a", "failover", "1");
         for text in ["2", "3", "4"] {
             note("a", ARCHIVED, text);
             note("b", ARCHIVED, text);
         }
+
         let newest = store.events("main", None, 10).unwrap();
         let texts: Vec<_> = newest.iter().map(|e| e.text.as_str()).collect();
         assert_eq!(texts, ["4", "4", "1"]);
@@ -678,23 +713,25 @@ mod tests {
                    INSERT INTO events (at_ms, kind, text, org) SELECT i, ?2, '', ?3 FROM n";
         let fill = |org: &str, kind: &str, count: i64| {
             let params = params![count, kind, org];
-            store.0.lock().execute(sql, params).unwrap();
+            store.writer.lock().execute(sql, params).unwrap();
             note(org, kind, "");
         };
         let count = |org: &str| store.events(org, None, usize::MAX >> 1).unwrap().len() as i64;
+
         note("main", "failover", "");
         fill("main", SIGN_IN, limits::SIGN_INS_NOTED_MAX);
         assert_eq!(count("main"), limits::SIGN_INS_NOTED_MAX + 1);
         fill("other", "setting", limits::EVENTS_MAX);
         assert_eq!(count("other"), limits::EVENTS_MAX);
         assert_eq!(count("main"), limits::SIGN_INS_NOTED_MAX + 1);
+
         note("main", "setting", &"ä".repeat(limits::EVENT_LEN_MAX));
         let newest = store.events("main", None, 1).unwrap();
         assert_eq!(newest[0].text.len(), limits::EVENT_LEN_MAX);
     }
 
     #[test]
-    fn as_many_events_are_kept_as_there_may_be_whatever_their_ids() {
+    fn event_retention_ignores_gaps_in_ids() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("console.db")).unwrap();
         let note = |text| {
@@ -707,23 +744,33 @@ mod tests {
             };
             store.note(0, note).unwrap();
         };
+
         note("first");
-        // As many logs were archived since.
+        // Simulate the gap in IDs that many archive events leave.
         let sql = "UPDATE sqlite_sequence SET seq = seq + ? WHERE name = 'events'";
-        let used = store.0.lock().execute(sql, [limits::EVENTS_MAX]).unwrap();
+        let used = store
+            .writer
+            .lock()
+            .execute(sql, [limits::EVENTS_MAX])
+            .unwrap();
         assert_eq!(used, 1);
         note("second");
         let count = || store.events("main", None, usize::MAX >> 1).unwrap().len();
         assert_eq!(count(), 2);
+
         let sql = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)
                    INSERT INTO events (at_ms, kind, text, org) SELECT i, 'test', '', 'main' FROM n";
-        store.0.lock().execute(sql, [limits::EVENTS_MAX]).unwrap();
+        store
+            .writer
+            .lock()
+            .execute(sql, [limits::EVENTS_MAX])
+            .unwrap();
         note("last");
         assert_eq!(count(), usize::try_from(limits::EVENTS_MAX).unwrap());
     }
 
     #[test]
-    fn what_an_earlier_console_wrote_is_brought_to_this_version() {
+    fn an_old_schema_is_migrated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("console.db");
         let db = Connection::open(&path).unwrap();
@@ -736,6 +783,7 @@ mod tests {
         )
         .unwrap();
         drop(db);
+
         let store = Store::open(&path).unwrap();
         let service = store.service("a1").unwrap().unwrap();
         assert_eq!((service.port, service.wanted), (7100, DesiredState::Off));
@@ -747,7 +795,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_of_a_cluster_is_a_timeline_and_seen_never_goes_back() {
+    fn each_cluster_is_a_timeline_whose_manifest_number_never_decreases() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("console.db")).unwrap();
         store.archived("a1", "c-one", 4).unwrap();
@@ -756,6 +804,7 @@ mod tests {
         store.archived("b", "c-three", 1).unwrap();
         let all = [("c-two".to_string(), 1), ("c-one".to_string(), 4)];
         assert_eq!(store.timelines("a1").unwrap(), all);
+
         store.bury_timeline("a1", "c-one", 9).unwrap();
         assert_eq!(store.timelines("a1").unwrap(), all[..1]);
         assert_eq!(store.graves(9).unwrap(), ["c-one"]);
@@ -765,7 +814,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_found_by_what_they_are_for_and_read_by_their_owner_alone() {
+    fn settings_are_listed_by_prefix_and_the_files_are_private() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("console.db");
         let store = Store::open(&path).unwrap();

@@ -94,11 +94,13 @@ impl Console {
         if self.primary(id).is_err() {
             return;
         }
+
         let archive = async {
             let _turn = self.backing_up.of(id).await;
             self.archive(id, Base::No).await.map(drop)
         };
         let archived = tokio::time::timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;
+
         if service.wanted == DesiredState::Gone {
             self.report_final_archive(id, archived);
         } else if !matches!(archived, Ok(Ok(()))) {

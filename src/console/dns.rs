@@ -28,25 +28,25 @@ use super::Console;
 
 /// The name of the gateways' host in the zone.
 pub const GATEWAY: &str = "gateway";
-/// The name of the name server's own host, which is the same.
+/// The name of the DNS server in the zone. It resolves to the same address as [`GATEWAY`].
 const SERVER: &str = "ns";
-/// How long an answer may be kept, seconds.
+/// The TTL of all records, in seconds.
 pub const TTL: u32 = 2;
 
-/// Where names are asked for, and under what they are.
+/// The configuration of the DNS server.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// UDP and TCP.
+    /// The listen address for UDP and TCP.
     pub listen: SocketAddr,
     /// The zone, without a dot at its end.
     pub zone: String,
-    /// Where clients reach the gateways, as far as that is known.
+    /// The public address of the gateways, if known.
     pub gateway: Option<IpAddr>,
 }
 
-/// What of a service's name somebody asks for.
+/// The nodes that a queried name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum Target {
     Primary,
     Standbys,
 }
@@ -56,10 +56,10 @@ pub fn name_of(id: &str, zone: &str) -> String {
     format!("{id}.{zone}")
 }
 
-/// A zone as it is written, checked.
+/// Validates a zone name and converts it to lower case without a trailing dot.
 ///
 /// # Errors
-/// Where it is none.
+/// When it is not a valid domain name.
 pub fn zone(text: &str) -> Result<String, String> {
     let zone = text.trim_end_matches('.').to_ascii_lowercase();
     let name = Name::from_ascii(&zone).map_err(|e| format!("invalid domain name {text:?}: {e}"))?;
@@ -69,38 +69,40 @@ pub fn zone(text: &str) -> Result<String, String> {
     }
 }
 
-/// Answers until it is dropped.
+/// A running DNS server, which stops when dropped.
 pub struct Dns {
-    udp: Server<Answers>,
+    udp: Server<Resolver>,
     /// Dropping it closes the TCP listener and its connections.
     _tcp: JoinSet<()>,
 }
 
 impl Dns {
-    /// Listens.
+    /// Binds the sockets and starts serving.
     ///
     /// # Errors
     /// When the address cannot be listened on.
     pub async fn start(options: &Options, console: &Arc<Console>) -> anyhow::Result<Dns> {
         let addr = options.listen;
-        let refused = || format!("cannot listen on {addr} for DNS");
+        let bind_error = || format!("cannot listen on {addr} for DNS");
         let udp = tokio::net::UdpSocket::bind(addr)
             .await
-            .with_context(refused)?;
+            .with_context(bind_error)?;
         let tcp = tokio::net::TcpListener::bind(addr)
             .await
-            .with_context(refused)?;
+            .with_context(bind_error)?;
+
         let zone = Name::from_ascii(format!("{}.", options.zone))?;
         ensure!(zone.num_labels() > 0, "the zone is empty");
-        let answers = Answers {
+        let resolver = Resolver {
             zone: LowerName::from(&zone),
             gateway: options.gateway,
             console: Arc::downgrade(console),
         };
-        let mut server = Server::new(answers.clone());
+
+        let mut server = Server::new(resolver.clone());
         server.register_socket(udp);
         let mut tasks = JoinSet::new();
-        tasks.spawn(tcp::serve(tcp, answers));
+        tasks.spawn(tcp::serve(tcp, resolver));
         tracing::info!(%addr, zone = options.zone, "DNS server listening");
         Ok(Dns {
             udp: server,
@@ -108,31 +110,32 @@ impl Dns {
         })
     }
 
-    /// Ends it.
+    /// Shuts the server down gracefully.
     pub async fn stop(mut self) {
         let _ = self.udp.shutdown_gracefully().await;
     }
 }
 
 #[derive(Clone)]
-struct Answers {
+struct Resolver {
     zone: LowerName,
     gateway: Option<IpAddr>,
     console: Weak<Console>,
 }
 
-/// What a question comes to.
+/// The result of one query.
 struct Answer {
     code: ResponseCode,
     records: Vec<Record>,
 }
 
-impl Answers {
+impl Resolver {
     fn answer(&self, name: &LowerName, kind: RecordType) -> Answer {
-        let of = |code, records| Answer { code, records };
+        let respond = |code, records| Answer { code, records };
         if !self.zone.zone_of(name) {
-            return of(ResponseCode::Refused, Vec::new());
+            return respond(ResponseCode::Refused, Vec::new());
         }
+
         let full = Name::from(name.clone());
         let record = |data| Record::from_rdata(full.clone(), TTL, data);
         if *name == self.zone {
@@ -141,8 +144,9 @@ impl Answers {
                 RecordType::NS => vec![record(RData::NS(NS(self.server())))],
                 _ => Vec::new(),
             };
-            return of(ResponseCode::NoError, records);
+            return respond(ResponseCode::NoError, records);
         }
+
         let labels = full.num_labels() - Name::from(self.zone.clone()).num_labels();
         let label = |at: usize| {
             full.iter()
@@ -150,36 +154,38 @@ impl Answers {
                 .map(|l| String::from_utf8_lossy(l).into_owned())
         };
         match (labels, label(0).as_deref(), kind) {
-            // What an ACME server asks, and the host that it gives a certificate for.
+            // The DNS-01 challenge for the wildcard certificate.
             (1, Some("_acme-challenge"), _) => {
-                let texts = self.console.upgrade().map(|c| c.proofs.texts());
+                let texts = self.console.upgrade().map(|c| c.acme_challenges.texts());
                 let texts = texts.unwrap_or_default().into_iter();
                 let texts = texts.filter(|_| matches!(kind, RecordType::TXT | RecordType::ANY));
                 let records = texts.map(|text| record(RData::TXT(TXT::new(vec![text]))));
-                return of(ResponseCode::NoError, records.collect());
+                return respond(ResponseCode::NoError, records.collect());
             }
             (1, Some(GATEWAY | SERVER), _) => {
-                let data = self.gateway.and_then(|ip| data_of(ip, kind));
-                return of(
+                let data = self.gateway.and_then(|ip| address_record(ip, kind));
+                return respond(
                     ResponseCode::NoError,
                     data.map(record).into_iter().collect(),
                 );
             }
             _ => {}
         }
-        let (wanted, id) = match (labels, label(0), label(1)) {
-            (1, Some(id), _) => (Wanted::Primary, id),
-            (2, Some(first), Some(id)) if first == "replica" => (Wanted::Standbys, id),
-            _ => return of(ResponseCode::NXDomain, Vec::new()),
+
+        let (target, id) = match (labels, label(0), label(1)) {
+            (1, Some(id), _) => (Target::Primary, id),
+            (2, Some(first), Some(id)) if first == "replica" => (Target::Standbys, id),
+            _ => return respond(ResponseCode::NXDomain, Vec::new()),
         };
-        let seen = self.console.upgrade().and_then(|c| c.board.overview(&id));
-        let Some(seen) = seen else {
-            return of(ResponseCode::NXDomain, Vec::new());
+        let overview = self.console.upgrade().and_then(|c| c.board.overview(&id));
+        let Some(overview) = overview else {
+            return respond(ResponseCode::NXDomain, Vec::new());
         };
-        let data = addresses(&seen, wanted, self.gateway)
+
+        let data = addresses(&overview, target, self.gateway)
             .into_iter()
-            .filter_map(|ip| data_of(ip, kind));
-        of(ResponseCode::NoError, data.map(record).collect())
+            .filter_map(|ip| address_record(ip, kind));
+        respond(ResponseCode::NoError, data.map(record).collect())
     }
 
     fn server(&self) -> Name {
@@ -196,8 +202,8 @@ impl Answers {
     }
 }
 
-/// An address as it answers a question of that kind, if it does.
-fn data_of(ip: IpAddr, kind: RecordType) -> Option<RData> {
+/// The record data for `ip`, if its address family matches the query type.
+fn address_record(ip: IpAddr, kind: RecordType) -> Option<RData> {
     match (ip, kind) {
         (IpAddr::V4(ip), RecordType::A | RecordType::ANY) => Some(RData::A(A(ip))),
         (IpAddr::V6(ip), RecordType::AAAA | RecordType::ANY) => Some(RData::AAAA(AAAA(ip))),
@@ -205,33 +211,44 @@ fn data_of(ip: IpAddr, kind: RecordType) -> Option<RData> {
     }
 }
 
-/// Where clients who follow a service's name, and keep its port, reach what is wanted: nothing while no primary serves, or where its
-/// certificates have no name. Where no standby answers, the primary is what reads go to.
-fn addresses(seen: &Overview, wanted: Wanted, gateway: Option<IpAddr>) -> Vec<IpAddr> {
-    let has_name = seen
+/// The addresses at which clients reach `target` on the service's port. Falls back to nodes of the
+/// other role and then to the gateway. Empty if there is no primary or the service's certificate
+/// has no DNS name.
+fn addresses(overview: &Overview, target: Target, gateway: Option<IpAddr>) -> Vec<IpAddr> {
+    let has_name = overview
         .connection
         .as_ref()
         .is_some_and(|c| c.name_uri.is_some());
-    let serves = seen.nodes.iter().any(|n| n.role == "primary" && n.answers);
-    if !has_name || !serves {
+    let has_primary = overview
+        .nodes
+        .iter()
+        .any(|n| n.role == "primary" && n.answers);
+    if !has_name || !has_primary {
         return Vec::new();
     }
-    let of = |role: &str| -> Vec<IpAddr> {
-        let nodes = seen.nodes.iter().filter(|n| n.role == role && n.answers);
+
+    let addresses_of = |role: &str| -> Vec<IpAddr> {
+        let nodes = overview
+            .nodes
+            .iter()
+            .filter(|n| n.role == role && n.answers);
         let addrs = nodes.filter_map(|n| n.client_addr.parse::<SocketAddr>().ok());
-        let same = addrs.filter(|a| a.port() == seen.service.port);
+        let same = addrs.filter(|a| a.port() == overview.service.port);
         same.map(|a| a.ip()).collect()
     };
-    let roles = match wanted {
-        Wanted::Primary => ["primary", "standby"],
-        Wanted::Standbys => ["standby", "primary"],
+    let roles = match target {
+        Target::Primary => ["primary", "standby"],
+        Target::Standbys => ["standby", "primary"],
     };
-    let found = roles.into_iter().map(of).find(|all| !all.is_empty());
+    let found = roles
+        .into_iter()
+        .map(addresses_of)
+        .find(|all| !all.is_empty());
     found.unwrap_or_else(|| gateway.into_iter().collect())
 }
 
 #[async_trait::async_trait]
-impl RequestHandler for Answers {
+impl RequestHandler for Resolver {
     async fn handle_request<R: ResponseHandler, T: Time>(
         &self,
         request: &Request,
@@ -239,9 +256,9 @@ impl RequestHandler for Answers {
     ) -> ResponseInfo {
         let mut metadata = Metadata::response_from_request(&request.metadata);
         let builder = MessageResponseBuilder::from_message_request(request);
-        let asked = request.request_info();
-        let answer = match (&asked, request.metadata.op_code) {
-            (Ok(asked), OpCode::Query) => self.answer(asked.query.name(), asked.query.query_type()),
+        let info = request.request_info();
+        let answer = match (&info, request.metadata.op_code) {
+            (Ok(info), OpCode::Query) => self.answer(info.query.name(), info.query.query_type()),
             (Ok(_), _) => Answer {
                 code: ResponseCode::NotImp,
                 records: Vec::new(),
@@ -251,12 +268,14 @@ impl RequestHandler for Answers {
                 records: Vec::new(),
             },
         };
+
         metadata.authoritative = answer.code != ResponseCode::Refused;
         metadata.response_code = answer.code;
-        // How long it may be kept that there is nothing.
-        let nothing = answer.records.is_empty() && metadata.authoritative;
-        let soa: Vec<Record> = nothing.then(|| self.soa()).into_iter().collect();
+        // The SOA record sets the TTL of a negative answer.
+        let is_negative = answer.records.is_empty() && metadata.authoritative;
+        let soa: Vec<Record> = is_negative.then(|| self.soa()).into_iter().collect();
         let response = builder.build(metadata, &answer.records, &[], &soa, &[]);
+
         match handle.send_response(response).await {
             Ok(info) => info,
             Err(error) => {
@@ -295,7 +314,7 @@ mod tests {
         }
     }
 
-    fn seen(nodes: Vec<Node>) -> Overview {
+    fn overview(nodes: Vec<Node>) -> Overview {
         let text = String::new;
         Overview {
             service: Service {
@@ -341,24 +360,25 @@ mod tests {
     }
 
     #[test]
-    fn a_name_leads_to_what_listens_at_the_services_port() {
+    fn a_name_resolves_to_a_listener_on_the_services_port() {
         let ip = |n| IpAddr::from([10, 0, 0, n]);
-        let at = |seen: &Overview, wanted| addresses(seen, wanted, Some(ip(9)));
-        let mut spread = seen(vec![
+        let at = |overview: &Overview, target| addresses(overview, target, Some(ip(9)));
+        let mut spread = overview(vec![
             node(1, "primary", "10.0.0.1:7100"),
             node(2, "standby", "10.0.0.2:7100"),
             node(3, "standby", "10.0.0.2:31000"),
         ]);
-        assert_eq!(at(&spread, Wanted::Primary), [ip(1)]);
-        assert_eq!(at(&spread, Wanted::Standbys), [ip(2)]);
-        // Another port is the primary's now: the other nodes relay to it.
+        assert_eq!(at(&spread, Target::Primary), [ip(1)]);
+        assert_eq!(at(&spread, Target::Standbys), [ip(2)]);
+
+        // The primary is on another port, so the name resolves to a standby that forwards to it.
         spread.nodes[0].client_addr = "10.0.0.1:31000".into();
-        assert_eq!(at(&spread, Wanted::Primary), [ip(2)]);
+        assert_eq!(at(&spread, Target::Primary), [ip(2)]);
         spread.nodes[1].answers = false;
-        assert_eq!(at(&spread, Wanted::Primary), [ip(9)]);
-        assert_eq!(at(&spread, Wanted::Standbys), [ip(9)]);
-        assert!(addresses(&spread, Wanted::Primary, None).is_empty());
+        assert_eq!(at(&spread, Target::Primary), [ip(9)]);
+        assert_eq!(at(&spread, Target::Standbys), [ip(9)]);
+        assert!(addresses(&spread, Target::Primary, None).is_empty());
         spread.nodes[0].role = "unknown".into();
-        assert!(at(&spread, Wanted::Primary).is_empty(), "no primary serves");
+        assert!(at(&spread, Target::Primary).is_empty(), "no primary serves");
     }
 }

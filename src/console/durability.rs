@@ -60,10 +60,17 @@ impl Console {
         }
     }
 
-    /// The same at a new `primary`, which the status cache does not have yet.
-    pub(crate) async fn refresh_durability_at(&self, id: &str, place: &Deployment, primary: u64) {
-        if let Some(node) = place.nodes.iter().find(|node| node.id == primary)
-            && let Ok(credentials) = Credentials::open(&place.cluster, place.operator.clone())
+    /// Like [`Self::refresh_durability`], at a new `primary` that the status cache does not have
+    /// yet.
+    pub(crate) async fn refresh_durability_at(
+        &self,
+        id: &str,
+        deployment: &Deployment,
+        primary: u64,
+    ) {
+        if let Some(node) = deployment.nodes.iter().find(|node| node.id == primary)
+            && let Ok(credentials) =
+                Credentials::open(&deployment.cluster, deployment.operator.clone())
             && let Ok(mut session) =
                 AdminSession::open(&credentials, &node.address.peer, primary, READ_TIMEOUT).await
         {

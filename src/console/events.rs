@@ -1,7 +1,7 @@
 //! Records events: in the process log, the metrics, the database and the webhooks' queues.
 //!
 //! Invariants:
-//! - The code that raises an event classifies it. Its text is only for people.
+//! - The code that raises an event classifies it. Its text is only for display.
 //! - An event that cannot be stored is still logged and sent to the webhooks.
 
 use serde::Serialize;
@@ -50,13 +50,13 @@ pub fn automatic<'a>(service: Option<&'a str>, kind: &'a str, text: &'a str) -> 
 }
 
 impl Console {
-    /// Records what the console did or observed by itself.
+    /// Records an event that no user requested.
     pub(crate) fn note(&self, service: Option<&str>, kind: &str, text: &str) {
-        self.noted(automatic(service, kind, text));
+        self.note_event(automatic(service, kind, text));
     }
 
     /// Records an event that its kind alone classifies.
-    pub(crate) fn noted(&self, event: NewEvent<'_>) {
+    pub(crate) fn note_event(&self, event: NewEvent<'_>) {
         self.record_event(now_ms(), event, Details::of(event.kind));
     }
 
@@ -82,7 +82,9 @@ impl Console {
         };
 
         let overview = event.service.and_then(|id| self.board.overview(id));
-        if details.event == PROBLEM && overview.is_some_and(|seen| seen.health == Health::Down) {
+        if details.event == PROBLEM
+            && overview.is_some_and(|overview| overview.health == Health::Down)
+        {
             details.severity = Severity::Critical;
         }
 
@@ -93,7 +95,7 @@ impl Console {
             "{text}"
         );
         let counter = (event.org.to_string(), event.kind.to_string());
-        *self.noted.lock().entry(counter).or_default() += 1;
+        *self.event_counts.lock().entry(counter).or_default() += 1;
 
         let name = service.as_ref().map(|service| service.name.as_str());
         let deliveries = self.hooks.deliveries(at_ms, &event, &details, name);
@@ -111,7 +113,7 @@ impl Console {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn only_a_row_without_details_is_classified_by_its_text() {
@@ -119,7 +121,7 @@ mod tests {
         let console = console_with_one(dir.path());
         let event = automatic(Some("s-1"), PROBLEM, "resolved: a name that a user chose");
         console.store.note(0, event).unwrap();
-        console.noted(event);
+        console.note_event(event);
 
         let events = console.store.detailed_events("o-1", None, None, 9).unwrap();
         let severities: Vec<_> = events.iter().map(|e| e.details.severity).collect();

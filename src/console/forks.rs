@@ -20,39 +20,39 @@ use super::provider::{DiscoveredService, ForkOptions, RestorePoint};
 use super::{Console, Error, checked_name, dns, kubernetes, new_id, now_ms, reconciler};
 use crate::limits;
 
-/// How the names of the settings begin that say what is being made: the new service's id follows.
-const ASKED: &str = "fork";
+/// The prefix of the settings that store pending forks. The new service's ID follows it.
+const FORK_SETTING: &str = "fork";
 
-/// The services that are being made.
+/// The forks that are being created.
 pub struct Forks {
-    /// By their ids: from which, and their names.
-    all: Mutex<BTreeMap<String, (String, String)>>,
-    /// To unpack a base, which takes a process and its disk.
-    turns: Semaphore,
+    /// The source ID and display name of each fork, by the fork's ID.
+    pending: Mutex<BTreeMap<String, (String, String)>>,
+    /// Limits concurrent restores, each of which needs a process and disk space.
+    permits: Semaphore,
 }
 
 impl Default for Forks {
     fn default() -> Forks {
         Forks {
-            all: Mutex::default(),
-            turns: Semaphore::new(limits::FORKS_MADE_MAX),
+            pending: Mutex::default(),
+            permits: Semaphore::new(limits::FORKS_MADE_MAX),
         }
     }
 }
 
-/// What was asked for, as it is on disk.
+/// A fork request as it is stored in the database.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Asked {
-    /// The service that it comes from.
+struct ForkJob {
+    /// The ID of the source service.
     source: String,
     new: Create,
     org: String,
     release: String,
-    /// The name of its aim.
+    /// The restore target, in its stored form.
     aim: String,
-    /// The timeline in which that lies, once it was looked for.
+    /// The timeline that contains the target, once it has been chosen.
     timeline: Option<String>,
-    /// Who asked.
+    /// The requesting member or token.
     by: String,
     /// Set if the source was deleted and this fork restores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,11 +60,11 @@ struct Asked {
 }
 
 impl Console {
-    /// Begins to make a new service with what another held at a log index or time. What comes of it is the answer; where nobody waits
-    /// for that any more, the events have it.
+    /// Starts creating a service from the state of `source` at a log index or time. The receiver
+    /// yields the result. If it is dropped, a failure is recorded as an event instead.
     ///
     /// # Errors
-    /// When the wish is not valid.
+    /// When the request is invalid.
     pub(super) fn fork(
         self: &Arc<Self>,
         source: &Service,
@@ -75,11 +75,11 @@ impl Console {
     ) -> Result<oneshot::Receiver<Result<Forked, Error>>, Error> {
         let name = checked_name(name)?;
         let plan = self.catalog.chosen(plan)?;
-        self.has_room()?;
+        self.check_service_limit()?;
         let in_kubernetes = self.kubernetes.of(&source.id).is_some();
         self.check_size(plan, self.fork_runtime(source, in_kubernetes))?;
         if in_kubernetes {
-            // These do not wait for a turn, so that a cluster that is down blocks no other fork.
+            // Kubernetes forks take no permit, so that a cluster that is down blocks no other fork.
             if self.forks_of(&source.id).len() >= limits::FORKS_MADE_MAX {
                 return Err(Error::Conflict(format!(
                     "{} forks of this service are being created; try again when one has finished",
@@ -87,7 +87,8 @@ impl Console {
                 )));
             }
         }
-        let asked = Asked {
+
+        let job = ForkJob {
             source: source.id.clone(),
             new: Create {
                 name,
@@ -103,8 +104,8 @@ impl Console {
             deleted: None,
         };
         let id = new_id();
-        self.keep_asked(&id, &asked)?;
-        Ok(self.make(id, asked))
+        self.save_fork_job(&id, &job)?;
+        Ok(self.start_fork(id, job))
     }
 
     /// Starts to restore the deleted service `source` as a fork of its latest backup.
@@ -125,8 +126,9 @@ impl Console {
             .chosen(request.plan.as_ref().unwrap_or(&old.plan))?;
         let runtime = self.fork_runtime(&tombstone.service(source), tombstone.in_kubernetes);
         self.check_size(plan, runtime)?;
-        self.has_room()?;
-        let asked = Asked {
+        self.check_service_limit()?;
+
+        let job = ForkJob {
             source: source.into(),
             new: Create {
                 name,
@@ -141,19 +143,22 @@ impl Console {
             deleted: Some(tombstone.clone()),
         };
         let id = new_id();
+
         // Under the lock, so that a double click restores one service.
-        let mut all = self.forks.all.lock();
-        if all.values().any(|(of, _)| of == source) || self.store.tombstone(source)?.is_none() {
+        let mut pending = self.forks.pending.lock();
+        if pending.values().any(|(other, _)| other == source)
+            || self.store.tombstone(source)?.is_none()
+        {
             let name = &old.name;
             return Err(Error::Conflict(format!("{name} is already being restored")));
         }
-        self.keep_asked(&id, &asked)?;
-        all.insert(id.clone(), (source.into(), asked.new.name.clone()));
-        drop(all);
-        Ok(self.make(id, asked))
+        self.save_fork_job(&id, &job)?;
+        pending.insert(id.clone(), (source.into(), job.new.name.clone()));
+        drop(pending);
+        Ok(self.start_fork(id, job))
     }
 
-    /// What runs the nodes of a fork of `source`.
+    /// The runtime in which a fork of `source` will run.
     fn fork_runtime(&self, source: &Service, in_kubernetes: bool) -> Runtime {
         match (in_kubernetes, self.catalog.engines(source)) {
             (true, _) => Runtime::Kubernetes,
@@ -162,44 +167,45 @@ impl Console {
         }
     }
 
-    /// Begins again what was being made when the last console ended.
+    /// Resumes the forks that were in progress when the console last stopped.
     pub(super) fn resume_forks(self: &Arc<Self>) -> anyhow::Result<()> {
-        for (id, text) in self.store.settings(ASKED)? {
-            let asked: Asked = match serde_json::from_str(&text) {
-                Ok(asked) => asked,
+        for (id, text) in self.store.settings(FORK_SETTING)? {
+            let job: ForkJob = match serde_json::from_str(&text) {
+                Ok(job) => job,
                 Err(error) => {
-                    // Another version wrote it. The services are served all the same.
+                    // Another release wrote this request. It must not prevent the console from
+                    // starting.
                     tracing::error!(service = id, %error, "skipping an unreadable fork request");
                     continue;
                 }
             };
+
             if self.store.service(&id)?.is_some() {
                 // The service exists; only the request was not removed yet.
-                self.end_undelete(&asked);
+                self.end_undelete(&job);
                 self.store.unset(&setting(&id))?;
                 continue;
             }
-            let text = format!(
-                "resuming the fork {} after a console restart",
-                asked.new.name
-            );
-            self.tell(&asked, &asked.source, "fork", &text);
+
+            let text = format!("resuming the fork {} after a console restart", job.new.name);
+            self.note_fork_event(&job, &job.source, "fork", &text);
             // The receiver is dropped first, so that even an immediate failure becomes an event.
-            let (answer, _) = oneshot::channel();
-            self.spawn_fork(id, asked, answer);
+            let (sender, _) = oneshot::channel();
+            self.spawn_fork(id, job, sender);
         }
         Ok(())
     }
 
-    /// Whether a service that was found is a fork that was made and not noted when a console was killed. Then it is noted now.
-    pub(super) fn adopt_fork(&self, found: &DiscoveredService) -> anyhow::Result<bool> {
-        let Some(text) = self.store.setting(&setting(&found.id))? else {
+    /// Registers a discovered service if it is a fork that was restored just before the console was
+    /// killed. Returns whether it was such a fork.
+    pub(super) fn adopt_fork(&self, discovered: &DiscoveredService) -> anyhow::Result<bool> {
+        let Some(text) = self.store.setting(&setting(&discovered.id))? else {
             return Ok(false);
         };
-        let asked: Asked = serde_json::from_str(&text)?;
-        self.enter(&found.id, &asked, found.port, found.memory_mib)?;
-        self.tell_forked(&asked, &found.id, "");
-        self.store.unset(&setting(&found.id))?;
+        let job: ForkJob = serde_json::from_str(&text)?;
+        self.register_fork(&discovered.id, &job, discovered.port, discovered.memory_mib)?;
+        self.finish_fork(&job, &discovered.id, "");
+        self.store.unset(&setting(&discovered.id))?;
         Ok(true)
     }
 
@@ -208,64 +214,66 @@ impl Console {
         Ok(self.store.setting(&setting(id))?.is_some())
     }
 
-    /// The services that are being forked from one, and how far each is.
+    /// The pending forks of service `id`, with their progress.
     pub(super) fn forks_of(&self, id: &str) -> Vec<PendingFork> {
-        let mut all = self.forks.all.lock().clone();
-        all.retain(|_, (source, _)| *source == id);
-        let far = |new: &str| {
-            let far = self.provider.restored_so_far(new);
-            let far = far.or_else(|| self.kubernetes.progress(new));
-            far.unwrap_or_else(|| "starting".into())
+        let mut pending = self.forks.pending.lock().clone();
+        pending.retain(|_, (source, _)| *source == id);
+
+        let progress = |new: &str| {
+            let progress = self.provider.restored_so_far(new);
+            let progress = progress.or_else(|| self.kubernetes.progress(new));
+            progress.unwrap_or_else(|| "starting".into())
         };
-        let making = |(new, (_, name)): (String, (String, String))| PendingFork {
-            said: far(&new),
+        let describe = |(new, (_, name)): (String, (String, String))| PendingFork {
+            said: progress(&new),
             id: new,
             name,
         };
-        all.into_iter().map(making).collect()
+        pending.into_iter().map(describe).collect()
     }
 
-    /// Makes what was asked for, whether anybody waits for the answer or not.
-    fn make(
+    /// Starts a fork, which continues even if the receiver is dropped.
+    fn start_fork(
         self: &Arc<Self>,
         id: String,
-        asked: Asked,
+        job: ForkJob,
     ) -> oneshot::Receiver<Result<Forked, Error>> {
-        let (answer, answered) = oneshot::channel();
-        self.spawn_fork(id, asked, answer);
-        answered
+        let (sender, receiver) = oneshot::channel();
+        self.spawn_fork(id, job, sender);
+        receiver
     }
 
     /// Creates the fork in the background. A failure that cannot be sent is recorded as an event.
     fn spawn_fork(
         self: &Arc<Self>,
         id: String,
-        asked: Asked,
-        answer: oneshot::Sender<Result<Forked, Error>>,
+        job: ForkJob,
+        sender: oneshot::Sender<Result<Forked, Error>>,
     ) {
         let console = self.clone();
-        let shown = Shown::new(self, &id, &asked.source, &asked.new.name);
+        let listing = PendingListing::new(self, &id, &job.source, &job.new.name);
         tokio::spawn(async move {
-            let made = console.made(&id, &asked).await;
-            if let Ok(made) = &made {
-                console.tell_forked(&asked, &id, &format!(" at log index {}", made.index));
+            let result = console.create_fork(&id, &job).await;
+            if let Ok(result) = &result {
+                console.finish_fork(&job, &id, &format!(" at log index {}", result.index));
             }
-            drop(shown);
-            if let Err(Err(error)) = answer.send(made) {
-                let what = match asked.deleted {
+            drop(listing);
+
+            if let Err(Err(error)) = sender.send(result) {
+                let what = match job.deleted {
                     Some(_) => "restore the deleted service",
                     None => "create the fork",
                 };
-                let text = format!("cannot {what} {}: {error}", asked.new.name);
-                console.tell(&asked, &asked.source, "problem", &text);
+                let text = format!("cannot {what} {}: {error}", job.new.name);
+                console.note_fork_event(&job, &job.source, "problem", &text);
             }
             console.ended(&setting(&id));
         });
     }
 
-    async fn made(self: &Arc<Self>, new: &str, asked: &Asked) -> Result<Forked, Error> {
-        let id = asked.source.as_str();
-        let (source, remote) = match &asked.deleted {
+    async fn create_fork(self: &Arc<Self>, new: &str, job: &ForkJob) -> Result<Forked, Error> {
+        let id = job.source.as_str();
+        let (source, remote) = match &job.deleted {
             Some(tombstone) => {
                 let source = tombstone.service(id);
                 let remote = tombstone
@@ -275,14 +283,16 @@ impl Console {
             }
             None => (self.service(id)?, self.kubernetes.of(id)),
         };
-        let plan = self.catalog.chosen(&asked.new.plan)?;
-        let choice = RestoreChoice::named(&asked.aim)?;
+
+        let plan = self.catalog.chosen(&job.new.plan)?;
+        let choice = RestoreChoice::named(&job.aim)?;
         if let Some(remote) = remote {
-            let details = (&asked.new, plan.memory_mib, asked.release.as_str());
-            let fork = kubernetes::new_service(new, &asked.org, details);
+            let details = (&job.new, plan.memory_mib, job.release.as_str());
+            let fork = kubernetes::new_service(new, &job.org, details);
             return remote.fork(self, fork, &choice).await;
         }
-        let timeline = match &asked.timeline {
+
+        let timeline = match &job.timeline {
             Some(cluster) => {
                 let all = self.store.timelines(id)?;
                 let found = all.into_iter().find(|(name, _)| name == cluster);
@@ -290,13 +300,15 @@ impl Console {
                     || Error::Conflict("the backups chosen for this fork no longer exist".into());
                 found.ok_or_else(gone)?
             }
-            None => self.choose(new, asked, &source, &choice).await?,
+            None => self.pin_restore_point(new, job, &source, &choice).await?,
         };
-        let turn = self.forks.turns.acquire().await;
-        let _turn = turn.map_err(anyhow::Error::from)?;
+
+        let permit = self.forks.permits.acquire().await;
+        let _permit = permit.map_err(anyhow::Error::from)?;
         let taken: Vec<u16> = self.store.services()?.iter().map(|s| s.port).collect();
-        let reserved = Reserved::new(self, &taken)?;
+        let reserved = PortReservation::new(self, &taken)?;
         let port = reserved.1;
+
         let mut request = self.restore_request(id, &timeline, &choice.target)?;
         // The fork starts with one node. The reconciler adds the others of its plan.
         let options = ForkOptions {
@@ -307,11 +319,11 @@ impl Console {
         };
         self.refresh_rules(id).await;
         request.rules = self.rules_path(id);
-        // An earlier console may have made it and could not note it.
+        // Remove the remains of an attempt before a console restart.
         self.provider.delete(new).await?;
 
         let mut args = [request.to_args(), options.to_args()].concat();
-        let source_mib = match asked.deleted {
+        let source_mib = match job.deleted {
             Some(_) => self.catalog.plan(&source.plan).map(|old| old.memory_mib),
             None => Some(source.memory_mib),
         };
@@ -319,22 +331,23 @@ impl Console {
         let source_mib = source_mib.filter(|mib| choice.is_latest() || *mib > plan.memory_mib);
         args.extend(source_mib.map(|mib| format!("--source-memory={mib}")));
 
-        let made = self.provider.restore(new, port, &args).await;
+        let result = self.provider.restore(new, port, &args).await;
         let RestorePoint { index, time_ms } =
-            made.map_err(|e| Error::Conflict(format!("{e:#}")))?;
-        let service = match self.enter(new, asked, port, plan.memory_mib) {
+            result.map_err(|e| Error::Conflict(format!("{e:#}")))?;
+        let service = match self.register_fork(new, job, port, plan.memory_mib) {
             Ok(service) => service,
             Err(error) => {
-                // What nobody knows of must not stay: it would be taken for a service that was found.
+                // An unregistered directory would be adopted as a service at the next start.
                 self.provider.delete(new).await?;
                 return Err(error.into());
             }
         };
+
         let report = self.rules_report(new);
         if let Some(report) = report.filter(|r| !r.current || !r.notes.is_empty()) {
-            self.tell(asked, new, "fork", &report.text("the backup"));
+            self.note_fork_event(job, new, "fork", &report.text("the backup"));
         }
-        reconciler::keep(self.clone(), service.clone());
+        reconciler::start(self.clone(), service.clone());
         Ok(Forked {
             service,
             index,
@@ -342,181 +355,149 @@ impl Console {
         })
     }
 
-    /// Archives what there is, and chooses the timeline. From here on it holds the same, also where it is begun again.
-    async fn choose(
+    /// Archives the source's latest log, then chooses and stores the timeline and restore point, so
+    /// that a resumed fork gets the same data.
+    async fn pin_restore_point(
         &self,
         new: &str,
-        asked: &Asked,
+        job: &ForkJob,
         source: &Service,
         choice: &RestoreChoice,
     ) -> Result<(String, u64), Error> {
         let id = source.id.as_str();
-        // All that there is now can be asked for. Where no node answers any more, what was archived is what there is.
+        // If the source is unreachable, fork from what has already been archived.
         if source.wanted == DesiredState::On
             && let Err(error) = self.back_up(id, Base::No).await
         {
             let text = format!("cannot archive the latest log before the fork: {error}");
             self.note(Some(id), "problem", &text);
         }
+
         let (timeline, end) = self.timeline(id, choice).await?;
         let moment = match &choice.target.moment {
             PointInTime::Newest => PointInTime::Index(end),
             chosen => chosen.clone(),
         };
-        let aim = RestoreTarget {
+        let target = RestoreTarget {
             moment,
             shift_expiry: choice.target.shift_expiry,
         };
-        let asked = Asked {
-            aim: aim.name(),
+
+        let job = ForkJob {
+            aim: target.name(),
             timeline: Some(timeline.0.clone()),
-            ..asked.clone()
+            ..job.clone()
         };
-        self.keep_asked(new, &asked)?;
+        self.save_fork_job(new, &job)?;
         Ok(timeline)
     }
 
-    /// Notes a service whose data is there.
-    fn enter(
+    /// Adds the fork to the database, after its data has been restored.
+    fn register_fork(
         &self,
         id: &str,
-        asked: &Asked,
+        job: &ForkJob,
         port: u16,
         memory_mib: u32,
     ) -> anyhow::Result<Service> {
-        let create = (&asked.new, memory_mib, asked.release.as_str());
+        let create = (&job.new, memory_mib, job.release.as_str());
         let store = &self.store;
-        let org = &asked.org;
+        let org = &job.org;
         store.create(id, org, create, now_ms(), |_| Ok(port))
     }
 
-    fn keep_asked(&self, id: &str, asked: &Asked) -> anyhow::Result<()> {
-        self.store.set(&setting(id), &serde_json::to_string(asked)?)
+    fn save_fork_job(&self, id: &str, job: &ForkJob) -> anyhow::Result<()> {
+        self.store.set(&setting(id), &serde_json::to_string(job)?)
     }
 
-    /// Notes an event of `service` in the name of who asked.
-    fn tell(&self, asked: &Asked, service: &str, kind: &str, text: &str) {
-        self.noted(NewEvent {
+    /// Records an event for `service`, attributed to the fork's requester.
+    fn note_fork_event(&self, job: &ForkJob, service: &str, kind: &str, text: &str) {
+        self.note_event(NewEvent {
             service: Some(service),
-            org: &asked.org,
-            by: &asked.by,
+            org: &job.org,
+            by: &job.by,
             kind,
             text,
         });
     }
 
     /// Takes a service that has been restored off the list of deleted services.
-    fn end_undelete(&self, asked: &Asked) {
-        if asked.deleted.is_some()
-            && let Err(error) = self.store.remove_tombstone(&asked.source)
+    fn end_undelete(&self, job: &ForkJob) {
+        if job.deleted.is_some()
+            && let Err(error) = self.store.remove_tombstone(&job.source)
         {
-            tracing::error!(service = asked.source, %error, "cannot mark the service as restored");
+            tracing::error!(service = job.source, %error, "cannot mark the service as restored");
         }
     }
 
-    fn tell_forked(&self, asked: &Asked, new: &str, upto: &str) {
-        self.end_undelete(asked);
-        let source = self.service(&asked.source);
-        let from = source.map_or_else(|_| asked.source.clone(), |s| s.name);
-        let name = &asked.new.name;
-        let text = match asked.deleted {
-            Some(_) => format!("{name} was restored from the deleted service {from}{upto}"),
-            None => format!("{name} was forked from {from}{upto}"),
+    fn finish_fork(&self, job: &ForkJob, new: &str, position: &str) {
+        self.end_undelete(job);
+        let source = self.service(&job.source);
+        let from = source.map_or_else(|_| job.source.clone(), |s| s.name);
+        let name = &job.new.name;
+        let text = match job.deleted {
+            Some(_) => format!("{name} was restored from the deleted service {from}{position}"),
+            None => format!("{name} was forked from {from}{position}"),
         };
-        self.tell(asked, new, "create", &text);
-        self.tell(asked, &asked.source, "fork", &text);
+        self.note_fork_event(job, new, "create", &text);
+        self.note_fork_event(job, &job.source, "fork", &text);
     }
 }
 
 fn setting(id: &str) -> String {
-    format!("{ASKED}/{id}")
+    format!("{FORK_SETTING}/{id}")
 }
 
-/// The port of a service that is being made from an archive, which takes its time: nobody else is given it meanwhile.
-struct Reserved(Arc<Console>, u16);
+/// Reserves a fork's port during the restore, until it is dropped.
+struct PortReservation(Arc<Console>, u16);
 
-impl Reserved {
-    fn new(console: &Arc<Console>, taken: &[u16]) -> anyhow::Result<Reserved> {
+impl PortReservation {
+    fn new(console: &Arc<Console>, taken: &[u16]) -> anyhow::Result<PortReservation> {
         let port = console.free_port(taken, |port, reserved| {
             reserved.insert(port);
         })?;
-        Ok(Reserved(console.clone(), port))
+        Ok(PortReservation(console.clone(), port))
     }
 }
 
-impl Drop for Reserved {
+impl Drop for PortReservation {
     fn drop(&mut self) {
         self.0.reserved.lock().remove(&self.1);
     }
 }
 
-/// A service that is being made, for as long as that takes: the overview of where it comes from has it.
-struct Shown(Arc<Console>, String);
+/// Lists a fork as pending in its source's overview, until it is dropped.
+struct PendingListing(Arc<Console>, String);
 
-impl Shown {
-    fn new(console: &Arc<Console>, new: &str, source: &str, name: &str) -> Shown {
+impl PendingListing {
+    fn new(console: &Arc<Console>, new: &str, source: &str, name: &str) -> PendingListing {
         let from = (source.to_string(), name.to_string());
-        console.forks.all.lock().insert(new.into(), from);
+        console.forks.pending.lock().insert(new.into(), from);
         console.changed.send_modify(|n| *n += 1);
-        Shown(console.clone(), new.into())
+        PendingListing(console.clone(), new.into())
     }
 }
 
-impl Drop for Shown {
+impl Drop for PendingListing {
     fn drop(&mut self) {
-        self.0.forks.all.lock().remove(&self.1);
+        self.0.forks.pending.lock().remove(&self.1);
         self.0.changed.send_modify(|n| *n += 1);
     }
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use std::net::Ipv4Addr;
-    use std::path::Path;
+mod tests {
     use std::time::Duration;
 
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::ProviderConfig;
-    use crate::backups::Archives;
     use crate::db::Store;
-    use crate::webhooks::Hooks;
+    use crate::testing::console;
 
-    /// A console in an empty folder.
-    pub fn console(dir: &Path) -> Arc<Console> {
-        let key = dir.join("master.key");
-        let scratch = dir.join("scratch");
-        std::fs::write(&key, "ab".repeat(32)).unwrap();
-        std::fs::create_dir(&scratch).unwrap();
-        let archive = dir.join("archive").display().to_string();
-        let archives = Archives::open(archive, key, scratch).unwrap();
-        let ground = ProviderConfig {
-            bind: Ipv4Addr::LOCALHOST.into(),
-            certificate: Vec::new(),
-            engines: None,
-        };
-        let hooks = Hooks::begin(&[]).unwrap();
-        Console::open(dir, archives, hooks, None, &ground).unwrap()
-    }
-
-    /// The same with the service `s-1` of the organization `o-1`, which nobody keeps.
-    pub fn console_with_one(dir: &Path) -> Arc<Console> {
-        let console = console(dir);
-        let create = Create {
-            name: "sessions".into(),
-            cloud: "aws".into(),
-            region: "us-east-1".into(),
-            plan: "hobbyist".into(),
-        };
-        let store = &console.store;
-        let made = (&create, 64, "console");
-        store.create("s-1", "o-1", made, 7, |_| Ok(7100)).unwrap();
-        console
-    }
-
-    /// What a console that was killed leaves: a service that is off, of which nothing is archived, and a fork of it.
-    fn leave(store: &Store) {
+    /// Stores the state of a killed console: a powered-off service without backups, and a pending
+    /// fork of it.
+    fn store_interrupted_fork(store: &Store) {
         let new = Create {
             name: "copy".into(),
             cloud: "aws".into(),
@@ -526,7 +507,8 @@ pub(super) mod tests {
         let old = (&new, 64, "console");
         store.create("old", "o-1", old, 7, |_| Ok(7100)).unwrap();
         store.want("old", DesiredState::Off).unwrap();
-        let asked = Asked {
+
+        let job = ForkJob {
             source: "old".into(),
             new,
             org: "o-1".into(),
@@ -536,16 +518,17 @@ pub(super) mod tests {
             by: "ada".into(),
             deleted: None,
         };
-        let text = serde_json::to_string(&asked).unwrap();
+        let text = serde_json::to_string(&job).unwrap();
         store.set(&setting("new"), &text).unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_next_console_begins_a_fork_again_and_says_what_comes_of_it() {
+    async fn a_restarted_console_resumes_a_fork_and_reports_the_result() {
         let dir = tempfile::tempdir().unwrap();
-        leave(&Store::open(&dir.path().join("console.db")).unwrap());
+        store_interrupted_fork(&Store::open(&dir.path().join("console.db")).unwrap());
         let console = console(dir.path());
         let mut changes = console.changes();
+
         let ended = async {
             loop {
                 let events = console.store.events("o-1", Some("old"), 10).unwrap();
@@ -557,32 +540,34 @@ pub(super) mod tests {
         };
         let events = tokio::time::timeout(Duration::from_secs(60), ended).await;
         let events = events.unwrap();
+
         assert!(events.iter().any(|e| e.text.contains("resuming the fork")));
         assert!(events.iter().all(|e| e.by == "ada"), "{events:?}");
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_fork_waits_while_as_many_are_made_as_may_be() {
+    async fn a_fork_waits_at_the_concurrency_limit() {
         let dir = tempfile::tempdir().unwrap();
         let console = console(dir.path());
-        leave(&console.store);
+        store_interrupted_fork(&console.store);
         console.store.archived("old", "c", 1).unwrap();
         let text = console.store.setting(&setting("new")).unwrap().unwrap();
-        let mut asked: Asked = serde_json::from_str(&text).unwrap();
-        asked.timeline = Some("c".into());
-        let turns = u32::try_from(limits::FORKS_MADE_MAX).unwrap();
-        let _others = console.forks.turns.acquire_many(turns).await.unwrap();
-        let mut making = Box::pin(console.made("new", &asked));
-        assert!((&mut making).now_or_never().is_none());
-        assert!(console.reserved.lock().is_empty(), "it has begun");
+        let mut job: ForkJob = serde_json::from_str(&text).unwrap();
+        job.timeline = Some("c".into());
+
+        let permits = u32::try_from(limits::FORKS_MADE_MAX).unwrap();
+        let _others = console.forks.permits.acquire_many(permits).await.unwrap();
+        let mut creating = Box::pin(console.create_fork("new", &job));
+        assert!((&mut creating).now_or_never().is_none());
+        assert!(console.reserved.lock().is_empty(), "the fork did not wait");
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_fork_that_was_whole_belongs_to_who_asked_for_it() {
+    async fn an_adopted_fork_belongs_to_its_requesters_organization() {
         let dir = tempfile::tempdir().unwrap();
         let console = console(dir.path());
-        leave(&console.store);
-        let mut found = DiscoveredService {
+        store_interrupted_fork(&console.store);
+        let mut discovered = DiscoveredService {
             id: "new".into(),
             name: String::new(),
             cluster: "c".into(),
@@ -592,11 +577,15 @@ pub(super) mod tests {
             program: String::new(),
             containers: false,
         };
-        assert!(console.adopt_fork(&found).unwrap());
-        let made = console.service("new").unwrap();
-        assert_eq!((&made.name[..], &made.org[..]), ("copy", "o-1"));
+
+        assert!(console.adopt_fork(&discovered).unwrap());
+        let service = console.service("new").unwrap();
+        assert_eq!((&service.name[..], &service.org[..]), ("copy", "o-1"));
         assert_eq!(console.store.setting(&setting("new")).unwrap(), None);
-        found.id = "another".into();
-        assert!(!console.adopt_fork(&found).unwrap(), "nobody asked for it");
+        discovered.id = "another".into();
+        assert!(
+            !console.adopt_fork(&discovered).unwrap(),
+            "not a requested fork"
+        );
     }
 }

@@ -24,11 +24,11 @@ use pontoon_supervisor::self_exec;
 use super::{Console, Error};
 use crate::limits::{IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX};
 
-/// The setting, of each service, that has the source of the import that runs.
-const ASKED: &str = "import";
-/// The key in which a service keeps an import's place in the source's history, in database 0. While all data are copied something
-/// else stands there.
-const PLACE: &str = "pontoon:import";
+/// The per-service setting that holds the source URI of the running import.
+const IMPORT_SETTING: &str = "import";
+/// The key, in database 0, that holds an import's replication offset. During the initial copy it
+/// holds a marker instead.
+const CHECKPOINT_KEY: &str = "pontoon:import";
 
 /// A running import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
@@ -52,12 +52,12 @@ struct Job {
     has_reported: bool,
 }
 
-/// Those that run, by service.
+/// The running imports, by service ID.
 #[derive(Default)]
 pub struct Imports(Mutex<BTreeMap<String, Job>>);
 
 impl Imports {
-    /// The one of a service.
+    /// The running import of a service, if any.
     pub fn of(&self, id: &str) -> Option<Import> {
         self.0.lock().get(id).map(|job| job.import.clone())
     }
@@ -67,14 +67,15 @@ impl Imports {
     }
 
     fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
-        let all = self.0.lock();
-        let job = all.get(id);
+        let jobs = self.0.lock();
+        let job = jobs.get(id);
         let job =
             job.ok_or_else(|| Error::Conflict("no import is running for this service".into()))?;
         let pid = job
             .pid
             .ok_or_else(|| Error::Conflict("the import is already finishing".into()))?;
-        // Not waited for while the lock is held: the pid is its own.
+        // The child is reaped only after `pid` is cleared under this lock, so the PID is not
+        // reused.
         kill_process(pid, signal).map_err(|e| Error::Failed(std::io::Error::from(e).into()))
     }
 }
@@ -83,8 +84,9 @@ impl Imports {
 /// zero, however far it grows afterwards.
 #[derive(Default)]
 pub(super) struct UnappliedChanges {
-    /// Whether the last INFO showed any, of an import and of REPLICAOF.
+    /// Whether the last INFO showed unapplied changes of an import.
     import: bool,
+    /// Whether it showed unapplied changes of REPLICAOF; `None` before the first INFO.
     replicaof: Option<bool>,
     events: Vec<String>,
 }
@@ -122,7 +124,7 @@ impl UnappliedChanges {
 }
 
 impl Console {
-    /// Begins to carry what `source` (redis:// or rediss://) holds into a service, and follows it.
+    /// Starts a live import from `source`, a `redis://` or `rediss://` URI.
     pub(super) fn import(
         self: &Arc<Self>,
         service: &Service,
@@ -130,28 +132,30 @@ impl Console {
         replace: bool,
     ) -> Result<(), Error> {
         let id = service.id.clone();
-        let shown = shown(source)?;
-        let place = self.place(&id)?;
-        let connection = place.and_then(|p| p.connection);
+        let redacted = redact_source(source)?;
+        let deployment = self.deployment(&id)?;
+        let connection = deployment.and_then(|p| p.connection);
         let mut connection =
             connection.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
         let tunnel = match self.kubernetes.of(&id) {
             Some(remote) => remote.tunnel(&mut connection)?,
             None => None,
         };
-        let mut all = self.imports.0.lock();
-        may_begin(&all, &id)?;
-        // Before it changes anything, so that the next console knows of it.
+
+        let mut jobs = self.imports.0.lock();
+        check_import_limits(&jobs, &id)?;
+        // Record the import before it changes any data, so that a restarted console knows of it.
         let setting = setting(&id);
         self.store.set(&setting, source)?;
-        let begun = begin(&connection, source, replace);
-        if begun.is_err() {
+        let started = spawn_import(&connection, source, replace);
+        if started.is_err() {
             self.ended(&setting);
         }
-        let (child, ca) = begun?;
+        let (child, ca) = started?;
+
         let pid = child.id().and_then(|p| Pid::from_raw(p.cast_signed()));
         let import = Import {
-            source: shown,
+            source: redacted,
             said: "starting".into(),
         };
         let job = Job {
@@ -159,22 +163,23 @@ impl Console {
             pid,
             has_reported: false,
         };
-        all.insert(id.clone(), job);
-        drop(all);
+        jobs.insert(id.clone(), job);
+        drop(jobs);
+
         let console = self.clone();
         tokio::spawn(async move {
-            let done = console.follow(&id, child).await;
+            let outcome = console.monitor_import(&id, child).await;
             drop((ca, tunnel));
-            console.end_import(&id, done);
+            console.end_import(&id, outcome);
         });
         Ok(())
     }
 
-    /// Says what came of an import, and forgets it then.
-    fn end_import(&self, id: &str, done: anyhow::Result<Outcome>) {
-        // Held to the end: another one is not to be forgotten with it.
-        let mut all = self.imports.0.lock();
-        match done {
+    /// Records the outcome of an import and unregisters it.
+    fn end_import(&self, id: &str, outcome: anyhow::Result<Outcome>) {
+        // Hold the lock throughout, so that a new import's setting cannot be deleted by mistake.
+        let mut jobs = self.imports.0.lock();
+        match outcome {
             Ok(Outcome::Complete(text)) => self.note(Some(id), "import", &text),
             Ok(Outcome::Incomplete(text)) => self.note(Some(id), "problem", &text),
             Err(error) => {
@@ -182,35 +187,39 @@ impl Console {
                 self.note(Some(id), "problem", &text);
             }
         }
+
         self.ended(&setting(id));
-        all.remove(id);
-        drop(all);
+        jobs.remove(id);
+        drop(jobs);
         self.board.ring(id);
     }
 
-    /// Goes on with the import that ran when the last console ended, or says why not. The service serves.
+    /// Resumes an import that a console restart interrupted, or records why it cannot. The service
+    /// must have a primary.
     pub(super) async fn resume_import(self: &Arc<Self>, service: &Service) -> Result<(), Error> {
         let id = service.id.as_str();
         let source = {
-            // Both at once: one may end at this moment.
-            let all = self.imports.0.lock();
+            // Read the setting under the lock, because an import may be finishing concurrently.
+            let jobs = self.imports.0.lock();
             let source = self.store.setting(&setting(id))?;
-            source.filter(|_| !all.contains_key(id))
+            source.filter(|_| !jobs.contains_key(id))
         };
         let Some(source) = source else {
             return Ok(());
         };
-        let place = match self.value(id, 0, PLACE).await {
+
+        let checkpoint = match self.value(id, 0, CHECKPOINT_KEY).await {
             Ok(value) => value.into_iter().next().map(|(_, text)| text),
             Err(Error::Missing(_)) => None,
             Err(error) => return Err(error),
         };
-        let from = shown(&source)?;
-        let begun = match goes_on(place.as_deref()) {
+
+        let from = redact_source(&source)?;
+        let started = match check_resumable(checkpoint.as_deref()) {
             Ok(()) => self.import(service, &source, false),
             Err(why) => Err(Error::Conflict(why.into())),
         };
-        match begun {
+        match started {
             Ok(()) => {
                 let text = format!(
                     "resumed the import from {from} after a console restart; if you had requested \
@@ -222,7 +231,7 @@ impl Console {
                 let text =
                     format!("cannot resume the import from {from} after a console restart: {why}");
                 self.note(Some(id), "problem", &text);
-                // Somebody may have begun another one just now.
+                // A user may have started another import in the meantime.
                 if self.imports.of(id).is_none() {
                     self.ended(&setting(id));
                 }
@@ -231,10 +240,10 @@ impl Console {
         Ok(())
     }
 
-    /// Has it pause the source's writers, carry over the rest and compare.
+    /// Signals the import to pause the source's writers, apply the remaining changes and verify.
     pub(super) fn cut_over(&self, id: &str) -> Result<(), Error> {
         if self.imports.is_starting(id) {
-            // It does not listen yet, and the signal would end it.
+            // The process has no signal handler yet, so SIGUSR1 would kill it.
             return Err(Error::Conflict(
                 "the import is still starting; try again in a moment".into(),
             ));
@@ -242,26 +251,27 @@ impl Console {
         self.imports.signal(id, Signal::USR1)
     }
 
-    /// Ends it where it is.
+    /// Cancels the import. The data that it has copied stays.
     pub(super) fn stop_import(&self, id: &str) -> Result<(), Error> {
         self.imports.signal(id, Signal::TERM)
     }
 
-    async fn follow(&self, id: &str, mut child: Child) -> anyhow::Result<Outcome> {
-        let mut errors = BufReader::new(
+    async fn monitor_import(&self, id: &str, mut child: Child) -> anyhow::Result<Outcome> {
+        let mut stderr = BufReader::new(
             child
                 .stderr
                 .take()
                 .context("cannot read the output of the import")?,
         );
-        let mut out = child
+        let mut stdout = child
             .stdout
             .take()
             .context("cannot read the output of the import")?;
+
         let mut report = Vec::new();
-        let listen = async {
+        let read_progress = async {
             let mut last = String::new();
-            while let Some(line) = next_said(&mut errors).await? {
+            while let Some(line) = read_progress_line(&mut stderr).await? {
                 last = line.trim_start_matches("pontoon: ").to_string();
                 if let Some(job) = self.imports.0.lock().get_mut(id) {
                     job.import.said.clone_from(&last);
@@ -271,15 +281,17 @@ impl Console {
             }
             Ok(last)
         };
-        // Names of keys are as long as the source likes.
-        let read = async {
-            let mut first = (&mut out).take(IMPORT_REPORT_LEN_MAX);
+        // Limit the report, because it contains key names of any length.
+        let read_report = async {
+            let mut first = (&mut stdout).take(IMPORT_REPORT_LEN_MAX);
             first.read_to_end(&mut report).await?;
-            tokio::io::copy(&mut out, &mut tokio::io::sink()).await
+            tokio::io::copy(&mut stdout, &mut tokio::io::sink()).await
         };
-        // Both at once: who reads one alone holds up what writes much to the other.
-        let (last, _) = tokio::try_join!(listen, read)?;
-        // From here on its pid may become another's.
+
+        // Drain both pipes concurrently, or the child could block on a full one.
+        let (last, _) = tokio::try_join!(read_progress, read_report)?;
+
+        // The PID can be reused as soon as the child is reaped.
         if let Some(job) = self.imports.0.lock().get_mut(id) {
             job.pid = None;
         }
@@ -304,12 +316,14 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     let Some(report) = report else {
         return format!("the keys were {verdict}; the report is too long to display");
     };
+
     let counts = report["keys"].as_object().into_iter().flatten();
     let keys: u64 = counts.filter_map(|(_, keys)| keys.as_u64()).sum();
     let mut text = format!(
         "{keys} keys and {} changes were {verdict}",
         report["changes"]
     );
+
     let problems = report["problems"].as_array().into_iter().flatten();
     // After a scan, the notes say what is guaranteed and whether the source's writers are paused.
     let notes = report["notes"].as_array().into_iter().flatten();
@@ -320,13 +334,13 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     text
 }
 
-/// The process, and the file of the service's CA that it reads.
-fn begin(
+/// Spawns `pontoon import`. The returned CA file must be kept until the process exits.
+fn spawn_import(
     connection: &Connection,
     source: &str,
     replace: bool,
 ) -> Result<(Child, tempfile::NamedTempFile), Error> {
-    let made = || -> anyhow::Result<_> {
+    let spawn = || -> anyhow::Result<_> {
         let ca = tempfile::NamedTempFile::new()?;
         std::fs::write(ca.path(), &connection.ca)?;
         let mut command = tokio::process::Command::new(self_exec::path()?);
@@ -334,7 +348,8 @@ fn begin(
         if replace {
             command.arg("--flush");
         }
-        // Passwords are in its environment, which others do not see, and not in its arguments.
+
+        // Pass passwords in the environment, because other users can read the arguments.
         let child = command
             .env("PONTOON_IMPORT_SOURCE", source)
             // The console's own environment must not be sent to a server that a user names.
@@ -342,7 +357,8 @@ fn begin(
             .env_remove("PONTOON_IMPORT_SENTINEL_PASSWORD")
             .env("PONTOON_URI", &connection.uri)
             .env("PONTOON_CA", ca.path())
-            // Its end tells the import that the console has ended, however it did. A Ctrl-C is for the console alone.
+            // The import exits when this pipe closes, even if the console was killed. Its own
+            // process group shields it from a Ctrl-C meant for the console.
             .stdin(Stdio::piped())
             .process_group(0)
             .stdout(Stdio::piped())
@@ -351,26 +367,28 @@ fn begin(
             .spawn()?;
         Ok((child, ca))
     };
-    Ok(made()?)
+    Ok(spawn()?)
 }
 
-/// What an import says next: a line, or a part of one that is longer than there may be. A source can have it say anything.
-async fn next_said(from: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<Option<String>> {
+/// Reads the next progress line. Long lines are split, because they can quote the untrusted source.
+async fn read_progress_line(
+    reader: &mut (impl AsyncBufRead + Unpin),
+) -> std::io::Result<Option<String>> {
     let mut line = Vec::new();
-    let mut part = from.take(IMPORT_LINE_LEN_MAX);
+    let mut part = reader.take(IMPORT_LINE_LEN_MAX);
     part.read_until(b'\n', &mut line).await?;
     let text = String::from_utf8_lossy(&line);
     Ok((!line.is_empty()).then(|| text.trim_end().to_string()))
 }
 
-/// Whether an import of a service may run beside those that do. Each is a process, whose memory goes by what its source sends.
-fn may_begin(all: &BTreeMap<String, Job>, id: &str) -> Result<(), Error> {
-    if all.contains_key(id) {
+/// Enforces one import per service and the global limit, which bounds the memory of the processes.
+fn check_import_limits(jobs: &BTreeMap<String, Job>, id: &str) -> Result<(), Error> {
+    if jobs.contains_key(id) {
         return Err(Error::Conflict(
             "an import is already running for this service".into(),
         ));
     }
-    if all.len() >= IMPORTS_MAX {
+    if jobs.len() >= IMPORTS_MAX {
         return Err(Error::Conflict(format!(
             "the console is already running its limit of {IMPORTS_MAX} imports; try again when \
              one has finished"
@@ -380,19 +398,19 @@ fn may_begin(all: &BTreeMap<String, Job>, id: &str) -> Result<(), Error> {
 }
 
 fn setting(id: &str) -> String {
-    format!("{ASKED}/{id}")
+    format!("{IMPORT_SETTING}/{id}")
 }
 
-/// Whether an import can go on, by what the service keeps as its place; where not, why.
-fn goes_on(place: Option<&str>) -> Result<(), &'static str> {
-    match place {
-        Some(place) if ImportCheckpoint::parse(place.as_bytes()).is_some() => Ok(()),
-        // To copy all anew takes an empty service, and somebody may have written to it since.
+/// Checks that the value of [`CHECKPOINT_KEY`] allows an import to resume.
+fn check_resumable(checkpoint: Option<&str>) -> Result<(), &'static str> {
+    match checkpoint {
+        Some(checkpoint) if ImportCheckpoint::parse(checkpoint.as_bytes()).is_some() => Ok(()),
+        // A new full copy needs an empty service, and clients may have written to it since.
         Some(_) => Err(
             "only part of the data was copied; start the import again with the option to replace \
              the existing data",
         ),
-        // It had not begun, or was over already.
+        // The import had not started, or had already finished.
         None => Err(
             "the service holds no import checkpoint; start the import again unless the data is \
              already complete",
@@ -400,17 +418,16 @@ fn goes_on(place: Option<&str>) -> Result<(), &'static str> {
     }
 }
 
-/// A source for people: without its password.
-fn shown(source: &str) -> Result<String, Error> {
-    let wrong = || {
+/// Validates a source URI and returns it without its password.
+fn redact_source(source: &str) -> Result<String, Error> {
+    let invalid = || {
         Error::Invalid(
             "invalid source: expected redis://[user:password@]host:port, or rediss:// for TLS \
              (also valkey:// and valkeys://); import files with `pontoon import`"
                 .into(),
         )
     };
-    // As the import itself reads it.
-    let uri = Uri::parse(source).map_err(|_| wrong())?;
+    let uri = Uri::parse(source).map_err(|_| invalid())?;
     Ok(uri.shown())
 }
 
@@ -419,32 +436,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_import_goes_on_from_its_place_alone() {
-        let place = "0123456789abcdef0123456789abcdef01234567 1234 0";
-        assert_eq!(goes_on(Some(place)), Ok(()));
-        let why = goes_on(Some("copying")).unwrap_err();
+    fn an_import_resumes_only_from_a_checkpoint() {
+        let checkpoint = "0123456789abcdef0123456789abcdef01234567 1234 0";
+        assert_eq!(check_resumable(Some(checkpoint)), Ok(()));
+        let why = check_resumable(Some("copying")).unwrap_err();
         assert!(why.contains("replace the existing data"), "{why}");
-        let why = goes_on(None).unwrap_err();
+        let why = check_resumable(None).unwrap_err();
         assert!(!why.contains("replace"), "it may be in use: {why}");
     }
 
     #[tokio::test]
-    async fn no_more_is_taken_at_once_of_what_an_import_says_than_may_be() {
-        let most = usize::try_from(IMPORT_LINE_LEN_MAX).unwrap();
-        let said = format!("first\n{}\n", "x".repeat(most + 1));
-        let mut said = said.as_bytes();
+    async fn long_progress_lines_are_split() {
+        let max_len = usize::try_from(IMPORT_LINE_LEN_MAX).unwrap();
+        let output = format!("first\n{}\n", "x".repeat(max_len + 1));
+        let mut output = output.as_bytes();
         let mut lengths = Vec::new();
-        while let Some(line) = next_said(&mut said).await.unwrap() {
+        while let Some(line) = read_progress_line(&mut output).await.unwrap() {
             lengths.push(line.len());
         }
-        assert_eq!(lengths, [5, most, 1]);
+        assert_eq!(lengths, [5, max_len, 1]);
     }
 
     #[test]
-    fn a_service_has_one_import_and_the_console_a_few() {
-        let mut all = BTreeMap::new();
+    fn imports_are_limited_per_service_and_per_console() {
+        let mut jobs = BTreeMap::new();
         for n in 0..IMPORTS_MAX {
-            may_begin(&all, &n.to_string()).unwrap();
+            check_import_limits(&jobs, &n.to_string()).unwrap();
             let import = Import {
                 source: String::new(),
                 said: String::new(),
@@ -454,20 +471,23 @@ mod tests {
                 pid: None,
                 has_reported: false,
             };
-            all.insert(n.to_string(), job);
-            may_begin(&all, &n.to_string()).unwrap_err();
+            jobs.insert(n.to_string(), job);
+            check_import_limits(&jobs, &n.to_string()).unwrap_err();
         }
-        let why = may_begin(&all, "another").unwrap_err().to_string();
+
+        let why = check_import_limits(&jobs, "another")
+            .unwrap_err()
+            .to_string();
         assert!(why.contains("when one has finished"), "{why}");
     }
 
     #[test]
     fn a_source_is_shown_without_its_password() {
         for source in ["redis://:secret@old:6379", "redis://secret@old:6379"] {
-            assert_eq!(shown(source).unwrap(), "redis://old:6379");
+            assert_eq!(redact_source(source).unwrap(), "redis://old:6379");
         }
-        for wrong in ["", "old:6379", "http://old", "/dump.rdb", "redis://"] {
-            assert!(shown(wrong).is_err(), "{wrong}");
+        for invalid in ["", "old:6379", "http://old", "/dump.rdb", "redis://"] {
+            assert!(redact_source(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -5,8 +5,8 @@
 //! - `monitor` is the loop of one service. It uses `manifest`, `restore`, `events` and `health`.
 //! - `nodes` and `tunnel` connect to the nodes, and `requests` carries out what users wait for.
 //!
-//! Always: the operator alone reconciles these services. The console writes the spec and reads the
-//! status, and never runs the planner or a backup for them. No cluster is contacted before the
+//! Invariant: the operator alone reconciles these services. The console writes the spec and reads
+//! the status, and never runs the planner or a backup for them. No cluster is contacted before the
 //! console has started, and a service stays in Kubernetes whatever becomes of its region.
 
 mod api;
@@ -19,6 +19,8 @@ mod monitor;
 mod nodes;
 mod requests;
 mod restore;
+#[cfg(test)]
+mod testing;
 mod tunnel;
 
 use std::collections::HashMap;
@@ -61,7 +63,7 @@ pub struct Remote {
     backup_request: tokio::sync::Mutex<()>,
 }
 
-/// What was last read from the cluster.
+/// The state of a service as it was last read from the cluster.
 #[derive(Clone, Default)]
 struct Observed {
     cache: Option<Arc<Resource>>,
@@ -180,7 +182,7 @@ pub fn new_service(
 }
 
 /// Starts to monitor a service that is in the database.
-pub fn keep(console: &Arc<Console>, service: Service) {
+pub fn start_monitor(console: &Arc<Console>, service: Service) {
     let kubernetes = &console.kubernetes;
     let remote = kubernetes.remote(&service);
     let id = service.id.clone();
@@ -195,8 +197,8 @@ mod tests {
     use pontoon_control::model::{Health, Principal, Role};
 
     use super::*;
-    use crate::forks::tests::console;
     use crate::operations::Operations;
+    use crate::testing::console;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_service_waits_for_a_cluster_that_cannot_be_used() {
@@ -208,24 +210,27 @@ mod tests {
         let catalog =
             include_str!("catalog.toml").replacen(region, &format!("{region}\n{table}"), 1);
         std::fs::write(dir.path().join("catalog.toml"), catalog).unwrap();
+
         let console = console(dir.path());
-        let who = Principal {
+        let principal = Principal {
             name: "ada".into(),
             org: "main".into(),
             role: Role::Operator,
         };
-        let operations = Operations::new(console.clone(), who);
+        let operations = Operations::new(console.clone(), principal);
         let create = Create {
             name: "sessions".into(),
             cloud: "aws".into(),
             region: "eu-central-1".into(),
             plan: "premium".into(),
         };
+
         let mut changes = console.changes();
         let services = [(); 2].map(|()| operations.create(&create).unwrap());
         assert_eq!(console.store.services().unwrap().len(), 2);
         let id = &services[0].id;
         assert_eq!(console.service(id).unwrap(), services[0]);
+
         let reported = async {
             while operations.overview(id).unwrap().doing.is_empty() {
                 changes.changed().await.unwrap();
@@ -233,6 +238,7 @@ mod tests {
         };
         let reported = tokio::time::timeout(Duration::from_secs(60), reported).await;
         reported.unwrap();
+
         let overview = operations.overview(id).unwrap();
         assert_eq!(overview.health, Health::Starting);
         assert!(overview.doing.contains("not valid YAML"), "{overview:?}");

@@ -2,10 +2,10 @@
 //!
 //! - `db` stores the desired state, `provider` runs the services, and `reconciler` carries out the
 //!   planner's steps.
-//! - `kubernetes` takes the place of those two for services that an operator runs.
+//! - `kubernetes` replaces the provider and reconciler for services that an operator runs.
 //! - `backups`, `forks` and `quorum_loss` archive, restore, fork and recover services.
 //! - `deleted` keeps deleted services restorable for their grace period.
-//! - `inside` and `imports` inspect and change what a service holds.
+//! - `service_admin` and `imports` manage a running service's settings, users and data.
 //! - `alerts`, `availability`, `events`, `metrics_history` and `webhooks` report on services.
 //! - `dns` is the DNS server, and `acme` obtains public certificates.
 //! - `auth` authenticates callers, `operations` authorizes them, and `web` serves HTTP.
@@ -19,6 +19,8 @@ pub mod auth;
 mod availability;
 pub mod backups;
 pub mod catalog;
+#[doc(hidden)]
+pub mod compat;
 pub mod db;
 pub mod deleted;
 pub mod dns;
@@ -26,7 +28,6 @@ mod durability;
 mod events;
 pub mod forks;
 pub mod imports;
-pub mod inside;
 mod kubernetes;
 pub mod limits;
 pub mod metrics_history;
@@ -34,6 +35,9 @@ pub mod operations;
 pub mod provider;
 mod quorum_loss;
 mod reconciler;
+pub mod service_admin;
+#[cfg(test)]
+mod testing;
 pub mod web;
 pub mod webhooks;
 mod workload;
@@ -61,7 +65,7 @@ use reconciler::CachedStatus;
 /// The name of the catalog in the console's directory.
 pub const CATALOG: &str = "catalog.toml";
 
-/// What was asked for cannot be.
+/// Why a console operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no such service.
@@ -70,33 +74,33 @@ pub enum Error {
     /// There is no such member, token or organization.
     #[error("{0}")]
     Missing(String),
-    /// It is not valid.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// Whoever asks may not do that.
+    /// The caller lacks the required permission.
     #[error("{0}")]
     Forbidden(String),
-    /// It is not possible now.
+    /// The request cannot be carried out in the current state.
     #[error("{0}")]
     Conflict(String),
-    /// Something failed here.
+    /// An internal error.
     #[error("{0:#}")]
     Failed(#[from] anyhow::Error),
 }
 
-/// Where services run that the catalog says nothing of.
+/// The settings of the local provider.
 #[derive(Debug, Clone)]
 pub struct ProviderConfig {
-    /// The address that their gateways listen at.
+    /// The listen address of the gateways.
     pub bind: IpAddr,
     /// The `--service-*` flags: the host that clients use, and the operator's certificate for it.
     /// If empty, services use certificates of their own.
     pub certificate: Vec<String>,
-    /// The absolute path of a file of Docker engines, if they are containers.
+    /// The absolute path of the Docker hosts file for regions that have none of their own.
     pub engines: Option<PathBuf>,
 }
 
-/// The console: what pages and API call.
+/// The state shared by the web server, the reconcilers and the background tasks.
 pub struct Console {
     store: Store,
     catalog: Catalog,
@@ -104,50 +108,50 @@ pub struct Console {
     kubernetes: Kubernetes,
     board: reconciler::StatusCache,
     changed: reconciler::Changed,
-    guard: auth::LoginThrottle,
+    login_throttle: auth::LoginThrottle,
     archives: Archives,
-    /// How many events were noted since it began, by organization and kind.
-    noted: parking_lot::Mutex<BTreeMap<(String, String), u64>>,
+    /// The number of events since the console started, by organization and kind.
+    event_counts: parking_lot::Mutex<BTreeMap<(String, String), u64>>,
     hooks: webhooks::Hooks,
     imports: imports::Imports,
-    /// Ports of services that are being made and are not in the store yet.
+    /// The ports of forks that are not in the database yet.
     reserved: parking_lot::Mutex<BTreeSet<u16>>,
-    /// Its name server, if it has one.
+    /// The DNS server's configuration, if it is enabled.
     dns: Option<dns::Options>,
-    /// Whose turn it is to be backed up.
+    /// Serializes and limits backups.
     backing_up: backups::Turns,
-    /// Services that are being made and are not in the store yet.
+    /// The forks that are being created.
     forks: forks::Forks,
-    /// What an ACME server is shown.
-    proofs: Arc<acme::Challenges>,
-    /// What archives held when they were last read.
+    /// The pending ACME challenges.
+    acme_challenges: Arc<acme::Challenges>,
+    /// The cached manifests of archives.
     read: backups::Read,
-    /// Turns to look into a service, whose answer may be large.
-    looks: Semaphore,
+    /// Limits concurrent queries of services, whose replies can be large.
+    query_permits: Semaphore,
     history: metrics_history::History,
-    /// What the primary of each service last reported.
+    /// The durability status that the primary of each service last reported.
     durabilities: parking_lot::Mutex<BTreeMap<String, DurabilityStatus>>,
 }
 
 impl Console {
-    /// Opens the console of `dir`, and goes on with all its services.
+    /// Opens the console in `dir` and resumes managing its services.
     ///
     /// # Errors
-    /// When something in `dir` cannot be used.
+    /// When the database, the catalog or another file in `dir` cannot be used.
     pub fn open(
         dir: &Path,
         archives: Archives,
         hooks: webhooks::Hooks,
         dns: Option<dns::Options>,
-        ground: &ProviderConfig,
+        config: &ProviderConfig,
     ) -> anyhow::Result<Arc<Console>> {
-        let provider = provider::local(dir.join("services"), ground)?;
+        let provider = provider::local(dir.join("services"), config)?;
         Console::with_provider(
             dir,
             archives,
             hooks,
             dns,
-            ground.engines.as_deref(),
+            config.engines.as_deref(),
             provider,
         )
     }
@@ -172,7 +176,7 @@ impl Console {
     /// Like [`Console::with_provider`], with the catalog in the file `catalog`.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Console::with_provider`].
     pub fn with_catalog(
         dir: &Path,
         catalog: &Path,
@@ -192,30 +196,32 @@ impl Console {
             kubernetes: Kubernetes::new(dir.join("kubernetes"), regions),
             board: reconciler::StatusCache::default(),
             changed: watch::Sender::new(0),
-            guard: auth::LoginThrottle::new()?,
+            login_throttle: auth::LoginThrottle::new()?,
             archives,
-            noted: Default::default(),
+            event_counts: Default::default(),
             hooks,
             imports: Default::default(),
             reserved: Default::default(),
             dns,
             backing_up: Default::default(),
             forks: Default::default(),
-            proofs: Default::default(),
+            acme_challenges: Default::default(),
             read: Default::default(),
-            looks: Semaphore::new(limits::LOOKS_MAX),
+            query_permits: Semaphore::new(limits::LOOKS_MAX),
             history: metrics_history::History::new(dir.join("metrics")),
             durabilities: parking_lot::Mutex::default(),
         });
+
         console.start_webhooks()?;
         console.adopt()?;
         console.history.retain(&console.store.services()?);
+
         for mut service in console.store.services()? {
             if console.store.is_in_kubernetes(&service.id)? {
-                kubernetes::keep(&console, service);
+                kubernetes::start_monitor(&console, service);
                 continue;
             }
-            // Made before a service had a memory of its own.
+            // The row predates the `memory_mib` column.
             if service.memory_mib == 0
                 && let Some(plan) = console.catalog.plan(&service.plan)
             {
@@ -224,38 +230,45 @@ impl Console {
                 let memory = plan.memory_mib;
                 console.store.set_plan(id, &service.plan, memory)?;
             }
-            reconciler::keep(console.clone(), service);
+            reconciler::start(console.clone(), service);
         }
+
         console.resume_forks()?;
         console.kubernetes.start(&console);
         tokio::spawn(backups::schedule(console.clone()));
         Ok(console)
     }
 
-    /// Takes over services that are there and that the database does not know: it was lost, or something else made them.
+    /// Adopts services that exist on disk but not in the database, because the database was lost or
+    /// they were created outside the console.
     fn adopt(self: &Arc<Self>) -> anyhow::Result<()> {
         let known = self.store.services()?;
         for found in self.provider.found()? {
             if known.iter().any(|s| s.id == found.id) {
                 continue;
             }
-            let kept = match self.adopt_fork(&found) {
+
+            let adopted = match self.adopt_fork(&found) {
                 Ok(true) => continue,
                 Ok(false) => self.store.adopt(&found, auth::MAIN, now_ms()),
                 Err(error) => Err(error),
             };
-            if let Err(error) = kept {
-                // Another may have its port. The services that are known are served all the same.
+            if let Err(error) = adopted {
+                // Its port may be taken, for example. This must not prevent the console from
+                // starting.
                 tracing::error!(service = found.id, "cannot adopt the service: {error:#}");
                 continue;
             }
+
             let releases = self.catalog.releases.iter();
             let release = releases
                 .rev()
                 .find(|r| r.begins(found.containers) == found.program);
-            // Where it is none of the catalog's it is not known, and stays.
+            // If the binary is not in the catalog, the release is left empty and the nodes keep
+            // their binary.
             let release = release.map_or("", |r| &r.id);
             self.store.set_release(&found.id, release, true)?;
+
             let text = format!("adopted the existing service {}", found.id);
             self.note(Some(&found.id), "adopted", &text);
             tokio::spawn(backups::adopt(self.clone(), found));
@@ -263,8 +276,8 @@ impl Console {
         Ok(())
     }
 
-    /// Whether one more service is taken.
-    fn has_room(&self) -> Result<(), Error> {
+    /// Fails if the service limit has been reached.
+    fn check_service_limit(&self) -> Result<(), Error> {
         match self.store.services()?.len() {
             count if count >= limits::SERVICES_MAX => Err(Error::Conflict(format!(
                 "the console has reached its limit of {count} services; delete one first"
@@ -273,25 +286,26 @@ impl Console {
         }
     }
 
-    /// A port that no service has or is to have; what is to be noted with it is done before another is given one.
+    /// Chooses a port that is neither `taken` nor reserved. `reserve` runs under the same lock, so
+    /// it can reserve the port atomically.
     fn free_port(
         &self,
         taken: &[u16],
-        note: impl FnOnce(u16, &mut BTreeSet<u16>),
+        reserve: impl FnOnce(u16, &mut BTreeSet<u16>),
     ) -> anyhow::Result<u16> {
         let mut reserved = self.reserved.lock();
         let taken: Vec<u16> = taken.iter().chain(reserved.iter()).copied().collect();
         let port = self.provider.port(&taken)?;
-        note(port, &mut reserved);
+        reserve(port, &mut reserved);
         Ok(port)
     }
 
-    /// What can be chosen.
+    /// The available plans, regions and releases.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
-    /// What runs the nodes of a new service in this region.
+    /// The runtime of new services in this region.
     pub fn runtime(&self, cloud: &str, region: &str) -> Runtime {
         let found = self.catalog.region(cloud, region);
         if self.kubernetes.has_region(cloud, region) {
@@ -303,13 +317,14 @@ impl Console {
         }
     }
 
-    /// What runs the nodes of an existing service, whose region may have changed since.
-    pub fn runtime_of(&self, seen: &Overview) -> Runtime {
-        let has_containers = match seen.nodes.first() {
+    /// The runtime of an existing service, whose region may have been reconfigured since its
+    /// creation.
+    pub fn runtime_of(&self, overview: &Overview) -> Runtime {
+        let has_containers = match overview.nodes.first() {
             Some(node) => !node.host.is_empty(),
-            None => self.catalog.engines(&seen.service).is_some(),
+            None => self.catalog.engines(&overview.service).is_some(),
         };
-        if self.kubernetes.of(&seen.service.id).is_some() {
+        if self.kubernetes.of(&overview.service.id).is_some() {
             Runtime::Kubernetes
         } else if has_containers {
             Runtime::Docker
@@ -330,51 +345,53 @@ impl Console {
         checked.map_err(|why| Error::Invalid(format!("plan {} does not fit: {why}", plan.id)))
     }
 
-    /// What of a plan is not held to where services run.
+    /// Notes on the plan limits and guarantees that the provider does or does not enforce.
     fn limits(&self, containers: bool) -> Vec<String> {
         let limits = self.provider.limits(containers).iter();
         limits.map(ToString::to_string).collect()
     }
 
-    /// Rung whenever anything changes that is shown.
+    /// Subscribes to a counter that increases whenever displayed state changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// How many follow those changes.
+    /// The number of subscribers to [`Console::changes`].
     pub fn followers(&self) -> usize {
         self.changed.receiver_count()
     }
 
-    /// One service as last seen.
+    /// A service with its last observed status.
     fn overview(&self, id: &str) -> Result<Overview, Error> {
-        Ok(self.as_seen(self.service(id)?))
+        Ok(self.overview_of(self.service(id)?))
     }
 
-    /// As on the board; what is wanted is the store's word.
-    fn as_seen(&self, service: Service) -> Overview {
+    /// Combines a service's desired state from the database with its cached status.
+    fn overview_of(&self, service: Service) -> Overview {
         match self.board.status(&service.id) {
             Some(CachedStatus {
-                overview: seen,
+                overview,
                 is_restoring,
             }) => {
-                // What is wanted anew the keeper has not looked at yet.
-                let before = &seen.service;
+                // The reconciler may not have seen the latest change yet.
+                let before = &overview.service;
                 let now = &service;
-                let anew = before.plan != now.plan
+                let has_pending_change = before.plan != now.plan
                     || before.memory_mib != now.memory_mib
                     || before.restore != now.restore
                     || before.release != now.release;
+
                 Overview {
-                    health: match (service.wanted, seen.health) {
+                    health: match (service.wanted, overview.health) {
                         (DesiredState::Gone, _) => Health::Deleting,
-                        (_, Health::Running) if anew => Health::Changing,
+                        (_, Health::Running) if has_pending_change => Health::Changing,
                         (_, health) => health,
                     },
-                    doing: match (seen.doing.as_str(), self.imports.of(&service.id)) {
+                    doing: match (overview.doing.as_str(), self.imports.of(&service.id)) {
                         ("", Some(i)) => format!("importing from {}: {}", i.source, i.said),
                         ("", None) => String::new(),
-                        // Progress that a killed restore left behind says nothing about other work.
+                        // A killed restore can leave a stale progress file, so read it only during
+                        // a restore.
                         (doing, _) if is_restoring => {
                             match self.provider.restored_so_far(&service.id) {
                                 Some(progress) => format!("{doing}: {progress}"),
@@ -385,7 +402,7 @@ impl Console {
                     },
                     forks: self.forks_of(&service.id),
                     service,
-                    ..seen
+                    ..overview
                 }
             }
             None => unobserved(service),
@@ -393,7 +410,7 @@ impl Console {
     }
 
     /// The nodes and connection details of a service, wherever it runs.
-    fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
+    fn deployment(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
         match self.kubernetes.of(id) {
             Some(remote) => Ok(remote.deployment()),
             None => self.provider.place(id),
@@ -405,35 +422,45 @@ impl Console {
         found.ok_or_else(|| Error::NoService(id.to_string()))
     }
 
-    /// Where a service's primary is.
+    /// A service's deployment and its primary node.
     fn primary(&self, id: &str) -> Result<(Deployment, DeployedNode), Error> {
-        let seen = self.overview(id)?;
-        let primary = seen.nodes.iter().find(|n| n.role == "primary");
+        let overview = self.overview(id)?;
+        let primary = overview.nodes.iter().find(|n| n.role == "primary");
         let primary =
             primary.ok_or_else(|| Error::Conflict("the service has no primary".into()))?;
-        let place = self.place(id)?;
-        let found = place.and_then(|place| {
-            let node = place.nodes.iter().find(|n| n.id == primary.id)?.clone();
-            Some((place, node))
+        let deployment = self.deployment(id)?;
+        let found = deployment.and_then(|deployment| {
+            let node = deployment
+                .nodes
+                .iter()
+                .find(|n| n.id == primary.id)?
+                .clone();
+            Some((deployment, node))
         });
         found.ok_or_else(|| Error::Conflict("the primary node no longer exists".into()))
     }
 
-    /// A node's Admin service.
-    async fn operator(&self, id: &str, view: &Topology, node: u64) -> anyhow::Result<grpc::Client> {
-        let place = self
+    /// Connects to a node's Admin service.
+    async fn admin_client(
+        &self,
+        id: &str,
+        view: &Topology,
+        node: u64,
+    ) -> anyhow::Result<grpc::Client> {
+        let deployment = self
             .provider
             .place(id)?
             .context("the service is not deployed")?;
-        let seen = view.nodes.get(&node).context("the primary is unknown")?;
-        reconciler::connect(&place, &seen.address.peer, node).await
+        let peer = view.nodes.get(&node).context("the primary is unknown")?;
+        reconciler::connect(&deployment, &peer.address.peer, node).await
     }
 
-    /// How many events of an organization were noted since it began, by kind; the first one, whose console it is, is told of all.
-    fn noted_kinds(&self, org: &str) -> BTreeMap<String, u64> {
+    /// An organization's event counts by kind since the console started. The main organization gets
+    /// the totals of all organizations.
+    fn event_counts_of(&self, org: &str) -> BTreeMap<String, u64> {
         let mut kinds = BTreeMap::<String, u64>::new();
-        for ((of, kind), count) in self.noted.lock().iter() {
-            if org == auth::MAIN || of == org {
+        for ((owner, kind), count) in self.event_counts.lock().iter() {
+            if org == auth::MAIN || owner == org {
                 *kinds.entry(kind.clone()).or_default() += count;
             }
         }
@@ -446,7 +473,7 @@ impl Console {
         Ok(at.and_then(|t| t.parse().ok()).filter(|at| *at > 0))
     }
 
-    /// Forgets the setting of something that was under way and has ended: until then the next console goes on with it.
+    /// Deletes the setting of a finished task, so that a restarted console does not resume it.
     fn ended(&self, setting: &str) {
         if let Err(error) = self.store.unset(setting) {
             tracing::error!(%error, setting, "cannot mark a task as done; a restart repeats it");

@@ -6,7 +6,7 @@ pub(crate) use pontoon_common::limits::*;
 pub const SERVICES_MAX: usize = 500;
 /// Events kept per organization. The oldest are deleted.
 pub const EVENTS_MAX: i64 = 20_000;
-/// Sign-in events among them. The oldest of these are deleted.
+/// Sign-in events kept per organization, within [`EVENTS_MAX`]. The oldest are deleted.
 pub const SIGN_INS_NOTED_MAX: i64 = 5_000;
 /// Bytes of an event's text. Longer texts are truncated.
 pub const EVENT_LEN_MAX: usize = 16 * 1024;
@@ -40,7 +40,7 @@ pub const MEMBER_ADDRESSES_MAX: u32 = 32;
 pub const LOG_SHOWN_LEN: u64 = 64 * 1024;
 /// Keys, or elements of one key, that the data browser shows at once.
 pub const BROWSED_MAX: usize = 200;
-/// Bytes of a value that the data browser shows. Of a longer one it shows only the length.
+/// Bytes of a name or value in a listing of the data browser. Longer ones are truncated.
 pub const BROWSED_LEN: usize = 4096;
 /// Users that the console creates per service, besides the default one. Another is refused.
 pub const SERVICE_USERS_MAX: usize = 100;
@@ -75,7 +75,7 @@ pub const CACHE_EVENTS_MAX: usize = 256;
 pub const TUNNEL_CONNECTIONS_MAX: usize = 64;
 /// Lines read from the end of a pod's log. Earlier ones are not shown.
 pub const POD_LOG_LINES_MAX: usize = 500;
-/// Bytes read of those lines. The rest is not shown.
+/// Bytes read from a pod's log. The rest is not shown.
 pub const POD_LOG_LEN_MAX: usize = 1024 * 1024;
 /// Days of backup history that a plan can keep. A catalog with more is refused.
 pub const HISTORY_DAYS_MAX: u32 = 3650;

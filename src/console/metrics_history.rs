@@ -4,7 +4,6 @@
 //! Invariant: a sample that does not arrive in time is skipped, and nothing else waits for it.
 
 mod metric;
-pub mod released;
 mod store;
 
 use std::collections::HashMap;
@@ -20,15 +19,15 @@ use pontoon_resp::Value;
 
 use super::now_ms;
 use super::provider::{DeployedNode, Deployment};
-pub(crate) use metric::Reading;
-pub use metric::{Marker, Metric, Metrics, Range, Series, Unit};
+pub use metric::{Marker, Range, Unit};
+pub(crate) use metric::{Metric, Metrics, Reading};
 pub(crate) use store::History;
 
-/// How often the primary is asked.
+/// How often the primary is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long it may take to answer.
+/// The timeout for one sample.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The commands that the console sends regularly, as INFO has them.
+/// The commands that the console itself sends regularly, as named in `INFO commandstats`.
 const CONSOLE_COMMANDS: [&str; 5] = [
     "info:",
     "latency|histogram:",
@@ -62,8 +61,9 @@ pub struct Sample {
     pub lag: u64,
 }
 
-/// How many calls of a command took at most so many microseconds since the process began: microseconds and calls, ascending.
-type Curve = Vec<(u64, u64)>;
+/// A cumulative latency histogram: ascending upper bounds in microseconds, each with the number of
+/// calls at or below it since the node started.
+type Histogram = Vec<(u64, u64)>;
 
 /// A primary's INFO fields and latency histograms at one moment.
 struct Snapshot {
@@ -71,16 +71,16 @@ struct Snapshot {
     /// The numeric fields.
     fields: HashMap<String, f64>,
     /// The most frequent command.
-    most: String,
-    /// Its execution times.
-    executions: Curve,
+    top_command: String,
+    /// The execution times of `top_command`.
+    executions: Histogram,
     /// Empty if the node's release does not report commit times.
-    commits: Curve,
+    commits: Histogram,
 }
 
 impl Snapshot {
     /// None if `info` is not INFO output.
-    fn parse(at: Instant, info: &str, executions: Curve) -> Option<Snapshot> {
+    fn parse(at: Instant, info: &str, executions: Histogram) -> Option<Snapshot> {
         let lines = || info.lines().filter_map(|line| line.split_once(':'));
         let number = |(name, value): (&str, &str)| {
             let value = value.trim().parse::<f64>().ok();
@@ -90,9 +90,9 @@ impl Snapshot {
         let snapshot = Snapshot {
             at,
             fields: lines().filter_map(number).collect(),
-            most: most(info).to_string(),
+            top_command: top_command(info).to_string(),
             executions,
-            commits: commits.map_or_else(Vec::new, |(_, rows)| commit_curve(rows)),
+            commits: commits.map_or_else(Vec::new, |(_, rows)| parse_commit_histogram(rows)),
         };
         snapshot.field("total_commands_processed")?;
         Some(snapshot)
@@ -106,7 +106,7 @@ impl Snapshot {
         names.iter().map(|name| self.field(name)).sum()
     }
 
-    /// What happened between `before` and this snapshot.
+    /// Computes the metrics for the period between `before` and this snapshot.
     fn since(&self, before: &Snapshot, lag: u64) -> (Sample, Reading) {
         let seconds = self.at.duration_since(before.at).as_secs_f64().max(0.001);
         // CONFIG RESETSTAT makes the counters go down.
@@ -114,11 +114,12 @@ impl Snapshot {
         let commands = increase(&["total_commands_processed"]).unwrap_or(0.0);
         let hits = increase(&["keyspace_hits"]).unwrap_or(0.0);
         let lookups = hits + increase(&["keyspace_misses"]).unwrap_or(0.0);
-        let executions: &[(u64, u64)] = if before.most == self.most {
+        let executions: &[(u64, u64)] = if before.top_command == self.top_command {
             &before.executions
         } else {
             &[]
         };
+
         let gauge = |name: &str| self.field(name).unwrap_or(0.0) as u64;
         let sample = Sample {
             at_ms: now_ms(),
@@ -136,7 +137,7 @@ impl Snapshot {
         let rate = |names: &[&str]| Some((increase(names)? / seconds, seconds));
         let once = |value: f64| (value, 1.0);
         let percentile = |before: &[(u64, u64)], now: &[(u64, u64)], share: f64| {
-            let total = |curve: &[(u64, u64)]| curve.last().map_or(0, |(_, calls)| *calls);
+            let total = |histogram: &[(u64, u64)]| histogram.last().map_or(0, |(_, calls)| *calls);
             let calls = total(now).saturating_sub(total(before));
             Some((latency(before, now, share), calls as f64))
         };
@@ -176,84 +177,86 @@ impl Snapshot {
     }
 }
 
-/// Asks a primary now and then.
+/// Samples a primary periodically over one admin session.
 #[derive(Default)]
 pub struct Sampler {
-    talk: Option<(u64, AdminSession)>,
-    asked: Option<Instant>,
+    session: Option<(u64, AdminSession)>,
+    last_attempt: Option<Instant>,
     before: Option<Snapshot>,
     /// The last reading could not be saved, and that was logged.
     pub(super) has_failed_to_save: bool,
     /// Reads the same INFO for changes that an import or REPLICAOF could not apply.
     pub(super) unapplied: super::imports::UnappliedChanges,
-    /// The status in the last answer, until the caller takes it.
+    /// The status from the last reply, until the caller takes it.
     pub(super) durability: Option<DurabilityStatus>,
 }
 
 impl Sampler {
-    /// A sample, where it is time for one and the primary answers.
-    pub async fn take(
-        &mut self,
-        place: &Deployment,
-        node: &DeployedNode,
-        lag: u64,
-    ) -> Option<Sample> {
-        let (sample, _) = self.measure(place, node, lag).await?;
-        Some(sample)
-    }
-
     /// Closes the session, so that the next primary is asked without delay.
     pub(crate) fn reset(&mut self) {
-        self.talk = None;
-        self.asked = None;
+        self.session = None;
+        self.last_attempt = None;
     }
 
-    /// Like [`Sampler::take`], with the reading for the history.
+    /// Takes a sample and a reading for the history, if they are due and the primary responds.
     pub(crate) async fn measure(
         &mut self,
-        place: &Deployment,
+        deployment: &Deployment,
         node: &DeployedNode,
         lag: u64,
     ) -> Option<(Sample, Reading)> {
-        if self.asked.is_some_and(|at| at.elapsed() < SAMPLE_INTERVAL) {
+        if self
+            .last_attempt
+            .is_some_and(|at| at.elapsed() < SAMPLE_INTERVAL)
+        {
             return None;
         }
-        self.asked = Some(Instant::now());
-        let asked = tokio::time::timeout(SAMPLE_TIMEOUT, self.ask(place, node)).await;
-        let Ok(Some((info, curve))) = asked else {
-            self.talk = None;
+
+        self.last_attempt = Some(Instant::now());
+        let fetched = tokio::time::timeout(SAMPLE_TIMEOUT, self.fetch(deployment, node)).await;
+        let Ok(Some((info, histogram))) = fetched else {
+            self.session = None;
             return None;
         };
+
         self.unapplied.observe(&info);
         self.durability = DurabilityStatus::from_info(&info);
         let before = self.before.take();
-        self.before = Snapshot::parse(Instant::now(), &info, curve);
+        self.before = Snapshot::parse(Instant::now(), &info, histogram);
         Some(self.before.as_ref()?.since(&before?, lag))
     }
 
-    /// What INFO says, and the latencies of the command that was sent most.
-    async fn ask(&mut self, place: &Deployment, node: &DeployedNode) -> Option<(String, Curve)> {
-        if self.talk.as_ref().is_none_or(|(id, _)| *id != node.id) {
-            let credentials = Credentials::open(&place.cluster, place.operator.clone()).ok()?;
-            let talk =
+    /// Fetches INFO and the latency histogram of the most frequent command.
+    async fn fetch(
+        &mut self,
+        deployment: &Deployment,
+        node: &DeployedNode,
+    ) -> Option<(String, Histogram)> {
+        if self.session.as_ref().is_none_or(|(id, _)| *id != node.id) {
+            let credentials =
+                Credentials::open(&deployment.cluster, deployment.operator.clone()).ok()?;
+            let session =
                 AdminSession::open(&credentials, &node.address.peer, node.id, SAMPLE_TIMEOUT)
                     .await
                     .ok()?;
-            self.talk = Some((node.id, talk));
+            self.session = Some((node.id, session));
             self.before = None;
         }
-        let (_, talk) = self.talk.as_mut()?;
-        let reply = talk.ask(&["INFO", "everything"]).await.ok()?;
+
+        let (_, session) = self.session.as_mut()?;
+        let reply = session.ask(&["INFO", "everything"]).await.ok()?;
         let info = String::from_utf8_lossy(reply.as_bytes()?).into_owned();
-        let told = talk.ask(&["LATENCY", "HISTOGRAM", most(&info)]).await;
-        // Where latencies are not tracked there are none.
-        let curve = curve(&told.ok()?).unwrap_or_default();
-        Some((info, curve))
+        let reply = session
+            .ask(&["LATENCY", "HISTOGRAM", top_command(&info)])
+            .await;
+        // The histogram is missing if latency tracking is disabled.
+        let histogram = histogram(&reply.ok()?).unwrap_or_default();
+        Some((info, histogram))
     }
 }
 
-/// The command that was sent most by others, by what INFO says; empty where there is none.
-fn most(info: &str) -> &str {
+/// The most frequent command in `info`, excluding the console's own; empty if there is none.
+fn top_command(info: &str) -> &str {
     let calls = |line: &&str| {
         let calls = line.split("calls=").nth(1)?.split(',').next()?;
         calls.parse::<u64>().ok()
@@ -264,12 +267,12 @@ fn most(info: &str) -> &str {
     line.split(':').next().unwrap_or_default()
 }
 
-/// What LATENCY HISTOGRAM says of one command.
-fn curve(told: &Value) -> Option<Curve> {
-    let [_, of, ..] = told.as_slice()? else {
+/// Parses the reply to LATENCY HISTOGRAM for one command.
+fn histogram(reply: &Value) -> Option<Histogram> {
+    let [_, details, ..] = reply.as_slice()? else {
         return None;
     };
-    let [.., rows] = of.as_slice()? else {
+    let [.., rows] = details.as_slice()? else {
         return None;
     };
     let number = |v: &Value| u64::try_from(v.as_int()?).ok();
@@ -279,7 +282,7 @@ fn curve(told: &Value) -> Option<Curve> {
 }
 
 /// Parses INFO's `le_512=3,le_2048=7`.
-fn commit_curve(rows: &str) -> Curve {
+fn parse_commit_histogram(rows: &str) -> Histogram {
     let row = |row: &str| {
         let (us, count) = row.trim().strip_prefix("le_")?.split_once('=')?;
         Some((us.parse().ok()?, count.parse().ok()?))
@@ -287,8 +290,9 @@ fn commit_curve(rows: &str) -> Curve {
     rows.split(',').filter_map(row).collect()
 }
 
-/// So many microseconds took at most a share of those calls that came between two answers; 0 where none did. What is told are powers of
-/// two, and between them calls are taken to be spread evenly.
+/// Estimates the quantile `share` of the calls between two histograms, in microseconds, or returns
+/// 0 if there were none. Buckets are powers of two, and values within one are interpolated
+/// linearly.
 fn latency(before: &[(u64, u64)], now: &[(u64, u64)], share: f64) -> f64 {
     let earlier = |us: u64| {
         let upto = before.iter().take_while(|(at, _)| *at <= us);
@@ -296,14 +300,15 @@ fn latency(before: &[(u64, u64)], now: &[(u64, u64)], share: f64) -> f64 {
     };
     let new = |(us, calls): &(u64, u64)| (*us, calls.saturating_sub(earlier(*us)));
     let all = now.last().map_or(0, |last| new(last).1);
-    let wanted = all as f64 * share;
+    let rank = all as f64 * share;
+
     let mut from = 0;
     let mut below = 0;
     for (us, calls) in now.iter().map(new) {
-        if calls > below && calls as f64 >= wanted {
-            // A power that adds no call is not told: these took more than half of this one all the same.
+        if calls > below && calls as f64 >= rank {
+            // Empty buckets are omitted, so this bucket starts at half its upper bound or later.
             let from = (us / 2).max(from);
-            let part = (wanted - below as f64) / (calls - below) as f64;
+            let part = (rank - below as f64) / (calls - below) as f64;
             return from as f64 + (us - from) as f64 * part;
         }
         (from, below) = (us, calls);
@@ -316,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_latency_is_that_of_the_calls_between_two_answers() {
+    fn latency_covers_only_the_calls_between_two_snapshots() {
         let reply = Value::Array(vec![
             Value::Bulk(b"get".to_vec()),
             Value::Array(vec![
@@ -326,15 +331,16 @@ mod tests {
                 Value::Array([1, 10, 2, 60, 4, 110, 1024, 190].map(Value::Int).into()),
             ]),
         ]);
-        let now = curve(&reply).unwrap();
+        let now = histogram(&reply).unwrap();
         assert_eq!(now, [(1, 10), (2, 60), (4, 110), (1024, 190)]);
-        // All slow ones are from before.
+
+        // All slow calls predate the period.
         let before = [(1, 10), (1024, 90)];
         assert_eq!(latency(&before, &now, 0.5), 2.0);
         assert_eq!(latency(&before, &now, 0.75), 3.0);
-        assert_eq!(latency(&now, &now, 0.5), 0.0, "none came");
+        assert_eq!(latency(&now, &now, 0.5), 0.0, "no new calls");
         assert!(latency(&[], &now, 0.6) > 512.0, "none took 4 to 512");
-        assert_eq!(curve(&Value::Array(Vec::new())), None);
+        assert_eq!(histogram(&Value::Array(Vec::new())), None);
     }
 
     /// INFO output after `n` identical periods of work.
@@ -359,8 +365,8 @@ mod tests {
                cmdstat_info:calls=99,usec=1\r\ncmdstat_latency|histogram:calls=99,usec=1\r\n"
     }
 
-    /// The result of two answers that are five seconds apart.
-    fn between(before: (&str, Curve), now: (&str, Curve)) -> (Sample, Reading) {
+    /// The metrics between two snapshots that are five seconds apart.
+    fn between(before: (&str, Histogram), now: (&str, Histogram)) -> (Sample, Reading) {
         let start = Instant::now();
         let before = Snapshot::parse(start, before.0, before.1).unwrap();
         let now = Snapshot::parse(start + Duration::from_secs(5), now.0, now.1).unwrap();
@@ -368,13 +374,14 @@ mod tests {
     }
 
     #[test]
-    fn two_answers_make_a_sample() {
-        assert_eq!(most(&info(1)), "get");
+    fn two_snapshots_make_a_sample() {
+        assert_eq!(top_command(&info(1)), "get");
         let before = info(1) + "commit_histogram_usec:le_512=4\r\n";
         let now = info(2) + "commit_histogram_usec:le_512=4,le_2048=14\r\n";
         let now = now + "estimated_hit_ratio_half:0.4\r\nasync_lag_peak_ms:12\r\n";
         let (sample, reading) =
             between((&before, vec![(2, 100)]), (&now, vec![(2, 100), (4, 200)]));
+
         assert_eq!(sample.operations, 200.4);
         assert_eq!((sample.p50_us, sample.hit_rate), (3.0, 0.75));
         assert!(sample.p99_us > 3.9, "{sample:?}");
@@ -382,6 +389,7 @@ mod tests {
             (sample.used_memory, sample.clients, sample.lag),
             (1024, 2, 7)
         );
+
         for (metric, value) in [
             (Metric::Operations, 200.0),
             (Metric::CommitP50, 1536.0),

@@ -8,64 +8,59 @@
 
 mod accounts;
 mod data;
+mod imports;
 mod monitoring;
 mod plan_change;
 mod recovery;
+mod settings;
 mod update;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::SemaphorePermit;
 
 use pontoon_common::suggest::nearest;
-use pontoon_control::model::{
-    Connection, Create, DesiredState, Event, Overview, Principal, Role, Service,
-};
+use pontoon_control::model::{Create, DesiredState, Overview, Principal, Role, Service};
 use pontoon_control::workload::Workload;
-use pontoon_net::allowlist::Allow;
 
-use super::backups::{Backup, Base, ForkRequest, Forked, PointInTime, RestoreTarget};
+use super::backups::{Backup, Base};
 use super::catalog::Runtime;
 use super::db::NewEvent;
 use super::durability::DetailedOverview;
 use super::events::DetailedEvent;
-use super::imports::Import;
-use super::inside::{Keys, Preset, Set, Slow, User, UserDurability};
 use super::metrics_history::Sample;
+use super::service_admin::{Keys, Slow};
 use super::{Console, Error, catalog, checked_name, kubernetes, new_id, now_ms, reconciler};
 pub use plan_change::PlanChange;
 pub(crate) use recovery::{Restorable, RestoreAccepted};
 
-/// The longest time that an old password is valid beside a new one.
-const OVERLAP_MAX: Duration = Duration::from_secs(30 * 86400);
 /// How long a page waits for an archive that was not read yet.
 const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a page waits for a fork.
 pub(crate) const FORK_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the board may take to show that a node was begun anew.
+/// How long to wait for the status cache to reflect a node's restart.
 const STATUS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same in Kubernetes, where the node is signalled after the request has returned.
+/// Like [`STATUS_UPDATE_TIMEOUT`] for Kubernetes, which signals the node after the request returns.
 const EVICTION_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Console operations, authorized for one caller.
 pub struct Operations {
     console: Arc<Console>,
-    /// Who asks.
+    /// The authenticated caller.
     pub who: Principal,
 }
 
 impl Operations {
-    /// The console, for `who`.
+    /// Creates the operations for the caller `who`.
     pub fn new(console: Arc<Console>, who: Principal) -> Operations {
         Operations { console, who }
     }
 
-    /// Whether they may what `role` may.
+    /// Checks that the caller has at least `role`.
     ///
     /// # Errors
-    /// Where they may not.
+    /// [`Error::Forbidden`] if the caller's role is lower.
     pub fn may(&self, role: Role) -> Result<(), Error> {
         if self.who.role >= role {
             return Ok(());
@@ -73,13 +68,13 @@ impl Operations {
         Err(Error::Forbidden(format!(
             "permission denied: {} is {}, but this operation requires {}",
             self.who.name,
-            article(self.who.role),
-            article(role)
+            role_with_article(self.who.role),
+            role_with_article(role)
         )))
     }
 
-    /// A service that they may change.
-    fn changing(&self, id: &str) -> Result<Service, Error> {
+    /// Looks up a service and checks that the caller may change it.
+    fn authorize_change(&self, id: &str) -> Result<Service, Error> {
         let service = self.service(id)?;
         self.may(Role::Operator)?;
         Ok(service)
@@ -93,11 +88,11 @@ impl Operations {
         let mut own = self.console.store.services()?;
         own.retain(is_own);
         let own: Vec<_> = own.iter().map(|s| (&*s.id, &*s.name)).collect();
-        Err(Error::NoService(meant(id, &own)))
+        Err(Error::NoService(with_suggestion(id, &own)))
     }
 
     fn note(&self, service: Option<&str>, kind: &str, text: &str) {
-        self.console.noted(NewEvent {
+        self.console.note_event(NewEvent {
             service,
             org: &self.who.org,
             by: &self.who.name,
@@ -106,30 +101,37 @@ impl Operations {
         });
     }
 
-    /// Creates a service; its processes come up afterwards.
+    /// Creates a service. Its nodes start in the background.
     ///
     /// # Errors
-    /// When the wish is not valid.
-    pub fn create(&self, wish: &Create) -> Result<Service, Error> {
-        self.create_for(wish, Workload::default())
+    /// When the request is invalid.
+    pub fn create(&self, request: &Create) -> Result<Service, Error> {
+        self.create_for(request, Workload::default())
     }
 
     /// Creates a service with the initial settings of a workload.
-    pub(crate) fn create_for(&self, wish: &Create, workload: Workload) -> Result<Service, Error> {
+    pub(crate) fn create_for(
+        &self,
+        request: &Create,
+        workload: Workload,
+    ) -> Result<Service, Error> {
         self.may(Role::Operator)?;
+
         let console = &self.console;
-        let name = checked_name(&wish.name)?;
-        let plan = console.catalog.chosen(&wish.plan)?;
-        let (cloud, region) = console.catalog.place(&wish.cloud, &wish.region)?;
-        let wish = Create {
+        let name = checked_name(&request.name)?;
+        let plan = console.catalog.chosen(&request.plan)?;
+        let (cloud, region) = console.catalog.place(&request.cloud, &request.region)?;
+        let request = Create {
             name,
             cloud: cloud.id.clone(),
             region: region.id.clone(),
             plan: plan.id.clone(),
         };
-        let runtime = console.runtime(&wish.cloud, &wish.region);
+
+        let runtime = console.runtime(&request.cloud, &request.region);
         console.check_size(plan, runtime)?;
-        console.has_room()?;
+        console.check_service_limit()?;
+
         let port = |taken: &[u16]| console.free_port(taken, |_, _| {});
         let memory = plan.memory_mib;
         let store = &console.store;
@@ -143,9 +145,9 @@ impl Operations {
         let id = new_id();
         let service = console.with_workload(&id, workload, || {
             if !in_kubernetes {
-                return store.create(&id, org, (&wish, memory, release), now_ms(), port);
+                return store.create(&id, org, (&request, memory, release), now_ms(), port);
             }
-            let service = kubernetes::new_service(&id, org, (&wish, memory, release));
+            let service = kubernetes::new_service(&id, org, (&request, memory, release));
             store.add_kubernetes(&service, false)?;
             Ok(service)
         })?;
@@ -161,30 +163,33 @@ impl Operations {
             service.name, service.plan
         );
         self.note(Some(&service.id), "create", &text);
+
         if in_kubernetes {
-            kubernetes::keep(console, service.clone());
+            kubernetes::start_monitor(console, service.clone());
         } else {
-            reconciler::keep(console.clone(), service.clone());
+            reconciler::start(console.clone(), service.clone());
         }
         Ok(service)
     }
 
-    /// Their services as last seen, oldest first.
+    /// The services of the caller's organization with their status, oldest first.
     ///
     /// # Errors
     /// When the database fails.
     pub fn overviews(&self) -> Result<Vec<Overview>, Error> {
         let services = self.console.store.services()?;
         let own = services.into_iter().filter(|s| s.org == self.who.org);
-        Ok(own.map(|s| self.seen(self.console.as_seen(s))).collect())
+        Ok(own
+            .map(|s| self.redact_for_role(self.console.overview_of(s)))
+            .collect())
     }
 
-    /// One of them.
+    /// One service with its status.
     ///
     /// # Errors
-    /// Where there is none.
+    /// When there is no such service.
     pub fn overview(&self, id: &str) -> Result<Overview, Error> {
-        Ok(self.seen(self.console.as_seen(self.service(id)?)))
+        Ok(self.redact_for_role(self.console.overview_of(self.service(id)?)))
     }
 
     /// A service as the API shows it.
@@ -199,20 +204,20 @@ impl Operations {
         }
     }
 
-    /// Whoever may change nothing gets no password either.
-    fn seen(&self, mut seen: Overview) -> Overview {
+    /// Removes the connection details, which include the password, if the caller is a viewer.
+    fn redact_for_role(&self, mut overview: Overview) -> Overview {
         if self.who.role < Role::Operator {
-            seen.connection = None;
+            overview.connection = None;
         }
-        seen
+        overview
     }
 
     /// Powers a service on or off, or deletes it with its data.
     ///
     /// # Errors
-    /// Where it is being deleted already.
+    /// When the service is already being deleted.
     pub fn want(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
-        self.may_want(id, wanted)?;
+        self.check_state_change(id, wanted)?;
         if self.console.store.want(id, wanted)? {
             let (kind, text) = match wanted {
                 DesiredState::On => ("power", "service powered on"),
@@ -225,33 +230,34 @@ impl Operations {
         Ok(())
     }
 
-    fn may_want(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
-        let service = self.changing(id)?;
+    fn check_state_change(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
+        let service = self.authorize_change(id)?;
         if service.wanted == DesiredState::Gone && wanted != DesiredState::Gone {
             return Err(Error::Conflict(format!(
                 "{} is being deleted",
                 service.name
             )));
         }
-        self.kept_here(id, "start and stop it there")
+        self.check_managed_here(id, "start and stop it there")
     }
 
-    /// What something else begins and ends, the console does not.
-    fn kept_here(&self, id: &str, instead: &str) -> Result<(), Error> {
+    /// Refuses to start or stop a service that another supervisor manages. `advice` completes the
+    /// error.
+    fn check_managed_here(&self, id: &str, advice: &str) -> Result<(), Error> {
         if self.console.provider.kept_elsewhere(id) {
             return Err(Error::Conflict(format!(
-                "this service is managed by the supervisor that started the console; {instead}"
+                "this service is managed by the supervisor that started the console; {advice}"
             )));
         }
         Ok(())
     }
 
-    /// Gives a service another name.
+    /// Renames a service.
     ///
     /// # Errors
     /// When the name is not valid.
     pub fn rename(&self, id: &str, name: &str) -> Result<(), Error> {
-        let service = self.changing(id)?;
+        let service = self.authorize_change(id)?;
         let name = checked_name(name)?;
         if service.name != name {
             self.console.store.rename(id, &name)?;
@@ -262,21 +268,22 @@ impl Operations {
         Ok(())
     }
 
-    /// Begins a node anew; a primary hands over first where it can.
+    /// Restarts a node. A primary switches over first if it has a standby.
     ///
     /// # Errors
-    /// Where there is no such node, or too few others answer.
+    /// When there is no such node, or the restart could cost the majority.
     pub async fn restart_node(&self, id: &str, node: u64) -> Result<(), Error> {
-        self.changing(id)?;
-        let one = self.console.board.restarting(id);
-        let _one = one.ok_or_else(|| {
+        self.authorize_change(id)?;
+        let guard = self.console.board.restarting(id);
+        let _guard = guard.ok_or_else(|| {
             Error::Conflict("another node of this service is restarting; try again shortly".into())
         })?;
-        let seen = self.console.overview(id)?;
-        let Some(found) = seen.nodes.iter().find(|n| n.id == node) else {
+
+        let overview = self.console.overview(id)?;
+        let Some(found) = overview.nodes.iter().find(|n| n.id == node) else {
             return Err(Error::Missing(format!("service {id} has no node {node}")));
         };
-        let others = || seen.nodes.iter().filter(|n| n.id != node && n.voter);
+        let others = || overview.nodes.iter().filter(|n| n.id != node && n.voter);
         if self.console.service(id)?.wanted != DesiredState::On {
             return Err(Error::Conflict("the service is not powered on".into()));
         }
@@ -285,9 +292,11 @@ impl Operations {
                 "another node is unreachable, so restarting this one could lose the quorum".into(),
             ));
         }
+
         if found.role == "primary" && others().any(|n| n.role == "standby") {
             self.hand_over(id, None).await?;
         }
+
         let mut changes = self.console.changes();
         let update_timeout = if let Some(remote) = self.console.kubernetes.of(id) {
             remote.restart_node(node).await?;
@@ -299,52 +308,50 @@ impl Operations {
         };
         self.note(Some(id), "restart", &format!("node {node} restarted"));
         self.console.board.ring(id);
-        // Who asks for another one is not to find this one as it was before.
+
+        // Wait until the node is seen to be down, so that a second restart cannot pass the quorum
+        // check on a stale status.
         let answers = |s: Overview| s.nodes.iter().any(|n| n.id == node && n.answers);
-        let away = async {
+        let went_down = async {
             while self.console.overview(id).is_ok_and(answers) && changes.changed().await.is_ok() {}
         };
-        let _ = tokio::time::timeout(update_timeout, away).await;
+        let _ = tokio::time::timeout(update_timeout, went_down).await;
         Ok(())
     }
 
-    /// Replaces what a service holds by what it held at a moment; it does not serve meanwhile.
+    /// Switches over to `to`, or to the standby with the least lag. Returns the new primary's ID.
     ///
     /// # Errors
-    /// When no backup reaches the moment, or the plan does not offer it.
-    pub async fn restore(&self, id: &str, aim: &RestoreTarget) -> Result<(), Error> {
-        self.restore_to(id, &aim.clone().into()).await.map(drop)
-    }
-
-    /// Hands the primary's place to a standby: `to`, or the one that lags least. Returns who leads.
-    ///
-    /// # Errors
-    /// Where there is none, the primary refuses, or another than `to` was quicker.
+    /// When there is no healthy standby, the primary refuses, or a node other than `to` is elected.
     pub async fn hand_over(&self, id: &str, to: Option<u64>) -> Result<u64, Error> {
-        self.changing(id)?;
+        self.authorize_change(id)?;
+
         let overview = self.console.overview(id)?;
         let standbys = overview
             .nodes
             .iter()
             .filter(|n| n.role == "standby" && n.answers);
-        let heir = match to {
+        let successor = match to {
             Some(to) => Some(to),
             None => standbys.min_by_key(|n| n.lag).map(|n| n.id),
         };
-        let heir =
-            heir.ok_or_else(|| Error::Conflict("the service has no healthy standby".into()))?;
-        let (place, node) = self.console.primary(id)?;
+        let successor = successor
+            .ok_or_else(|| Error::Conflict("the service has no healthy standby".into()))?;
+
+        let (deployment, node) = self.console.primary(id)?;
         let primary = node.id;
-        let client = reconciler::connect(&place, &node.address.peer, primary).await;
+        let client = reconciler::connect(&deployment, &node.address.peer, primary).await;
         let mut client = client.map_err(|e| Error::Conflict(format!("{e:#}")))?;
-        let done = self.console.switch_over(id, &mut client, heir).await;
-        let done = done.map_err(|status| Error::Conflict(status.message().to_string()))?;
-        // A node of an earlier build names none, and refuses where it is another.
-        let leader = Some(done.into_inner().leader)
+        let reply = self.console.switch_over(id, &mut client, successor).await;
+        let reply = reply.map_err(|status| Error::Conflict(status.message().to_string()))?;
+
+        // Earlier releases do not report the new leader, but fail if another node is elected.
+        let leader = Some(reply.into_inner().leader)
             .filter(|id| *id != 0)
-            .unwrap_or(heir);
+            .unwrap_or(successor);
         let text = format!("switchover from node {primary} to node {leader}");
         self.note(Some(id), "hand-over", &text);
+
         match to {
             Some(to) if to != leader => Err(Error::Conflict(format!(
                 "node {leader} was elected primary instead of node {to}; try again"
@@ -353,61 +360,39 @@ impl Operations {
         }
     }
 
-    /// The newest events first.
-    ///
-    /// # Errors
-    /// When the database fails, or there is no such service and never was.
-    pub fn events(&self, of: Option<&str>, count: usize) -> Result<Vec<Event>, Error> {
-        self.events_before(of, None, count)
-    }
-
-    /// The same, of the events whose IDs are below `before`.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn events_before(
-        &self,
-        of: Option<&str>,
-        before: Option<i64>,
-        count: usize,
-    ) -> Result<Vec<Event>, Error> {
-        let events = self.detailed_events(of, before, count)?;
-        Ok(events.into_iter().map(|event| event.entry).collect())
-    }
-
-    /// The same, with their classification.
+    /// The newest `count` events with IDs below `before`, of one service or the whole organization.
     pub(crate) fn detailed_events(
         &self,
-        of: Option<&str>,
+        service: Option<&str>,
         before: Option<i64>,
         count: usize,
     ) -> Result<Vec<DetailedEvent>, Error> {
         let store = &self.console.store;
-        let events = store.detailed_events(&self.who.org, of, before, count)?;
-        if let Some(id) = of.filter(|_| events.is_empty() && before.is_none()) {
-            // One that is gone has some, and an id that was typed wrong has none.
+        let events = store.detailed_events(&self.who.org, service, before, count)?;
+        if let Some(id) = service.filter(|_| events.is_empty() && before.is_none()) {
+            // A deleted service still has events, so an empty result suggests a mistyped ID.
             self.service(id)?;
         }
         Ok(events)
     }
 
-    /// What there is of a service's backups, the oldest first; the chain is checked.
+    /// Reads a service's backups from the archive, oldest first, and verifies the manifest chain.
     ///
     /// # Errors
-    /// When the archive cannot be read or is not what was written.
+    /// When the archive is unreadable or corrupt.
     pub async fn backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
         self.service(id)?;
         self.console.backups(id).await
     }
 
-    /// The same as they were last read: what a page shows.
+    /// Like [`Operations::backups`], but uses the cached list if there is one.
     ///
     /// # Errors
-    /// When the archive was not read yet and cannot be, or is not what was written.
+    /// When nothing is cached and the archive is unreadable, corrupt or slow to respond.
     pub async fn known_backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
         let id = self.service(id)?.id;
         let console = self.console.clone();
-        // Read to its end, so that a later page has it.
+        // The task outlives the timeout, so a later request finds the list in the cache.
         let known = tokio::spawn(async move { console.known_backups(&id).await });
         let late = |_| {
             Error::Conflict("the backup list is still loading; reload the page in a moment".into())
@@ -418,13 +403,14 @@ impl Operations {
         known.map_err(anyhow::Error::from)?
     }
 
-    /// Archives the log of a service now, and takes a base first where there is none or `base` asks for one.
+    /// Archives a service's log now. Also takes a full backup if `full` is set or there is none
+    /// yet.
     ///
     /// # Errors
-    /// When no node answers, or node or archive fail.
-    pub async fn back_up(&self, id: &str, base: bool) -> Result<Vec<Backup>, Error> {
-        self.changing(id)?;
-        let (what, base) = if base {
+    /// When no node responds, or the backup fails.
+    pub async fn back_up(&self, id: &str, full: bool) -> Result<Vec<Backup>, Error> {
+        self.authorize_change(id)?;
+        let (what, base) = if full {
             ("full backup", Base::Now)
         } else {
             ("log archiving", Base::No)
@@ -433,240 +419,28 @@ impl Operations {
         self.console.back_up(id, base).await
     }
 
-    /// A new service with what another held at a log index or time. It is made also where the answer is not waited for.
+    /// The primary's slow log, newest entry first.
     ///
     /// # Errors
-    /// When the wish is not valid, or the archive does not reach it or is not what was written.
-    pub async fn fork(&self, id: &str, wish: ForkRequest) -> Result<Forked, Error> {
-        let target = RestoreTarget {
-            moment: PointInTime::of(wish.index, wish.time.as_deref())?,
-            shift_expiry: wish.shift_expiry,
-        };
-        let state = self.resolve(id, &target.into()).await?;
-        self.fork_at(id, &wish.name, &wish.plan, &state).await
-    }
-
-    /// The same for whoever does not wait to its end: none where it takes longer, and the service's overview says how far it is.
-    ///
-    /// # Errors
-    /// The same, as far as they come soon; later ones are events.
-    pub async fn begin_fork(&self, id: &str, wish: ForkRequest) -> Result<Option<Forked>, Error> {
-        let made = tokio::time::timeout(FORK_TIMEOUT, self.fork(id, wish)).await;
-        made.ok().transpose()
-    }
-
-    /// The settings of a service.
-    ///
-    /// # Errors
-    /// When no primary serves.
-    pub async fn settings(&self, id: &str) -> Result<Vec<Set>, Error> {
-        self.service(id)?;
-        self.console.settings(id).await
-    }
-
-    /// Sets all of them or none. An allow-list that does not have `asks_from` must be meant.
-    ///
-    /// # Errors
-    /// When one is not valid, or it would lock out who asks.
-    pub async fn set(
-        &self,
-        id: &str,
-        wanted: &[(String, String)],
-        asks_from: IpAddr,
-        meant: bool,
-    ) -> Result<(), Error> {
-        self.changing(id)?;
-        // Before the check below, which another spelling of the name would skip.
-        let wanted = &Console::normalize_settings(wanted)?;
-        let list = wanted.iter().find(|(name, _)| name == "allow-list");
-        if let (Some((_, list)), false) = (list, meant) {
-            let allow = Allow::parse(list).map_err(Error::Invalid)?;
-            if !allow.holds(asks_from) {
-                return Err(Error::Conflict(format!(
-                    "your address {asks_from} is not on the new allow-list; \
-                     confirm to apply it anyway"
-                )));
-            }
-        }
-        self.console.check_not_pending(id, wanted)?;
-        self.console.set(id, wanted).await?;
-        for (name, value) in wanted {
-            let text = format!("{name} set to {value:?}");
-            self.note(Some(id), "setting", &text);
-        }
-        Ok(())
-    }
-
-    /// Makes a new password; the old one is valid for a while beside it.
-    ///
-    /// # Errors
-    /// When no primary serves.
-    pub async fn rotate(&self, id: &str, overlap: Duration) -> Result<(), Error> {
-        let service = self.changing(id)?;
-        if overlap > OVERLAP_MAX {
-            return Err(Error::Invalid(format!(
-                "the old password can remain valid for at most {} days",
-                OVERLAP_MAX.as_secs() / 86400
-            )));
-        }
-        self.console.rotate(&service, overlap).await?;
-        let text = format!(
-            "password rotated; the previous password expires in {} s",
-            overlap.as_secs()
-        );
-        self.note(Some(id), "password", &text);
-        Ok(())
-    }
-
-    /// How clients connect, as it is at this moment.
-    ///
-    /// # Errors
-    /// Where there is no such service.
-    pub fn connection(&self, id: &str) -> Result<Option<Connection>, Error> {
-        self.changing(id)?;
-        let place = self.console.place(id)?;
-        Ok(place.and_then(|p| p.connection))
-    }
-
-    /// The users of a service.
-    ///
-    /// # Errors
-    /// When no primary serves.
-    pub async fn users(&self, id: &str) -> Result<Vec<User>, Error> {
-        self.service(id)?;
-        self.console.users(id).await
-    }
-
-    /// Makes a user of a service, whose password is the answer: it is told once.
-    ///
-    /// # Errors
-    /// When the name is not valid or taken.
-    pub async fn add_user(&self, id: &str, name: &str, preset: Preset) -> Result<String, Error> {
-        self.add_user_with(id, name, preset, UserDurability::Default)
-            .await
-    }
-
-    /// Like [`Operations::add_user`], with a durability mode for the user's connections.
-    pub(crate) async fn add_user_with(
-        &self,
-        id: &str,
-        name: &str,
-        preset: Preset,
-        durability: UserDurability,
-    ) -> Result<String, Error> {
-        self.changing(id)?;
-        let name = member_name(name)?;
-        let password = self.console.add_user(id, &name, preset, durability).await?;
-
-        let mut text = format!("user {name} created with preset {}", preset.name());
-        if durability != UserDurability::Default {
-            text += &format!(" and durability {}", durability.name());
-        }
-        self.note(Some(id), "user", &text);
-        Ok(password)
-    }
-
-    /// Changes the durability mode of a user's connections, and returns the user.
-    pub(crate) async fn set_user_durability(
-        &self,
-        id: &str,
-        name: &str,
-        durability: UserDurability,
-    ) -> Result<User, Error> {
-        self.changing(id)?;
-        self.console
-            .set_user_durability(id, name, durability)
-            .await?;
-
-        let text = format!("durability of user {name} set to {}", durability.name());
-        self.note(Some(id), "user", &text);
-        self.console.user(id, name).await
-    }
-
-    /// Removes a user of a service, and disconnects it.
-    ///
-    /// # Errors
-    /// Where there is none, or it is the one of the URI.
-    pub async fn remove_user(&self, id: &str, name: &str) -> Result<(), Error> {
-        self.changing(id)?;
-        if name == "default" {
-            return Err(Error::Invalid(
-                "cannot remove the default user, which the URI uses; rotate its password instead"
-                    .into(),
-            ));
-        }
-        self.console.remove_user(id, name).await?;
-        self.note(Some(id), "user", &format!("user {name} removed"));
-        Ok(())
-    }
-
-    /// Begins to carry a running Redis into a service, and follows it until the cut-over.
-    ///
-    /// # Errors
-    /// When one runs already, or the source is none.
-    pub fn import(&self, id: &str, source: &str, replace: bool) -> Result<Import, Error> {
-        let service = self.changing(id)?;
-        self.console.import(&service, source, replace)?;
-        let import = self.importing(id)?;
-        let text = format!("import from {} requested", import.source);
-        self.note(Some(id), "import", &text);
-        Ok(import)
-    }
-
-    /// The import of a service that runs.
-    ///
-    /// # Errors
-    /// Where none does.
-    pub fn importing(&self, id: &str) -> Result<Import, Error> {
-        self.service(id)?;
-        let import = self.console.imports.of(id);
-        import.ok_or_else(|| Error::Missing("no import is running for this service".into()))
-    }
-
-    /// Pauses the source's writers, carries over the rest, compares, and ends it.
-    ///
-    /// # Errors
-    /// Where none runs.
-    pub fn cut_over(&self, id: &str) -> Result<(), Error> {
-        self.changing(id)?;
-        self.console.cut_over(id)?;
-        self.note(Some(id), "import", "cut-over requested");
-        Ok(())
-    }
-
-    /// Ends an import where it is.
-    ///
-    /// # Errors
-    /// Where none runs.
-    pub fn stop_import(&self, id: &str) -> Result<(), Error> {
-        self.changing(id)?;
-        self.console.stop_import(id)?;
-        self.note(Some(id), "import", "import cancellation requested");
-        Ok(())
-    }
-
-    /// The slowest commands of late.
-    ///
-    /// # Errors
-    /// When no primary serves.
+    /// When the service has no primary.
     pub async fn slow(&self, id: &str) -> Result<Vec<Slow>, Error> {
-        self.looking(id)?;
-        self.console.slow(id).await
+        self.authorize_read(id)?;
+        self.console.slow_log(id).await
     }
 
     /// The connected clients.
     ///
     /// # Errors
-    /// When no primary serves.
+    /// When the service has no primary.
     pub async fn clients(&self, id: &str) -> Result<Vec<String>, Error> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         self.console.clients(id).await
     }
 
-    /// Keys of a service.
+    /// A page of the keys that match `pattern`.
     ///
     /// # Errors
-    /// When no primary serves.
+    /// When the service has no primary.
     pub async fn keys(
         &self,
         id: &str,
@@ -674,28 +448,28 @@ impl Operations {
         pattern: &str,
         cursor: &str,
     ) -> Result<Keys, Error> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         self.console.keys(id, db, pattern, cursor).await
     }
 
-    /// The beginning of a key's value.
+    /// The first elements or bytes of a key's value.
     ///
     /// # Errors
-    /// When no primary serves, or there is no such key.
+    /// When the service has no primary, or there is no such key.
     pub async fn value(
         &self,
         id: &str,
         db: u32,
         key: &str,
     ) -> Result<Vec<(String, String)>, Error> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         self.console.value(id, db, key).await
     }
 
-    /// Figures of a service over time, the oldest first.
+    /// The service's recent metric samples, oldest first.
     ///
     /// # Errors
-    /// Where there is no such service.
+    /// When there is no such service.
     pub fn samples(&self, id: &str) -> Result<Vec<Sample>, Error> {
         self.service(id)?;
         Ok(self.console.board.samples(id))
@@ -709,7 +483,7 @@ impl Operations {
         let Some(remote) = self.console.kubernetes.of(id) else {
             return self.log(id, node);
         };
-        self.looking_at(id, node)?;
+        self.authorize_node_log(id, node)?;
         let log = remote.log(node).await;
         log.map_err(|e| Error::Conflict(format!("cannot read the log of node {node}: {e}")))
     }
@@ -717,15 +491,15 @@ impl Operations {
     /// Like [`Operations::node_log`], for a service that is not in Kubernetes.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Operations::node_log`].
     pub fn log(&self, id: &str, node: u64) -> Result<String, Error> {
-        self.looking_at(id, node)?;
+        self.authorize_node_log(id, node)?;
         let log = self.console.provider.log(id, node);
         log.map_err(|e| Error::Missing(format!("cannot read the log of node {node}: {e:#}")))
     }
 
-    fn looking_at(&self, id: &str, node: u64) -> Result<(), Error> {
-        self.looking(id)?;
+    fn authorize_node_log(&self, id: &str, node: u64) -> Result<(), Error> {
+        self.authorize_read(id)?;
         let nodes = self.console.overview(id)?.nodes;
         if nodes.iter().all(|n| n.id != node) && !self.console.replaced_nodes(id)?.contains(&node) {
             return Err(Error::Missing(format!("service {id} has no node {node}")));
@@ -733,30 +507,32 @@ impl Operations {
         Ok(())
     }
 
-    /// What a service holds is for those who may also change it.
-    fn looking(&self, id: &str) -> Result<(), Error> {
-        self.changing(id).map(drop)
+    /// Checks that the caller may read the service's data and logs, which requires the operator
+    /// role.
+    fn authorize_read(&self, id: &str) -> Result<(), Error> {
+        self.authorize_change(id).map(drop)
     }
 
-    /// The same where the answer may be large, once it is its turn.
-    async fn turn_to_look(&self, id: &str) -> Result<SemaphorePermit<'_>, Error> {
-        self.looking(id)?;
-        let turn = self.console.looks.acquire().await;
-        turn.map_err(|e| Error::Failed(e.into()))
+    /// Authorizes a query whose reply may be large, and waits for a permit to run it.
+    async fn acquire_query_permit(&self, id: &str) -> Result<SemaphorePermit<'_>, Error> {
+        self.authorize_read(id)?;
+        let permit = self.console.query_permits.acquire().await;
+        permit.map_err(|e| Error::Failed(e.into()))
     }
 }
 
-/// An id that no service has, with the one that was probably meant: somebody gave a name, or mistyped it. `own` has both of each.
-fn meant(id: &str, own: &[(&str, &str)]) -> String {
-    let named = own.iter().find(|(_, name)| *name == id).map(|s| s.0);
-    match named.or_else(|| nearest(id, own.iter().map(|s| s.0))) {
+/// Formats an unknown service ID with a suggestion, in case it is a name or a typo. `services`
+/// holds pairs of ID and name.
+fn with_suggestion(id: &str, services: &[(&str, &str)]) -> String {
+    let named = services.iter().find(|(_, name)| *name == id).map(|s| s.0);
+    match named.or_else(|| nearest(id, services.iter().map(|s| s.0))) {
         Some(other) => format!("{id}: did you mean {other}?"),
         None => id.to_string(),
     }
 }
 
-/// For people.
-fn article(role: Role) -> &'static str {
+/// A role's name with its indefinite article, for messages.
+fn role_with_article(role: Role) -> &'static str {
     match role {
         Role::Viewer => "a viewer",
         Role::Operator => "an operator",
@@ -766,8 +542,8 @@ fn article(role: Role) -> &'static str {
 
 fn member_name(name: &str) -> Result<String, Error> {
     let name = name.trim();
-    let fits = |c: char| c.is_ascii_alphanumeric() || "@._+-".contains(c);
-    if (1..=64).contains(&name.len()) && name.chars().all(fits) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "@._+-".contains(c);
+    if (1..=64).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(name.to_string());
     }
     Err(Error::Invalid(format!(
@@ -780,14 +556,14 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::forks::tests::console_with_one;
     use crate::limits::LOOKS_MAX;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn few_look_into_services_at_once_and_each_into_their_own() {
+    async fn queries_are_limited_and_authorized_before_they_wait() {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
-        let desk = |org: &str| {
+        let operations = |org: &str| {
             let who = Principal {
                 name: "ada".into(),
                 org: org.into(),
@@ -795,25 +571,30 @@ mod tests {
             };
             Operations::new(console.clone(), who)
         };
-        let own = desk("o-1");
-        let strange = desk("o-2");
-        let turns = u32::try_from(LOOKS_MAX).unwrap();
-        let others = console.looks.acquire_many(turns).await.unwrap();
+        let own = operations("o-1");
+        let stranger = operations("o-2");
+
+        let permits = u32::try_from(LOOKS_MAX).unwrap();
+        let others = console.query_permits.acquire_many(permits).await.unwrap();
         assert!(own.value("s-1", 0, "k").now_or_never().is_none());
-        let refused = strange.value("s-1", 0, "k").now_or_never();
+        let refused = stranger.value("s-1", 0, "k").now_or_never();
         assert!(matches!(refused, Some(Err(Error::NoService(_)))));
+
         drop(others);
-        let answer = own.value("s-1", 0, "k").await;
-        assert!(matches!(answer, Err(Error::Conflict(_))), "none serves");
+        let result = own.value("s-1", 0, "k").await;
+        assert!(matches!(result, Err(Error::Conflict(_))), "no primary");
     }
 
     #[test]
-    fn a_name_in_the_place_of_an_id_is_understood() {
+    fn a_name_or_a_mistyped_id_gets_a_suggestion() {
         let own = [("s-0123456789", "sessions"), ("s-fedcba9876", "carts")];
-        assert_eq!(meant("carts", &own), "carts: did you mean s-fedcba9876?");
-        let typed = meant("s-012345689", &own);
+        assert_eq!(
+            with_suggestion("carts", &own),
+            "carts: did you mean s-fedcba9876?"
+        );
+        let typed = with_suggestion("s-012345689", &own);
         assert_eq!(typed, "s-012345689: did you mean s-0123456789?");
-        assert_eq!(meant("s-77777777", &own), "s-77777777");
+        assert_eq!(with_suggestion("s-77777777", &own), "s-77777777");
     }
 
     #[test]

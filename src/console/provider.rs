@@ -25,32 +25,43 @@ use crate::catalog::Plan;
 pub use local::Local;
 pub use request::{ForkOptions, RestoreRequest, RestoreTo};
 
-/// A place where services run.
+/// The infrastructure on which services run.
 pub trait Provider: Send + Sync {
-    /// Begins all processes of a service, or takes over those that run. One that was never begun begins as `birth` has it.
+    /// Starts a service's processes, or adopts those that are running. A new service is created
+    /// from `template`.
     fn start<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a NodeTemplate,
+        template: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// Ends all of them; its data stays. Those of a host that does not answer are said to be running then, and may be.
+
+    /// Stops a service's processes and keeps its data. Nodes on an unreachable host are still
+    /// reported as running afterwards.
     fn stop<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// Removes all that it has. It does not run.
+
+    /// Deletes all data of a stopped service.
     fn delete<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// Begins an empty node, a witness or one with data.
+
+    /// Starts an empty data node or witness.
     fn add_node<'a>(&'a self, id: &'a str, witness: bool) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// What nodes are begun with from now on; those that run go on as they are, but for their share of the processors.
+
+    /// Sets the plan and release for nodes that start from now on. Only the CPU limit also applies
+    /// to running nodes.
     fn set_plan<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a NodeTemplate,
+        template: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// Begins a node anew, as the plan has it.
+
+    /// Restarts a node with the current plan and release.
     fn restart_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// Ends a node that is no member and removes what it has.
+
+    /// Stops a node that is not a member and deletes its data.
     fn remove_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// What is there of a service; none where nothing is.
+
+    /// The service's deployment, or `None` if nothing is deployed.
     fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>>;
+
     /// Creates a stopped service of one node from a backup.
     fn fork<'a>(
         &'a self,
@@ -61,6 +72,7 @@ pub trait Provider: Send + Sync {
         let args = [request.to_args(), options.to_args()].concat();
         Box::pin(async move { self.restore(id, options.port, &args).await })
     }
+
     /// Replaces the data of a stopped service with a backup. The service is left stopped, with one
     /// node, a new cluster id, and the same address and password.
     fn restore_backup<'a>(
@@ -70,6 +82,7 @@ pub trait Provider: Send + Sync {
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
         Box::pin(async move { self.restore_in_place(id, &request.to_args()).await })
     }
+
     /// Implements [`Provider::fork`]; `args` are flags of `pontoon backup restore`.
     fn restore<'a>(
         &'a self,
@@ -77,166 +90,183 @@ pub trait Provider: Send + Sync {
         port: u16,
         args: &'a [String],
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
+
     /// Implements [`Provider::restore_backup`]; `args` are flags of `pontoon backup restore`.
     fn restore_in_place<'a>(
         &'a self,
         id: &'a str,
         args: &'a [String],
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
-    /// Has a service go on with what `node` alone has on its disk, whose log ends at `last`, under another cluster's name and the same
-    /// address and password. Its processes have ended and are not begun.
+
+    /// Recovers a stopped service from the disk of `node`, whose log must end at index `last`. The
+    /// service is left stopped, with a new cluster ID and the same address and password.
     fn recover<'a>(
         &'a self,
         id: &'a str,
         node: u64,
         last: u64,
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
-    /// Answers clients at a service's address that it is being restored, until that is dropped. Its processes have ended.
+
+    /// Replies LOADING at a stopped service's endpoint until the result is dropped.
     fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<LoadingResponder>>;
-    /// How far the restore of a service has come that is under way, or its making from a backup, for people.
+
+    /// The progress message of a running restore or fork.
     fn restored_so_far(&self, id: &str) -> Option<String>;
-    /// What clients are given as the service's password from now on; that it is accepted is the caller's to see to.
+
+    /// Publishes a new password in the connection details. The caller must ensure that the nodes
+    /// accept it.
     fn set_password<'a>(
         &'a self,
         id: &'a str,
         password: &'a str,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
-    /// Keeps with a service what people call it, for a console whose database was lost.
+
+    /// Stores the display name with the service, so that it survives the loss of the database.
     fn keep_name(&self, id: &str, name: &str) -> anyhow::Result<()>;
+
     /// The file that holds the copy of a service's users and settings, which
     /// [`Provider::restore_in_place`] and [`Provider::recover`] read. By default no copy is kept.
     fn rules_file(&self, _id: &str) -> Option<PathBuf> {
         None
     }
+
     /// The state of the service's supervisor and gateways; `None` if it has none.
     fn liveness(&self, _id: &str) -> Option<pontoon_supervisor::Liveness> {
         None
     }
+
     /// The nodes that must restart to apply a limit of the plan other than its memory.
     fn outdated_nodes(&self, _id: &str) -> Vec<u64> {
         Vec::new()
     }
+
     /// Returns the reason if nodes of `plan` cannot run here. By default every plan can.
     fn check_size(&self, _plan: &Plan, _containers: bool) -> Result<(), String> {
         Ok(())
     }
-    /// The services that are there, whoever made them.
+
+    /// Discovers all deployed services, including those that the console did not create.
     fn found(&self) -> anyhow::Result<Vec<DiscoveredService>>;
-    /// Whether something else begins and ends the processes of a service.
+
+    /// Whether the service's processes are managed outside the console.
     fn kept_elsewhere(&self, id: &str) -> bool;
-    /// The end of what a node wrote to its log.
+
+    /// The tail of a node's log.
     fn log(&self, id: &str, node: u64) -> anyhow::Result<String>;
-    /// What of a plan it does not hold to, for people: where nodes are containers, or processes.
+
+    /// Notes for users on which limits and guarantees apply to containers or to processes.
     fn limits(&self, containers: bool) -> &'static [&'static str];
-    /// A port for a new service's stable address, beside those `taken`.
+
+    /// A free port for a new service endpoint that is not among `taken`.
     fn port(&self, taken: &[u16]) -> anyhow::Result<u16>;
 }
 
-/// How a service's nodes are begun.
+/// The parameters with which a service's nodes start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeTemplate {
-    /// Their program, or their image where they are containers, as in the catalog.
+    /// The release's binary, or its image if the nodes are containers.
     pub program: String,
-    /// The service's domain name; empty is none.
+    /// The service's domain name; empty if it has none.
     pub name: String,
-    /// The file of the engines that they are containers of; none, they are processes.
+    /// The Docker hosts file; `None` if the nodes are processes.
     pub engines: Option<PathBuf>,
-    /// The processor time of one, % of one processor; 0 is no bound; none, they keep what they have.
+    /// The CPU limit per node, in percent of one core (0 = unlimited). `None` keeps the current
+    /// limit.
     pub cpu_percent: Option<u64>,
-    /// The disk of one with data, MiB; 0 is no bound; none, they keep what they have.
+    /// The disk limit per data node, in MiB (0 = unlimited). `None` keeps the current limit.
     pub disk_mib: Option<u64>,
 }
 
-/// A service that is there.
+/// A deployed service, which may be missing from the database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiscoveredService {
-    /// Its id.
+    /// The service ID.
     pub id: String,
-    /// What people call it; empty where that was not kept with it.
+    /// The display name; empty if none was stored with the service.
     pub name: String,
-    /// Its cluster's id.
+    /// The cluster ID.
     pub cluster: String,
-    /// Its plan.
+    /// The plan ID.
     pub plan: String,
-    /// The port of its stable address.
+    /// The port of the service endpoint.
     pub port: u16,
     /// A node's memory, MiB.
     pub memory_mib: u32,
-    /// The program of its nodes, as in the catalog.
+    /// The binary or image that the nodes run.
     pub program: String,
-    /// Whether they are containers, and that is an image.
+    /// Whether the nodes are containers, in which case `program` is an image.
     pub containers: bool,
 }
 
-/// What was made from a backup, or from a disk.
+/// The position to which a service was restored or recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct RestorePoint {
-    /// The last log index in it.
+    /// The index of the last restored log entry.
     pub index: u64,
-    /// Its time, Unix milliseconds; 0 where it is not known.
+    /// The time of that entry, in Unix milliseconds; 0 if unknown.
     pub time_ms: u64,
 }
 
-/// A service where it runs.
+/// The deployed state of a service, as its provider reports it.
 #[derive(Debug, Clone)]
 pub struct Deployment {
-    /// Its cluster's id.
+    /// The cluster ID.
     pub cluster: String,
-    /// The domain name in its certificates; empty is none.
+    /// The domain name in the service's certificates; empty if there is none.
     pub name: String,
-    /// An operator's certificate for it.
+    /// The certificate files for admin connections to the nodes.
     pub operator: Files,
-    /// Whether its processes are kept running.
+    /// Whether the supervisor is running.
     pub supervised: bool,
-    /// The plan that it was last given.
+    /// The ID of the last applied plan.
     pub plan: String,
-    /// And a node's memory, MiB.
+    /// The last applied memory per node, in MiB.
     pub memory_mib: u64,
-    /// And the program of its nodes, as in the catalog.
+    /// The last applied binary or image.
     pub program: String,
-    /// Its nodes there.
+    /// The deployed nodes.
     pub nodes: Vec<DeployedNode>,
-    /// The hosts that its nodes can be containers of and that answer; none where they are processes of this machine.
+    /// The reachable Docker hosts; empty if the nodes are local processes.
     pub hosts: Vec<String>,
-    /// How clients connect, once that is known.
+    /// The connection details, once they are known.
     pub connection: Option<Connection>,
 }
 
 impl Deployment {
-    /// Whether its nodes are containers.
+    /// Whether the nodes are containers.
     pub fn is_of_containers(&self) -> bool {
         self.nodes.iter().any(|n| !n.host.is_empty())
     }
 }
 
-/// A node where it runs.
+/// The deployed state of one node.
 #[derive(Debug, Clone)]
 pub struct DeployedNode {
-    /// Its id.
+    /// The node ID.
     pub id: u64,
-    /// Where it listens.
+    /// The client and peer addresses.
     pub address: Address,
-    /// `host:port` that clients are told of it.
+    /// The `host:port` that is announced to clients.
     pub announced: String,
-    /// Whether its process runs, or may, at a host that did not answer when it was to end.
+    /// Whether the process is running, or may be because its host was unreachable during a stop.
     pub running: bool,
-    /// Whether the disk that it once had is gone.
+    /// Whether the node's disk has disappeared.
     pub lost: bool,
-    /// Whether its disk is there and was found damaged.
+    /// Whether the node's disk was found to be corrupt.
     pub damaged: bool,
-    /// Whether it keeps the log alone.
+    /// Whether the node is a witness.
     pub witness: bool,
-    /// The memory that it runs with, MiB.
+    /// The memory with which the node was started, in MiB.
     pub memory_mib: u64,
-    /// The program that it runs, as in the catalog.
+    /// The binary or image that the node runs.
     pub program: String,
-    /// The host that it is a container of; empty where it is a process of this machine.
+    /// The node's Docker host; empty for a local process.
     pub host: String,
-    /// Since when that host does not answer, Unix milliseconds, if it does not.
+    /// When the host became unreachable, in Unix milliseconds; `None` while it responds.
     pub away_since_ms: Option<u64>,
 }
 
-/// The provider of this machine's processes, and of containers that processes of this machine stand for, in `dir`.
-pub fn local(dir: PathBuf, ground: &ProviderConfig) -> anyhow::Result<Arc<dyn Provider>> {
-    Ok(Arc::new(Local::open(dir, ground)?))
+/// Opens the [`Local`] provider, with one subdirectory of `dir` per service.
+pub fn local(dir: PathBuf, config: &ProviderConfig) -> anyhow::Result<Arc<dyn Provider>> {
+    Ok(Arc::new(Local::open(dir, config)?))
 }

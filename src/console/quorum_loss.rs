@@ -17,19 +17,19 @@ use super::backups::Troubles;
 use super::provider::Deployment;
 use super::{Console, Error};
 
-/// How long what a node says may be on its way.
+/// The maximum time that a node's status report spends in transit.
 const REPORT_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The disks of nodes with data that answer.
+/// The recovery options for the surviving disks of responsive data nodes.
 fn disks(observed: &ServiceStatus) -> impl Iterator<Item = RecoveryOption> {
     let nodes = observed.nodes.iter().filter(|n| !n.lost && !n.witness);
-    nodes.filter_map(|n| Some(RecoveryOption::disk(n.id, n.last.filter(|l| *l > 0)?)))
+    nodes.filter_map(|n| Some(RecoveryOption::disk(n.id, n.last.filter(|last| *last > 0)?)))
 }
 
-/// Whether for so long no primary can have written that each node that answers has said since how far its log reaches: those whose
-/// disks are gone have ended, and the others are too few to elect one.
-pub fn is_quiet(since: &mut Option<Instant>, place: &Deployment) -> bool {
-    if place
+/// Whether the nodes' reported log indexes are final. Once the nodes with lost disks have stopped,
+/// the others cannot commit, so it suffices to wait for one more report from each.
+pub fn is_quiet(since: &mut Option<Instant>, deployment: &Deployment) -> bool {
+    if deployment
         .nodes
         .iter()
         .any(|n| (n.lost || n.damaged) && n.running)
@@ -40,16 +40,16 @@ pub fn is_quiet(since: &mut Option<Instant>, place: &Deployment) -> bool {
     since.get_or_insert_with(Instant::now).elapsed() > SILENCE + REPORT_DELAY_MAX
 }
 
-/// The last index of a node's log, while it answers.
+/// A node's last log index, if it responds.
 pub fn last_of(view: &Topology, id: u64) -> Option<u64> {
-    let seen = view.nodes.get(&id).filter(|o| o.answers(Instant::now()))?;
-    seen.status.as_ref().map(|s| s.last_log)
+    let node = view.nodes.get(&id).filter(|o| o.answers(Instant::now()))?;
+    node.status.as_ref().map(|s| s.last_log)
 }
 
 impl Console {
-    /// What a service without a majority of its disks can go on with. Notes in `observed` up to where the log of `cluster`, which it
-    /// is, is archived.
-    pub(super) async fn left(
+    /// Lists the recovery options of a service that has lost its majority. Also sets
+    /// `observed.archived_to` if the newest timeline belongs to the current `cluster`.
+    pub(super) async fn recovery_options(
         &self,
         id: &str,
         cluster: &str,
@@ -58,13 +58,14 @@ impl Console {
     ) -> Vec<RecoveryOption> {
         const UNREADABLE: &str = "cannot read the archive";
         let archive = match self.known_backups(id).await {
-            // The last part may be a base of a standby that lagged: the log before it reaches further.
-            Ok(parts) => {
+            // The last file may be a full backup from a lagging standby, so take the highest index
+            // instead.
+            Ok(files) => {
                 failures.news(UNREADABLE, Ok(()));
-                let newest = parts.last().map(|b| b.timeline.clone());
-                let parts = parts.into_iter();
-                let of = parts.filter(|b| Some(&b.timeline) == newest.as_ref());
-                of.max_by_key(|b| b.last)
+                let newest = files.last().map(|b| b.timeline.clone());
+                let files = files.into_iter();
+                let of_newest = files.filter(|b| Some(&b.timeline) == newest.as_ref());
+                of_newest.max_by_key(|b| b.last)
             }
             Err(error) => {
                 if let Some(text) = failures.news(UNREADABLE, Err(error)) {
@@ -73,25 +74,28 @@ impl Console {
                 None
             }
         };
-        // A timeline before this one says nothing of the log that is left.
+
+        // The indexes of an earlier timeline are not comparable with those of the surviving logs.
         let same = archive.as_ref().filter(|b| b.timeline == cluster);
         observed.archived_to = same.map(|b| b.last);
         let archive = archive.map(|b| RecoveryOption::archive(b.last, b.time_ms));
         disks(observed).chain(archive).collect()
     }
 
-    /// Has a stopped service go on with the disk of `node` alone, whose log ends at `last`; what was done, for people.
+    /// Recovers a stopped service from the disk of `node`, whose log ends at `last`. Returns the
+    /// text of the event.
     ///
     /// # Errors
-    /// When that disk holds something else, or cannot be used; then nothing was decided.
+    /// When the disk is unusable or its log ends at another index.
     pub(super) async fn go_on_with(
         &self,
         service: &Service,
         (node, last): (u64, u64),
     ) -> anyhow::Result<String> {
-        let done = self.provider.recover(&service.id, node, last).await?;
+        let point = self.provider.recover(&service.id, node, last).await?;
         self.begin_timeline(&service.id)?;
-        let time = match done.time_ms {
+
+        let time = match point.time_ms {
             0 => String::new(),
             ms => format!(", {}", stamp(ms)),
         };
@@ -104,21 +108,28 @@ impl Console {
     }
 }
 
-/// What is left that `confirm` names.
+/// Finds the recovery option that `confirm` selects.
 ///
 /// # Errors
-/// Where nothing has to be chosen, or that is none of it.
-pub fn chosen<'a>(left: &'a [RecoveryOption], confirm: &str) -> Result<&'a RecoveryOption, Error> {
-    if left.is_empty() {
+/// When there are no options, or none matches.
+pub fn chosen<'a>(
+    options: &'a [RecoveryOption],
+    confirm: &str,
+) -> Result<&'a RecoveryOption, Error> {
+    if options.is_empty() {
         return Err(Error::Conflict(
             "there is nothing to recover from: the service still has a majority of its disks, or \
              no disk or backup is left"
                 .into(),
         ));
     }
-    let found = left.iter().find(|l| l.confirm == confirm);
+
+    let found = options.iter().find(|option| option.confirm == confirm);
     found.ok_or_else(|| {
-        let all: Vec<_> = left.iter().map(|l| l.confirm.as_str()).collect();
+        let all: Vec<_> = options
+            .iter()
+            .map(|option| option.confirm.as_str())
+            .collect();
         Error::Conflict(format!(
             "{confirm:?} is not a recovery option; the options are {}. Nothing was changed",
             all.join(" and ")
@@ -133,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_chosen_by_how_far_it_reaches() {
+    fn an_option_is_confirmed_by_its_source_and_last_index() {
         let node = |id, last, lost, witness| NodeStatus {
             id,
             last,
@@ -151,16 +162,21 @@ mod tests {
             ],
             ..ServiceStatus::default()
         };
-        let left: Vec<RecoveryOption> = disks(&observed)
+
+        let options: Vec<RecoveryOption> = disks(&observed)
             .chain([RecoveryOption::archive(1200, 0)])
             .collect();
-        let confirm: Vec<_> = left.iter().map(|l| l.confirm.as_str()).collect();
+        let confirm: Vec<_> = options
+            .iter()
+            .map(|option| option.confirm.as_str())
+            .collect();
         assert_eq!(confirm, ["node-2@1234", "archive@1200"]);
-        assert_eq!(chosen(&left, "archive@1200").unwrap().node, None);
-        let node = chosen(&left, "node-2@1234").unwrap();
+        assert_eq!(chosen(&options, "archive@1200").unwrap().node, None);
+        let node = chosen(&options, "node-2@1234").unwrap();
         assert_eq!(RecoveryOption::disk_of(&node.confirm), Some((2, 1234)));
         assert_eq!(RecoveryOption::disk_of("newest"), None);
-        let later = chosen(&left, "node-2@1233").unwrap_err().to_string();
+
+        let later = chosen(&options, "node-2@1233").unwrap_err().to_string();
         assert!(later.contains("node-2@1234 and archive@1200"), "{later}");
         assert!(chosen(&[], "archive@1").is_err());
     }

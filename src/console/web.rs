@@ -5,15 +5,17 @@
 //! - A page changes state only through a form that carries its session's CSRF token.
 //! - A browser may load resources from this origin only.
 
+mod acl_users;
 mod alerts;
 mod api;
 mod backups;
+mod browser;
 mod conn_limit;
 mod create;
 mod deleted;
 mod events;
 mod forms;
-mod inside;
+mod imports;
 mod layout;
 mod live;
 mod members;
@@ -24,6 +26,7 @@ mod pages;
 mod plans;
 mod problem;
 mod service;
+mod settings;
 mod sign_in;
 mod snippets;
 mod user;
@@ -46,18 +49,18 @@ use pontoon_net::{http, socket};
 
 use super::Console;
 use crate::limits;
-use conn_limit::Places;
+use conn_limit::ConnectionLimiter;
 use problem::Problem;
 use user::Peer;
 
 /// How long a client may take for its TLS handshake.
 const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-/// How long the body of a request that says that it is too long is read.
+/// How long to drain a body whose declared length exceeds the limit.
 const OVERSIZED_BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-/// A client that was silent for so many seconds is asked whether it is there.
+/// The idle time before TCP keepalive probes start, in seconds.
 const TCP_KEEPALIVE_S: u64 = 60;
 
-/// Serves the console until `stop`, and to its end what was asked before.
+/// Serves the console until `stop` completes, then finishes the requests in progress.
 pub async fn serve(
     console: Arc<Console>,
     listener: TcpListener,
@@ -66,12 +69,13 @@ pub async fn serve(
 ) {
     let app = router(console);
     let acceptor = TlsAcceptor::from(tls);
-    // They bound the handshakes, too: where those had turns, who begins none would hold up who does.
-    let places = Arc::new(Places::default());
-    // Once it is dropped, connections end with what is being answered.
+    // This also limits handshakes. A separate handshake queue could be blocked by idle clients.
+    let limiter = Arc::new(ConnectionLimiter::default());
+    // Dropping `serving` closes each connection after its current request.
     let (serving, stopped) = watch::channel(());
+
     let mut stop = pin!(stop);
-    let mut all = JoinSet::new();
+    let mut connections = JoinSet::new();
     loop {
         let (tcp, addr) = tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -84,30 +88,33 @@ pub async fn serve(
             },
             () = &mut stop => break,
         };
-        // Those that have ended.
-        while all.try_join_next().is_some() {}
+
+        // Reap finished connections.
+        while connections.try_join_next().is_some() {}
         let ip = addr.ip().to_canonical();
-        let Some(place) = places.take(ip) else {
+        let Some(permit) = limiter.try_acquire(ip) else {
             continue;
         };
-        // Those that vanished without a word would have their places for ever.
+        // Without keepalive, a client that vanished would hold its permit forever.
         let _ = socket::tune(&tcp, TCP_KEEPALIVE_S);
+
         let app = app.clone();
         let acceptor = acceptor.clone();
         let mut stopped = stopped.clone();
-        all.spawn(async move {
-            let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await;
-            if let Ok(Ok(tls)) = shaken {
-                let about = ConnectInfo(Peer::new(ip, place));
+        connections.spawn(async move {
+            let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await;
+            if let Ok(Ok(tls)) = handshake {
+                let peer_info = ConnectInfo(Peer::new(ip, permit));
                 let stopped = async {
                     let _ = stopped.changed().await;
                 };
-                http::answer(tls, app, about, limits::HTTP_IDLE_MAX, stopped).await;
+                http::answer(tls, app, peer_info, limits::HTTP_IDLE_MAX, stopped).await;
             }
         });
     }
+
     drop((listener, serving));
-    while all.join_next().await.is_some() {}
+    while connections.join_next().await.is_some() {}
 }
 
 /// The REST API's OpenAPI document, as served at `/openapi.json`.
@@ -121,18 +128,17 @@ fn router(console: Arc<Console>) -> Router {
         .merge(pages::router())
         .merge(api)
         .merge(api::document(document))
-        .fallback(nowhere)
-        .method_not_allowed_fallback(otherwise)
-        .layer(from_fn(finished))
+        .fallback(not_found)
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(from_fn(run_to_completion))
         .layer(DefaultBodyLimit::max(limits::CONSOLE_BODY_LEN))
-        .layer(from_fn(bounded))
-        .layer(from_fn(secured))
+        .layer(from_fn(buffer_body))
+        .layer(from_fn(add_security_headers))
         .with_state(console)
 }
 
-/// There is nothing at that path.
-async fn nowhere(uri: Uri) -> Response {
-    if Problem::concerns(&uri) {
+async fn not_found(uri: Uri) -> Response {
+    if Problem::is_api_path(&uri) {
         return Problem::no_path(&uri).into_response();
     }
     let page = layout::error_page(
@@ -144,46 +150,48 @@ async fn nowhere(uri: Uri) -> Response {
     (StatusCode::NOT_FOUND, page).into_response()
 }
 
-/// The path has other methods.
-async fn otherwise(uri: Uri) -> Response {
-    if Problem::concerns(&uri) {
+async fn method_not_allowed(uri: Uri) -> Response {
+    if Problem::is_api_path(&uri) {
         Problem::no_method().into_response()
     } else {
         StatusCode::METHOD_NOT_ALLOWED.into_response()
     }
 }
 
-/// Brings to its end what changes something: whoever asked for it may go away meanwhile, and half of it is worse than all.
-async fn finished(request: Request, next: Next) -> Response {
+/// Runs a mutating request to completion even if the client disconnects, so that no change is left
+/// half done.
+async fn run_to_completion(request: Request, next: Next) -> Response {
     if request.method().is_safe() {
         return next.run(request).await;
     }
-    // Whoever goes away and comes again begins no more at once than they may have places.
+
+    // The task keeps the connection's permit, so reconnecting cannot start unlimited tasks.
     let peer = request.extensions().get::<ConnectInfo<Peer>>().cloned();
-    let done = tokio::spawn(async move {
+    let task = tokio::spawn(async move {
         let _peer = peer;
         next.run(request).await
     });
-    let done = done.await;
-    done.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    let task = task.await;
+    task.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-/// Reads a request's body before anyone answers: a connection that ends while its client still sends loses the answer, be it that
-/// the body is too long, of a wrong type, or from somebody who may not.
-async fn bounded(request: Request, next: Next) -> Response {
-    let said = request.headers().get(header::CONTENT_LENGTH);
-    let said = said.and_then(|len| len.to_str().ok()?.parse::<usize>().ok());
-    let too_long = said.is_some_and(|len| len > limits::CONSOLE_BODY_LEN);
-    // One that waits to be allowed to send what it says is too long is not waited for.
-    let patience = if too_long {
+/// Reads the whole body before any handler responds. Closing a connection while the client is still
+/// sending would lose the response, such as a 401 or 413.
+async fn buffer_body(request: Request, next: Next) -> Response {
+    let declared_len = request.headers().get(header::CONTENT_LENGTH);
+    let declared_len = declared_len.and_then(|len| len.to_str().ok()?.parse::<usize>().ok());
+    let too_long = declared_len.is_some_and(|len| len > limits::CONSOLE_BODY_LEN);
+    // A client that waits for `100 Continue` may never send its oversized body.
+    let timeout = if too_long {
         OVERSIZED_BODY_TIMEOUT
     } else {
         HANDSHAKE_TIMEOUT
     };
+
     let (parts, body) = request.into_parts();
-    // Of one that is too long so much is read as clients mostly send at once.
+    // Read past the limit, so that a moderately oversized body is drained.
     let read = axum::body::to_bytes(body, limits::CONSOLE_BODY_LEN * 4);
-    match tokio::time::timeout(patience, read).await {
+    match tokio::time::timeout(timeout, read).await {
         Ok(Ok(body)) if body.len() <= limits::CONSOLE_BODY_LEN => {
             next.run(Request::from_parts(parts, body.into())).await
         }
@@ -193,16 +201,17 @@ async fn bounded(request: Request, next: Next) -> Response {
     }
 }
 
-/// What every answer says to a browser.
-async fn secured(request: Request, next: Next) -> Response {
-    // A browser would hold every other server on this machine to TLS.
+/// Adds the security headers to every response.
+async fn add_security_headers(request: Request, next: Next) -> Response {
+    // HSTS on `localhost` would force TLS for every other server on this machine.
     let host = request
         .headers()
         .get(header::HOST)
         .and_then(|h| h.to_str().ok());
-    let local = host.is_none_or(|h| h.split(':').next() == Some("localhost"));
+    let is_localhost = host.is_none_or(|h| h.split(':').next() == Some("localhost"));
+
     let mut response = next.run(request).await;
-    const ALWAYS: [(HeaderName, &str); 4] = [
+    const SECURITY_HEADERS: [(HeaderName, &str); 4] = [
         (
             header::CONTENT_SECURITY_POLICY,
             "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self' data:; \
@@ -213,10 +222,11 @@ async fn secured(request: Request, next: Next) -> Response {
         (header::X_FRAME_OPTIONS, "DENY"),
     ];
     let headers = response.headers_mut();
-    for (name, value) in ALWAYS {
+    for (name, value) in SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    if !local {
+
+    if !is_localhost {
         let year = HeaderValue::from_static("max-age=31536000");
         headers.insert(header::STRICT_TRANSPORT_SECURITY, year);
     }
@@ -244,10 +254,10 @@ mod tests {
     use pontoon_net::tls::trusting;
 
     use super::*;
-    use crate::forks::tests::console;
+    use crate::testing::console;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn one_address_that_says_nothing_holds_up_no_handshake_of_another() {
+    async fn idle_connections_from_one_address_do_not_block_another() {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::create(dir.path(), "test").unwrap();
         let issued = ca.issue_server(&[]).unwrap();
@@ -255,47 +265,52 @@ mod tests {
         let certificate = Certificate::open(Pair { cert, key }).unwrap();
         let config = certificate.server_config().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let addr = listener.local_addr().unwrap();
         let never = std::future::pending();
         tokio::spawn(serve(console(dir.path()), listener, config, never));
+
         let mut silent = Vec::new();
         for _ in 0..limits::CONSOLE_CONNECTIONS_OF_ONE_MAX {
-            silent.push(TcpStream::connect(at).await.unwrap());
+            silent.push(TcpStream::connect(addr).await.unwrap());
         }
+
         let other = TcpSocket::new_v4().unwrap();
         other.bind(([127, 0, 0, 2], 0).into()).unwrap();
-        let tcp = other.connect(at).await.unwrap();
+        let tcp = other.connect(addr).await.unwrap();
         let trusted = roots(&ca.cert_path()).unwrap();
         let client = TlsConnector::from(Arc::new(trusting(trusted).unwrap()));
         let name = ServerName::try_from("localhost").unwrap();
-        let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, client.connect(name, tcp)).await;
-        shaken.expect("it waits for the silent ones").unwrap();
+        let handshake =
+            tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, client.connect(name, tcp)).await;
+        handshake.expect("the handshake was blocked").unwrap();
     }
 
     #[tokio::test]
-    async fn what_was_begun_has_its_place_though_nobody_waits_for_it() {
-        let begun = Arc::new(Notify::new());
-        let go_on = Arc::new(Notify::new());
-        let signals = (begun.clone(), go_on.clone());
+    async fn an_abandoned_request_keeps_its_permit_until_it_completes() {
+        let started = Arc::new(Notify::new());
+        let resume = Arc::new(Notify::new());
+        let signals = (started.clone(), resume.clone());
         let change = move || async move {
             signals.0.notify_one();
             signals.1.notified().await;
         };
         let app: Router = Router::new().route("/", post(change));
-        let app = app.layer(from_fn(finished));
-        let places = Arc::new(Places::default());
+        let app = app.layer(from_fn(run_to_completion));
+
+        let limiter = Arc::new(ConnectionLimiter::default());
         let ip = IpAddr::from([10, 0, 0, 1]);
-        let peer = Peer::new(ip, places.take(ip).unwrap());
+        let peer = Peer::new(ip, limiter.try_acquire(ip).unwrap());
         let request = axum::http::Request::post("/").extension(ConnectInfo(peer));
         let request = request.body(Body::empty()).unwrap();
+
         tokio::select! {
-            _ = app.oneshot(request) => panic!("it waits"),
-            () = begun.notified() => {}
+            _ = app.oneshot(request) => panic!("the handler returned early"),
+            () = started.notified() => {}
         }
-        // Each place has the others.
-        assert_eq!(Arc::strong_count(&places), 2);
-        go_on.notify_one();
-        while Arc::strong_count(&places) > 1 {
+        // The handler's permit still holds a reference to the limiter.
+        assert_eq!(Arc::strong_count(&limiter), 2);
+        resume.notify_one();
+        while Arc::strong_count(&limiter) > 1 {
             tokio::task::yield_now().await;
         }
     }

@@ -58,7 +58,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Its name in the API.
+    /// The format's name in the API.
     pub fn name(self) -> &'static str {
         match self {
             Format::Json => "json",
@@ -96,7 +96,7 @@ pub struct TestResult {
     pub message: String,
 }
 
-/// Where one webhook's requests go.
+/// The URL, signing key and queue of one webhook.
 struct Endpoint {
     webhook: Webhook,
     url: Url,
@@ -147,11 +147,13 @@ impl Hooks {
         if targets.is_empty() {
             return Ok(hooks);
         }
+
         crate::install_crypto_provider();
         let client = reqwest::Client::builder()
             .timeout(DELIVERY_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())
             .build()?;
+
         for (webhook, url) in targets {
             let identity = format!("{} {url}", webhook.format.name());
             let endpoint = Arc::new(Endpoint {
@@ -244,6 +246,7 @@ impl Endpoint {
                 .header("Pontoon-Timestamp", timestamp)
                 .header("Pontoon-Signature", signature(key, timestamp, &body));
         }
+
         let request = request.header(CONTENT_TYPE, "application/json").body(body);
         let status = request.send().await.map(|response| response.status());
         TestResult {

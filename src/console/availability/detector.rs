@@ -19,9 +19,11 @@ use crate::events::Report;
 const OBSERVATIONS_PER_SECOND: u32 = 1000 / OBSERVATION_INTERVAL.as_millis() as u32;
 /// Observations without a commit that make an interruption. Nodes report only once a second.
 const INTERRUPTION_THRESHOLD: u32 = 3 * OBSERVATIONS_PER_SECOND;
-/// The same for an outage that is reported while it lasts. By then the cause is visible.
+/// Observations without a commit after which an ongoing outage is reported. By then the cause is
+/// visible.
 const OUTAGE_THRESHOLD: u32 = 5 * OBSERVATIONS_PER_SECOND;
-/// The same soon after another outage, so that a flapping service's outages are summarized.
+/// The outage threshold soon after another outage, so that a flapping service's outages are
+/// summarized.
 const FLAPPING_THRESHOLD: u32 = 15 * OBSERVATIONS_PER_SECOND;
 const FLAPPING_PERIOD_MS: u64 = 10 * 60 * 1000;
 /// How close to a requested restart an outage must start to be attributed to it.
@@ -29,7 +31,7 @@ const MAINTENANCE_WINDOW_MS: u64 = 5000;
 /// How often the record of an available service is renewed.
 const RECORD_INTERVAL_MS: u64 = 5 * 60 * 1000;
 
-/// What survives a restart of the console; the setting `availability/ID`.
+/// The state that survives a restart of the console, stored in the setting `availability/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
@@ -47,11 +49,11 @@ pub struct Record {
 struct Gap {
     started_ms: i64,
     observations: u32,
-    /// The cause according to the latest of them.
+    /// The cause according to the latest observation.
     cause: Option<Cause>,
-    /// The console did not follow the nodes for a part of it.
+    /// The console was not watching the nodes for part of the gap.
     is_unobserved: bool,
-    /// It follows a requested restart of the only node.
+    /// The gap follows a requested restart of the only node.
     is_planned: bool,
 }
 
@@ -85,18 +87,19 @@ impl Detector {
         self.record.primary.is_some()
     }
 
-    /// What currently prolongs the reported outage, if there is one.
+    /// The current cause of the reported outage, if there is one.
     pub fn current_cause(&self) -> Option<Cause> {
         self.record.outage.and(self.gap.cause)
     }
 
-    /// The console stops the service. A reported outage lasts until the service runs again.
+    /// Records that the console is stopping the service. A reported outage lasts until the service
+    /// runs again.
     pub fn expect_stop(&mut self) -> Vec<Report> {
         self.record.primary = None;
         self.record.interruptions.take_all()
     }
 
-    /// The same for a service that is to stay stopped, which ends its outage.
+    /// Like [`Self::expect_stop`], for a service that stays stopped. This ends its outage.
     pub fn power_off(&mut self, now_ms: i64) -> Vec<Report> {
         let mut reports = self.expect_stop();
         reports.extend(self.end_outage("the service was powered off or deleted", now_ms));
@@ -106,24 +109,24 @@ impl Detector {
     /// Returns the events that are due. `restart_ms` is when a restart was last requested.
     pub fn observe(
         &mut self,
-        seen: Option<Observation>,
+        observation: Option<Observation>,
         restart_ms: Option<i64>,
         now_ms: i64,
     ) -> Vec<Report> {
         let is_near = |at_ms: i64| at_ms.abs_diff(self.gap.started_ms) < MAINTENANCE_WINDOW_MS;
         self.gap.is_planned |= self.is_single_node && restart_ms.is_some_and(is_near);
-        self.gap.is_unobserved |= seen.is_none();
+        self.gap.is_unobserved |= observation.is_none();
 
-        let seen = seen.unwrap_or_default();
+        let observation = observation.unwrap_or_default();
         let previous = self.position;
-        self.position = seen.primary.or(previous);
+        self.position = observation.primary.or(previous);
         let has_committed = previous.is_some() && previous != self.position;
 
-        let report = match seen.primary {
+        let report = match observation.primary {
             Some(primary) if has_committed || !self.has_seen_primary() => {
-                self.close_gap(primary, &seen, now_ms)
+                self.close_gap(primary, &observation, now_ms)
             }
-            _ => self.extend_gap(&seen, now_ms),
+            _ => self.extend_gap(&observation, now_ms),
         };
         let mut reports = self.record.interruptions.take_due(now_ms);
         reports.extend(report);
@@ -131,11 +134,11 @@ impl Detector {
     }
 
     /// Nothing has been committed since the last observation. Returns the start of an outage.
-    fn extend_gap(&mut self, seen: &Observation, now_ms: i64) -> Option<Report> {
+    fn extend_gap(&mut self, observation: &Observation, now_ms: i64) -> Option<Report> {
         let cause = if self.gap.is_planned {
             Cause::Maintenance
         } else {
-            seen.cause()
+            observation.cause()
         };
         self.gap.cause = Some(cause);
         self.gap.observations = self.gap.observations.saturating_add(1);
@@ -151,7 +154,7 @@ impl Detector {
 
         let outage = Outage::since(self.gap.started_ms, cause);
         self.record.outage = Some(outage);
-        Some(self.report_start(outage, &seen.unreachable))
+        Some(self.report_start(outage, &observation.unreachable))
     }
 
     fn report_start(&self, outage: Outage, unreachable: &[u64]) -> Report {
@@ -178,9 +181,14 @@ impl Detector {
     }
 
     /// The service is available. Returns the end of an outage.
-    fn close_gap(&mut self, primary: Position, seen: &Observation, now_ms: i64) -> Option<Report> {
+    fn close_gap(
+        &mut self,
+        primary: Position,
+        observation: &Observation,
+        now_ms: i64,
+    ) -> Option<Report> {
         if self.record.outage.is_none()
-            && let Some(cause) = self.interruption(primary, seen.primary_uptime_s, now_ms)
+            && let Some(cause) = self.interruption(primary, observation.primary_uptime_s, now_ms)
             && (self.scope == Scope::All || cause == Cause::ClosedEpoch)
         {
             let started_ms = match cause {
@@ -198,7 +206,7 @@ impl Detector {
             self.record.available_ms = now_ms;
         }
 
-        self.is_single_node = seen.voters == 1;
+        self.is_single_node = observation.voters == 1;
         self.gap = Gap {
             started_ms: now_ms,
             ..Gap::default()
@@ -206,8 +214,8 @@ impl Detector {
         self.end_outage("the service is available again", now_ms)
     }
 
-    /// The cause of the gap that has just ended, unless it was the usual pause between two statuses.
-    /// A quick change of primary has an event of its own.
+    /// The cause of the gap that has just ended, unless it was the usual pause between two
+    /// statuses. A quick change of primary has an event of its own.
     fn interruption(&self, primary: Position, uptime_s: u64, now_ms: i64) -> Option<Cause> {
         let (node, epoch) = self.record.primary?;
         let gap = &self.gap;
@@ -290,7 +298,7 @@ mod tests {
             for _ in 0..seconds * OBSERVATIONS_PER_SECOND {
                 self.now_ms += OBSERVATION_INTERVAL.as_millis() as i64;
                 self.primary.committed += commits;
-                let seen = Observation {
+                let observation = Observation {
                     primary: Some(self.primary),
                     primary_uptime_s: self.uptime_s,
                     voters: self.voters,
@@ -298,7 +306,7 @@ mod tests {
                 };
                 let due = self
                     .detector
-                    .observe(Some(seen), self.restart_ms, self.now_ms);
+                    .observe(Some(observation), self.restart_ms, self.now_ms);
                 self.reports.extend(due);
             }
         }
@@ -374,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_is_told_from_a_requested_restart() {
+    fn a_crash_is_distinguished_from_a_requested_restart() {
         for (restart_ms, cause) in [(None, Cause::Restart), (Some(11_000), Cause::Maintenance)] {
             let mut t = Timeline::new(Scope::All);
             t.voters = 1;

@@ -310,7 +310,7 @@ impl Console {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     /// Two timelines that overlap in their log indexes.
     fn files() -> [Backup; 4] {

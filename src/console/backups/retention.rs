@@ -155,7 +155,7 @@ impl Console {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn history_survives_downgrades_until_the_grace_period_ends() {

@@ -16,7 +16,7 @@ use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in, may_replace};
 use pontoon_resp::Value;
 
 use super::schedule::Troubles;
-use crate::inside::SETTINGS;
+use crate::service_admin::SETTINGS;
 use crate::{Console, Error};
 
 /// How often the primary is asked for its rules.

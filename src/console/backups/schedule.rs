@@ -405,7 +405,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_pending_verification_resumes_and_its_failure_is_reported() {

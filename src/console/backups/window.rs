@@ -194,7 +194,7 @@ mod tests {
     use pontoon_control::model::Node;
 
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     fn file(kind: &str, number: u64) -> Backup {
         Backup {

@@ -1,7 +1,7 @@
 //! Parses and validates the text of a catalog.
 //!
-//! Always: an error names the file and the line at fault, and a catalog that is returned has unique
-//! IDs and only plans with which a node can start.
+//! Invariant: an error names the file and the line at fault, and a catalog that is returned has
+//! unique IDs and only plans with which a node can start.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -84,8 +84,8 @@ impl Entry<'_> {
         anyhow!("{at}: {} {:?}: {why}", self.kind, self.id)
     }
 
-    fn require(&self, holds: bool, key: &str, why: impl Display) -> anyhow::Result<()> {
-        ensure!(holds, self.error(key, why));
+    fn require(&self, condition: bool, key: &str, why: impl Display) -> anyhow::Result<()> {
+        ensure!(condition, self.error(key, why));
         Ok(())
     }
 }
@@ -127,16 +127,19 @@ fn validate<'a>(
         "{}: the catalog needs at least one plan and one region",
         source.path.display()
     );
+
     let ids = catalog.plans.iter().map(|plan| &plan.id);
     let plans = entries(source, "plan", document.get("plan"), ids)?;
     for (entry, plan) in plans.iter().zip(&catalog.plans) {
         validate_plan(entry, plan)?;
     }
+
     let ids = catalog.clouds.iter().map(|cloud| &cloud.id);
     let clouds = entries(source, "cloud", document.get("cloud"), ids)?;
     for (entry, cloud) in clouds.iter().zip(&catalog.clouds) {
         validate_cloud(entry, cloud, catalog)?;
     }
+
     let ids = catalog.releases.iter().map(|release| &release.id);
     let releases = entries(source, "release", document.get("release"), ids)?;
     for (entry, release) in releases.iter().zip(&catalog.releases) {
@@ -155,13 +158,14 @@ fn validate_plan(entry: &Entry<'_>, plan: &Plan) -> anyhow::Result<()> {
          size in lower-case letters and digits, as in startup-4",
         entry.source.at(entry.offset("id"))
     );
-    let within = |key: &str, value: u64, least: u64, most: u64| {
-        let why = format!("{key} = {value}; the value must be between {least} and {most}");
-        entry.require((least..=most).contains(&value), key, why)
+
+    let check_range = |key: &str, value: u64, min: u64, max: u64| {
+        let why = format!("{key} = {value}; the value must be between {min} and {max}");
+        entry.require((min..=max).contains(&value), key, why)
     };
-    within("memory_mib", plan.memory_mib.into(), 64, 1 << 20)?;
-    within("cpu_percent", plan.cpu_percent, 0, 1024 * 100)?;
-    within(
+    check_range("memory_mib", plan.memory_mib.into(), 64, 1 << 20)?;
+    check_range("cpu_percent", plan.cpu_percent, 0, 1024 * 100)?;
+    check_range(
         "history_days",
         plan.history_days.into(),
         0,
@@ -169,7 +173,7 @@ fn validate_plan(entry: &Entry<'_>, plan: &Plan) -> anyhow::Result<()> {
     )?;
     if plan.disk_mib > 0 {
         // A node refuses a disk that is below its low-space mark from the start.
-        within(
+        check_range(
             "disk_mib",
             plan.disk_mib,
             (LOG_SPACE_LOW >> 20) + 1,
@@ -191,6 +195,7 @@ fn validate_cloud<'a>(
         "the ID cannot contain a slash",
     )?;
     validate_prices(entry, cloud.prices.keys(), catalog)?;
+
     let array = entry.table.and_then(|table| table.get_ref().get("region"));
     let ids = cloud.regions.iter().map(|region| &region.id);
     let regions = entries(entry.source, "region", array, ids)?;
@@ -219,6 +224,7 @@ fn validate_region(entry: &Entry<'_>, region: &Region) -> anyhow::Result<()> {
     if let Some(engines) = &region.engines {
         check_engines(engines).map_err(|why| entry.error("engines", format!("{why:#}")))?;
     }
+
     let Some(store) = &region.backup_store else {
         return Ok(());
     };
@@ -249,6 +255,7 @@ fn validate_release(entry: &Entry<'_>, release: &Release) -> anyhow::Result<()> 
     if release.program.is_empty() && !release.image.is_empty() {
         return Ok(());
     }
+
     let program = Path::new(&release.program);
     let why = format!(
         "program = {program:?}; the value must be the absolute path of a file, or omitted if there \
@@ -287,6 +294,7 @@ mod tests {
         let garbage = dir.path().join("garbage");
         std::fs::write(&garbage, "not TOML").unwrap();
         let release = |more: &str| format!("[[release]]\nid = \"1\"\nname = \"1\"\n{more}\n");
+
         for (more, line, expected) in [
             (plan("startup", "").repeat(2), 16, "first used on line 8"),
             (PLACE.replace("\"a\"", "\"A\""), 8, "duplicate ID"),

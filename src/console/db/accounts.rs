@@ -11,24 +11,24 @@ use pontoon_control::model::{Member, Organization, Principal, Role, Token};
 use super::Store;
 use crate::limits;
 
-/// Why a change of members was not made; for people.
+/// Why an account change was refused, as a message for the user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied(pub String);
 
-/// What a change came to.
-type Done = anyhow::Result<Result<(), Denied>>;
+/// The outer error is a database failure, and the inner one a refused change.
+type ChangeResult = anyhow::Result<Result<(), Denied>>;
 
-fn denied(why: impl Into<String>) -> Done {
+fn denied(why: impl Into<String>) -> ChangeResult {
     Ok(Err(Denied(why.into())))
 }
 
 fn role(row: &Row<'_>, column: &str) -> rusqlite::Result<Role> {
     let name: String = row.get(column)?;
-    // Written by `Role::name` alone; whoever has an unknown one may look.
+    // An unknown role gets the fewest permissions.
     Ok(Role::of(&name).unwrap_or(Role::Viewer))
 }
 
-fn who(row: &Row<'_>) -> rusqlite::Result<Principal> {
+fn read_principal(row: &Row<'_>) -> rusqlite::Result<Principal> {
     Ok(Principal {
         name: row.get("name")?,
         org: row.get("org")?,
@@ -37,43 +37,44 @@ fn who(row: &Row<'_>) -> rusqlite::Result<Principal> {
 }
 
 impl Store {
-    /// All organizations, the first one first.
+    /// All organizations, oldest first.
     pub fn organizations(&self) -> anyhow::Result<Vec<Organization>> {
-        let db = self.1.lock();
-        let mut all = db.prepare("SELECT id, name FROM organizations ORDER BY created_ms, id")?;
-        let all = all.query_map([], |row| {
+        let db = self.reader.lock();
+        let mut query = db.prepare("SELECT id, name FROM organizations ORDER BY created_ms, id")?;
+        let query = query.query_map([], |row| {
             Ok(Organization {
                 id: row.get(0)?,
                 name: row.get(1)?,
             })
         })?;
-        Ok(all.collect::<Result<_, _>>()?)
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// A new organization with its first administrator.
+    /// Adds an organization and its first administrator. `password` is a hash.
     pub fn add_organization(
         &self,
         org: &Organization,
         admin: &str,
         password: &str,
         now_ms: i64,
-    ) -> Done {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
-        let count: u32 = step.query_row("SELECT count(*) FROM organizations", [], |r| r.get(0))?;
+    ) -> ChangeResult {
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        let count: u32 = tx.query_row("SELECT count(*) FROM organizations", [], |r| r.get(0))?;
         if count >= limits::ORGANIZATIONS_MAX {
             return denied(format!(
                 "organization limit reached ({count} organizations)"
             ));
         }
+
         let sql = "INSERT INTO organizations VALUES (?, ?, ?)";
-        step.execute(sql, params![org.id, org.name, now_ms])?;
+        tx.execute(sql, params![org.id, org.name, now_ms])?;
         let member = Member {
             name: admin.into(),
             role: Role::Admin,
         };
-        match insert_member(&step, &org.id, &member, password, now_ms)? {
-            Ok(()) => step.commit()?,
+        match insert_member(&tx, &org.id, &member, password, now_ms)? {
+            Ok(()) => tx.commit()?,
             Err(why) => return Ok(Err(why)),
         }
         Ok(Ok(()))
@@ -81,121 +82,133 @@ impl Store {
 
     /// An organization's members, by name.
     pub fn members(&self, org: &str) -> anyhow::Result<Vec<Member>> {
-        let db = self.1.lock();
-        let mut all = db.prepare("SELECT name, role FROM members WHERE org = ? ORDER BY name")?;
-        let all = all.query_map([org], |row| {
+        let db = self.reader.lock();
+        let mut query = db.prepare("SELECT name, role FROM members WHERE org = ? ORDER BY name")?;
+        let query = query.query_map([org], |row| {
             Ok(Member {
                 name: row.get(0)?,
                 role: role(row, "role")?,
             })
         })?;
-        Ok(all.collect::<Result<_, _>>()?)
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// Takes a member, with their password's hash.
-    pub fn add_member(&self, org: &str, member: &Member, password: &str, now_ms: i64) -> Done {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
-        let done = insert_member(&step, org, member, password, now_ms)?;
-        if done.is_ok() {
-            step.commit()?;
+    /// Adds a member. `password` is a hash.
+    pub fn add_member(
+        &self,
+        org: &str,
+        member: &Member,
+        password: &str,
+        now_ms: i64,
+    ) -> ChangeResult {
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        let result = insert_member(&tx, org, member, password, now_ms)?;
+        if result.is_ok() {
+            tx.commit()?;
         }
-        Ok(done)
+        Ok(result)
     }
 
-    /// Notes that a member signed in from an address; the newest few are kept.
+    /// Records the address from which a member signed in. Only the most recent addresses are kept.
     pub fn signed_in(&self, name: &str, from: &str, now_ms: i64) -> anyhow::Result<()> {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
         let sql = "INSERT OR REPLACE INTO addresses VALUES (?, ?, ?)";
-        step.execute(sql, params![name, from, now_ms])?;
-        step.execute(
+        tx.execute(sql, params![name, from, now_ms])?;
+        tx.execute(
             "DELETE FROM addresses WHERE member = ?1 AND address NOT IN
              (SELECT address FROM addresses WHERE member = ?1 ORDER BY at_ms DESC LIMIT ?2)",
             params![name, limits::MEMBER_ADDRESSES_MAX],
         )?;
-        Ok(step.commit()?)
+        Ok(tx.commit()?)
     }
 
     /// Whether a member signed in from an address before.
     pub fn knows(&self, name: &str, from: &str) -> anyhow::Result<bool> {
-        let db = self.0.lock();
-        let mut one = db.prepare("SELECT 1 FROM addresses WHERE member = ? AND address = ?")?;
-        Ok(one.exists([name, from])?)
+        let db = self.writer.lock();
+        let mut query = db.prepare("SELECT 1 FROM addresses WHERE member = ? AND address = ?")?;
+        Ok(query.exists([name, from])?)
     }
 
     /// A member and the hash of their password.
     pub fn member(&self, name: &str) -> anyhow::Result<Option<(Principal, String)>> {
-        let db = self.0.lock();
-        let mut one = db.prepare("SELECT name, org, role, password FROM members WHERE name = ?")?;
-        let found = one.query_row([name], |row| Ok((who(row)?, row.get("password")?)));
+        let db = self.writer.lock();
+        let mut query =
+            db.prepare("SELECT name, org, role, password FROM members WHERE name = ?")?;
+        let found = query.query_row([name], |row| {
+            Ok((read_principal(row)?, row.get("password")?))
+        });
         Ok(found.optional()?)
     }
 
-    /// Gives a member another role.
-    pub fn set_role(&self, org: &str, name: &str, role: Role) -> Done {
-        self.change_member(org, name, role == Role::Admin, |step| {
+    /// Sets a member's role.
+    pub fn set_role(&self, org: &str, name: &str, role: Role) -> ChangeResult {
+        self.change_member(org, name, role == Role::Admin, |tx| {
             let sql = "UPDATE members SET role = ? WHERE name = ?";
-            step.execute(sql, params![role.name(), name])
+            tx.execute(sql, params![role.name(), name])
         })
     }
 
-    /// Gives a member another password, by its hash; their sessions but `keep` end.
-    pub fn set_password(&self, org: &str, name: &str, hash: &str, keep: &str) -> Done {
-        self.change_member(org, name, true, |step| {
-            step.execute(
+    /// Sets a member's password hash and deletes all their sessions except `keep`.
+    pub fn set_password(&self, org: &str, name: &str, hash: &str, keep: &str) -> ChangeResult {
+        self.change_member(org, name, true, |tx| {
+            tx.execute(
                 "DELETE FROM sessions WHERE member = ? AND hash <> ?",
                 [name, keep],
             )?;
             let sql = "UPDATE members SET password = ? WHERE name = ?";
-            step.execute(sql, [hash, name])
+            tx.execute(sql, [hash, name])
         })
     }
 
-    /// Removes a member; their sessions end. Tokens that they made go on until they expire or are removed.
-    pub fn remove_member(&self, org: &str, name: &str) -> Done {
-        self.change_member(org, name, false, |step| {
-            step.execute("DELETE FROM sessions WHERE member = ?", [name])?;
-            // Another may get the name.
-            step.execute("DELETE FROM addresses WHERE member = ?", [name])?;
-            step.execute("DELETE FROM members WHERE name = ?", [name])
+    /// Removes a member and their sessions. Tokens that they created remain valid.
+    pub fn remove_member(&self, org: &str, name: &str) -> ChangeResult {
+        self.change_member(org, name, false, |tx| {
+            tx.execute("DELETE FROM sessions WHERE member = ?", [name])?;
+            // A later member with the same name must not inherit these addresses.
+            tx.execute("DELETE FROM addresses WHERE member = ?", [name])?;
+            tx.execute("DELETE FROM members WHERE name = ?", [name])
         })
     }
 
-    /// A change of one member, who is an administrator after it or not.
+    /// Runs `change` in a transaction, unless the member does not exist or the organization would
+    /// lose its last administrator.
     fn change_member(
         &self,
         org: &str,
         name: &str,
         stays_admin: bool,
         change: impl FnOnce(&Transaction<'_>) -> rusqlite::Result<usize>,
-    ) -> Done {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
+    ) -> ChangeResult {
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
         let sql = "SELECT count(*) FROM members WHERE org = ? AND name = ?";
-        let there: u32 = step.query_row(sql, [org, name], |r| r.get(0))?;
-        if there == 0 {
+        let count: u32 = tx.query_row(sql, [org, name], |r| r.get(0))?;
+        if count == 0 {
             return denied(format!("member {name:?} not found"));
         }
+
         let sql = "SELECT count(*) FROM members WHERE org = ? AND role = 'admin' AND name <> ?";
-        let others: u32 = step.query_row(sql, [org, name], |r| r.get(0))?;
+        let others: u32 = tx.query_row(sql, [org, name], |r| r.get(0))?;
         if others == 0 && !stays_admin {
             return denied(format!(
                 "{name} is the only administrator; add another administrator first"
             ));
         }
-        change(&step)?;
-        step.commit()?;
+
+        change(&tx)?;
+        tx.commit()?;
         Ok(Ok(()))
     }
 
     /// An organization's tokens, the oldest first.
     pub fn tokens(&self, org: &str) -> anyhow::Result<Vec<Token>> {
-        let db = self.1.lock();
-        let mut all = db.prepare(
+        let db = self.reader.lock();
+        let mut query = db.prepare(
             "SELECT id, name, role, by, expires_ms FROM tokens WHERE org = ? ORDER BY created_ms, id",
         )?;
-        let all = all.query_map([org], |row| {
+        let query = query.query_map([org], |row| {
             Ok(Token {
                 id: row.get(0)?,
                 name: row.get(1)?,
@@ -204,22 +217,23 @@ impl Store {
                 expires_ms: row.get(4)?,
             })
         })?;
-        Ok(all.collect::<Result<_, _>>()?)
+        Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// Takes a token by its hash; those that ended go.
-    pub fn add_token(&self, org: &str, token: &Token, hash: &str, now_ms: i64) -> Done {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
-        step.execute("DELETE FROM tokens WHERE expires_ms <= ?", [now_ms])?;
+    /// Adds a token with the hash of its secret, and deletes expired tokens.
+    pub fn add_token(&self, org: &str, token: &Token, hash: &str, now_ms: i64) -> ChangeResult {
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        tx.execute("DELETE FROM tokens WHERE expires_ms <= ?", [now_ms])?;
         let sql = "SELECT count(*) FROM tokens WHERE org = ?";
-        let count: u32 = step.query_row(sql, [org], |r| r.get(0))?;
+        let count: u32 = tx.query_row(sql, [org], |r| r.get(0))?;
         if count >= limits::TOKENS_MAX {
             return denied(format!(
                 "token limit reached ({count} tokens); revoke a token first"
             ));
         }
-        step.execute(
+
+        tx.execute(
             "INSERT INTO tokens VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
             params![
                 token.id,
@@ -232,26 +246,29 @@ impl Store {
                 token.expires_ms
             ],
         )?;
-        step.commit()?;
+        tx.commit()?;
         Ok(Ok(()))
     }
 
-    /// Removes a token. False where there is none of that id.
+    /// Removes a token and returns whether it existed.
     pub fn remove_token(&self, org: &str, id: &str) -> anyhow::Result<bool> {
         let sql = "DELETE FROM tokens WHERE org = ? AND id = ?";
-        Ok(self.0.lock().execute(sql, [org, id])? > 0)
+        Ok(self.writer.lock().execute(sql, [org, id])? > 0)
     }
 
-    /// Whose token has that hash, if it is valid at `now_ms`.
+    /// Authenticates a token by its hash, if it is valid at `now_ms`.
     pub fn token(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<Principal>> {
-        let db = self.1.lock();
-        let mut one = db.prepare(
+        let db = self.reader.lock();
+        let mut query = db.prepare(
             "SELECT name, org, role FROM tokens WHERE hash = ? AND (expires_ms IS NULL OR expires_ms > ?)",
         )?;
-        Ok(one.query_row(params![hash, now_ms], who).optional()?)
+        Ok(query
+            .query_row(params![hash, now_ms], read_principal)
+            .optional()?)
     }
 
-    /// Begins a browser's session; those that ended go, and a member's oldest beyond a bound.
+    /// Adds a browser session. Deletes expired sessions, and the member's oldest ones beyond the
+    /// limit.
     pub fn add_session(
         &self,
         hash: &str,
@@ -260,37 +277,38 @@ impl Store {
         now_ms: i64,
         until_ms: i64,
     ) -> anyhow::Result<()> {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
-        step.execute("DELETE FROM sessions WHERE expires_ms <= ?", [now_ms])?;
-        step.execute(
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        tx.execute("DELETE FROM sessions WHERE expires_ms <= ?", [now_ms])?;
+        tx.execute(
             "DELETE FROM sessions WHERE hash IN
              (SELECT hash FROM sessions WHERE member = ? ORDER BY expires_ms DESC LIMIT -1 OFFSET ?)",
             params![member, limits::SESSIONS_MAX - 1],
         )?;
-        step.execute(
+
+        tx.execute(
             "INSERT INTO sessions VALUES (?, ?, ?, ?)",
             params![hash, csrf, member, until_ms],
         )?;
-        Ok(step.commit()?)
+        Ok(tx.commit()?)
     }
 
-    /// Whose session has that hash, and its form token, if it is valid at `now_ms`.
+    /// Returns the member and CSRF token of the session with this hash, if it is valid at `now_ms`.
     pub fn session(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<(Principal, String)>> {
-        let db = self.1.lock();
-        let mut one = db.prepare(
+        let db = self.reader.lock();
+        let mut query = db.prepare(
             "SELECT m.name, m.org, m.role, s.csrf FROM sessions s JOIN members m ON m.name = s.member
              WHERE s.hash = ? AND s.expires_ms > ?",
         )?;
-        let found = one.query_row(params![hash, now_ms], |row| {
-            Ok((who(row)?, row.get("csrf")?))
+        let found = query.query_row(params![hash, now_ms], |row| {
+            Ok((read_principal(row)?, row.get("csrf")?))
         });
         Ok(found.optional()?)
     }
 
-    /// Ends it.
+    /// Deletes a session.
     pub fn end_session(&self, hash: &str) -> anyhow::Result<()> {
-        self.0
+        self.writer
             .lock()
             .execute("DELETE FROM sessions WHERE hash = ?", [hash])?;
         Ok(())
@@ -298,24 +316,25 @@ impl Store {
 }
 
 fn insert_member(
-    step: &Transaction<'_>,
+    tx: &Transaction<'_>,
     org: &str,
     member: &Member,
     password: &str,
     now_ms: i64,
-) -> Done {
+) -> ChangeResult {
     let sql = "SELECT count(*) FROM members WHERE org = ?";
-    let count: u32 = step.query_row(sql, [org], |r| r.get(0))?;
+    let count: u32 = tx.query_row(sql, [org], |r| r.get(0))?;
     if count >= limits::CONSOLE_MEMBERS_MAX {
         return denied(format!(
             "member limit reached ({count} members); remove a member first"
         ));
     }
-    let made = step.execute(
+
+    let inserted = tx.execute(
         "INSERT INTO members VALUES (?, ?, ?, ?, ?) ON CONFLICT (name) DO NOTHING",
         params![member.name, org, member.role.name(), password, now_ms],
     )?;
-    match made {
+    match inserted {
         0 => denied(format!(
             "the name {:?} is already taken; choose another name",
             member.name
@@ -349,6 +368,7 @@ mod tests {
         let only = store.set_role("main", "ada", Role::Viewer).unwrap();
         assert!(only.unwrap_err().0.contains("only administrator"));
         assert!(store.remove_member("main", "ada").unwrap().is_err());
+
         add(&member("bob", Role::Operator)).unwrap();
         assert!(
             add(&member("bob", Role::Admin))
@@ -359,12 +379,13 @@ mod tests {
         store.set_role("main", "bob", Role::Admin).unwrap().unwrap();
         store.remove_member("main", "ada").unwrap().unwrap();
         assert_eq!(store.members("main").unwrap(), [member("bob", Role::Admin)]);
-        // Another organization's administrator reaches none of these.
+
+        // Members cannot be changed through another organization.
         assert!(store.remove_member("other", "bob").unwrap().is_err());
     }
 
     #[test]
-    fn whoever_is_no_member_has_no_session() {
+    fn a_removed_member_has_no_session() {
         let (_dir, store) = store();
         for name in ["ada", "bob"] {
             let admin = member(name, Role::Admin);
@@ -373,10 +394,12 @@ mod tests {
                 .unwrap()
                 .unwrap();
         }
+
         store.add_session("h", "c", "ada", 0, 10).unwrap();
-        let (who, csrf) = store.session("h", 9).unwrap().unwrap();
-        assert_eq!((who.name.as_str(), csrf.as_str()), ("ada", "c"));
+        let (principal, csrf) = store.session("h", 9).unwrap().unwrap();
+        assert_eq!((principal.name.as_str(), csrf.as_str()), ("ada", "c"));
         assert_eq!(store.session("h", 10).unwrap(), None);
+
         store.add_session("i", "c", "ada", 0, 10).unwrap();
         store
             .set_password("main", "ada", "new", "h")
@@ -387,6 +410,7 @@ mod tests {
             "the one that changed it"
         );
         assert!(store.session("i", 9).unwrap().is_none());
+
         store.signed_in("ada", "10.0.0.1", 0).unwrap();
         store.remove_member("main", "ada").unwrap().unwrap();
         assert_eq!(store.session("h", 9).unwrap(), None);
@@ -412,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_have_a_role_and_end() {
+    fn tokens_have_a_role_and_expire() {
         let (_dir, store) = store();
         let token = Token {
             id: "t-1".into(),
@@ -422,6 +446,7 @@ mod tests {
             expires_ms: Some(10),
         };
         store.add_token("main", &token, "h", 0).unwrap().unwrap();
+
         assert_eq!(store.token("h", 9).unwrap().unwrap().role, Role::Viewer);
         assert_eq!(store.token("h", 10).unwrap(), None);
         assert_eq!(store.token("u", 0).unwrap(), None);

@@ -50,11 +50,11 @@ pub(super) fn extend_schema(db: &Connection) -> rusqlite::Result<()> {
 
 impl Store {
     /// Stores an event, and deletes its organization's oldest events beyond the limit.
-    pub fn note(&self, at_ms: i64, note: NewEvent<'_>) -> anyhow::Result<()> {
-        self.add_event(at_ms, note, None, &[])
+    pub fn note(&self, at_ms: i64, event: NewEvent<'_>) -> anyhow::Result<()> {
+        self.add_event(at_ms, event, None, &[])
     }
 
-    /// The same, with the event's classification and its requests to webhooks.
+    /// Like [`Store::event`], with the event's classification and its webhook deliveries.
     pub(crate) fn add_event(
         &self,
         at_ms: i64,
@@ -66,9 +66,9 @@ impl Store {
         let text = &event.text[..event.text.floor_char_boundary(limits::EVENT_LEN_MAX)];
         let details = details.map(serde_json::to_string).transpose()?;
 
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
-        step.execute(
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
+        tx.execute(
             "INSERT INTO events (at_ms, service, kind, text, by, org, details) VALUES
              (?1, ?2, ?3, ?4, ?5, COALESCE((SELECT org FROM services WHERE id = ?2), ?6), ?7)",
             params![
@@ -81,11 +81,11 @@ impl Store {
                 details
             ],
         )?;
-        prune(&step, step.last_insert_rowid(), event)?;
+        prune(&tx, tx.last_insert_rowid(), event)?;
 
         for delivery in deliveries {
             // The same URL may be configured twice.
-            step.execute(
+            tx.execute(
                 "INSERT OR IGNORE INTO deliveries VALUES (NULL, ?, ?, ?, ?)",
                 params![
                     delivery.webhook,
@@ -95,46 +95,51 @@ impl Store {
                 ],
             )?;
         }
-        Ok(step.commit()?)
+        Ok(tx.commit()?)
     }
 
     /// An organization's newest events first, of one service or of all.
-    pub fn events(&self, org: &str, of: Option<&str>, count: usize) -> anyhow::Result<Vec<Event>> {
-        self.events_before(org, of, None, count)
+    pub fn events(
+        &self,
+        org: &str,
+        service: Option<&str>,
+        count: usize,
+    ) -> anyhow::Result<Vec<Event>> {
+        self.events_before(org, service, None, count)
     }
 
-    /// The same, of the events whose IDs are below `before`.
+    /// Like [`Store::events`], limited to IDs below `before`.
     pub fn events_before(
         &self,
         org: &str,
-        of: Option<&str>,
+        service: Option<&str>,
         before: Option<i64>,
         count: usize,
     ) -> anyhow::Result<Vec<Event>> {
-        let events = self.detailed_events(org, of, before, count)?;
+        let events = self.detailed_events(org, service, before, count)?;
         Ok(events.into_iter().map(|event| event.entry).collect())
     }
 
-    /// The same, with their classification.
+    /// Like [`Store::events_before`], with each event's classification.
     pub(crate) fn detailed_events(
         &self,
         org: &str,
-        of: Option<&str>,
+        service: Option<&str>,
         before: Option<i64>,
         count: usize,
     ) -> anyhow::Result<Vec<DetailedEvent>> {
         let before = before.unwrap_or(i64::MAX);
         let count = i64::try_from(count)?;
 
-        let db = self.1.lock();
-        let mut query = db.prepare(of.map_or(EVENTS_OF_ORG, |_| EVENTS_OF_SERVICE))?;
-        let events = query.query_map(params![of, org, before, count], read_event)?;
+        let db = self.reader.lock();
+        let mut query = db.prepare(service.map_or(EVENTS_OF_ORG, |_| EVENTS_OF_SERVICE))?;
+        let events = query.query_map(params![service, org, before, count], read_event)?;
         Ok(events.collect::<Result<_, _>>()?)
     }
 
     /// The deliveries of all webhooks, oldest first.
     pub(crate) fn deliveries(&self) -> anyhow::Result<Vec<Delivery>> {
-        let db = self.1.lock();
+        let db = self.reader.lock();
         let mut query = db.prepare("SELECT * FROM deliveries ORDER BY position")?;
         let deliveries = query.query_map([], |row| {
             Ok(Delivery {
@@ -149,7 +154,7 @@ impl Store {
 
     pub(crate) fn remove_delivery(&self, delivery: &Delivery) -> anyhow::Result<()> {
         let sql = "DELETE FROM deliveries WHERE webhook = ? AND id = ?";
-        self.0
+        self.writer
             .lock()
             .execute(sql, [&delivery.webhook, &delivery.id])?;
         Ok(())

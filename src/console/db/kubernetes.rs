@@ -1,7 +1,7 @@
 //! The rows of services that run in Kubernetes.
 //!
 //! Such a service has no port on the console's machine, so its row holds a unique negative number
-//! there. Always: a release that does not know Kubernetes fails to read that row, and therefore
+//! there. Invariant: a release that does not know Kubernetes fails to read that row, and therefore
 //! cannot start an empty local service in its place.
 
 use anyhow::ensure;
@@ -12,7 +12,7 @@ use pontoon_control::model::Service;
 use super::Store;
 use crate::limits;
 
-/// The setting, of each service in Kubernetes, that says whether its `Cache` has been created.
+/// The per-service setting that records whether the service's `Cache` has been created.
 pub(super) const STATE: &str = "kubernetes";
 const PENDING: &str = "pending";
 const CREATED: &str = "created";
@@ -20,16 +20,17 @@ const CREATED: &str = "created";
 impl Store {
     /// Adds a service that runs in Kubernetes.
     pub(crate) fn add_kubernetes(&self, service: &Service, has_cache: bool) -> anyhow::Result<()> {
-        let mut db = self.0.lock();
-        let step = db.transaction()?;
+        let mut db = self.writer.lock();
+        let tx = db.transaction()?;
         let sql = "SELECT count(*), min(0, COALESCE(min(port), 0)) - 1 FROM services";
         let (count, port): (u32, i64) =
-            step.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
+            tx.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
         ensure!(
             (count as usize) < limits::SERVICES_MAX,
             "service limit reached ({count} services); delete a service first"
         );
-        step.execute(
+
+        tx.execute(
             "INSERT INTO services (id, name, cloud, region, plan, port, wanted, created_ms, org,
              memory_mib, release, next_release, window_day, window_hour, backup_hour)
              VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -51,10 +52,11 @@ impl Store {
                 service.backup_hour.map_or(-1, i64::from),
             ],
         )?;
+
         let state = if has_cache { CREATED } else { PENDING };
         let sql = "INSERT OR REPLACE INTO settings VALUES (?, ?)";
-        step.execute(sql, [&format!("{STATE}/{}", service.id), state])?;
-        Ok(step.commit()?)
+        tx.execute(sql, [&format!("{STATE}/{}", service.id), state])?;
+        Ok(tx.commit()?)
     }
 
     pub(crate) fn is_in_kubernetes(&self, id: &str) -> anyhow::Result<bool> {

@@ -6,19 +6,20 @@ use super::Store;
 use super::events::read_event;
 use crate::metrics_history::Marker;
 
-/// Changes of primary that are returned at once. Older ones are left out.
+/// The maximum number of markers returned. Older ones are left out.
 const MARKERS_MAX: usize = 100;
 
 impl Store {
     /// A service's changes of primary from `since_ms` on, oldest first.
     pub(crate) fn primary_changes(&self, id: &str, since_ms: i64) -> anyhow::Result<Vec<Marker>> {
-        let db = self.0.lock();
+        let db = self.writer.lock();
         let mut query = db.prepare(
             "SELECT * FROM events
              WHERE service = ? AND at_ms >= ? AND kind IN ('failover', 'hand-over')
              ORDER BY id DESC",
         )?;
         let mut rows = query.query(params![id, since_ms])?;
+
         let mut markers = Vec::new();
         while markers.len() < MARKERS_MAX
             && let Some(row) = rows.next()?
@@ -32,6 +33,7 @@ impl Store {
                 });
             }
         }
+
         markers.sort_by_key(|marker| marker.at_ms);
         Ok(markers)
     }
@@ -65,6 +67,7 @@ mod tests {
             };
             store.note(at_ms, event).unwrap();
         }
+
         let markers = store.primary_changes("s-1", 2).unwrap();
         let found: Vec<_> = markers.iter().map(|m| (m.at_ms, &*m.event)).collect();
         assert_eq!(found, [(2, "failover"), (5, "switchover")]);

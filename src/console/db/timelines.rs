@@ -22,7 +22,7 @@ impl Store {
             "UPDATE timelines SET number = {NEXT_NUMBER} WHERE service = ?1 AND cluster = ?2"
         );
 
-        let mut db = self.0.lock();
+        let mut db = self.writer.lock();
         let transaction = db.transaction()?;
         if transaction.execute(&insert, [id, timeline])? > 0 {
             for other in later {

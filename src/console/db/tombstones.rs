@@ -1,7 +1,7 @@
 //! The records of deleted services whose backups still exist.
 //!
-//! Always: a tombstone is written in the transaction that removes its service, and is removed when
-//! the service has been restored or its backups have been deleted.
+//! Invariant: a tombstone is written in the transaction that removes its service, and is removed
+//! when the service has been restored or its backups have been deleted.
 
 use rusqlite::{Connection, OptionalExtension};
 use serde::{Deserialize, Serialize};
@@ -10,10 +10,10 @@ use pontoon_control::model::{Create, Service};
 
 use super::{SET, Store, kubernetes};
 
-/// The setting, of each deleted service, that stores its [`Tombstone`].
+/// The per-service setting that stores a [`Tombstone`].
 const TOMBSTONE: &str = "deleted";
 
-/// What is needed to restore a deleted service.
+/// The details needed to restore a deleted service.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Tombstone {
     pub spec: Create,
@@ -37,6 +37,7 @@ impl Tombstone {
             let value = db.query_row(sql, [name, &service.id], |row| row.get(0));
             value.optional()
         };
+
         let in_kubernetes = setting(kubernetes::STATE)?.is_some();
         let archived_ms: Option<i64> = setting("archived")?.and_then(|at| at.parse().ok());
         let has_backups = if in_kubernetes {
@@ -45,6 +46,7 @@ impl Tombstone {
             let sql = "SELECT 1 FROM timelines WHERE service = ?";
             db.prepare(sql)?.exists([&service.id])?
         };
+
         Ok(has_backups.then(|| Tombstone {
             spec: Create {
                 name: service.name,

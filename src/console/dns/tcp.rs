@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::Answers;
+use super::Resolver;
 
 /// Connections open at once.
 const CONNECTIONS_MAX: usize = 128;
@@ -30,14 +30,14 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves connections until the future is dropped.
-pub(super) async fn serve(listener: TcpListener, answers: Answers) {
+pub(super) async fn serve(listener: TcpListener, resolver: Resolver) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((stream, client)) => {
-                    connections.spawn(serve_connection(stream, client, answers.clone()));
+                    connections.spawn(serve_connection(stream, client, resolver.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a DNS connection");
@@ -48,10 +48,10 @@ pub(super) async fn serve(listener: TcpListener, answers: Answers) {
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, client: SocketAddr, answers: Answers) {
+async fn serve_connection(mut stream: TcpStream, client: SocketAddr, resolver: Resolver) {
     let opened = Instant::now();
     while opened.elapsed() < CONNECTION_LIFETIME {
-        match timeout(QUERY_TIMEOUT, serve_query(&mut stream, client, &answers)).await {
+        match timeout(QUERY_TIMEOUT, serve_query(&mut stream, client, &resolver)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return tracing::debug!(%client, %error, "DNS connection closed"),
             Err(_) => return,
@@ -62,7 +62,7 @@ async fn serve_connection(mut stream: TcpStream, client: SocketAddr, answers: An
 async fn serve_query(
     stream: &mut TcpStream,
     client: SocketAddr,
-    answers: &Answers,
+    resolver: &Resolver,
 ) -> anyhow::Result<()> {
     let mut query = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut query).await?;
@@ -72,7 +72,7 @@ async fn serve_query(
 
     let (sender, mut responses) = BufDnsStreamHandle::new(client);
     let handle = ResponseHandle::new(client, sender, Protocol::Tcp);
-    answers
+    resolver
         .handle_request::<_, TokioTime>(&request, handle)
         .await;
     let response = responses.next().now_or_never().flatten();

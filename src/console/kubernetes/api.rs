@@ -1,7 +1,7 @@
 //! Requests to the API server of one region. This is the only file that uses the `kube` client.
 //!
 //! Objects are passed as JSON, so fields that the console does not know are never written back.
-//! Always: every request has a timeout, and no error quotes the kubeconfig or a credential.
+//! Invariant: every request has a timeout, and no error quotes the kubeconfig or a credential.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,6 +63,7 @@ impl ApiError {
                 message: status.message.trim().into(),
             };
         }
+
         // These two quote the kubeconfig, or the environment and output of a credential plugin.
         if error.is::<AuthError>() {
             let why = "cannot obtain credentials; test the region's context with kubectl";
@@ -71,6 +72,7 @@ impl ApiError {
         if let Some(KubeconfigError::Parse(_)) = error.downcast_ref() {
             return ApiError::Unreachable("the kubeconfig is not valid YAML".into());
         }
+
         let innermost = || ApiError::Unreachable(error.to_string());
         error.source().map_or_else(innermost, ApiError::of)
     }
@@ -82,7 +84,7 @@ impl From<ApiError> for Error {
     }
 }
 
-/// What can be watched.
+/// The kinds of objects that the console watches.
 #[derive(Debug, Clone, Copy)]
 pub enum Watched {
     /// The caches that a console created.
@@ -91,7 +93,7 @@ pub enum Watched {
     Events,
 }
 
-/// A report of a watch.
+/// A notification from a watch.
 pub enum Change {
     /// An object exists or has changed.
     Applied(Value),
@@ -132,11 +134,13 @@ impl Api {
         if let Some(client) = &*slot {
             return Ok(client.clone());
         }
+
         let mut config = self.load_config().await?;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
         // Callers retry, and a refused eviction must be reported.
         config.default_retry = false;
         crate::install_crypto_provider();
+
         // This runs the credential plugin, if there is one.
         let built = tokio::task::spawn_blocking(|| Client::try_from(config).map_err(Box::new));
         let built = built.await.map_err(|error| ApiError::of(&error))?;
@@ -153,6 +157,7 @@ impl Api {
             Some(path) => Kubeconfig::read_from(path),
             None => Kubeconfig::read(),
         };
+
         let may_use_pod = self.config.kubeconfig.is_none() && options.context.is_none();
         let loaded = match file {
             Ok(file) => Config::from_custom_kubeconfig(file, &options).await,
@@ -166,7 +171,7 @@ impl Api {
     }
 
     /// Passes an error through, and discards the client if its credentials may be the cause.
-    fn failed(&self, error: ApiError) -> ApiError {
+    fn invalidate_client(&self, error: ApiError) -> ApiError {
         let is_suspect = error.has_code(401) || matches!(error, ApiError::Unreachable(_));
         if is_suspect && let Ok(mut slot) = self.client.try_lock() {
             *slot = None;
@@ -190,13 +195,14 @@ impl Api {
             .header(header::CONTENT_TYPE, content_type)
             .body(body.map_or_else(Vec::new, |body| body.to_string().into_bytes()))
             .map_err(|error| ApiError::of(&error))?;
+
         let sent = async {
             let reply = self.client().await?.request_text(request).await;
             reply.map_err(|error| ApiError::of(&error))
         };
         let reply = timeout(REQUEST_TIMEOUT, sent).await;
         let reply = reply.unwrap_or_else(|_| Err(ApiError::timed_out()));
-        reply.map_err(|error| self.failed(error))
+        reply.map_err(|error| self.invalidate_client(error))
     }
 
     /// Like `send`, with `None` for an object that does not exist.
@@ -242,7 +248,7 @@ impl Api {
         parse_cache(&self.send(Method::PATCH, &url, Some(patch)).await?)
     }
 
-    /// Kubernetes then deletes the objects that the `Cache` owns.
+    /// Deletes a `Cache`. Kubernetes then deletes the objects that it owns.
     pub async fn delete_cache(&self, name: &str) -> Result<(), ApiError> {
         let url = format!("{}/{name}", self.caches_url());
         self.send_optional(Method::DELETE, &url).await.map(drop)
@@ -255,6 +261,7 @@ impl Api {
             #[serde(default)]
             data: BTreeMap<String, ByteString>,
         }
+
         let url = self.core_url(format_args!("secrets/{name}"));
         let Some(reply) = self.send_optional(Method::GET, &url).await? else {
             return Ok(BTreeMap::new());
@@ -273,7 +280,7 @@ impl Api {
         self.send(Method::GET, &url, None).await
     }
 
-    /// Fails with the code 429 while the disruption budget forbids it.
+    /// Evicts a pod. Fails with status 429 while the disruption budget forbids that.
     pub async fn evict(&self, pod: &str) -> Result<(), ApiError> {
         let url = self.core_url(format_args!("pods/{pod}/eviction"));
         let eviction =
@@ -295,14 +302,15 @@ impl Api {
     }
 
     /// Reports all objects and then their changes, until the first error, which it returns.
-    pub async fn watch(&self, what: Watched, report: &mut (dyn FnMut(Change) + Send)) -> ApiError {
+    pub async fn watch(&self, kind: Watched, report: &mut (dyn FnMut(Change) + Send)) -> ApiError {
         let client = match timeout(REQUEST_TIMEOUT, self.client()).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => return error,
             Err(_) => return ApiError::timed_out(),
         };
+
         let all = watcher::Config::default();
-        let (resource, config) = match what {
+        let (resource, config) = match kind {
             Watched::Caches => (ApiResource::erase::<Cache>(&()), all.labels(LABEL)),
             Watched::Events => (
                 ApiResource::erase::<Event>(&()),
@@ -312,6 +320,7 @@ impl Api {
         let namespace = &self.config.namespace;
         let api = kube::Api::<DynamicObject>::namespaced_with(client, namespace, &resource);
         let mut events = watcher(api, config).boxed();
+
         let mut time_limit = REQUEST_TIMEOUT;
         let error = loop {
             let event = match timeout(time_limit, events.next()).await {
@@ -332,7 +341,8 @@ impl Api {
                 }
             }
         };
-        self.failed(error)
+
+        self.invalidate_client(error)
     }
 }
 

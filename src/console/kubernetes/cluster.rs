@@ -1,8 +1,8 @@
 //! One Kubernetes region: a mirror of its caches and their events, kept current by two watches, and
 //! the adoption of caches that the database does not have.
 //!
-//! Always: the mirror answers only while its watch works. Otherwise callers ask the API server, and
-//! so learn why it cannot be reached.
+//! Invariant: the mirror answers only while its watch works. Otherwise callers ask the API server,
+//! and so learn why it cannot be reached.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -93,8 +93,8 @@ impl Cluster {
     /// All events about a `Cache`, oldest first; `None` while they are not known.
     pub fn events(&self, name: &str) -> Option<Vec<CacheEvent>> {
         let mirror = self.events.lock();
-        let own = mirror.items.get(name).into_iter().flat_map(|e| e.values());
-        let mut events: Vec<CacheEvent> = own.cloned().collect();
+        let cache_events = mirror.items.get(name).into_iter().flat_map(|e| e.values());
+        let mut events: Vec<CacheEvent> = cache_events.cloned().collect();
         events.sort_by_key(CacheEvent::order);
         mirror.is_complete.then_some(events)
     }
@@ -108,12 +108,12 @@ impl Cluster {
         );
     }
 
-    async fn keep_watching(&self, console: &Console, what: Watched) {
+    async fn keep_watching(&self, console: &Console, kind: Watched) {
         let mut failures = 0;
         loop {
             let started = Instant::now();
             let mut report = |change| {
-                let changed = match what {
+                let changed = match kind {
                     Watched::Caches => self.cache_changed(change),
                     Watched::Events => self.event_changed(change),
                 };
@@ -121,18 +121,20 @@ impl Cluster {
                     console.board.ring(&name);
                 }
             };
-            let error = self.api.watch(what, &mut report).await;
-            match what {
+
+            let error = self.api.watch(kind, &mut report).await;
+            match kind {
                 Watched::Caches => *self.caches.lock() = Mirror::default(),
                 Watched::Events => *self.events.lock() = Mirror::default(),
             }
-            // A watch that worked ends now and then, when its position has expired.
+
+            // A healthy watch also fails occasionally, when its resource version expires.
             let has_worked = started.elapsed() > RETRY_DELAY_MAX * 2;
             failures = if has_worked { 0 } else { failures + 1 };
             if failures == 1 {
                 let cloud = &self.cloud;
                 let region = &self.region;
-                tracing::warn!(cloud, region, ?what, %error, "cannot watch the region");
+                tracing::warn!(cloud, region, what = ?kind, %error, "cannot watch the region");
             }
             tokio::time::sleep(doubling(RETRY_DELAY, RETRY_DELAY_MAX, failures)).await;
         }
@@ -174,9 +176,9 @@ impl Cluster {
             }
             Change::Deleted(object) => {
                 let (name, event) = events::parse(&object)?;
-                let own = mirror.items.get_mut(&name)?;
-                own.remove(&event.uid);
-                if own.is_empty() {
+                let cache_events = mirror.items.get_mut(&name)?;
+                cache_events.remove(&event.uid);
+                if cache_events.is_empty() {
                     mirror.items.remove(&name);
                 }
                 None
@@ -186,11 +188,16 @@ impl Cluster {
                 if !mirror.has_room_for(&name) {
                     return None;
                 }
-                let own = mirror.items.entry(name.clone()).or_default();
-                own.insert(event.uid.clone(), event);
-                if own.len() > CACHE_EVENTS_MAX {
-                    let oldest = own.values().min_by_key(|event| event.order())?.uid.clone();
-                    own.remove(&oldest);
+
+                let cache_events = mirror.items.entry(name.clone()).or_default();
+                cache_events.insert(event.uid.clone(), event);
+                if cache_events.len() > CACHE_EVENTS_MAX {
+                    let oldest = cache_events
+                        .values()
+                        .min_by_key(|event| event.order())?
+                        .uid
+                        .clone();
+                    cache_events.remove(&oldest);
                 }
                 Some(name)
             }
@@ -201,8 +208,8 @@ impl Cluster {
         loop {
             self.listed.notified().await;
             let caches: Vec<_> = self.caches.lock().items.values().cloned().collect();
-            let place = (self.cloud.as_str(), self.region.as_str());
-            for cache in caches.iter().filter(|cache| cache.place() == place) {
+            let location = (self.cloud.as_str(), self.region.as_str());
+            for cache in caches.iter().filter(|cache| cache.place() == location) {
                 if let Err(error) = self.adopt(console, &cache.name).await {
                     tracing::error!(service = cache.name, "cannot adopt the service: {error:#}");
                 }
@@ -211,23 +218,25 @@ impl Cluster {
     }
 
     async fn adopt(&self, console: &Arc<Console>, id: &str) -> anyhow::Result<()> {
-        // In this order: a fork enters the database before its request is forgotten, and a Cache is
-        // deleted before its service or its fork request is.
+        // The order of the checks avoids races: a fork enters the database before its request is
+        // removed, and a Cache is deleted before its service or fork request is.
         if console.is_being_forked(id)? || console.store.service(id)?.is_some() {
             return Ok(());
         }
         let Some(cache) = self.api.cache(id).await? else {
             return Ok(());
         };
+
         let mut service = manifest::service_of(&cache)?;
         let organizations = console.store.organizations()?;
         if organizations.iter().all(|org| org.id != service.org) {
             service.org = auth::MAIN.into();
         }
+
         console.store.add_kubernetes(&service, true)?;
         let text = format!("adopted the existing service {id}");
         console.note(Some(id), "adopted", &text);
-        super::keep(console, service);
+        super::start_monitor(console, service);
         Ok(())
     }
 }

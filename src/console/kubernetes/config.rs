@@ -1,7 +1,7 @@
 //! The `[cloud.region.kubernetes]` tables of the catalog.
 //!
 //! The tables are taken out of the document before the rest is read, so the public catalog types
-//! and the REST API do not have them. Always: a table that is returned has been validated.
+//! and the REST API do not have them. Invariant: a table that is returned has been validated.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -52,11 +52,13 @@ pub fn take_regions(catalog: &mut DeTable<'_>, source: Source<'_>) -> anyhow::Re
             let Some(table) = region.remove("kubernetes") else {
                 continue;
             };
+
             let id = string(region, "id").unwrap_or_default();
             let at = source.at(table.span().start);
             let config = RegionConfig::deserialize(ValueDeserializer::from(table));
             let mut config = config.map_err(|error| source.invalid(&error))?;
             config.backup_store = string(region, "backup_store");
+
             ensure!(
                 !region.contains_key("engines"),
                 "{at}: region {id} has both engines and a kubernetes table; remove one of them"
@@ -110,6 +112,7 @@ impl RegionConfig {
                  and dots"
             );
         }
+
         if let Some(path) = &self.kubeconfig {
             ensure!(
                 path.is_absolute() && path.is_file(),
@@ -123,10 +126,12 @@ impl RegionConfig {
                 SERVICE_TYPES.join(", ")
             );
         }
+
         ensure!(
             self.domain.is_some() || self.service_annotations.values().all(|v| !v.contains(HOST)),
             "service_annotations uses {HOST}; set domain too"
         );
+
         let Some(store) = &self.backup_store else {
             ensure!(
                 self.backup_credentials_secret.is_none() && self.backup_master_key_secret.is_none(),

@@ -14,16 +14,16 @@ use pontoon_kube::names::{ASYNC_LOSS, reason};
 use crate::events::automatic;
 use crate::{Console, now_ms};
 
-/// The setting, of each service, that lists the events that were copied.
+/// The per-service setting that lists the events that were copied.
 const COPIED: &str = "kubernetes-events";
-/// The setting, of each service, with the outage whose end has not been copied yet.
+/// The per-service setting that holds the outage whose end has not been copied yet.
 const OPEN_OUTAGE: &str = "kubernetes-outage";
 
 /// An event about a `Cache`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheEvent {
     pub uid: String,
-    /// How often it has occurred.
+    /// The number of occurrences.
     count: u64,
     at_ms: i64,
     /// Orders events of the same millisecond.
@@ -120,6 +120,7 @@ pub fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow::Resul
     let copied: BTreeSet<&str> = copied.split(' ').collect();
     let is_copied = |event: &&CacheEvent| copied.contains(event.key().as_str());
     let (old, new): (Vec<_>, Vec<_>) = events.iter().partition(is_copied);
+
     let mut keys: Vec<String> = old.into_iter().map(CacheEvent::key).collect();
     for event in &new {
         let note = automatic(Some(id), event.kind, &event.text);
@@ -150,7 +151,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn each_occurrence_is_copied_once_with_its_own_time() {
@@ -167,10 +168,12 @@ mod tests {
             });
             parse(&object).unwrap().1
         };
+
         let failover = event("a", reason::FAILOVER, Value::Null);
         let failed = event("b", reason::BACKUP_FAILED, Value::Null);
         let series = json!({ "count": 2, "lastObservedTime": "1970-01-01T00:00:02.000000Z" });
         let again = event("a", reason::FAILOVER, series);
+
         for (events, has_news) in [
             (vec![failover.clone()], true),
             (vec![failover.clone(), failed.clone()], true),
@@ -179,6 +182,7 @@ mod tests {
         ] {
             assert_eq!(copy(&console, "s-1", &events).unwrap(), has_news);
         }
+
         let log = console.store.events("o-1", Some("s-1"), 9).unwrap();
         let log: Vec<_> = log.iter().map(|e| (e.kind.as_str(), e.at_ms)).collect();
         assert_eq!(

@@ -1,8 +1,8 @@
 //! Derives what the console shows of a service from the status of its `Cache` and from what the
 //! nodes report. These functions send no requests.
 //!
-//! The status is out of date while the operator is down. Always: a service is shown as running only
-//! if the operator and the nodes agree on that.
+//! The status is out of date while the operator is down. Invariant: a service is shown as running
+//! only if the operator and the nodes agree on that.
 
 use pontoon_common::time::millis;
 use pontoon_control::model::{DesiredState, Health, RecoveryOption, Service};
@@ -22,6 +22,7 @@ pub fn health(service: &Service, cache: &Resource, live: &ServiceStatus) -> Heal
     let answering = live.nodes.iter().filter(|node| node.answers).count();
     let voters = || live.nodes.iter().filter(|node| node.voter);
     let has_majority = voters().filter(|node| node.answers).count() * 2 > voters().count();
+
     match (service.wanted, phase, live.primary) {
         (DesiredState::Gone, ..) => Health::Deleting,
         (DesiredState::Off, ..) => Health::Off,
@@ -40,7 +41,7 @@ pub fn health(service: &Service, cache: &Resource, live: &ServiceStatus) -> Heal
     }
 }
 
-/// What a cache can be recovered from, if a majority of its voters is lost or long unreachable.
+/// The recovery sources of a cache whose majority is lost or has long been unreachable.
 pub fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption> {
     let ready = status
         .conditions
@@ -48,6 +49,7 @@ pub fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption
         .find(|c| c.type_ == condition::READY);
     let since_ms = ready.map_or(now_ms, |c| c.last_transition_time.0.as_millisecond());
     let is_long = now_ms - since_ms >= OUTAGE_MIN_MS;
+
     // Without a node that answers, the operator may not know which ones vote.
     let is_known = status.nodes.iter().any(|node| node.voter);
     let voters = status.nodes.iter().filter(|node| node.voter || !is_known);
@@ -56,11 +58,13 @@ pub fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption
     if status.phase != "Down" || gone.is_empty() || gone.len() < left.len() {
         return Vec::new();
     }
+
     let disks = status.nodes.iter().filter(|n| !n.lost && !n.witness);
     let disks = disks.filter_map(|node| {
         let last = node.last_index.filter(|last| *last > 0)?;
         Some(RecoveryOption::disk(node.id, last))
     });
+
     let window = status
         .backup
         .as_ref()
@@ -94,11 +98,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kubernetes::manifest::tests::service;
+    use crate::kubernetes::testing::service;
 
     #[test]
     fn a_stale_status_does_not_hide_a_failure() {
-        let of = |phase: &str, observed: i64, primary: Option<u64>, answering: usize| {
+        let health_of = |phase: &str, observed: i64, primary: Option<u64>, answering: usize| {
             let mut cache = Resource {
                 generation: 2,
                 ..Resource::default()
@@ -116,15 +120,16 @@ mod tests {
             };
             health(&service(), &cache, &live)
         };
-        assert_eq!(of("Running", 2, Some(1), 3), Health::Running);
-        assert_eq!(of("Running", 1, Some(1), 3), Health::Changing);
-        assert_eq!(of("Running", 2, Some(1), 2), Health::Degraded);
-        assert_eq!(of("Running", 2, None, 1), Health::Down);
-        assert_eq!(of("Running", 2, None, 0), Health::Degraded);
-        assert_eq!(of("Down", 2, Some(1), 1), Health::Down);
-        assert_eq!(of("Down", 2, Some(1), 2), Health::Degraded);
-        assert_eq!(of("Changing", 2, Some(1), 2), Health::Changing);
-        assert_eq!(of("Starting", 2, Some(1), 3), Health::Starting);
+
+        assert_eq!(health_of("Running", 2, Some(1), 3), Health::Running);
+        assert_eq!(health_of("Running", 1, Some(1), 3), Health::Changing);
+        assert_eq!(health_of("Running", 2, Some(1), 2), Health::Degraded);
+        assert_eq!(health_of("Running", 2, None, 1), Health::Down);
+        assert_eq!(health_of("Running", 2, None, 0), Health::Degraded);
+        assert_eq!(health_of("Down", 2, Some(1), 1), Health::Down);
+        assert_eq!(health_of("Down", 2, Some(1), 2), Health::Degraded);
+        assert_eq!(health_of("Changing", 2, Some(1), 2), Health::Changing);
+        assert_eq!(health_of("Starting", 2, Some(1), 3), Health::Starting);
     }
 
     #[test]
@@ -143,6 +148,7 @@ mod tests {
             let options = recovery_options(&serde_json::from_value(status).unwrap(), now_ms);
             options.into_iter().map(|o| o.confirm).collect::<Vec<_>>()
         };
+
         assert_eq!(options(true, 0), ["node-3@90", "archive@70"]);
         assert!(options(false, OUTAGE_MIN_MS - 1).is_empty());
         assert_eq!(options(false, OUTAGE_MIN_MS), options(true, 0));

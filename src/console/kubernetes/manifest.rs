@@ -1,8 +1,8 @@
 //! Translates between a service and its `Cache`. These functions send no requests.
 //!
-//! Always: a patch contains only fields that the console manages and that differ. What the catalog
-//! says about volumes, Services and scheduling is written at creation only, so that editing the
-//! catalog never replaces the nodes or the address of a running service.
+//! Invariant: a patch contains only fields that the console manages and that differ. What the
+//! catalog says about volumes, Services and scheduling is written at creation only, so that editing
+//! the catalog never replaces the nodes or the address of a running service.
 
 use std::collections::BTreeMap;
 
@@ -65,12 +65,12 @@ impl Resource {
         })
     }
 
-    /// Empty if there is none.
+    /// The value of an annotation, or an empty string.
     pub fn annotation(&self, key: &str) -> &str {
         self.annotations[key].as_str().unwrap_or_default()
     }
 
-    /// The IDs of the cloud and the region in which it was created.
+    /// The IDs of the cloud and the region in which the `Cache` was created.
     pub fn place(&self) -> (&str, &str) {
         (self.annotation(CLOUD), self.annotation(REGION))
     }
@@ -167,6 +167,7 @@ pub fn patch(
             spec["disk"] = json!(limit(plan.disk_mib).map(Quantity::from_mib));
         }
     }
+
     match catalog.release(&service.release) {
         Some(release) if release.id == catalog::OWN => spec["version"] = Value::Null,
         Some(release) if release.is_for(true) => spec["version"] = json!(tag_of(&release.image)),
@@ -226,6 +227,7 @@ pub fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) ->
         let all: BTreeMap<_, _> = all.map(|(k, v)| (k, v.replace(HOST, &host))).collect();
         Some(all).filter(|all| !all.is_empty())
     };
+
     let replica_annotations = annotations("-replica").filter(|_| config.domain.is_some());
     let options = json!({
         "type": config.service_type,
@@ -235,6 +237,7 @@ pub fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) ->
         "replicaHost": host("-replica"),
     });
     let options = differences(&Value::Null, options);
+
     let fixed = json!({
         "storageClassName": config.storage_class,
         "service": Some(options).filter(|options| !options.is_empty()),
@@ -259,6 +262,7 @@ pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
     let memory_mib = spec
         .size(spec.plan().map_err(|why| anyhow!(why))?)
         .memory_mib;
+
     let create = Create {
         name: checked_name(cache.annotation(NAME)).unwrap_or_else(|_| cache.name.clone()),
         cloud: cache.annotation(CLOUD).into(),
@@ -271,12 +275,14 @@ pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
         cache.annotation(RELEASE),
     );
     let new = super::new_service(&cache.name, cache.annotation(ORGANIZATION), details);
+
     let window = cache.annotation(WINDOW).split_once(' ');
     let window = window.and_then(|(day, hour)| {
         let day = Day::of(day)?;
         let hour = hour.parse().ok().filter(|hour| *hour < 24)?;
         Some(Window { day, hour })
     });
+
     Ok(Service {
         wanted: if cache.is_stopped() {
             DesiredState::Off
@@ -292,24 +298,11 @@ pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use std::path::Path;
 
     use super::*;
-
-    pub fn service() -> Service {
-        let create = Create {
-            name: "Sessions".into(),
-            cloud: "aws".into(),
-            region: "us-east-1".into(),
-            plan: "business".into(),
-        };
-        let new = crate::kubernetes::new_service("s-1", "o-1", (&create, 1024, catalog::OWN));
-        Service {
-            created_ms: 1000,
-            ..new
-        }
-    }
+    use crate::kubernetes::testing::service;
 
     fn catalog() -> Catalog {
         Catalog::open(Path::new("no such file"), None).unwrap()
@@ -376,6 +369,7 @@ pub(super) mod tests {
         cache.spec["storageClassName"] = json!("slow");
         cache.spec["backup"]["store"] = json!("s3://other");
         assert_eq!(patch(&catalog(), &config(), &service(), 0, &cache), None);
+
         cache.spec["stopped"] = json!(true);
         let premium = Service {
             plan: "premium".into(),
@@ -400,6 +394,7 @@ pub(super) mod tests {
         let grown = resize(&large, &stored(&config(), &service())).unwrap();
         let expected = json!({ "memory": "4096Mi", "cpu": "3000m", "disk": "24576Mi" });
         assert_eq!(grown["spec"], expected);
+
         let cache = stored(&config(), &large);
         assert_eq!(cache.spec["plan"], "business");
         assert_eq!(service_of(&cache).unwrap(), large);

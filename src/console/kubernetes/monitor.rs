@@ -1,7 +1,8 @@
 //! The loop of one service in Kubernetes: it writes the desired state to the `Cache`, copies its
 //! events, samples its metrics, raises alerts and publishes its status.
 //!
-//! Always: a `Cache` is created once. If it disappears later, an empty one does not take its place.
+//! Invariant: a `Cache` is created once. If it disappears later, an empty one does not take its
+//! place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +31,8 @@ use crate::db::ARCHIVED;
 use crate::events::Report;
 use crate::metrics_history::Sampler;
 use crate::provider::{DeployedNode, Deployment};
-use crate::reconciler::observe::{committed, node_of, observe, role_of, sick};
-use crate::reconciler::status::shared;
+use crate::reconciler::observe::{committed, node_conditions, node_of, observe, role_of};
+use crate::reconciler::status::colocation_warnings;
 use crate::reconciler::{self, CachedStatus};
 use crate::{Console, now_ms};
 
@@ -41,16 +42,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// How often the Secrets are read without a sign that they have changed.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(60);
-/// The same while no node answers. This is how an unreachable API server is noticed.
+/// How often the Secrets are read while no node responds. This detects an unreachable API server.
 const SECRETS_INTERVAL_UNREACHABLE: Duration = Duration::from_secs(5);
 /// How long a problem lasts before it becomes an event.
 const PROBLEM_DELAY: Duration = Duration::from_secs(5);
 /// How long the operator may take to notice a change of the spec.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Troubles = BTreeMap<u64, BTreeMap<Kind, String>>;
+type Conditions = BTreeMap<u64, BTreeMap<Kind, String>>;
 
-/// What keeps the console from reading or changing the `Cache`.
+/// A failure that prevents the console from reading or changing the `Cache`.
 struct Problem {
     text: String,
     since: Instant,
@@ -64,7 +65,7 @@ pub struct Monitor {
     console: Arc<Console>,
     remote: Arc<Remote>,
     service: Service,
-    bell: Arc<Notify>,
+    wakeup: Arc<Notify>,
     /// The newest copy of the `Cache`.
     cache: Option<Arc<Resource>>,
     /// The `Cache` existed and no longer does.
@@ -77,14 +78,14 @@ pub struct Monitor {
     alerts: alerts::Record,
     availability: availability::Monitor,
     sampler: Sampler,
-    /// The import that ran when the last console stopped has been dealt with.
+    /// Any import that a console restart interrupted has been resumed or reported as failed.
     has_resumed_import: bool,
 }
 
 impl Monitor {
     pub fn new(console: Arc<Console>, remote: Arc<Remote>, service: Service) -> Monitor {
         Monitor {
-            bell: console.board.register(&service.id),
+            wakeup: console.board.register(&service.id),
             nodes: Nodes::new(console.kubernetes.dir.join(&service.id)),
             availability: availability::Monitor::start(
                 console.clone(),
@@ -112,18 +113,19 @@ impl Monitor {
             if self.problem.as_ref().is_none_or(|p| p.retry_at <= now) {
                 match self.synchronize().await {
                     Ok(true) => break,
-                    done => self.track(done.err()),
+                    result => self.track_problem(result.err()),
                 }
             }
             self.report().await;
-            reconciler::wait(&self.bell, self.nodes.watcher(), POLL_INTERVAL).await;
+            reconciler::wait(&self.wakeup, self.nodes.watcher(), POLL_INTERVAL).await;
         }
+
         self.nodes.clear();
         self.remote.observed.send_replace(Observed::default());
         let console = &self.console;
         let id = &self.service.id;
         console.kubernetes.services.write().remove(id);
-        console.withdraw(id);
+        console.unpublish(id);
     }
 
     fn note(&self, kind: &str, text: &str) {
@@ -140,6 +142,7 @@ impl Monitor {
             let _ = console.stop_import(&id);
         }
         self.service = stored;
+
         self.availability.expect(match self.service.wanted {
             DesiredState::On => Expectation::running(self.nodes.watcher()),
             _ => Expectation::Off,
@@ -147,21 +150,24 @@ impl Monitor {
         if self.service.wanted == DesiredState::Gone {
             return self.delete().await.map(|()| true);
         }
-        console.take_release(&mut self.service)?;
+
+        console.start_scheduled_upgrade(&mut self.service)?;
         let cluster = self.remote.cluster()?.clone();
-        let mut has_news = match cluster.events(&id) {
+        let mut has_changed = match cluster.events(&id) {
             Some(all) => events::copy(&console, &id, &all)?,
             None => false,
         };
+
         let cache = self.read_or_create(&cluster).await?;
         let summary = |c: &Resource| (c.status.cluster_id.clone(), c.status.phase.clone());
-        has_news |= self.cache.as_deref().map(summary) != Some(summary(&cache));
+        has_changed |= self.cache.as_deref().map(summary) != Some(summary(&cache));
         self.note_archiving(&cache)?;
         self.remote.record_verification(&console, &cache)?;
         self.cache = Some(cache.clone());
-        if has_news {
+        if has_changed {
             self.remote.secrets_are_stale.store(true, Ordering::Relaxed);
         }
+
         // A change that is refused must not keep the console from showing the service.
         let written = self.write(&cluster, cache.clone()).await;
         self.read_secrets(&cluster, &cache).await?;
@@ -176,6 +182,7 @@ impl Monitor {
         let found = cluster.read(id, generation).await?;
         let was_created = store.has_cache(id)?;
         self.is_missing = was_created && found.is_none();
+
         let cache = match found {
             Some(cache) => cache,
             None if was_created => {
@@ -194,6 +201,7 @@ impl Monitor {
                 Arc::new(cluster.api.create_cache(&new).await?)
             }
         };
+
         if !was_created {
             store.set_has_cache(id)?;
         }
@@ -215,6 +223,7 @@ impl Monitor {
             cache = Arc::new(cluster.api.patch_cache(&service.id, &patch).await?);
             self.cache = Some(cache.clone());
         }
+
         if let Some(cache) = restore::advance(console, cluster, service, &cache).await? {
             self.cache = Some(Arc::new(cache));
         }
@@ -229,6 +238,7 @@ impl Monitor {
         } else {
             SECRETS_INTERVAL_UNREACHABLE
         };
+
         let stale = &self.remote.secrets_are_stale;
         if stale.swap(false, Ordering::Relaxed) || self.secrets_read.elapsed() >= interval {
             let read = self.nodes.read_secrets(cluster, cache).await;
@@ -267,6 +277,7 @@ impl Monitor {
             let store = &self.console.store;
             store.set(&format!("archived/{id}"), &at_ms.to_string())?;
         }
+
         let end = |cache: &Resource| {
             let files = &cache.status.backup.as_ref()?.files;
             let mut own = files
@@ -300,12 +311,13 @@ impl Monitor {
                  delete the Cache {id} there with kubectl"
             ),
         };
+
         self.note("delete", &text);
         self.console.store.forget(id, now_ms() + GRACE_MS)
     }
 
     /// Schedules the next attempt, and reports a problem once it has lasted and when it is over.
-    fn track(&mut self, error: Option<anyhow::Error>) {
+    fn track_problem(&mut self, error: Option<anyhow::Error>) {
         let before = self.problem.take();
         let now = Instant::now();
         let Some(error) = error else {
@@ -316,6 +328,7 @@ impl Monitor {
             }
             return;
         };
+
         let (since, failures, mut reported) = before.map_or((now, 0, None), |p| {
             (p.since, p.failures.saturating_add(1), p.reported)
         });
@@ -324,6 +337,7 @@ impl Monitor {
             self.note("problem", &text);
             reported = Some(gist(&text));
         }
+
         self.problem = Some(Problem {
             text,
             since,
@@ -342,11 +356,12 @@ impl Monitor {
             cache: cache.clone(),
             deployment: deployment.clone(),
         });
+
         let view = self.nodes.view();
         let live = observe(&self.service, "", deployment.as_ref(), &view);
         let sharing = deployment
             .as_ref()
-            .map_or_else(Vec::new, |d| shared(&d.nodes, &live));
+            .map_or_else(Vec::new, |d| colocation_warnings(&d.nodes, &live));
         let troubles = self.troubles(&view, &live, &sharing);
         // Nodes that are hidden behind an unreachable API server may be healthy.
         if self.problem.is_none() || live.nodes.iter().any(|node| node.answers) {
@@ -354,6 +369,7 @@ impl Monitor {
                 self.console.note_report(&self.service.id, PROBLEM, report);
             }
         }
+
         let mut overview = self.overview_without_cache();
         if let Some((cache, deployment)) = cache.as_ref().zip(deployment.as_ref()) {
             overview.nodes = nodes_of(cache, deployment, &view, &live, &troubles);
@@ -366,11 +382,13 @@ impl Monitor {
             is_restoring: false,
         };
         self.console.publish(status);
+
         let console = &self.console;
         let id = &self.service.id;
         console
             .sample(id, &mut self.sampler, deployment.as_ref(), &live)
             .await;
+
         if live.primary.is_some()
             && let Err(error) = console.apply_workload(id).await
         {
@@ -381,8 +399,8 @@ impl Monitor {
         }
     }
 
-    fn troubles(&self, view: &Topology, live: &ServiceStatus, sharing: &[String]) -> Troubles {
-        let mut troubles = sick(view);
+    fn troubles(&self, view: &Topology, live: &ServiceStatus, sharing: &[String]) -> Conditions {
+        let mut troubles = node_conditions(view);
         if self.service.wanted == DesiredState::On {
             let mut own = BTreeMap::from_iter(alerts::standby(live));
             own.extend(alerts::hosts(sharing));
@@ -426,6 +444,7 @@ impl Monitor {
             Health::Running if deployment.connection.is_none() => Health::Starting,
             health => health,
         };
+
         if overview.doing.is_empty() {
             let failure = self.nodes.failure();
             overview.doing = match failure.filter(|_| overview.health == Health::Degraded) {
@@ -434,13 +453,14 @@ impl Monitor {
                 _ => cache.status.message.clone(),
             };
         }
+
         overview.connection.clone_from(&deployment.connection);
         let namespace = self.remote.cluster.as_ref().map(|c| &*c.config().namespace);
         overview.limits = health::notes(cache, namespace.unwrap_or_default());
         if overview.health == Health::Down && self.service.restore.is_empty() {
             overview.left = health::recovery_options(&cache.status, now_ms());
         }
-        // The operator's advice is to edit the Cache.
+        // Replace the operator's message, which would advise editing the Cache.
         if !overview.left.is_empty() && self.problem.is_none() {
             overview.doing = "no primary is available: a majority of the nodes is lost or \
                               unreachable. If the loss is permanent, choose what to recover from \
@@ -455,28 +475,30 @@ fn nodes_of(
     deployment: &Deployment,
     view: &Topology,
     live: &ServiceStatus,
-    troubles: &Troubles,
+    troubles: &Conditions,
 ) -> Vec<Node> {
-    let node = |(placed, why_not_ready): (&DeployedNode, &String)| {
-        let id = placed.id;
-        let seen = live.nodes.iter().find(|node| node.id == id);
+    let node = |(deployed, why_not_ready): (&DeployedNode, &String)| {
+        let id = deployed.id;
+        let observed = live.nodes.iter().find(|node| node.id == id);
         let reported = view.nodes.get(&id).and_then(|node| node.status.clone());
         let reported = reported.unwrap_or_default();
         let role = role_of(view, id);
         let mut node = node_of(
-            placed,
-            seen,
+            deployed,
+            observed,
             &reported,
             role,
             committed(view),
             troubles.get(&id),
         );
+
         node.running |= node.answers;
         if !node.answers && !cache.is_stopped() && !why_not_ready.is_empty() {
             node.troubles.push(why_not_ready.clone());
         }
         node
     };
+
     let messages = cache.status.nodes.iter().map(|report| &report.message);
     deployment.nodes.iter().zip(messages).map(node).collect()
 }

@@ -2,7 +2,7 @@
 //! certificate, and the status streams.
 //!
 //! The result is a [`Deployment`] whose peer addresses are on loopback, so admin sessions work as
-//! they do for a local service. Always: the certificate's files are readable by the owner only.
+//! they do for a local service. Invariant: the certificate's files are readable by the owner only.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -62,7 +62,7 @@ impl Nodes {
         self.watcher.as_ref().map(|(_, watcher)| watcher)
     }
 
-    /// What the nodes have reported.
+    /// The latest statuses that the nodes have reported.
     pub fn view(&self) -> Topology {
         let view = self
             .watcher()
@@ -103,6 +103,7 @@ impl Nodes {
         let Some(cluster_id) = admin.get("cluster-id") else {
             return Ok(());
         };
+
         let mut builder = std::fs::DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.dir);
         created.with_context(|| format!("cannot create {}", self.dir.display()))?;
@@ -115,6 +116,7 @@ impl Nodes {
                 written.with_context(|| format!("cannot write {}", path.display()))?;
             }
         }
+
         self.cluster_id.clone_from(cluster_id);
         Ok(())
     }
@@ -129,6 +131,7 @@ impl Nodes {
             self.tunnels.clear();
             return Ok(());
         }
+
         let is_same_cluster = self.watcher.as_ref().map(|(id, _)| id) == Some(&self.cluster_id);
         if is_same_cluster
             && reports.len() == self.tunnels.len()
@@ -136,12 +139,14 @@ impl Nodes {
         {
             return Ok(());
         }
+
         let credentials = Credentials::open(&self.cluster_id, self.files())?;
         let names = names(cluster, cache);
         // If anything below fails, the next pass starts again.
         self.watcher = None;
         self.tunnels
             .retain(|id, _| reports.iter().any(|n| n.id == *id));
+
         let mut addresses = BTreeMap::new();
         for node in &reports {
             if let Entry::Vacant(entry) = self.tunnels.entry(node.id) {
@@ -152,9 +157,10 @@ impl Nodes {
             }
             addresses.insert(node.id, self.address(names, node.id));
         }
+
         // The members' own addresses resolve only inside Kubernetes, so the list is fixed.
         let watcher = Watcher::start(credentials, addresses, true);
-        // Otherwise a healthy service would be shown without a primary for a moment.
+        // Wait for the first reports, or a healthy service would briefly appear to have no primary.
         let has_all = |view: &Topology| {
             let answers = |id| {
                 view.nodes
@@ -177,7 +183,8 @@ impl Nodes {
         }
     }
 
-    /// The service in the terms of a provider. What only the planner would need is left empty.
+    /// Describes the service as a [`Deployment`]. Fields that only the planner needs are left
+    /// empty.
     pub fn deployment(&self, cluster: &Cluster, cache: &Resource) -> Deployment {
         let names = names(cluster, cache);
         let node = |report: &NodeReport| DeployedNode {
@@ -196,6 +203,7 @@ impl Nodes {
             },
             away_since_ms: None,
         };
+
         Deployment {
             cluster: self.cluster_id.clone(),
             name: String::new(),

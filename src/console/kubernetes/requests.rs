@@ -1,7 +1,7 @@
 //! Operations on a service in Kubernetes that the caller waits for: backups, password rotation,
 //! node restarts, node logs, and the connection for an import.
 //!
-//! Always: a wait for the operator has a timeout. The request then stays on the `Cache`, and the
+//! Invariant: a wait for the operator has a timeout. The request then stays on the `Cache`, and the
 //! error says so.
 
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) fn need_backups(cache: &Resource) -> Result<(), Error> {
+pub(super) fn require_backups(cache: &Resource) -> Result<(), Error> {
     if cache.has_backups() {
         return Ok(());
     }
@@ -66,7 +66,8 @@ fn backups_of(cache: &Resource) -> Vec<Backup> {
     files.map(backup).collect()
 }
 
-/// What `after` has beyond `before`, newest first. The status has one log range for each timeline.
+/// The backups in `after` that are not in `before`, newest first. The status has one log range per
+/// timeline, so a range that has grown is trimmed to its new part.
 fn added(before: &[Backup], after: Vec<Backup>) -> Vec<Backup> {
     let new = after.into_iter().filter(|file| !before.contains(file));
     let trimmed = new.filter_map(|mut file| {
@@ -102,13 +103,13 @@ impl Remote {
     /// The backups that the operator has reported, oldest first.
     pub fn backups(&self) -> Result<Vec<Backup>, Error> {
         let cache = self.cache()?;
-        need_backups(&cache)?;
+        require_backups(&cache)?;
         Ok(backups_of(&cache))
     }
 
     /// Takes a full backup or archives the log, and returns the new backups.
     pub async fn back_up(&self, is_full: bool) -> Result<Vec<Backup>, Error> {
-        let _one = self.backup_request.lock().await;
+        let _guard = self.backup_request.lock().await;
         let before = self.backups()?;
         let (annotation, what, limit) = if is_full {
             (request::BACKUP, "backup", FULL_BACKUP_TIMEOUT)
@@ -118,9 +119,11 @@ impl Remote {
         if self.cache()?.status.primary.is_none() {
             return Err(Error::Conflict("the service has no primary".into()));
         }
+
         let token = new_token();
         let patch = json!({ "metadata": { "annotations": { annotation: token } } });
         self.cluster()?.api.patch_cache(&self.id, &patch).await?;
+
         let outcome = |cache: &Resource| outcome_of(cache, is_full, &token);
         let is_over = |now: &Observed| now.cache.as_ref().is_none_or(|c| outcome(c).is_some());
         let mut observed = self.observed.subscribe();
@@ -128,6 +131,7 @@ impl Remote {
         if is_late {
             return Err(still_requested(what, limit));
         }
+
         let cache = self.cache()?;
         match outcome(&cache).and_then(|report| report.error) {
             Some(error) => Err(Error::Conflict(error)),
@@ -149,6 +153,7 @@ impl Remote {
             if !matches!(api.cache(id).await, Ok(Some(cache)) if is_serving(&cache)) {
                 return Ok(());
             }
+
             let patch = json!({ "metadata": { "annotations": { request::ARCHIVE: token } } });
             let mut cache = Some(api.patch_cache(id, &patch).await?);
             while let Some(now) = cache {
@@ -165,6 +170,7 @@ impl Remote {
             }
             Ok::<(), Error>(())
         };
+
         let archived = timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;
         console.report_final_archive(id, archived);
     }
@@ -186,7 +192,7 @@ impl Remote {
         console.record_verification(&self.id, &base, Ok(at_ms.cast_signed()))
     }
 
-    /// Has the operator generate a password, and returns once it is in the connection details.
+    /// Asks the operator to generate a password, and waits until it is in the connection details.
     pub async fn rotate(&self, console: &Console, overlap: Duration) -> Result<(), Error> {
         let cache = self.cache()?;
         if let Some(secret) = cache.spec["passwordSecret"].as_str() {
@@ -194,17 +200,20 @@ impl Remote {
                 "the password comes from the Secret {secret} (spec.passwordSecret); change it there"
             )));
         }
+
         let api = &self.cluster()?.api;
         let password = || Some(self.deployment()?.connection?.password);
         let old = password();
         if old.is_none() || !cache.status.is(condition::READY) {
             return Err(Error::Conflict("the service has no primary".into()));
         }
+
         let patch = json!({
             "metadata": { "annotations": { request::ROTATE_PASSWORD: new_token() } },
             "spec": { "passwordOverlapSeconds": overlap.as_secs() },
         });
         api.patch_cache(&self.id, &patch).await?;
+
         let started = Instant::now();
         while password() == old {
             if started.elapsed() > ROTATION_TIMEOUT {

@@ -1,9 +1,9 @@
 //! Restores in place, recoveries and forks, which the operator carries out from the spec.
 //!
-//! Always: a request to replace data names the cluster ID that the service had when the user made
-//! it. The operator ignores a request for another cluster, so repeating one after a restart of the
-//! console cannot discard later writes. A request that does not start soon is withdrawn, so that it
-//! cannot take a user by surprise once the cluster or the store is back.
+//! Invariant: a request to replace data names the cluster ID that the service had when the user
+//! made it. The operator ignores a request for another cluster, so repeating one after a restart of
+//! the console cannot discard later writes. A request that does not start soon is withdrawn, so
+//! that it cannot take a user by surprise once the cluster or the store is back.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,8 +25,7 @@ use crate::{Console, Error, now_ms};
 /// The annotation that marks `spec.restoreInPlace` as the console's. Its value is the generation
 /// before the request, which tells its outcome from that of an earlier one.
 const REQUESTED: &str = "console.pontoon.dev/restore-after";
-/// The setting, of each service, with the cluster ID whose data is to be replaced and the time of
-/// the request.
+/// The per-service setting that holds the ID of the cluster to replace and the time of the request.
 const CONFIRMED: &str = "restore-cluster";
 /// How long a restore in place may wait to be started.
 const START_TIMEOUT_MS: i64 = 10 * 60 * 1000;
@@ -34,7 +33,7 @@ const START_TIMEOUT_MS: i64 = 10 * 60 * 1000;
 const FORK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a pending restore in place needs next.
+/// The next step of a pending restore in place.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Wait,
@@ -54,6 +53,7 @@ fn next_step(cache: &Resource, cluster_id: &str, waited_ms: i64) -> Step {
     let status = &cache.status;
     let has_request = cache.spec["restoreInPlace"].is_object();
     let is_replaced = status.cluster_id != cluster_id && status.phase != "Restoring";
+
     let Ok(after) = cache.annotation(REQUESTED).parse::<i64>() else {
         return match (cache.is_observed(), is_replaced, has_request) {
             _ if is_late => Step::Abandon(LATE),
@@ -63,6 +63,7 @@ fn next_step(cache: &Resource, cluster_id: &str, waited_ms: i64) -> Step {
             _ => Step::Request,
         };
     };
+
     let report = status.restore.as_ref();
     match report.filter(|r| r.replaced_cluster_id == cluster_id && r.generation > Some(after)) {
         Some(report) if report.index.is_some() || report.error.is_some() => Step::Finish,
@@ -103,6 +104,7 @@ pub async fn advance(
     if service.restore.is_empty() && !is_requested {
         return Ok(None);
     }
+
     let confirmed = console.store.setting(&format!("{CONFIRMED}/{id}"))?;
     let confirmed = confirmed.as_ref().and_then(|text| text.split_once(' '));
     let (confirmed, at_ms) = confirmed.unwrap_or_default();
@@ -115,6 +117,7 @@ pub async fn advance(
         },
         _ => next_step(cache, confirmed, waited_ms),
     };
+
     let (after, request) = match step {
         Step::Wait => return Ok(None),
         Step::Request => {
@@ -127,6 +130,7 @@ pub async fn advance(
         }
         Step::Clear | Step::Finish | Step::Abandon(_) => (None, Value::Null),
     };
+
     let patch = json!({
         "metadata": { "annotations": { REQUESTED: after } },
         "spec": { "restoreInPlace": request },
@@ -143,6 +147,7 @@ pub async fn advance(
         }
         patched => (Some(patched?), step),
     };
+
     if let Step::Abandon(why) = step {
         let text = format!("the restore was not carried out: {why}");
         console.note_failed_restore(id, &text);
@@ -167,11 +172,12 @@ fn is_beyond(cache: &Resource, moment: &PointInTime) -> bool {
 /// Refuses a point that the backups are known not to reach. The operator makes the exact check.
 /// A point after the newest backup is refused only if the log `is_archived` up to now.
 fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Result<(), Error> {
-    requests::need_backups(cache)?;
+    requests::require_backups(cache)?;
     let backup = cache.status.backup.as_ref();
     let Some(window) = backup.and_then(|b| b.recovery_window.as_ref()) else {
         return Err(Error::Conflict("the service has no backups yet".into()));
     };
+
     let from = millis(&window.from);
     let to = millis(&window.to);
     let from = from.unwrap_or(0);
@@ -188,6 +194,7 @@ fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Res
         PointInTime::Index(index) => *index < firsts.fold(window.from_index, u64::min),
         PointInTime::Time(_, ms) => *ms < times.flatten().fold(from, u64::min),
     };
+
     if is_too_early || is_archived && is_beyond(cache, moment) {
         return Err(Error::Conflict(format!(
             "the backups cover log index {} ({}) up to log index {} ({}); choose a point in that \
@@ -248,13 +255,14 @@ impl Remote {
             cache["spec"]["restore"]["cache"] = json!(self.id);
             cluster.api.create_cache(&cache).await?;
         }
-        let entered = restored(cluster, &fork.id).await.and_then(|point| {
+
+        let registered = wait_for_restore(cluster, &fork.id).await.and_then(|point| {
             console.store.add_kubernetes(&fork, true)?;
             Ok(point)
         });
-        match entered {
+        match registered {
             Ok(RestorePoint { index, time_ms }) => {
-                super::keep(console, fork.clone());
+                super::start_monitor(console, fork.clone());
                 Ok(Forked {
                     service: fork,
                     index,
@@ -273,7 +281,7 @@ impl Remote {
 }
 
 /// Waits for the outcome of a new cache's `spec.restore`.
-async fn restored(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
+async fn wait_for_restore(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
     let mut progress = String::new();
     let mut progressed = Instant::now();
     while progressed.elapsed() < FORK_TIMEOUT {
@@ -301,6 +309,7 @@ async fn restored(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
             return Ok(RestorePoint { index, time_ms });
         }
     }
+
     Err(Error::Conflict(format!(
         "the restore made no progress for {} hours",
         FORK_TIMEOUT.as_secs() / 3600
@@ -329,6 +338,7 @@ mod tests {
             ..RestoreReport::default()
         };
         status.restore = Some(failed(3));
+
         assert_eq!(next_step(&cache, "old", 0), Step::Clear);
         (cache.spec, cache.generation) = (json!({}), 4);
         assert_eq!(next_step(&cache, "old", 0), Step::Wait);

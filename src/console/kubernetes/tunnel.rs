@@ -1,6 +1,6 @@
 //! A loopback listener whose connections are forwarded to a pod through the API server.
 //!
-//! It copies bytes and nothing else, so TLS runs from the caller to the node. Always: after a
+//! It copies bytes and nothing else, so TLS runs from the caller to the node. Invariant: after a
 //! failure it closes new connections at once for a while, because callers retry faster than an API
 //! server should be asked.
 
@@ -78,11 +78,13 @@ async fn serve(
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
+
         while connections.try_join_next().is_some() {}
         let retry_at = failure.lock().as_ref().map(|f| f.retry_at);
         if connections.len() >= TUNNEL_CONNECTIONS_MAX || retry_at > Some(Instant::now()) {
             continue;
         }
+
         let Some(pod) = target() else { continue };
         let cluster = cluster.clone();
         let failure = failure.clone();
@@ -116,6 +118,7 @@ async fn forward(
     let (from_pod, mut to_pod) = tokio::io::split(&mut opened.stream);
     let (mut from_caller, mut to_caller) = caller.split();
     let mut from_pod = BufReader::new(from_pod);
+
     let mut has_replied = false;
     let replies = async {
         has_replied = from_pod.fill_buf().await.is_ok_and(|b| !b.is_empty());
@@ -128,6 +131,7 @@ async fn forward(
         () = replies => {}
         _ = tokio::io::copy(&mut from_caller, &mut to_pod) => {}
     }
+
     if !has_replied {
         return Err(format!("the pod {pod} does not reply on port {port}"));
     }

@@ -48,7 +48,7 @@ pub enum Unit {
 }
 
 impl Metric {
-    /// The unit of its values.
+    /// The unit of the metric's values.
     pub fn unit(self) -> Unit {
         use Metric::*;
         match self {
@@ -132,7 +132,7 @@ impl Range {
         Range::ALL.into_iter().find(is_meant).ok_or_else(invalid)
     }
 
-    /// Its name in URLs.
+    /// The range's name in URLs.
     pub fn name(self) -> &'static str {
         match self {
             Range::Hour => "hour",

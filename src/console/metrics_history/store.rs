@@ -25,7 +25,7 @@ use super::metric::{Metric, Range, Reading};
 const FORMAT: u64 = 1;
 /// The metrics in one file. This is part of the format.
 const METRICS_PER_FILE: usize = 15;
-/// What follows the service's ID in the name of each file.
+/// The suffix that follows the service's ID in the name of each file.
 const SUFFIXES: [&str; Metric::COUNT.div_ceil(METRICS_PER_FILE)] = ["", ".2"];
 
 /// A checksum, the point's start time, and each metric's value and weight, all little-endian.
@@ -112,6 +112,7 @@ fn record(path: &Path, part: usize, at_ms: i64, reading: &Reading) -> io::Result
         .truncate(false)
         .mode(0o600)
         .open(path)?;
+
     for range in Range::ALL {
         let start_ms = at_ms - at_ms.rem_euclid(range.step_ms());
         let mut point = Reading::default();

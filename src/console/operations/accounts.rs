@@ -5,15 +5,15 @@
 use pontoon_common::{background, secret};
 use pontoon_control::model::{Member, Organization, Role, Token};
 
-use super::{Operations, article, member_name};
+use super::{Operations, member_name, role_with_article};
 use crate::db::Denied;
 use crate::{Error, auth, checked_name, now_ms};
 
-/// The longest life of a token that has one, days.
+/// The maximum lifetime of an expiring token, in days.
 const TOKEN_DAYS_MAX: u32 = 3650;
 
 impl Operations {
-    /// All organizations; those of the first one alone see others than theirs.
+    /// The caller's organization, or all organizations if the caller belongs to the main one.
     ///
     /// # Errors
     /// When the database fails.
@@ -26,7 +26,7 @@ impl Operations {
     /// Creates an organization and its first admin. Only this call returns the password.
     ///
     /// # Errors
-    /// Where they may not, or a name is not valid or taken.
+    /// When the caller lacks permission, or a name is invalid or taken.
     pub fn add_organization(
         &self,
         name: &str,
@@ -38,20 +38,22 @@ impl Operations {
                 "only administrators of the main organization can create organizations".into(),
             ));
         }
+
         let name = checked_name(name)?;
         let admin = member_name(admin)?;
         let id = format!("o-{:010x}", rand::random::<u64>() >> 24);
         let organization = Organization { id, name };
         let password = secret::make();
-        let hash = hashed(&password)?;
+        let hash = hash_password(&password)?;
         let store = &self.console.store;
-        taken(store.add_organization(&organization, &admin, &hash, now_ms())?)?;
+        denied_as_conflict(store.add_organization(&organization, &admin, &hash, now_ms())?)?;
+
         let text = format!("organization {} created", organization.name);
         self.note(None, "members", &text);
         Ok((organization, password))
     }
 
-    /// The members of their organization.
+    /// The members of the caller's organization.
     ///
     /// # Errors
     /// When the database fails.
@@ -62,43 +64,47 @@ impl Operations {
     /// Adds a member. Only this call returns the initial password.
     ///
     /// # Errors
-    /// Where they may not, or the name is not valid or taken.
+    /// When the caller is not an administrator, or the name is invalid or taken.
     pub fn add_member(&self, name: &str, role: Role) -> Result<String, Error> {
         self.may(Role::Admin)?;
         let name = member_name(name)?;
         let password = secret::make();
         let member = Member { name, role };
-        let hash = hashed(&password)?;
+        let hash = hash_password(&password)?;
         let store = &self.console.store;
-        taken(store.add_member(&self.who.org, &member, &hash, now_ms())?)?;
-        let text = format!("member {} added as {}", member.name, article(role));
+        denied_as_conflict(store.add_member(&self.who.org, &member, &hash, now_ms())?)?;
+        let text = format!(
+            "member {} added as {}",
+            member.name,
+            role_with_article(role)
+        );
         self.note(None, "members", &text);
         Ok(password)
     }
 
-    /// Gives a member another role.
+    /// Changes a member's role.
     ///
     /// # Errors
-    /// Where they may not, there is none, or it would leave no administrator.
+    /// When the caller lacks permission, there is no such member, or no administrator would remain.
     pub fn set_role(&self, name: &str, role: Role) -> Result<(), Error> {
         self.may(Role::Admin)?;
-        self.known(name)?;
-        taken(self.console.store.set_role(&self.who.org, name, role)?)?;
-        let text = format!("member {name} is now {}", article(role));
+        self.check_member_exists(name)?;
+        denied_as_conflict(self.console.store.set_role(&self.who.org, name, role)?)?;
+        let text = format!("member {name} is now {}", role_with_article(role));
         self.note(None, "members", &text);
         Ok(())
     }
 
-    /// Gives a member a new password, which is the answer; their sessions end.
+    /// Generates and returns a new password for a member, and signs them out.
     ///
     /// # Errors
-    /// Where they may not, or there is none.
+    /// When the caller is not an administrator, or there is no such member.
     pub fn reset_password(&self, name: &str) -> Result<String, Error> {
         self.may(Role::Admin)?;
-        self.known(name)?;
+        self.check_member_exists(name)?;
         let password = secret::make();
-        let hash = hashed(&password)?;
-        taken(
+        let hash = hash_password(&password)?;
+        denied_as_conflict(
             self.console
                 .store
                 .set_password(&self.who.org, name, &hash, "")?,
@@ -107,32 +113,32 @@ impl Operations {
         Ok(password)
     }
 
-    /// Sets their own password to one that they chose. Their other sessions end.
+    /// Sets the caller's own password, and signs out all their sessions except `session`.
     ///
     /// # Errors
-    /// When it is too short.
+    /// When the password is too short or too long.
     pub fn choose_password(&self, password: &str, session: &str) -> Result<(), Error> {
         auth::fits(password).map_err(Error::Invalid)?;
         let store = &self.console.store;
-        let hash = hashed(password)?;
-        taken(store.set_password(&self.who.org, &self.who.name, &hash, session)?)?;
+        let hash = hash_password(password)?;
+        denied_as_conflict(store.set_password(&self.who.org, &self.who.name, &hash, session)?)?;
         self.note(None, "members", "own password changed");
         Ok(())
     }
 
-    /// Removes a member; their sessions end.
+    /// Removes a member and signs them out.
     ///
     /// # Errors
-    /// Where they may not, there is none, or it is the last administrator.
+    /// When the caller lacks permission, there is no such member, or no administrator would remain.
     pub fn remove_member(&self, name: &str) -> Result<(), Error> {
         self.may(Role::Admin)?;
-        self.known(name)?;
-        taken(self.console.store.remove_member(&self.who.org, name)?)?;
+        self.check_member_exists(name)?;
+        denied_as_conflict(self.console.store.remove_member(&self.who.org, name)?)?;
         self.note(None, "members", &format!("member {name} removed"));
         Ok(())
     }
 
-    fn known(&self, name: &str) -> Result<(), Error> {
+    fn check_member_exists(&self, name: &str) -> Result<(), Error> {
         let members = self.members()?;
         if members.iter().any(|m| m.name == name) {
             return Ok(());
@@ -140,19 +146,19 @@ impl Operations {
         Err(Error::Missing(format!("member {name:?} not found")))
     }
 
-    /// The tokens of their organization.
+    /// The API tokens of the caller's organization.
     ///
     /// # Errors
-    /// Where they may not.
+    /// When the caller is not an administrator.
     pub fn tokens(&self) -> Result<Vec<Token>, Error> {
         self.may(Role::Admin)?;
         Ok(self.console.store.tokens(&self.who.org)?)
     }
 
-    /// Makes a token that ends after `days`, or never; its secret is told once.
+    /// Creates a token that expires after `days`, or never. Only this call returns its secret.
     ///
     /// # Errors
-    /// Where they may not, or it is not valid.
+    /// When the caller is not an administrator, or the name or lifetime is invalid.
     pub fn add_token(
         &self,
         name: &str,
@@ -165,6 +171,7 @@ impl Operations {
                 "a token's lifetime must be 1 to {TOKEN_DAYS_MAX} days; omit it for no expiry"
             )));
         }
+
         let now = now_ms();
         let token = Token {
             id: auth::new_token_id(),
@@ -175,16 +182,17 @@ impl Operations {
         };
         let store = &self.console.store;
         let secret = secret::make();
-        taken(store.add_token(&self.who.org, &token, &auth::hashed(&secret), now)?)?;
+        denied_as_conflict(store.add_token(&self.who.org, &token, &auth::hashed(&secret), now)?)?;
+
         let text = format!("API token {} created with role {}", token.name, role.name());
         self.note(None, "members", &text);
         Ok((token, secret))
     }
 
-    /// Removes a token, which is refused from then on.
+    /// Revokes a token.
     ///
     /// # Errors
-    /// Where they may not, or there is none.
+    /// When the caller is not an administrator, or there is no such token.
     pub fn remove_token(&self, id: &str) -> Result<(), Error> {
         self.may(Role::Admin)?;
         if !self.console.store.remove_token(&self.who.org, id)? {
@@ -195,11 +203,11 @@ impl Operations {
     }
 }
 
-/// A password as it is stored, which takes a core for a while: what else this thread has to do goes elsewhere.
-fn hashed(password: &str) -> anyhow::Result<String> {
+/// Hashes a password, which is CPU-intensive, without blocking this thread's other tasks.
+fn hash_password(password: &str) -> anyhow::Result<String> {
     background::in_place(|| auth::hash(password))
 }
 
-fn taken(done: Result<(), Denied>) -> Result<(), Error> {
-    done.map_err(|why| Error::Conflict(why.0))
+fn denied_as_conflict(result: Result<(), Denied>) -> Result<(), Error> {
+    result.map_err(|why| Error::Conflict(why.0))
 }

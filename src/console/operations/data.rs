@@ -6,15 +6,15 @@
 
 use super::Operations;
 use crate::Error;
-use crate::inside::browser::edit::{EditResult, KeyEdit, Refusal};
-use crate::inside::browser::keys::{KeyPage, KeySummary};
-use crate::inside::browser::memory::{MemoryReport, Sampling};
-use crate::inside::browser::values::{KeyContents, Selection};
+use crate::service_admin::browser::edit::{EditResult, KeyEdit, Refusal};
+use crate::service_admin::browser::keys::{KeyPage, KeySummary};
+use crate::service_admin::browser::memory::{MemoryReport, Sampling};
+use crate::service_admin::browser::values::{KeyContents, Selection};
 
 impl Operations {
     /// Fails unless the caller may see the data of this service.
     pub(crate) fn may_browse(&self, id: &str) -> Result<(), Error> {
-        self.looking(id)
+        self.authorize_read(id)
     }
 
     /// A page of the keys that match a pattern.
@@ -25,7 +25,7 @@ impl Operations {
         pattern: &str,
         cursor: &str,
     ) -> Result<KeyPage, Error> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         self.console.search_keys(id, db, pattern, cursor).await
     }
 
@@ -36,7 +36,7 @@ impl Operations {
         db: u32,
         key: &[u8],
     ) -> Result<KeySummary, Error> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         self.console.key_summary(id, db, key).await
     }
 
@@ -48,7 +48,7 @@ impl Operations {
         key: &[u8],
         selection: &Selection,
     ) -> Result<KeyContents, Error> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         self.console.read_key(id, db, key, selection).await
     }
 
@@ -59,13 +59,13 @@ impl Operations {
         db: u32,
         sampling: &Sampling,
     ) -> Result<MemoryReport, Error> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         self.console.sample_memory(id, db, sampling).await
     }
 
     /// Changes a key and records an event, also if the outcome is unknown.
     pub(crate) async fn edit_key(&self, id: &str, edit: &KeyEdit) -> Result<EditResult, Refusal> {
-        let _turn = self.turn_to_look(id).await?;
+        let _permit = self.acquire_query_permit(id).await?;
         let result = self.console.edit_key(id, edit).await;
         let db = edit.db;
         let text = match &result {

@@ -8,7 +8,7 @@ use anyhow::Context;
 use pontoon_control::model::Role;
 
 use super::Operations;
-use crate::metrics_history::{Metrics, Range, released};
+use crate::metrics_history::{Metrics, Range};
 use crate::webhooks::{TestResult, Webhook};
 use crate::{Error, auth, now_ms};
 
@@ -17,11 +17,6 @@ impl Operations {
     ///
     /// # Errors
     /// When there is no such service, or its history cannot be read.
-    pub fn metrics(&self, id: &str, range: Range) -> Result<released::Metrics, Error> {
-        self.all_metrics(id, range).map(released::Metrics::of)
-    }
-
-    /// The same, with the series that the released type lacks.
     pub(crate) fn all_metrics(&self, id: &str, range: Range) -> Result<Metrics, Error> {
         let id = self.service(id)?.id;
         let start_ms = range.start_ms(now_ms());
@@ -48,7 +43,7 @@ impl Operations {
     /// Sends a test event to each webhook once, and returns the results.
     ///
     /// # Errors
-    /// The same, and when there is no webhook or another test is running.
+    /// When the caller may not list webhooks, none is configured, or another test is running.
     pub async fn test_webhooks(&self) -> Result<Vec<TestResult>, Error> {
         if self.webhooks()?.is_empty() {
             return Err(Error::Conflict(
@@ -57,6 +52,7 @@ impl Operations {
                     .into(),
             ));
         }
+
         let results = self.console.hooks.test(&self.who).await?;
         let delivered = results.iter().filter(|result| result.delivered).count();
         let text = format!(

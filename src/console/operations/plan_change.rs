@@ -32,15 +32,17 @@ impl Operations {
     /// When there is no such plan, or it does not fit the service's host or data.
     pub fn plan_change(&self, id: &str, plan: &str) -> Result<PlanChange, Error> {
         let console = &self.console;
-        let seen = self.overview(id)?;
-        let new = self.allowed_plan(&seen, plan)?;
-        super::update::check_data_fits(&seen, new)?;
-        let service = &seen.service;
+        let overview = self.overview(id)?;
+        let new = self.allowed_plan(&overview, plan)?;
+        super::update::check_data_fits(&overview, new)?;
+
+        let service = &overview.service;
         let mut change = PlanChange::default();
         change.plan.clone_from(&new.id);
         if (&service.plan, service.memory_mib) == (&new.id, new.memory_mib) {
             return Ok(change);
         }
+
         if self.can_undelete(id)? {
             change.history(console.history_days(service), new.history_days);
         }
@@ -49,11 +51,12 @@ impl Operations {
         if let Some(old) = console.catalog.plan(&service.plan) {
             change.limit("disk", old.disk_mib, new.disk_mib, mib_text);
             // A local process has no CPU limit.
-            if console.runtime_of(&seen) != Runtime::Local {
+            if console.runtime_of(&overview) != Runtime::Local {
                 let text = |percent| format!("{percent}% of one CPU");
                 change.limit("CPU", old.cpu_percent, new.cpu_percent, text);
             }
         }
+
         let text = "Nodes change one at a time. The service keeps its URI and its data, but \
                     clients may have to reconnect.";
         change.add(false, text.into());
@@ -124,6 +127,7 @@ impl PlanChange {
         if old == new {
             return;
         }
+
         let is_less = new != 0 && (old == 0 || new < old);
         let text = |value| match value {
             0 => "unlimited".to_string(),
@@ -144,18 +148,19 @@ mod tests {
     use pontoon_control::model::{Principal, Role};
 
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_downgrade_names_what_is_lost() {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
-        let who = Principal {
+        let principal = Principal {
             name: "ada".into(),
             org: "o-1".into(),
             role: Role::Operator,
         };
-        let operations = Operations::new(console.clone(), who);
+        let operations = Operations::new(console.clone(), principal);
+
         assert!(
             !operations
                 .plan_change("s-1", "premium")

@@ -41,7 +41,9 @@ impl Operations {
         id: &str,
         choice: &RestoreChoice,
     ) -> Result<Resolved, Error> {
-        self.console.resolve(&self.changing(id)?, choice).await
+        self.console
+            .resolve(&self.authorize_change(id)?, choice)
+            .await
     }
 
     /// Requests a restore in place.
@@ -50,8 +52,8 @@ impl Operations {
         id: &str,
         choice: &RestoreChoice,
     ) -> Result<RestoreAccepted, Error> {
-        let service = self.changing(id)?;
-        self.kept_here(id, "stop it and restore it from the command line")?;
+        let service = self.authorize_change(id)?;
+        self.check_managed_here(id, "stop it and restore it from the command line")?;
         let state = self.console.resolve(&service, choice).await?;
         let warning = self.console.restore(&service, &state).await?;
 
@@ -79,7 +81,7 @@ impl Operations {
         plan: &str,
         state: &Resolved,
     ) -> Result<Forked, Error> {
-        let source = self.changing(id)?;
+        let source = self.authorize_change(id)?;
         let size = self.console.catalog.chosen(plan)?;
         // The restore checks the size too, but only after it has loaded the data.
         if state.choice.is_latest() && size.memory_mib < source.memory_mib {
@@ -168,7 +170,7 @@ impl Operations {
     /// Like [`Operations::undelete`], but returns `None` if the restore takes long.
     ///
     /// # Errors
-    /// The same, if they occur soon. Later ones are events.
+    /// As for [`Operations::undelete`]. Errors after the timeout are recorded as events.
     pub async fn begin_undelete(
         &self,
         id: &str,
@@ -185,7 +187,7 @@ mod tests {
 
     use super::*;
     use crate::backups::GRACE_MS;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn only_its_organization_sees_a_deleted_service_and_only_until_it_expires() {
@@ -195,6 +197,7 @@ mod tests {
             console.store.archived("s-1", "c-1", 1).unwrap();
             console.store.want("s-1", DesiredState::Gone).unwrap();
             console.store.forget("s-1", until_ms).unwrap();
+
             let caller = |org: &str, role| {
                 let name = "ada".into();
                 let org = org.into();
@@ -202,6 +205,7 @@ mod tests {
             };
             let viewer = caller("o-1", Role::Viewer);
             let stranger = caller("o-2", Role::Admin);
+
             assert_eq!(
                 viewer.deleted_services().unwrap().len(),
                 usize::from(is_listed)

@@ -18,32 +18,33 @@ use crate::backups::{GRACE_DAYS, RestoreTarget};
 use crate::catalog::{Plan, Release, Runtime};
 use crate::{Error, checked_name, quorum_loss};
 
-/// How long a service that is being started has to say how much it holds.
+/// How long a downgrade waits for a starting service to report its memory usage.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Operations {
-    /// Changes all that was asked for, or nothing where one part of it cannot be.
+    /// Applies all requested changes, or none if any of them is refused.
     ///
     /// # Errors
-    /// The first part that cannot be.
+    /// The reason for the first refusal.
     pub async fn change(&self, id: &str, change: &Change) -> Result<(), Error> {
-        let service = self.changing(id)?;
+        let service = self.authorize_change(id)?;
         if let Some(name) = &change.name {
             checked_name(name)?;
         }
         let hours = change.window.map(|w| w.hour).into_iter();
         hours.chain(change.backup_hour).try_for_each(checked_hour)?;
         if let Some(upgrade) = &change.upgrade {
-            self.may_run(&service, &upgrade.release)?;
+            self.check_release(&service, &upgrade.release)?;
         }
         let wanted = change.power.map(|power| match power {
             Power::On => DesiredState::On,
             Power::Off => DesiredState::Off,
         });
         if let Some(wanted) = wanted {
-            self.may_want(id, wanted)?;
+            self.check_state_change(id, wanted)?;
         }
-        // Nothing was changed yet, and only this may still be refused: by what the service holds.
+
+        // The plan goes first, because it alone can still be refused, if the data does not fit.
         if let Some(plan) = &change.plan {
             self.change_plan(id, plan).await?;
         }
@@ -62,12 +63,12 @@ impl Operations {
         wanted.map_or(Ok(()), |wanted| self.want(id, wanted))
     }
 
-    /// Gives a service another plan, while it serves: its nodes follow one by one.
+    /// Changes a service's plan. The nodes change one at a time, and the service stays available.
     ///
     /// # Errors
-    /// Where there is no such plan, or what it holds does not fit.
+    /// When there is no such plan, or the data does not fit it.
     pub async fn change_plan(&self, id: &str, plan: &str) -> Result<(), Error> {
-        let service = self.changing(id)?;
+        let service = self.authorize_change(id)?;
         let new = self.allowed_plan(&self.console.overview(id)?, plan)?;
         let plan = new.id.as_str();
         if service.wanted == DesiredState::Gone {
@@ -79,18 +80,20 @@ impl Operations {
         if (service.plan.as_str(), service.memory_mib) == (plan, new.memory_mib) {
             return Ok(());
         }
+
         let mut changes = self.console.changes();
-        let until = Instant::now() + STARTUP_TIMEOUT;
-        let seen = loop {
-            let seen = self.console.overview(id)?;
-            // Nodes that do not serve yet have not loaded all that they hold, or were not heard.
-            let is_known = seen.nodes.iter().any(|n| n.role == "primary");
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        let overview = loop {
+            let overview = self.console.overview(id)?;
+            // Memory usage is reliable only once there is a primary, which has loaded all data.
+            let is_known = overview.nodes.iter().any(|n| n.role == "primary");
             if is_known || new.memory_mib >= service.memory_mib {
-                break seen;
+                break overview;
             }
-            let is_waited_for = seen.service.wanted == DesiredState::On
-                && matches!(timeout_at(until, changes.changed()).await, Ok(Ok(())));
-            if !is_waited_for {
+
+            let may_retry = overview.service.wanted == DesiredState::On
+                && matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(())));
+            if !may_retry {
                 return Err(Error::Conflict(format!(
                     "plan {} has less memory, and the size of the data is unknown while the \
                      service has no primary; power it on or try again shortly",
@@ -98,9 +101,11 @@ impl Operations {
                 )));
             }
         };
-        check_data_fits(&seen, new)?;
-        let is_held = self.console.hold_history(&seen.service, new)?;
+        check_data_fits(&overview, new)?;
+
+        let is_held = self.console.hold_history(&overview.service, new)?;
         self.console.store.set_plan(id, plan, new.memory_mib)?;
+
         let mut text = format!(
             "plan changed from {} to {plan} ({} MiB per node)",
             service.plan, new.memory_mib
@@ -114,11 +119,11 @@ impl Operations {
     }
 
     /// The plan that a user asked for, if it can run where the service does.
-    pub(super) fn allowed_plan(&self, seen: &Overview, plan: &str) -> Result<&Plan, Error> {
+    pub(super) fn allowed_plan(&self, overview: &Overview, plan: &str) -> Result<&Plan, Error> {
         let catalog = &self.console.catalog;
-        let service = &seen.service;
+        let service = &overview.service;
         let new = catalog.chosen(plan)?;
-        let runtime = self.console.runtime_of(seen);
+        let runtime = self.console.runtime_of(overview);
         let old = catalog.plan(&service.plan);
         // A service that has outgrown its host must still be able to shrink.
         let needs_more = new.memory_mib > service.memory_mib
@@ -130,27 +135,29 @@ impl Operations {
         Ok(new)
     }
 
-    /// Has a service that lost a majority of its disks go on with one of the things that are left: `confirm` repeats which, and how
-    /// far it reaches.
+    /// Recovers a service that has lost a majority of its disks. `confirm` is the
+    /// [`RecoveryOption::confirm`] value of the chosen source.
     ///
     /// # Errors
-    /// Where nothing has to be chosen, or that is none of it.
+    /// When the service needs no recovery, or `confirm` matches no option.
     pub fn recover(&self, id: &str, confirm: &str) -> Result<(), Error> {
-        self.changing(id)?;
-        self.kept_here(id, "stop it and recover it from the command line")?;
-        let left = self.console.overview(id)?.left;
-        let chosen = quorum_loss::chosen(&left, confirm)?;
-        let wish = match chosen.node {
+        self.authorize_change(id)?;
+        self.check_managed_here(id, "stop it and recover it from the command line")?;
+
+        let options = self.console.overview(id)?.left;
+        let chosen = quorum_loss::chosen(&options, confirm)?;
+        let target = match chosen.node {
             Some(_) => chosen.confirm.clone(),
             None => RestoreTarget::NEWEST.name(),
         };
         if let Some(remote) = self.console.kubernetes.of(id) {
             remote.confirm_restore(&self.console)?;
         }
-        self.console.store.set_restore(id, &wish)?;
-        let others = left
+        self.console.store.set_restore(id, &target)?;
+
+        let others = options
             .iter()
-            .filter(|l| *l != chosen)
+            .filter(|option| *option != chosen)
             .map(RecoveryOption::text);
         let others: Vec<_> = others.collect();
         let text = if others.is_empty() {
@@ -167,28 +174,30 @@ impl Operations {
         Ok(())
     }
 
-    /// Brings a service to a release, node by node while it serves: now, or in its maintenance window.
+    /// Requests a rolling upgrade, now or in the service's maintenance window.
     ///
     /// # Errors
-    /// Where there is no such release.
+    /// When there is no such release.
     pub fn upgrade(&self, id: &str, release: &str, now: bool) -> Result<(), Error> {
-        let service = self.changing(id)?;
-        self.may_run(&service, release)?;
-        let waits = &service.next_release;
-        if service.release == release && (now || waits.is_empty()) {
-            if !waits.is_empty() {
+        let service = self.authorize_change(id)?;
+        self.check_release(&service, release)?;
+
+        let scheduled = &service.next_release;
+        if service.release == release && (now || scheduled.is_empty()) {
+            if !scheduled.is_empty() {
                 self.console.store.set_release(id, release, true)?;
                 self.note(
                     Some(id),
                     "upgrade",
-                    &format!("scheduled upgrade to {waits} canceled"),
+                    &format!("scheduled upgrade to {scheduled} canceled"),
                 );
                 self.console.board.ring(id);
             }
             return Ok(());
         }
+
         let next = if service.release == release {
-            // What it has already needs no window.
+            // Scheduling the current release cancels the pending upgrade.
             ""
         } else {
             release
@@ -198,9 +207,10 @@ impl Operations {
         } else {
             self.console.store.set_release(id, next, false)?
         }
+
         let text = match now {
             true => format!("upgrade from {} to {release} requested", service.release),
-            false if next.is_empty() => format!("scheduled upgrade to {waits} canceled"),
+            false if next.is_empty() => format!("scheduled upgrade to {scheduled} canceled"),
             false => format!(
                 "upgrade to {release} scheduled for {}",
                 service.window.text()
@@ -211,20 +221,24 @@ impl Operations {
         Ok(())
     }
 
-    fn may_run(&self, service: &Service, release: &str) -> Result<(), Error> {
-        let place = self.console.provider.place(&service.id)?;
+    fn check_release(&self, service: &Service, release: &str) -> Result<(), Error> {
+        let deployment = self.console.provider.place(&service.id)?;
         let containers = self.console.kubernetes.of(&service.id).is_some()
-            || self.console.catalog.has_containers(service, place.as_ref());
-        let has = |r: &&Release| r.is_for(containers);
+            || self
+                .console
+                .catalog
+                .has_containers(service, deployment.as_ref());
+        let is_available = |r: &&Release| r.is_for(containers);
         let found = self.console.catalog.release(release);
-        if found.filter(has).is_none() {
-            let all = self.console.catalog.releases.iter().filter(has);
+        if found.filter(is_available).is_none() {
+            let all = self.console.catalog.releases.iter().filter(is_available);
             let all: Vec<_> = all.map(|r| r.id.as_str()).collect();
             return Err(Error::Invalid(format!(
                 "unknown release {release:?}; expected one of {}",
                 all.join(", ")
             )));
         }
+
         if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(
                 "{} is being deleted",
@@ -234,12 +248,12 @@ impl Operations {
         Ok(())
     }
 
-    /// Gives a service another maintenance window.
+    /// Sets a service's maintenance window.
     ///
     /// # Errors
-    /// Where it is no hour of a day.
+    /// When the hour is not between 0 and 23.
     pub fn set_window(&self, id: &str, window: Window) -> Result<(), Error> {
-        let service = self.changing(id)?;
+        let service = self.authorize_change(id)?;
         checked_hour(window.hour)?;
         if service.window != window {
             self.console.store.set_window(id, window)?;
@@ -250,12 +264,12 @@ impl Operations {
         Ok(())
     }
 
-    /// Has a service's bases taken in that hour of the day, UTC.
+    /// Sets the hour (UTC) of a service's daily full backup.
     ///
     /// # Errors
-    /// Where it is no hour.
+    /// When the hour is not between 0 and 23.
     pub fn set_backup_hour(&self, id: &str, hour: u8) -> Result<(), Error> {
-        let service = self.changing(id)?;
+        let service = self.authorize_change(id)?;
         checked_hour(hour)?;
         if service.backup_hour != Some(hour) {
             self.console.store.set_backup_hour(id, hour)?;
@@ -267,17 +281,22 @@ impl Operations {
     }
 }
 
-/// Refuses a plan whose `maxmemory` is below what the service holds.
-pub(super) fn check_data_fits(seen: &Overview, new: &Plan) -> Result<(), Error> {
-    let used = seen.nodes.iter().map(|n| n.used_memory).max().unwrap_or(0);
-    let fits = config::maxmemory(new.memory_mib.into(), config::MAXMEMORY_PERCENT);
-    if used > fits {
+/// Refuses a plan whose `maxmemory` is below the service's memory usage.
+pub(super) fn check_data_fits(overview: &Overview, new: &Plan) -> Result<(), Error> {
+    let used = overview
+        .nodes
+        .iter()
+        .map(|n| n.used_memory)
+        .max()
+        .unwrap_or(0);
+    let maxmemory = config::maxmemory(new.memory_mib.into(), config::MAXMEMORY_PERCENT);
+    if used > maxmemory {
         return Err(Error::Conflict(format!(
             "the service uses {} MiB, but plan {} allows only {} MiB; delete some data first, or \
              choose a larger plan",
             used >> 20,
             new.name,
-            fits >> 20
+            maxmemory >> 20
         )));
     }
     Ok(())
@@ -297,19 +316,20 @@ mod tests {
     use pontoon_control::model::{Day, Principal, Role, Upgrade};
 
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_is_asked_for_at_once_is_changed_whole_or_not_at_all() {
+    async fn a_combined_change_is_all_or_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
         let before = console.service("s-1").unwrap();
-        let who = Principal {
+        let principal = Principal {
             name: "ada".into(),
             org: "o-1".into(),
             role: Role::Operator,
         };
-        let desk = Operations::new(console.clone(), who);
+        let operations = Operations::new(console.clone(), principal);
+
         let change = || Change {
             name: Some("after".into()),
             backup_hour: Some(3),
@@ -323,7 +343,8 @@ mod tests {
             release: "none".into(),
             now: true,
         };
-        for wrong in [
+
+        for invalid in [
             Change {
                 backup_hour: Some(24),
                 ..change()
@@ -341,19 +362,21 @@ mod tests {
                 ..change()
             },
         ] {
-            desk.change("s-1", &wrong).await.unwrap_err();
-            assert_eq!(console.service("s-1").unwrap(), before, "{wrong:?}");
+            operations.change("s-1", &invalid).await.unwrap_err();
+            assert_eq!(console.service("s-1").unwrap(), before, "{invalid:?}");
         }
-        desk.change("s-1", &change()).await.unwrap();
+
+        operations.change("s-1", &change()).await.unwrap();
         let after = console.service("s-1").unwrap();
         assert_eq!((&*after.name, after.backup_hour), ("after", Some(3)));
+
         console.store.want("s-1", DesiredState::Gone).unwrap();
-        let wrong = Change {
+        let invalid = Change {
             name: Some("gone".into()),
             power: Some(Power::On),
             ..Change::default()
         };
-        desk.change("s-1", &wrong).await.unwrap_err();
+        operations.change("s-1", &invalid).await.unwrap_err();
         assert_eq!(console.service("s-1").unwrap().name, "after");
     }
 }

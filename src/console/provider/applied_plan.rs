@@ -1,8 +1,9 @@
-//! What a service's directory records of its plan beyond the supervisor's spec, which knows only
-//! tiers and limits.
+//! The plan details that a service's directory stores in addition to the supervisor's spec, which
+//! knows only tiers and limits.
 //!
-//! Always: a missing or unreadable record stands for the tier's own plan, so directories of earlier
-//! releases need no migration, and a lost record only makes the reconciler apply the plan again.
+//! Invariant: a missing or unreadable record stands for the tier's own plan, so directories of
+//! earlier releases need no migration, and a lost record only makes the reconciler apply the plan
+//! again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -88,8 +89,10 @@ mod tests {
             };
             file.write(dir).unwrap();
         };
+
         run([11, 12, 13]);
         assert_eq!(AppliedPlan::read(dir).id_for("business"), "business");
+
         let record = AppliedPlan {
             id: "business-4".into(),
             outdated_pids: data_pids(dir),
@@ -98,6 +101,7 @@ mod tests {
         assert_eq!(AppliedPlan::read(dir).id_for("business"), "business-4");
         assert_eq!(AppliedPlan::read(dir).id_for("startup"), "startup");
         assert_eq!(outdated_nodes(dir), [1, 2]);
+
         run([11, 22, 13]);
         assert_eq!(outdated_nodes(dir), [1]);
     }

@@ -1,6 +1,6 @@
 //! The capacity of the console's machine, and whether a plan fits it.
 //!
-//! Always: a plan is judged alone. Its memory and disk are limits and not reservations, so the
+//! Invariant: a plan is judged alone. Its memory and disk are limits and not reservations, so the
 //! other services on the machine do not count. A figure that cannot be read refuses nothing.
 
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::catalog::{Plan, mib_text};
 /// The most memory that a plan had before plans came in sizes.
 const ORIGINAL_MEMORY_MIB: u64 = 1024;
 
-/// What the machine has, in MiB.
+/// The machine's capacity, in MiB.
 #[derive(Debug, Clone, Copy)]
 pub struct Host {
     /// The physical memory, or the limit of this process's control group if that is lower.
@@ -49,6 +49,7 @@ impl Host {
         if !has_size && memory_mib <= ORIGINAL_MEMORY_MIB {
             return Ok(());
         }
+
         let nodes = if has_size { plan.tier().shape().0 } else { 1 };
         let require = |what: &str, each_mib: u64, available_mib: u64| {
             let needed_mib = each_mib.saturating_mul(nodes as u64);
@@ -66,6 +67,7 @@ impl Host {
                 available_mib as f64 / 1024.0
             ))
         };
+
         require("memory", memory_mib, self.memory_mib)?;
         if has_size {
             require("disk space", plan.disk_mib, self.disk_mib)?;
@@ -104,6 +106,7 @@ fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
             }
             _ => return None,
         };
+
         let read = |group: &Path| {
             let text = std::fs::read_to_string(mount.join(group).join(file)).ok()?;
             text.trim().parse::<u64>().ok()
@@ -169,6 +172,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, limit).unwrap();
         }
+
         let limit = |membership| cgroup_limit(root.path(), membership);
         assert_eq!(limit("0::/a/b\n"), Some(2048));
         assert_eq!(limit("0::/\n"), Some(4096));

@@ -34,10 +34,10 @@ use super::{DeployedNode, Deployment, DiscoveredService, NodeTemplate, Provider,
 use crate::limits::LOG_SHOWN_LEN;
 use crate::{ProviderConfig, catalog};
 
-/// How the name of a folder begins that is not a service yet.
-const HALF: &str = ".half-";
-/// The file in a service's folder that has what people call it.
-const NAME: &str = "service-name";
+/// The name prefix of a directory into which a fork is being restored.
+const STAGING_PREFIX: &str = ".half-";
+/// The file in a service's directory that holds its display name.
+const NAME_FILE: &str = "service-name";
 /// How long reading a survivor's log may take before a forced recovery.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// How long any other operation on a cluster may take.
@@ -50,7 +50,7 @@ pub struct Local {
     endpoint: Endpoint,
 }
 
-/// An engine, for people.
+/// A Docker host's name for display, with its zone.
 fn host(name: &str, zone: &str) -> String {
     if name == zone {
         name.to_string()
@@ -74,14 +74,16 @@ impl Local {
     /// When `dir` cannot be created.
     pub fn new(dir: PathBuf, bind: IpAddr, endpoint: Endpoint) -> anyhow::Result<Local> {
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
-        // What a console that was killed had half made. What is still at it is ended by who makes it again.
+        // Delete the partial forks of a killed console. A locked one is still being restored, and
+        // is cleaned up when the fork is resumed.
         for entry in std::fs::read_dir(&dir)? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if name.starts_with(HALF) && !Cluster::at(&path).is_locked() {
+            if name.starts_with(STAGING_PREFIX) && !Cluster::at(&path).is_locked() {
                 std::fs::remove_dir_all(&path).with_context(|| path.display().to_string())?;
             }
         }
+
         Ok(Local {
             dir,
             bind,
@@ -89,27 +91,27 @@ impl Local {
         })
     }
 
-    fn folder(&self, id: &str) -> PathBuf {
+    fn service_dir(&self, id: &str) -> PathBuf {
         self.dir.join(id)
     }
 
-    /// Where a service is made.
-    fn half(&self, id: &str) -> PathBuf {
-        self.dir.join(format!("{HALF}{id}"))
+    /// The directory in which a fork is restored before it is renamed into place.
+    fn staging_dir(&self, id: &str) -> PathBuf {
+        self.dir.join(format!("{STAGING_PREFIX}{id}"))
     }
 
     fn cluster(&self, id: &str) -> Cluster {
-        Cluster::at(self.folder(id))
+        Cluster::at(self.service_dir(id))
     }
 
-    /// What the supervisor of `service` is started with.
+    /// The options with which the supervisor of `service` starts.
     fn overrides(
         &self,
         service: &Service,
         template: &NodeTemplate,
     ) -> anyhow::Result<SpecOverrides> {
         let cluster = self.cluster(&service.id);
-        let always = SpecOverrides {
+        let common = SpecOverrides {
             cpu_percent: template.cpu_percent,
             disk_mib: template.disk_mib,
             service_host: self.endpoint.host().map(String::from),
@@ -118,8 +120,9 @@ impl Local {
             ..SpecOverrides::default()
         };
         if cluster.exists() {
-            return Ok(always);
+            return Ok(common);
         }
+
         Ok(SpecOverrides {
             bind: Some(self.bind),
             plan: Some(plan_of(service)?),
@@ -127,13 +130,13 @@ impl Local {
             memory_mib: Some(service.memory_mib.into()),
             name: template.name.clone(),
             engines: template.engines.clone(),
-            ..always
+            ..common
         })
     }
 }
 
 /// Limits `work` to [`OPERATION_TIMEOUT`].
-async fn bounded<T>(
+async fn with_timeout<T>(
     operation: &str,
     work: impl Future<Output = Result<T, Error>>,
 ) -> anyhow::Result<T> {
@@ -147,7 +150,7 @@ async fn bounded<T>(
 
 async fn stop(cluster: &Cluster) -> anyhow::Result<()> {
     // The reconciler learns from the status file which nodes may still run, and reports that.
-    for warning in bounded("stopping the service", cluster.stop())
+    for warning in with_timeout("stopping the service", cluster.stop())
         .await?
         .warnings
     {
@@ -171,11 +174,12 @@ impl Provider for Local {
             if !is_new {
                 return Ok(());
             }
+
             let applied = AppliedPlan {
                 id: service.plan.clone(),
                 ..AppliedPlan::default()
             };
-            applied.write(&self.folder(&service.id))
+            applied.write(&self.service_dir(&service.id))
         })
     }
 
@@ -185,7 +189,7 @@ impl Provider for Local {
 
     fn delete<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            let dir = self.folder(id);
+            let dir = self.service_dir(id);
             let cluster = self.cluster(id);
             ensure!(
                 !cluster.is_locked(),
@@ -194,8 +198,9 @@ impl Provider for Local {
             if cluster.exists() {
                 // The nodes of a killed supervisor keep serving.
                 stop(&cluster).await?;
-                bounded("deleting the containers", cluster.purge()).await?;
+                with_timeout("deleting the containers", cluster.purge()).await?;
             }
+
             match tokio::fs::remove_dir_all(&dir).await {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     Err(e).with_context(|| dir.display().to_string())
@@ -207,7 +212,7 @@ impl Provider for Local {
 
     fn add_node<'a>(&'a self, id: &'a str, witness: bool) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            bounded("adding a node", self.cluster(id).add_node(witness)).await?;
+            with_timeout("adding a node", self.cluster(id).add_node(witness)).await?;
             Ok(())
         })
     }
@@ -225,31 +230,34 @@ impl Provider for Local {
                 disk_mib: template.disk_mib,
                 program: program_of(template),
             };
-            let dir = self.folder(&service.id);
+
+            let dir = self.service_dir(&service.id);
             let cluster = self.cluster(&service.id);
             let mut applied = AppliedPlan::read(&dir);
             let disk_mib = cluster.spec()?.disk_mib;
             if change.disk_mib.is_some_and(|new| new != disk_mib) {
-                // First, because a repeated call no longer sees the difference.
+                // Record this first: a retry after `set_plan` would no longer see that the limit
+                // changed.
                 applied.outdated_pids = applied_plan::data_pids(&dir);
                 applied.write(&dir)?;
             }
-            bounded("changing the plan", cluster.set_plan(&change)).await?;
+
+            with_timeout("changing the plan", cluster.set_plan(&change)).await?;
             applied.id.clone_from(&service.plan);
             applied.write(&dir)
         })
     }
 
     fn restart_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(
-            async move { bounded("restarting a node", self.cluster(id).restart_node(node)).await },
-        )
+        Box::pin(async move {
+            with_timeout("restarting a node", self.cluster(id).restart_node(node)).await
+        })
     }
 
     fn remove_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(
-            async move { bounded("removing a node", self.cluster(id).remove_node(node)).await },
-        )
+        Box::pin(async move {
+            with_timeout("removing a node", self.cluster(id).remove_node(node)).await
+        })
     }
 
     fn restore<'a>(
@@ -259,38 +267,41 @@ impl Provider for Local {
         args: &'a [String],
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
         Box::pin(async move {
-            let half = self.half(id);
-            if half.exists() {
+            let staging_dir = self.staging_dir(id);
+            if staging_dir.exists() {
                 // The restore of a killed console may still be running. If it cannot be stopped,
                 // the next step reports that.
-                let _ = stop(&Cluster::at(&half)).await;
-                tokio::fs::remove_dir_all(&half).await?;
+                let _ = stop(&Cluster::at(&staging_dir)).await;
+                tokio::fs::remove_dir_all(&staging_dir).await?;
             }
-            let mut all = vec![
+
+            let mut command = vec![
                 "backup".to_string(),
                 "restore".into(),
                 "--output=json".into(),
-                format!("--to={}", half.display()),
+                format!("--to={}", staging_dir.display()),
                 format!("--port={port}"),
                 format!("--bind={}", self.bind),
             ];
             // The certificate is passed when the service starts.
-            all.extend(
+            command.extend(
                 self.endpoint
                     .host()
                     .map(|host| format!("--service-host={host}")),
             );
-            all.extend_from_slice(args);
-            let said = match watched(&all, stalled).await {
-                Ok(said) => said,
+            command.extend_from_slice(args);
+
+            let output = match watched(&command, stalled).await {
+                Ok(output) => output,
                 Err(error) => {
-                    // It removes what it made, but not where it was killed.
-                    let _ = tokio::fs::remove_dir_all(&half).await;
+                    // The restore cleans up after itself unless it was killed.
+                    let _ = tokio::fs::remove_dir_all(&staging_dir).await;
                     return Err(error);
                 }
             };
-            let fork = serde_json::from_slice(&said)?;
-            tokio::fs::rename(&half, self.folder(id)).await?;
+
+            let fork = serde_json::from_slice(&output)?;
+            tokio::fs::rename(&staging_dir, self.service_dir(id)).await?;
             Ok(fork)
         })
     }
@@ -301,15 +312,15 @@ impl Provider for Local {
         args: &'a [String],
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
         Box::pin(async move {
-            let dir = self.folder(id);
-            let mut all = vec![
+            let dir = self.service_dir(id);
+            let mut command = vec![
                 "backup".to_string(),
                 "restore".into(),
                 "--output=json".into(),
                 format!("--in-place={}", dir.display()),
             ];
-            all.extend_from_slice(args);
-            Ok(serde_json::from_slice(&watched(&all, stalled).await?)?)
+            command.extend_from_slice(args);
+            Ok(serde_json::from_slice(&watched(&command, stalled).await?)?)
         })
     }
 
@@ -319,7 +330,7 @@ impl Provider for Local {
         node: u64,
         last: u64,
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
-        /// What `pontoon admin recover` says of the disk.
+        /// The dry-run output of `pontoon admin recover`.
         #[derive(Deserialize)]
         struct Disk {
             voters: Vec<u64>,
@@ -331,23 +342,26 @@ impl Provider for Local {
         struct LogId {
             index: u64,
         }
+
         Box::pin(async move {
             let mut args = vec![
                 "admin".to_string(),
                 "recover".into(),
                 "--output=json".into(),
-                format!("--dir={}", self.folder(id).display()),
+                format!("--dir={}", self.service_dir(id).display()),
                 format!("--id={node}"),
             ];
             let disk: Disk = serde_json::from_slice(&asked(&args, INSPECT_TIMEOUT).await?)?;
+
             let index = disk.last_log.index;
-            // A console that was killed in the middle left it alone already.
+            // An interrupted recovery may already have made this node the only voter.
             let is_alone = disk.voters == [node] && index > last;
             ensure!(
                 index == last || is_alone,
                 "the log of node {node} ends at index {index}, not at the confirmed index {last}; \
                  nothing was changed"
             );
+
             args.push(format!("--confirm={}", disk.confirm));
             watched(&args, stalled).await?;
             Ok(RestorePoint {
@@ -359,7 +373,7 @@ impl Provider for Local {
 
     fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<LoadingResponder>> {
         Box::pin(async move {
-            let dir = self.folder(id);
+            let dir = self.service_dir(id);
             let spec = self.cluster(id).spec()?;
             let pair = match spec.given {
                 Some(external) => Pair {
@@ -371,6 +385,7 @@ impl Provider for Local {
                     key: dir.join("server.key"),
                 },
             };
+
             let saved = SavedRules::read_of(&dir.join(rules::FILE), &spec.cluster_id)?;
             let list = saved.map_or_else(String::new, |saved| saved.rules.allow_list());
             let allow = Allow::parse(&list).map_err(anyhow::Error::msg)?;
@@ -378,6 +393,7 @@ impl Provider for Local {
                 let at = SocketAddr::new(spec.bind, port);
                 LoadingResponder::start_for(allow.clone(), at, pair.clone(), dir.join(PROGRESS))
             };
+
             let mut responder = listen(spec.port).await?;
             if spec.replica_port != 0 {
                 match listen(spec.replica_port).await {
@@ -392,12 +408,12 @@ impl Provider for Local {
     }
 
     fn restored_so_far(&self, id: &str) -> Option<String> {
-        // One that is being made is not in its folder yet.
-        let dirs = [self.folder(id), self.half(id)];
-        let mut said = dirs
+        // A fork reports its progress in the staging directory.
+        let dirs = [self.service_dir(id), self.staging_dir(id)];
+        let mut output = dirs
             .iter()
             .filter_map(|dir| std::fs::read_to_string(dir.join(PROGRESS)).ok());
-        said.find(|text| !text.is_empty())
+        output.find(|text| !text.is_empty())
     }
 
     fn set_password<'a>(
@@ -409,9 +425,9 @@ impl Provider for Local {
     }
 
     fn keep_name(&self, id: &str, name: &str) -> anyhow::Result<()> {
-        let path = self.folder(id).join(NAME);
-        // That is wanted at each look.
-        if std::fs::read_to_string(&path).is_ok_and(|kept| kept == name) {
+        let path = self.service_dir(id).join(NAME_FILE);
+        // This is called on every reconciler pass, so skip needless writes.
+        if std::fs::read_to_string(&path).is_ok_and(|saved| saved == name) {
             return Ok(());
         }
         fs::replace_unsynced(&path, name.as_bytes(), 0o600)
@@ -419,15 +435,15 @@ impl Provider for Local {
     }
 
     fn rules_file(&self, id: &str) -> Option<PathBuf> {
-        Some(self.folder(id).join(rules::FILE))
+        Some(self.service_dir(id).join(rules::FILE))
     }
 
     fn liveness(&self, id: &str) -> Option<pontoon_supervisor::Liveness> {
-        pontoon_supervisor::Liveness::of(&self.folder(id)).ok()
+        pontoon_supervisor::Liveness::of(&self.service_dir(id)).ok()
     }
 
     fn outdated_nodes(&self, id: &str) -> Vec<u64> {
-        applied_plan::outdated_nodes(&self.folder(id))
+        applied_plan::outdated_nodes(&self.service_dir(id))
     }
 
     fn check_size(&self, plan: &catalog::Plan, containers: bool) -> Result<(), String> {
@@ -439,14 +455,15 @@ impl Provider for Local {
     }
 
     fn found(&self) -> anyhow::Result<Vec<DiscoveredService>> {
-        let mut all = Vec::new();
+        let mut services = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
             let entry = entry?;
             let id = entry.file_name().to_string_lossy().into_owned();
-            if id.starts_with(HALF) {
-                // It is being made, perhaps by what a console that was killed had begun.
+            if id.starts_with(STAGING_PREFIX) {
+                // An unfinished fork is not a service yet.
                 continue;
             }
+
             let cluster = self.cluster(&id);
             if !cluster.exists() {
                 continue;
@@ -458,8 +475,9 @@ impl Provider for Local {
                     continue;
                 }
             };
-            let name = std::fs::read_to_string(entry.path().join(NAME));
-            all.push(DiscoveredService {
+
+            let name = std::fs::read_to_string(entry.path().join(NAME_FILE));
+            services.push(DiscoveredService {
                 id,
                 name: name.unwrap_or_default(),
                 cluster: spec.cluster_id,
@@ -470,41 +488,43 @@ impl Provider for Local {
                 containers: spec.engines.is_some(),
             });
         }
-        Ok(all)
+        Ok(services)
     }
 
     fn kept_elsewhere(&self, id: &str) -> bool {
         // A cluster that runs its own console links its directory here.
-        self.folder(id).is_symlink()
+        self.service_dir(id).is_symlink()
     }
 
     fn log(&self, id: &str, node: u64) -> anyhow::Result<String> {
-        let mut dir = self.folder(id).join(format!("node-{node}"));
+        let mut dir = self.service_dir(id).join(format!("node-{node}"));
         if !dir.exists() {
-            let clusters = replaced::list(&self.folder(id))?;
-            let mut kept = clusters.iter().map(|cluster| cluster.node_dir(node));
-            dir = kept.find(|dir| dir.exists()).unwrap_or(dir);
+            let clusters = replaced::list(&self.service_dir(id))?;
+            let mut saved = clusters.iter().map(|cluster| cluster.node_dir(node));
+            dir = saved.find(|dir| dir.exists()).unwrap_or(dir);
         }
 
         let path = dir.join("log/node.log");
         let mut file = File::open(&path).with_context(|| path.display().to_string())?;
         let len = file.metadata()?.len();
         file.seek(SeekFrom::Start(len.saturating_sub(LOG_SHOWN_LEN)))?;
-        let mut end = Vec::new();
-        file.take(LOG_SHOWN_LEN).read_to_end(&mut end)?;
-        let end = String::from_utf8_lossy(&end).into_owned();
-        Ok(match end.split_once('\n') {
-            // The first line is a part of one.
+        let mut tail = Vec::new();
+        file.take(LOG_SHOWN_LEN).read_to_end(&mut tail)?;
+
+        let tail = String::from_utf8_lossy(&tail).into_owned();
+        Ok(match tail.split_once('\n') {
+            // Drop the first line, which is incomplete.
             Some((_, whole)) if len > LOG_SHOWN_LEN => whole.to_string(),
-            _ => end,
+            _ => tail,
         })
     }
 
     fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
-        let dir = self.folder(id);
+        let dir = self.service_dir(id);
         if !dir.exists() {
             return Ok(None);
         }
+
         let cluster = self.cluster(id);
         let supervised = cluster.is_locked();
         let was_started = cluster.was_started();
@@ -515,8 +535,10 @@ impl Provider for Local {
             Err(_) if !was_started || !supervised => StatusFile::default(),
             Err(error) => return Err(error),
         };
-        // What a supervisor wrote that could not write its end, on a full disk say, may be of processes that ended with it.
-        let runs = |pid: u32| supervised || Path::new(&format!("/proc/{pid}")).exists();
+
+        // A supervisor may have exited without updating the status file, on a full disk for
+        // example, so check that its processes still exist.
+        let is_running = |pid: u32| supervised || Path::new(&format!("/proc/{pid}")).exists();
         let ca = pontoon_common::input::read_text(&file.ca).unwrap_or_default();
         let connection = (!file.uri.is_empty()).then_some(Connection {
             uri: file.uri,
@@ -529,11 +551,14 @@ impl Provider for Local {
             name_uri: None,
             replica_name_uri: None,
         });
-        // As its engine's file has it now: hosts are file apart by both, and an operator may have moved one since the node began.
+
+        // Use the host's current zone. Hosts are compared by name and zone, and an operator may
+        // have changed the zone since the node started.
         let zone_of = |node: &status_file::Node| {
             let engine = file.engines.iter().find(|e| e.name == node.engine);
             engine.map_or_else(|| node.zone.clone(), |e| e.zone.clone())
         };
+
         Ok(Some(Deployment {
             cluster: file.cluster_id,
             name: file.name,
@@ -563,7 +588,7 @@ impl Provider for Local {
                         client: n.client_addr,
                         peer: n.peer_addr,
                     },
-                    running: n.left || n.pid.is_some_and(runs),
+                    running: n.left || n.pid.is_some_and(is_running),
                     lost: n.lost,
                     damaged: n.damaged,
                     witness: n.witness,
@@ -624,32 +649,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fork_begins_with_the_release_of_where_it_comes_from() {
+    fn a_fork_starts_with_the_release_of_its_source() {
         let dir = tempfile::tempdir().unwrap();
-        let birth = NodeTemplate {
+        let template = NodeTemplate {
             program: "pontoon:0.1.0".into(),
             ..NodeTemplate::default()
         };
         std::fs::write(dir.path().join("cluster.json"), "{}").unwrap();
         let cluster = Cluster::at(dir.path());
-        let first = first_program(&cluster, &birth);
+        let first = first_program(&cluster, &template);
         assert_eq!(first.as_deref(), Some(Path::new("pontoon:0.1.0")));
         assert_eq!(first_program(&cluster, &NodeTemplate::default()), None);
-        // From then on its nodes follow another release one by one.
+        // After the first start, the release changes only through a rolling upgrade.
         std::fs::write(dir.path().join("service.json"), "{}").unwrap();
-        assert_eq!(first_program(&cluster, &birth), None);
+        assert_eq!(first_program(&cluster, &template), None);
     }
 
     #[test]
-    fn a_node_is_at_its_engine_in_whatever_zone_that_is_now() {
+    fn a_node_reports_the_current_zone_of_its_host() {
         let dir = tempfile::tempdir().unwrap();
-        let ground = ProviderConfig {
+        let config = ProviderConfig {
             bind: Ipv4Addr::LOCALHOST.into(),
             certificate: Vec::new(),
             engines: None,
         };
-        let local = Local::open(dir.path().into(), &ground).unwrap();
+        let local = Local::open(dir.path().into(), &config).unwrap();
         std::fs::create_dir(dir.path().join("s-1")).unwrap();
+
         let node = |engine: &str| status_file::Node {
             engine: engine.into(),
             zone: "west".into(),
@@ -665,17 +691,18 @@ mod tests {
             ..StatusFile::default()
         };
         file.write(&dir.path().join("s-1")).unwrap();
-        let place = local.place("s-1").unwrap().unwrap();
-        let hosts: Vec<&str> = place.nodes.iter().map(|n| n.host.as_str()).collect();
+
+        let deployment = local.place("s-1").unwrap().unwrap();
+        let hosts: Vec<&str> = deployment.nodes.iter().map(|n| n.host.as_str()).collect();
         assert_eq!(hosts, ["a in east", "b in west"]);
-        assert_eq!(place.hosts, ["a in east"]);
-        // It did not answer when the service was stopped.
-        let running: Vec<bool> = place.nodes.iter().map(|n| n.running).collect();
+        assert_eq!(deployment.hosts, ["a in east"]);
+        // Host `b` was unreachable when the service was stopped, so its node may still be running.
+        let running: Vec<bool> = deployment.nodes.iter().map(|n| n.running).collect();
         assert_eq!(running, [false, true]);
     }
 
     #[test]
-    fn what_is_being_made_is_no_service() {
+    fn unfinished_forks_are_not_discovered() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         let spec = r#"{"version":1,"cluster_id":"c","plan":"startup","bind":"127.0.0.1",
@@ -684,17 +711,19 @@ mod tests {
             std::fs::create_dir(at(name)).unwrap();
             std::fs::write(at(name).join("cluster.json"), spec).unwrap();
         }
-        // What a console that was killed had begun is still at this one.
+        // Simulate a restore that has outlived its console.
         let _held = lock_file::take(&at(".half-s-2").join("lock"))
             .unwrap()
             .unwrap();
-        let ground = ProviderConfig {
+
+        let config = ProviderConfig {
             bind: Ipv4Addr::LOCALHOST.into(),
             certificate: Vec::new(),
             engines: None,
         };
-        let local = Local::open(dir.path().into(), &ground).unwrap();
+        let local = Local::open(dir.path().into(), &config).unwrap();
         assert!(at(".half-s-2").exists() && !at(".half-s-3").exists());
+
         for name in ["", "Sessions"] {
             local.keep_name("s-1", name).unwrap();
             let found = local.found().unwrap();

@@ -15,31 +15,36 @@ use crate::alerts::{self, Kind};
 use crate::provider::{DeployedNode, Deployment};
 use crate::{now_ms, quorum_loss};
 
-/// A host that does not answer for so long is given up, with those of its nodes that do not either, milliseconds.
+/// How long a host may be unreachable before its unresponsive nodes count as failed.
 const HOST_TIMEOUT_MS: u64 = 30_000;
 
-/// What the planner is told.
+/// Builds the planner's view of a service.
 pub fn observe(
     service: &Service,
     program: &str,
-    place: Option<&Deployment>,
+    deployment: Option<&Deployment>,
     view: &Topology,
 ) -> ServiceStatus {
-    let Some(place) = place else {
+    let Some(deployment) = deployment else {
         return ServiceStatus::default();
     };
-    let primary = view.primary.map(|(id, _)| id).filter(|_| place.supervised);
-    // Where none serves, those that the longest log has.
-    let said = view.nodes.values().filter_map(|o| o.status.as_ref());
+
+    let primary = view
+        .primary
+        .map(|(id, _)| id)
+        .filter(|_| deployment.supervised);
+    // Without a primary, take the membership from the node with the longest log.
+    let replies = view.nodes.values().filter_map(|o| o.status.as_ref());
     let members = match primary {
         Some(primary) => view.nodes.get(&primary).and_then(|o| o.status.as_ref()),
-        None => said.max_by_key(|s| s.last_log),
+        None => replies.max_by_key(|s| s.last_log),
     };
     let members = members.map_or(&[][..], |s| &s.members);
+
     let now = Instant::now();
     let status = |id: u64| view.nodes.get(&id)?.status.as_ref();
     let committed = primary.and_then(status).map_or(0, |s| s.committed);
-    let nodes = place.nodes.iter().map(|n| {
+    let nodes = deployment.nodes.iter().map(|n| {
         let member = members.iter().find(|m| m.id == n.id);
         NodeStatus {
             id: n.id,
@@ -64,35 +69,43 @@ pub fn observe(
         }
     });
     let mut nodes: Vec<NodeStatus> = nodes.collect();
+
     // A leader notices that its majority is gone only at its next write.
     let is_reached = |id: u64| members.iter().any(|m| m.id == id && m.reachable);
     let voters = || nodes.iter().filter(|n| n.voter);
     let gone = voters().filter(|n| (n.lost || n.away) && !is_reached(n.id));
     let primary = primary.filter(|_| gone.count() * 2 < voters().count());
-    if let Some(id) = crowded(&nodes, place, primary) {
+    if let Some(id) = voter_to_move(&nodes, deployment, primary) {
         nodes.iter_mut().for_each(|n| n.crowded = n.id == id);
     }
-    // Nodes run on where what keeps them running was killed: they are to end all the same.
-    let left = service.wanted != DesiredState::On && place.nodes.iter().any(|n| n.running);
+
+    // Nodes outlive a killed supervisor. Report them as supervised, so that the planner stops them.
+    let has_orphans =
+        service.wanted != DesiredState::On && deployment.nodes.iter().any(|n| n.running);
     ServiceStatus {
         exists: true,
-        supervised: place.supervised || left,
-        planned: place.plan == service.plan
-            && place.memory_mib == u64::from(service.memory_mib)
-            && place.program == program,
+        supervised: deployment.supervised || has_orphans,
+        planned: deployment.plan == service.plan
+            && deployment.memory_mib == u64::from(service.memory_mib)
+            && deployment.program == program,
         archived: false,
         quiet: false,
         archived_to: None,
-        witness_full: says(view, |s| s.log_at_cap),
+        witness_full: any_node_reports(view, |s| s.log_at_cap),
         primary: primary.filter(|_| !members.is_empty()),
         nodes,
     }
 }
 
-/// Of the hosts that answer one has two voters fewer than another: a voter of that one, a standby if there is one.
-fn crowded(nodes: &[NodeStatus], place: &Deployment, primary: Option<u64>) -> Option<u64> {
+/// Chooses a voter to move if one reachable host has at least two voters more than another. A
+/// standby is preferred to the primary.
+fn voter_to_move(
+    nodes: &[NodeStatus],
+    deployment: &Deployment,
+    primary: Option<u64>,
+) -> Option<u64> {
     let host = |id: u64| {
-        place
+        deployment
             .nodes
             .iter()
             .find(|n| n.id == id)
@@ -102,40 +115,42 @@ fn crowded(nodes: &[NodeStatus], place: &Deployment, primary: Option<u64>) -> Op
         let there = nodes.iter().filter(|n| n.voter && host(n.id) == at);
         there.map(|n| n.id).collect::<Vec<_>>()
     };
-    let all: Vec<Vec<u64>> = place.hosts.iter().map(|h| voters(h)).collect();
-    let most = all.iter().max_by_key(|v| v.len())?;
+
+    let all: Vec<Vec<u64>> = deployment.hosts.iter().map(|h| voters(h)).collect();
+    let fullest = all.iter().max_by_key(|v| v.len())?;
     let least = all.iter().map(Vec::len).min()?;
-    if most.len() < least + 2 {
+    if fullest.len() < least + 2 {
         return None;
     }
-    let standby = most.iter().find(|id| Some(**id) != primary);
-    standby.or(most.first()).copied()
+
+    let standby = fullest.iter().find(|id| Some(**id) != primary);
+    standby.or(fullest.first()).copied()
 }
 
-/// A node as the board shows it.
+/// A node's status as the API shows it.
 pub fn node_of(
-    placed: &DeployedNode,
-    seen: Option<&NodeStatus>,
-    said: &StatusReply,
+    deployed: &DeployedNode,
+    observed: Option<&NodeStatus>,
+    reply: &StatusReply,
     role: String,
     committed: u64,
     troubles: Option<&BTreeMap<Kind, String>>,
 ) -> Node {
     Node {
-        id: placed.id,
+        id: deployed.id,
         role,
-        running: placed.running,
-        answers: seen.is_some_and(|s| s.answers),
-        voter: seen.is_some_and(|s| s.voter),
-        lost: placed.lost || placed.damaged,
-        lag: lag_of(committed, said),
-        keys: said.keys,
-        used_memory: said.used_memory,
-        memory_mib: placed.memory_mib,
-        version: said.version.clone(),
-        client_addr: placed.address.client.clone(),
-        host: placed.host.clone(),
-        // That it does not answer is said already.
+        running: deployed.running,
+        answers: observed.is_some_and(|s| s.answers),
+        voter: observed.is_some_and(|s| s.voter),
+        lost: deployed.lost || deployed.damaged,
+        lag: lag_of(committed, reply),
+        keys: reply.keys,
+        used_memory: reply.used_memory,
+        memory_mib: deployed.memory_mib,
+        version: reply.version.clone(),
+        client_addr: deployed.address.client.clone(),
+        host: deployed.host.clone(),
+        // `answers` already shows that the node is unreachable.
         troubles: troubles.map_or_else(Vec::new, |all| {
             let others = all.iter().filter(|(k, _)| **k != Kind::Silent);
             others.map(|(_, text)| text.clone()).collect()
@@ -143,7 +158,7 @@ pub fn node_of(
     }
 }
 
-/// A node's role; unknown where another serves as primary in its place.
+/// A node's role. A deposed primary that still claims the role is `unknown`.
 pub fn role_of(view: &Topology, id: u64) -> String {
     let role = view
         .nodes
@@ -155,43 +170,44 @@ pub fn role_of(view: &Topology, id: u64) -> String {
     }
 }
 
-/// What is wrong with the nodes.
-pub fn sick(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>> {
+/// The alert conditions of each node.
+pub fn node_conditions(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>> {
     let now = Instant::now();
     let now_ms = now_ms();
     let committed = committed(view);
-    let of = |(id, seen): (&u64, &pontoon_admin_client::ObservedNode)| {
-        if !seen.answers(now) {
+    let conditions_of = |(id, observed): (&u64, &pontoon_admin_client::ObservedNode)| {
+        if !observed.answers(now) {
             return Some((*id, alerts::silent()));
         }
-        let said = seen.status.as_ref()?;
-        let heard = seen.heard?;
+
+        let reply = observed.status.as_ref()?;
+        let heard = observed.heard?;
         let age = i64::try_from(now.saturating_duration_since(heard).as_millis()).ok()?;
-        let lag = lag_of(committed, said);
-        Some((*id, alerts::troubles(said, now_ms - age, lag)))
+        let lag = lag_of(committed, reply);
+        Some((*id, alerts::troubles(reply, now_ms - age, lag)))
     };
-    view.nodes.iter().filter_map(of).collect()
+    view.nodes.iter().filter_map(conditions_of).collect()
 }
 
-/// What the primary has committed, as far as it is known.
+/// The primary's commit index; 0 if it is unknown.
 pub fn committed(view: &Topology) -> u64 {
     let primary = view.primary.and_then(|(id, _)| view.nodes.get(&id));
-    let said = primary.and_then(|o| o.status.as_ref());
-    said.map_or(0, |s| s.committed)
+    let reply = primary.and_then(|o| o.status.as_ref());
+    reply.map_or(0, |s| s.committed)
 }
 
-/// Entries that were committed and that a node has not; a witness applies none. What a node says is committed is the primary's word,
-/// also where it has not got that far.
-fn lag_of(committed: u64, said: &StatusReply) -> u64 {
-    committed.saturating_sub(match said.role.as_str() {
-        "witness" => said.last_log,
-        _ => said.applied,
+/// How far a node is behind the `committed` index. A witness applies no entries, so its log end
+/// counts. The node's own `committed` field would not do, because it only echoes the primary's.
+fn lag_of(committed: u64, reply: &StatusReply) -> u64 {
+    committed.saturating_sub(match reply.role.as_str() {
+        "witness" => reply.last_log,
+        _ => reply.applied,
     })
 }
 
-/// Whether a node that answers says that of itself.
-pub fn says(view: &Topology, what: impl Fn(&StatusReply) -> bool) -> bool {
+/// Whether the status of any responsive node satisfies `predicate`.
+pub fn any_node_reports(view: &Topology, predicate: impl Fn(&StatusReply) -> bool) -> bool {
     let now = Instant::now();
     let mut all = view.nodes.values().filter(|o| o.answers(now));
-    all.any(|o| o.status.as_ref().is_some_and(&what))
+    all.any(|o| o.status.as_ref().is_some_and(&predicate))
 }

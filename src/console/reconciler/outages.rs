@@ -46,17 +46,17 @@ enum Probe {
     Unknown,
 }
 
-/// What the console last saw and reported; the setting `outages/ID`.
+/// The last observed and reported state, stored in the setting `outages/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
     /// The supervisor, unless it is known to have exited.
     supervisor: Option<ProcessIdentity>,
-    /// The last known process of each of its gateways.
+    /// The last known process of each gateway.
     gateways: Vec<Option<ProcessIdentity>>,
     /// An outage of the supervisor was reported and is not over.
     supervisor_down: bool,
-    /// The same for the gateway.
+    /// An outage of the gateway was reported and is not over.
     gateway_down: bool,
     /// The supervisor's outage, if it took the service endpoint down.
     supervisor_outage: Option<Outage>,
@@ -73,13 +73,13 @@ struct Detector {
     failing_since: Option<Instant>,
 }
 
-/// Keeps `since` at the start of the period in which `holds`, and returns that period's length.
-fn lasted(since: &mut Option<Instant>, holds: bool, now: Instant) -> Duration {
+/// Returns how long the condition `holds` has been true, tracking its start in `since`.
+fn duration_held(since: &mut Option<Instant>, holds: bool, now: Instant) -> Duration {
     *since = holds.then(|| since.unwrap_or(now));
     since.map_or(Duration::ZERO, |since| now.duration_since(since))
 }
 
-/// The event that an outage has been over for the time `healthy`.
+/// The event for an outage that ended `healthy` ago.
 fn resolved(text: &str, outage: Option<Outage>, healthy: Duration, now_ms: i64) -> Report {
     let outage = outage.map(|outage| outage.until(now_ms - healthy.as_millis() as i64));
     Report::new(text, Details::of(RESOLVED).with_outage(outage))
@@ -88,31 +88,36 @@ fn resolved(text: &str, outage: Option<Outage>, healthy: Duration, now_ms: i64) 
 impl Detector {
     /// The console is stopping the service. Reported outages stay open until it runs again.
     fn expect_stop(&mut self) {
-        (self.record.supervisor, self.record.gateways) = (None, Vec::new());
-        (
-            self.supervised_since,
-            self.answering_since,
-            self.failing_since,
-        ) = (None, None, None);
+        self.record.supervisor = None;
+        self.record.gateways = Vec::new();
+        self.supervised_since = None;
+        self.answering_since = None;
+        self.failing_since = None;
     }
 
     /// Returns the events that are due.
-    fn update(&mut self, seen: &Liveness, probe: Probe, now: Instant, now_ms: i64) -> Vec<Report> {
-        let mut events = self.check_supervisor(seen, now, now_ms);
-        if self.record.supervisor.is_some() && seen.supervisor != SupervisorState::Changing {
-            events.extend(self.check_gateways(seen, probe, now, now_ms));
+    fn update(
+        &mut self,
+        liveness: &Liveness,
+        probe: Probe,
+        now: Instant,
+        now_ms: i64,
+    ) -> Vec<Report> {
+        let mut events = self.check_supervisor(liveness, now, now_ms);
+        if self.record.supervisor.is_some() && liveness.supervisor != SupervisorState::Changing {
+            events.extend(self.check_gateways(liveness, probe, now, now_ms));
         }
         events
     }
 
-    fn check_supervisor(&mut self, seen: &Liveness, now: Instant, now_ms: i64) -> Vec<Report> {
+    fn check_supervisor(&mut self, liveness: &Liveness, now: Instant, now_ms: i64) -> Vec<Report> {
         const CRASHED: &str = "the supervisor exited unexpectedly";
         let known = self.record.supervisor.clone();
-        let has_gateway = seen.gateways.iter().any(Option::is_some);
+        let has_gateway = liveness.gateways.iter().any(Option::is_some);
         let mut events = Vec::new();
         let mut problem = None;
 
-        match &seen.supervisor {
+        match &liveness.supervisor {
             SupervisorState::Changing => {}
             SupervisorState::Crashed => {
                 self.expect_stop();
@@ -143,7 +148,8 @@ impl Detector {
                     let was_missed = known.is_some() && *after_crash;
                     problem = was_missed.then(|| format!("{CRASHED} and was started again"));
                 }
-                let healthy = lasted(&mut self.supervised_since, true, now);
+
+                let healthy = duration_held(&mut self.supervised_since, true, now);
                 if healthy >= RESOLVE_DELAY && std::mem::take(&mut self.record.supervisor_down) {
                     let text = "resolved: the supervisor is running again";
                     let outage = self.record.supervisor_outage.take();
@@ -164,7 +170,7 @@ impl Detector {
 
     fn check_gateways(
         &mut self,
-        seen: &Liveness,
+        liveness: &Liveness,
         probe: Probe,
         now: Instant,
         now_ms: i64,
@@ -173,18 +179,20 @@ impl Detector {
         // A supervisor never restarts a gateway that is running. A new one replaces outdated
         // gateways, which is part of the outage that was already reported.
         let mut restarted = false;
-        record.gateways.resize(seen.gateways.len(), None);
-        for (known, current) in record.gateways.iter_mut().zip(&seen.gateways) {
+        record.gateways.resize(liveness.gateways.len(), None);
+        for (known, current) in record.gateways.iter_mut().zip(&liveness.gateways) {
             if current.is_some() {
                 restarted |= known.is_some() && known != current && !record.supervisor_down;
                 known.clone_from(current);
             }
         }
-        let is_missing = seen.gateways.iter().any(Option::is_none);
+
+        let is_missing = liveness.gateways.iter().any(Option::is_none);
         let fails = probe == Probe::Failed || is_missing && probe != Probe::Unknown;
         let answers = probe == Probe::Answered && !is_missing && !restarted;
-        let failing = lasted(&mut self.failing_since, fails, now);
-        let answering = lasted(&mut self.answering_since, answers, now);
+        let failing = duration_held(&mut self.failing_since, fails, now);
+        let answering = duration_held(&mut self.answering_since, answers, now);
+
         if record.gateway_down {
             record.gateway_down = answering < RESOLVE_DELAY;
             let text = "resolved: the gateway is running, and the service endpoint answers again";
@@ -264,7 +272,7 @@ async fn hangs_up(addr: impl ToSocketAddrs) -> bool {
 pub struct Monitor {
     detector: Detector,
     prober: Prober,
-    /// What the database holds; `None` until it has been read.
+    /// The record in the database; `None` until it has been read.
     saved: Option<Record>,
 }
 
@@ -286,30 +294,33 @@ impl Reconciler {
         let console = &self.console;
         let id = &self.service.id;
         let monitor = &mut self.outages;
-        let Some(seen) = console.provider.liveness(id) else {
+        let Some(liveness) = console.provider.liveness(id) else {
             return Ok(());
         };
+
         let setting = format!("outages/{id}");
         if monitor.saved.is_none() {
             let text = console.store.setting(&setting)?.unwrap_or_default();
             monitor.detector.record = serde_json::from_str(&text).unwrap_or_default();
             monitor.saved = Some(monitor.detector.record.clone());
         }
+
         if self.service.wanted != DesiredState::On || action == Some(&Action::Restore) {
             monitor.prober = Prober::default();
             monitor.detector.expect_stop();
         } else {
             let probe = if let Some((_, primary)) = view.target() {
-                monitor.prober.poll(seen.endpoint, primary)
+                monitor.prober.poll(liveness.endpoint, primary)
             } else {
                 monitor.prober = Prober::default();
                 Probe::Unknown
             };
             let detector = &mut monitor.detector;
-            for report in detector.update(&seen, probe, Instant::now(), now_ms()) {
+            for report in detector.update(&liveness, probe, Instant::now(), now_ms()) {
                 console.note_report(id, PROBLEM, report);
             }
         }
+
         let record = &monitor.detector.record;
         if monitor.saved.as_ref() != Some(record) {
             console
@@ -360,12 +371,12 @@ mod tests {
             probe: Probe,
         ) -> Vec<String> {
             self.1 += Duration::from_secs(1);
-            let seen = Liveness {
+            let liveness = Liveness {
                 supervisor: state,
                 gateways: vec![gateway.map(process)],
                 endpoint: ([127, 0, 0, 1], 7100).into(),
             };
-            let reports = self.0.update(&seen, probe, self.1, 0);
+            let reports = self.0.update(&liveness, probe, self.1, 0);
             reports.into_iter().map(|report| report.text).collect()
         }
 
@@ -405,6 +416,7 @@ mod tests {
             matches!(&events[..], [one] if one.contains("was restarted")),
             "{events:?}"
         );
+
         t.restart_console();
         t.expect(
             running(1, false),
@@ -412,6 +424,7 @@ mod tests {
             Answered,
             &["resolved: the gateway"],
         );
+
         t.restart_console();
         let both = ["the gateway exited unexpectedly", "resolved: the gateway"];
         t.expect(running(1, false), Some(30), Answered, &both);
@@ -431,6 +444,7 @@ mod tests {
         );
         t.expect(up(), Some(10), Unknown, &[]);
         t.expect(up(), Some(10), Answered, &["resolved: the gateway"]);
+
         t.expect(
             up(),
             None,
@@ -492,7 +506,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_probe_blames_the_endpoint_only_if_the_primary_answers() {
-        // An address of its own: no other test takes the closed port meanwhile.
+        // A dedicated address keeps other tests from reusing the closed port.
         let bind = || TcpListener::bind("127.0.0.7:0");
         let alive = bind().await.unwrap();
         let hung = bind().await.unwrap();
@@ -500,6 +514,7 @@ mod tests {
         let hung_at = hung.local_addr().unwrap();
         let closed_at = bind().await.unwrap().local_addr().unwrap();
         tokio::spawn(async move { while alive.accept().await.is_ok() {} });
+
         let results = tokio::join!(
             probe(alive_at, closed_at.to_string()),
             probe(hung_at, alive_at.to_string()),

@@ -11,9 +11,9 @@ use pontoon_control::events::{Cause, Details, FAILOVER, Outage, PROBLEM, SWITCHO
 use pontoon_control::planner::ServiceStatus;
 use pontoon_proto::{ChangeReply, NodeRequest};
 
-use super::reasons::{STEPPED_DOWN, why_succeeded};
+use super::reasons::{STEPPED_DOWN, failover_reason};
 use super::restore_backoff::RestoreBackoff;
-use super::{Reconciler, answer};
+use super::{Reconciler, with_timeout};
 use crate::events::Report;
 use crate::provider::Deployment;
 use crate::{Console, Error, now_ms};
@@ -28,10 +28,10 @@ fn describe(
     was_requested: bool,
     outage: Outage,
     loss: Option<AsyncLoss>,
-    place: Option<&Deployment>,
+    deployment: Option<&Deployment>,
     view: &Topology,
 ) -> Report {
-    let why = why_succeeded(old, place, view);
+    let why = failover_reason(old, deployment, view);
     let term = |id: u64| Some(view.nodes.get(&id)?.status.as_ref()?.term);
     // `pontoon admin switchover` bypasses the console. A primary that hangs or is cut off from its
     // peers can look healthy too, but it has not heard of the election.
@@ -60,7 +60,7 @@ impl Reconciler {
     /// Records the first primary since the service was started, and each change of primary.
     pub(super) async fn note_primary(
         &mut self,
-        place: Option<&Deployment>,
+        deployment: Option<&Deployment>,
         observed: &ServiceStatus,
         view: &Topology,
     ) {
@@ -69,7 +69,7 @@ impl Reconciler {
 
         match self.primary {
             None => {
-                // After a restore, these keys existed at the moment that was restored.
+                // After a restore, report the keys that expired between the restore point and now.
                 let status = node.and_then(|node| node.status.as_ref());
                 let expired = match status.map_or(0, |status| status.expired_before) {
                     0 => String::new(),
@@ -77,7 +77,7 @@ impl Reconciler {
                 };
                 self.note("serving", format!("node {new} is the primary{expired}"));
             }
-            Some(old) if old != new => self.note_change(old, new, place, view).await,
+            Some(old) if old != new => self.note_change(old, new, deployment, view).await,
             Some(_) => {}
         }
 
@@ -85,14 +85,14 @@ impl Reconciler {
         self.primary_heard = heard.unwrap_or_else(Instant::now);
         self.primary = Some(new);
         self.served = true;
-        self.rest = RestoreBackoff::default();
+        self.restore_backoff = RestoreBackoff::default();
     }
 
     async fn note_change(
         &mut self,
         old: u64,
         new: u64,
-        place: Option<&Deployment>,
+        deployment: Option<&Deployment>,
         view: &Topology,
     ) {
         let id = self.service.id.clone();
@@ -101,13 +101,24 @@ impl Reconciler {
         let promoted_ms = view.primary.map_or_else(now_ms, |(_, at)| unix_ms(at));
         let outage = Outage::since(unix_ms(self.primary_heard), Cause::Failover).until(promoted_ms);
 
-        // The view ages while the new primary is asked, and would then show the old one as silent.
-        let mut report = describe(old, new, was_requested, outage, None, place, view);
-        if let Some(place) = place {
-            self.console.refresh_durability_at(&id, place, new).await;
+        // Describe the change before querying the new primary: the view ages meanwhile, and would
+        // then show the old primary as unreachable.
+        let mut report = describe(old, new, was_requested, outage, None, deployment, view);
+        if let Some(deployment) = deployment {
+            self.console
+                .refresh_durability_at(&id, deployment, new)
+                .await;
         }
         if let Some(loss) = self.take_loss(new, view) {
-            report = describe(old, new, was_requested, outage, Some(loss), place, view);
+            report = describe(
+                old,
+                new,
+                was_requested,
+                outage,
+                Some(loss),
+                deployment,
+                view,
+            );
         }
         self.console.note_report(&id, FAILOVER, report);
     }
@@ -142,12 +153,12 @@ impl Console {
         // The reconciler may observe the new primary before the reply arrives.
         let requests = &self.board.switchovers;
         let earlier = requests.lock().insert(id.into(), Instant::now());
-        let done = answer(primary.transfer(NodeRequest { id: to })).await;
+        let result = with_timeout(primary.transfer(NodeRequest { id: to })).await;
         // A refused request must not cancel an earlier one that is still in progress.
-        if done.is_err() && earlier.is_none_or(|at| at.elapsed() >= SWITCHOVER_WINDOW) {
+        if result.is_err() && earlier.is_none_or(|at| at.elapsed() >= SWITCHOVER_WINDOW) {
             requests.lock().remove(id);
         }
-        done
+        result
     }
 
     /// Whether the change of primary that was just observed had been requested.
@@ -162,7 +173,7 @@ mod tests {
     use pontoon_control::events::Reason;
 
     use super::*;
-    use crate::reconciler::reasons::tests::{deployment, observed};
+    use crate::reconciler::testing::{deployment, observed};
 
     #[test]
     fn a_switchover_was_requested_or_the_old_primary_took_part_in_it() {

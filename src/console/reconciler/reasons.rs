@@ -8,17 +8,17 @@ use pontoon_admin_client::Topology;
 
 use crate::provider::Deployment;
 
-/// A process that began so lately had ended when another node took over, seconds.
+/// An uptime below this many seconds means that the old primary restarted.
 const RECENT_RESTART_S: u64 = 10;
 /// The reason for a primary that is still running.
 pub const STEPPED_DOWN: &str = "is healthy and stepped down";
 
-/// Why another node serves as primary in the place of that one.
-pub fn why_succeeded(old: u64, place: Option<&Deployment>, view: &Topology) -> &'static str {
-    let node = place.and_then(|p| p.nodes.iter().find(|n| n.id == old));
-    let seen = view.nodes.get(&old).filter(|o| o.answers(Instant::now()));
-    let runs_for = seen.and_then(|o| o.status.as_ref()).map(|s| s.uptime_s);
-    match (node, runs_for) {
+/// Describes why node `old` is no longer the primary.
+pub fn failover_reason(old: u64, deployment: Option<&Deployment>, view: &Topology) -> &'static str {
+    let node = deployment.and_then(|p| p.nodes.iter().find(|n| n.id == old));
+    let peer = view.nodes.get(&old).filter(|o| o.answers(Instant::now()));
+    let uptime_s = peer.and_then(|o| o.status.as_ref()).map(|s| s.uptime_s);
+    match (node, uptime_s) {
         (None, _) => "was removed",
         (Some(n), _) if n.lost || n.damaged => "has a lost or corrupt disk",
         (Some(n), None) if n.away_since_ms.is_some() => "is on an unreachable host",
@@ -28,15 +28,15 @@ pub fn why_succeeded(old: u64, place: Option<&Deployment>, view: &Topology) -> &
     }
 }
 
-/// Why another node takes the place of that one.
-pub fn why_replaced(old: u64, place: Option<&Deployment>, view: &Topology) -> String {
-    let node = place.and_then(|p| p.nodes.iter().find(|n| n.id == old));
-    let seen = view.nodes.get(&old);
+/// Describes why node `old` is being replaced.
+pub fn replacement_reason(old: u64, deployment: Option<&Deployment>, view: &Topology) -> String {
+    let node = deployment.and_then(|p| p.nodes.iter().find(|n| n.id == old));
+    let peer = view.nodes.get(&old);
     match node {
         Some(n) if !n.lost && !n.damaged && n.away_since_ms.is_some() => {
             format!("the host {} of node {old} is unreachable", n.host)
         }
-        Some(n) if !n.lost && !n.damaged && seen.is_none_or(|o| !o.answers(Instant::now())) => {
+        Some(n) if !n.lost && !n.damaged && peer.is_none_or(|o| !o.answers(Instant::now())) => {
             format!(
                 "node {old} is unreachable, and the witness has no space left to keep the log for \
                  it"
@@ -53,87 +53,30 @@ pub fn why_replaced(old: u64, place: Option<&Deployment>, view: &Topology) -> St
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use pontoon_admin_client::{Address, ObservedNode};
-    use pontoon_net::tls::files::Pair;
-    use pontoon_net::tls::peer::Files;
-    use pontoon_proto::StatusReply;
-
+mod tests {
     use super::*;
-    use crate::provider::DeployedNode;
-
-    fn address() -> Address {
-        Address {
-            client: String::new(),
-            peer: String::new(),
-        }
-    }
-
-    /// A deployment of node 1.
-    pub fn deployment() -> Deployment {
-        let pair = Pair {
-            cert: "admin.pem".into(),
-            key: "admin.key".into(),
-        };
-        Deployment {
-            cluster: "c".into(),
-            name: String::new(),
-            operator: Files {
-                ca: "ca.pem".into(),
-                pair,
-            },
-            supervised: true,
-            plan: "premium".into(),
-            memory_mib: 64,
-            program: String::new(),
-            nodes: vec![DeployedNode {
-                id: 1,
-                address: address(),
-                announced: String::new(),
-                running: true,
-                lost: false,
-                damaged: false,
-                witness: false,
-                memory_mib: 64,
-                program: String::new(),
-                host: String::new(),
-                away_since_ms: None,
-            }],
-            hosts: Vec::new(),
-            connection: None,
-        }
-    }
-
-    /// A node that answers.
-    pub fn observed(uptime_s: u64, term: u64) -> ObservedNode {
-        let mut seen = ObservedNode::new(address());
-        let status = StatusReply {
-            uptime_s,
-            term,
-            ..StatusReply::default()
-        };
-        (seen.connected, seen.heard, seen.status) = (true, Some(Instant::now()), Some(status));
-        seen
-    }
+    use crate::reconciler::testing::{deployment, observed};
 
     #[test]
-    fn a_failover_says_what_became_of_the_primary_before() {
-        let mut place = deployment();
-        let runs_for = |uptime_s| {
+    fn a_failover_reports_the_state_of_the_old_primary() {
+        let mut deployment = deployment();
+        let with_uptime = |uptime_s| {
             let mut view = Topology::default();
             view.nodes.insert(1, observed(uptime_s, 1));
             view
         };
-        let why = |place: &Deployment, view: &Topology| why_succeeded(1, Some(place), view);
+        let why =
+            |deployment: &Deployment, view: &Topology| failover_reason(1, Some(deployment), view);
         let silent = Topology::default();
-        assert_eq!(why(&place, &silent), "is unreachable");
-        assert_eq!(why(&place, &runs_for(1)), "restarted");
-        assert!(why(&place, &runs_for(3600)).contains("stepped down"));
-        place.nodes[0].away_since_ms = Some(7);
-        assert_eq!(why(&place, &silent), "is on an unreachable host");
-        place.nodes[0].lost = true;
-        assert!(why(&place, &silent).contains("lost or corrupt disk"));
-        place.nodes.clear();
-        assert_eq!(why(&place, &silent), "was removed");
+
+        assert_eq!(why(&deployment, &silent), "is unreachable");
+        assert_eq!(why(&deployment, &with_uptime(1)), "restarted");
+        assert!(why(&deployment, &with_uptime(3600)).contains("stepped down"));
+        deployment.nodes[0].away_since_ms = Some(7);
+        assert_eq!(why(&deployment, &silent), "is on an unreachable host");
+        deployment.nodes[0].lost = true;
+        assert!(why(&deployment, &silent).contains("lost or corrupt disk"));
+        deployment.nodes.clear();
+        assert_eq!(why(&deployment, &silent), "was removed");
     }
 }

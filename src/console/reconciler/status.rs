@@ -8,51 +8,56 @@ use pontoon_control::planner::ServiceStatus;
 use crate::Console;
 use crate::provider::{DeployedNode, Deployment};
 
-/// How clients connect, with what follows from how its nodes are. `name` is the one in its certificates.
-pub fn connection_of(told: Connection, nodes: &[Node], name: &str) -> Connection {
+/// Adds the replica and DNS URIs to the `published` connection details. `name` is the domain name
+/// in the service's certificates.
+pub fn connection_of(published: Connection, nodes: &[Node], name: &str) -> Connection {
     let uri = |host: &str, port: &str| {
-        let user = &told.user;
-        let password = &told.password;
+        let user = &published.user;
+        let password = &published.password;
         format!("rediss://{user}:{password}@{host}:{port}")
     };
     let standby = nodes.iter().find(|n| n.role == "standby" && n.answers);
-    let by_name = |host: String| (!name.is_empty()).then(|| uri(&host, &told.port.to_string()));
+    let by_name =
+        |host: String| (!name.is_empty()).then(|| uri(&host, &published.port.to_string()));
+
     // The supervisor of an earlier release has no replica endpoint until the service is powered off
     // and on. Its clients get one standby's own address, as they did from that release.
     let standby_uri = standby.and_then(|n| {
         let (host, port) = n.client_addr.rsplit_once(':')?;
-        // A certificate has the addresses of engines; of a node's own on this machine it has none, but the name.
-        match (n.host.is_empty(), port == told.port.to_string()) {
+        // Certificates cover the addresses of Docker hosts. They do not cover a local node's own
+        // loopback address, which must therefore be reached by its DNS name.
+        match (n.host.is_empty(), port == published.port.to_string()) {
             (false, _) => Some(uri(host, port)),
             (true, true) => by_name(format!("replica.{name}")),
-            (true, false) => Some(uri(&told.host, port)),
+            (true, false) => Some(uri(&published.host, port)),
         }
     });
+
     Connection {
-        replica_uri: told.replica_uri.clone().or(standby_uri),
+        replica_uri: published.replica_uri.clone().or(standby_uri),
         name_uri: by_name(name.to_string()),
         replica_name_uri: by_name(format!("replica.{name}")),
-        ..told
+        ..published
     }
 }
 
-/// What of its plan is not held to where it runs, for people.
+/// Notes for users on the limits and guarantees that do not apply to this deployment.
 pub fn limits_of(
     console: &Console,
-    place: Option<&Deployment>,
-    seen: &ServiceStatus,
+    deployment: Option<&Deployment>,
+    status: &ServiceStatus,
 ) -> Vec<String> {
-    let mut limits = console.limits(place.is_some_and(Deployment::is_of_containers));
-    let shared = place.map_or(Vec::new(), |p| shared(&p.nodes, seen));
+    let mut limits = console.limits(deployment.is_some_and(Deployment::is_of_containers));
+    let shared = deployment.map_or(Vec::new(), |p| colocation_warnings(&p.nodes, status));
     limits.extend(shared.iter().map(|text| format!("Warning: {text}.")));
     limits
 }
 
-/// Which voters share an engine's host, for people. Who is to take the place of one of them does not vote yet.
-pub fn shared(nodes: &[DeployedNode], seen: &ServiceStatus) -> Vec<String> {
-    let votes = |id: u64| seen.nodes.iter().any(|n| n.id == id && n.voter);
-    let contained = nodes.iter().filter(|n| !n.host.is_empty() && votes(n.id));
-    sharing(contained.map(|n| (n.id, n.host.as_str())))
+/// Warnings about voters that share a host. A replacement node is ignored until it votes.
+pub fn colocation_warnings(nodes: &[DeployedNode], status: &ServiceStatus) -> Vec<String> {
+    let votes = |id: u64| status.nodes.iter().any(|n| n.id == id && n.voter);
+    let voters = nodes.iter().filter(|n| !n.host.is_empty() && votes(n.id));
+    sharing(voters.map(|n| (n.id, n.host.as_str())))
 }
 
 #[cfg(test)]
@@ -64,7 +69,7 @@ mod tests {
 
     #[test]
     fn replicas_have_a_uri_that_their_certificates_are_for() {
-        let told = Connection {
+        let published = Connection {
             uri: "rediss://default:pw@cache.test:7100".into(),
             host: "cache.test".into(),
             port: 7100,
@@ -83,20 +88,23 @@ mod tests {
             ..Node::default()
         };
         let primary = node("primary", "127.0.0.1:31000", "");
-        let of = |standby: Node, name: &str| {
+        let connection_with = |standby: Node, name: &str| {
             let nodes = [primary.clone(), standby];
-            connection_of(told.clone(), &nodes, name)
+            connection_of(published.clone(), &nodes, name)
         };
-        let replica = |standby: Node, name: &str| of(standby, name).replica_uri;
+        let replica = |standby: Node, name: &str| connection_with(standby, name).replica_uri;
         let here = || node("standby", "127.0.0.1:31001", "");
         let uri = |at: &str| Some(format!("rediss://default:pw@{at}"));
+
         assert_eq!(replica(here(), ""), uri("cache.test:31001"));
         let elsewhere = node("standby", "10.0.0.7:31002", "rack-1");
         assert_eq!(replica(elsewhere, ""), uri("10.0.0.7:31002"));
-        let named = of(node("standby", "127.27.188.3:7100", ""), "s-1.test");
+
+        let named = connection_with(node("standby", "127.27.188.3:7100", ""), "s-1.test");
         assert_eq!(named.replica_uri, uri("replica.s-1.test:7100"));
         assert_eq!(named.name_uri, uri("s-1.test:7100"));
         assert_eq!(named.replica_name_uri, named.replica_uri);
+
         let silent = Node {
             answers: false,
             ..here()
@@ -105,7 +113,7 @@ mod tests {
 
         let stable = Connection {
             replica_uri: uri("cache.test:17100"),
-            ..told.clone()
+            ..published.clone()
         };
         for nodes in [vec![], vec![primary.clone(), here()]] {
             let shown = connection_of(stable.clone(), &nodes, "s-1.test");
@@ -114,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_take_the_place_of_a_node_shares_no_host_with_it() {
+    fn a_replacement_counts_as_colocated_only_once_it_votes() {
         let nodes = [1, 4].map(|id| DeployedNode {
             id,
             address: Address {
@@ -131,7 +139,7 @@ mod tests {
             host: "rack-1".into(),
             away_since_ms: None,
         });
-        let mut seen = ServiceStatus {
+        let mut status = ServiceStatus {
             nodes: [1, 4]
                 .map(|id| NodeStatus {
                     id,
@@ -141,8 +149,9 @@ mod tests {
                 .into(),
             ..ServiceStatus::default()
         };
-        assert!(shared(&nodes, &seen).is_empty());
-        seen.nodes[1].voter = true;
-        assert_eq!(shared(&nodes, &seen).len(), 1);
+
+        assert!(colocation_warnings(&nodes, &status).is_empty());
+        status.nodes[1].voter = true;
+        assert_eq!(colocation_warnings(&nodes, &status).len(), 1);
     }
 }

@@ -6,26 +6,29 @@ use axum::extract::Form;
 use axum::response::{IntoResponse, Response};
 use maud::html;
 
-use super::layout::{Answer, Fields, failed, field, page, plural, success, table, token};
+use super::layout::{
+    Fields, PageResult, csrf_field, error_response, field, page, plural, success, table,
+};
 use super::user::SessionUser;
 use crate::Error;
 use crate::webhooks::TestResult;
 
-pub async fn show(person: SessionUser) -> Answer {
-    render(&person, &[]).map_err(|e| failed(Some(&person), &e))
+pub async fn show(caller: SessionUser) -> PageResult {
+    render(&caller, &[]).map_err(|e| error_response(Some(&caller), &e))
 }
 
-pub async fn send_test(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
-    let results = person.desk.test_webhooks().await;
-    let page = results.and_then(|results| render(&person, &results));
-    page.map_err(|e| failed(Some(&person), &e))
+pub async fn send_test(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    let results = caller.operations.test_webhooks().await;
+    let page = results.and_then(|results| render(&caller, &results));
+    page.map_err(|e| error_response(Some(&caller), &e))
 }
 
-fn render(person: &SessionUser, results: &[TestResult]) -> Result<Response, Error> {
-    let webhooks = person.desk.webhooks()?;
+fn render(caller: &SessionUser, results: &[TestResult]) -> Result<Response, Error> {
+    let webhooks = caller.operations.webhooks()?;
     let failures = results.iter().filter(|result| !result.delivered).count();
     let tested = plural(results.len() as u64, "webhook");
+
     let rows = html! {
         thead {
             tr { th { "Host" } th { "Format" } @if !results.is_empty() { th { "Test result" } } }
@@ -46,6 +49,7 @@ fn render(person: &SessionUser, results: &[TestResult]) -> Result<Response, Erro
             }
         }
     };
+
     let body = html! {
         h1 { "Alerts" }
         p.hint { "The console sends events such as failovers and alerts to these webhooks." }
@@ -58,7 +62,7 @@ fn render(person: &SessionUser, results: &[TestResult]) -> Result<Response, Erro
             div.card-head {
                 h2 { "Webhooks" }
                 @if !webhooks.is_empty() {
-                    form method="post" action="/alerts" { (token(person)) button { "Send test" } }
+                    form method="post" action="/alerts" { (csrf_field(caller)) button { "Send test" } }
                 }
             }
             @if webhooks.is_empty() { p.empty { "No webhooks are configured." } }
@@ -71,5 +75,5 @@ fn render(person: &SessionUser, results: &[TestResult]) -> Result<Response, Erro
             }
         }
     };
-    Ok(page("Alerts", Some(person), &body).into_response())
+    Ok(page("Alerts", Some(caller), &body).into_response())
 }

@@ -20,7 +20,7 @@ use pontoon_common::input;
 use pontoon_control::model::{Change, Create, DesiredState, Principal, Service};
 use pontoon_control::workload::Workload;
 
-use super::problem::{Body, Path, Problem, Query, Wrong};
+use super::problem::{Body, ErrorBody, Path, Problem, Query};
 use super::user::TokenUser;
 use crate::Console;
 use crate::backups::{Backup, Forked, PointInTime, RestoreChoice, RestoreTarget};
@@ -30,7 +30,7 @@ use crate::durability::DetailedOverview;
 use crate::events::DetailedEvent;
 use crate::operations::{PlanChange, Restorable, RestoreAccepted};
 
-/// Events that are told at once, at most.
+/// The maximum number of events in one response.
 const EVENTS_MAX: u16 = 1000;
 
 #[derive(OpenApi)]
@@ -38,7 +38,7 @@ const EVENTS_MAX: u16 = 1000;
     info(title = "Pontoon console", description = "Create and manage Pontoon services."),
     modifiers(&Bearer)
 )]
-struct Base;
+struct ApiInfo;
 
 struct Bearer;
 
@@ -52,7 +52,7 @@ impl Modify for Bearer {
 
 /// All routes of the API, with their description.
 pub fn router() -> (Router<Arc<Console>>, Document) {
-    OpenApiRouter::with_openapi(Base::openapi())
+    OpenApiRouter::with_openapi(ApiInfo::openapi())
         .routes(routes!(me))
         .routes(routes!(catalog))
         .routes(routes!(regions))
@@ -71,13 +71,16 @@ pub fn router() -> (Router<Arc<Console>>, Document) {
         .routes(routes!(recover))
         .routes(routes!(restart_node))
         .routes(routes!(events))
-        .merge(super::inside::api())
+        .merge(super::settings::api())
+        .merge(super::acl_users::api())
+        .merge(super::browser::api())
+        .merge(super::imports::api())
         .merge(super::members::api())
         .merge(super::metrics::api())
         .split_for_parts()
 }
 
-/// The document itself, which needs a token as well.
+/// The route that serves the OpenAPI document. It requires a token too.
 pub fn document(document: Document) -> Router<Arc<Console>> {
     Router::new().route(
         "/openapi.json",
@@ -85,53 +88,53 @@ pub fn document(document: Document) -> Router<Arc<Console>> {
     )
 }
 
-/// What any request may be answered, besides what it asks for.
+/// The error responses of every route.
 #[derive(IntoResponses)]
-#[expect(dead_code, reason = "it is a description")]
-pub enum Reads {
+#[expect(dead_code, reason = "only the OpenAPI document uses it")]
+pub enum CommonErrors {
     /// The request is malformed.
     #[response(status = 400)]
-    Malformed(Wrong),
+    Malformed(ErrorBody),
     /// The API token is missing or invalid.
     #[response(status = 401)]
-    Unauthorized(Wrong),
+    Unauthorized(ErrorBody),
     /// The token's role does not permit this operation.
     #[response(status = 403)]
-    Forbidden(Wrong),
+    Forbidden(ErrorBody),
     /// The resource does not exist.
     #[response(status = 404)]
-    Missing(Wrong),
+    Missing(ErrorBody),
     /// The operation is not possible in the current state.
     #[response(status = 409)]
-    Conflict(Wrong),
+    Conflict(ErrorBody),
 }
 
-/// What a request with a body may be answered besides.
+/// The additional error responses of routes that take a body.
 #[derive(IntoResponses)]
-#[expect(dead_code, reason = "it is a description")]
-pub enum Bodies {
+#[expect(dead_code, reason = "only the OpenAPI document uses it")]
+pub enum BodyErrors {
     /// The request body is too large.
     #[response(status = 413)]
-    TooLong(Wrong),
+    TooLong(ErrorBody),
     /// The content type is not `application/json`.
     #[response(status = 415)]
-    NoJson(Wrong),
+    NoJson(ErrorBody),
     /// The request contains an invalid value.
     #[response(status = 422)]
-    Invalid(Wrong),
+    Invalid(ErrorBody),
 }
 
 type Shared = State<Arc<Console>>;
 
 /// Returns the name, organization and role of the calling token.
 #[utoipa::path(get, path = "/api/v1/me", security(("token" = [])),
-    responses((status = 200, body = Principal), Reads))]
-async fn me(TokenUser(desk): TokenUser) -> Json<Principal> {
-    Json(desk.who)
+    responses((status = 200, body = Principal), CommonErrors))]
+async fn me(TokenUser(operations): TokenUser) -> Json<Principal> {
+    Json(operations.who)
 }
 
 /// Returns the catalog of plans, clouds, regions and releases.
-#[utoipa::path(get, path = "/api/v1/catalog", security(("token" = [])), responses((status = 200, body = Catalog), Reads))]
+#[utoipa::path(get, path = "/api/v1/catalog", security(("token" = [])), responses((status = 200, body = Catalog), CommonErrors))]
 async fn catalog(_: TokenUser, State(console): Shared) -> Json<Catalog> {
     Json(console.catalog().clone())
 }
@@ -168,7 +171,7 @@ struct PlanOffer {
 
 /// Lists the regions, with what runs their services and which plans fit there.
 #[utoipa::path(get, path = "/api/v1/regions", security(("token" = [])),
-    responses((status = 200, body = Vec<RegionOffer>), Reads))]
+    responses((status = 200, body = Vec<RegionOffer>), CommonErrors))]
 async fn regions(_: TokenUser, State(console): Shared) -> Json<Vec<RegionOffer>> {
     let catalog = console.catalog();
     let offer = |(position, (cloud, region)): (usize, (&Cloud, &Region))| {
@@ -182,6 +185,7 @@ async fn regions(_: TokenUser, State(console): Shared) -> Json<Vec<RegionOffer>>
                 .err()
                 .map(|e| e.to_string()),
         };
+
         RegionOffer {
             cloud: cloud.id.clone(),
             region: region.id.clone(),
@@ -207,7 +211,7 @@ struct WorkloadOffer {
 
 /// Lists the workloads that a service can be created for, the default first.
 #[utoipa::path(get, path = "/api/v1/workloads", security(("token" = [])),
-    responses((status = 200, body = Vec<WorkloadOffer>), Reads))]
+    responses((status = 200, body = Vec<WorkloadOffer>), CommonErrors))]
 async fn workloads(_: TokenUser) -> Json<Vec<WorkloadOffer>> {
     let offer = |id: Workload| WorkloadOffer {
         id,
@@ -219,10 +223,13 @@ async fn workloads(_: TokenUser) -> Json<Vec<WorkloadOffer>> {
 
 /// Lists the services of the token's organization, oldest first.
 #[utoipa::path(get, path = "/api/v1/services", security(("token" = [])),
-    responses((status = 200, body = Vec<DetailedOverview>), Reads))]
-async fn list(TokenUser(desk): TokenUser) -> Result<Json<Vec<DetailedOverview>>, Problem> {
-    let all = desk.overviews()?.into_iter();
-    Ok(Json(all.map(|seen| desk.with_details(seen)).collect()))
+    responses((status = 200, body = Vec<DetailedOverview>), CommonErrors))]
+async fn list(TokenUser(operations): TokenUser) -> Result<Json<Vec<DetailedOverview>>, Problem> {
+    let all = operations.overviews()?.into_iter();
+    Ok(Json(
+        all.map(|overview| operations.with_details(overview))
+            .collect(),
+    ))
 }
 
 /// A request to create a service.
@@ -249,9 +256,9 @@ struct NewService {
 ///
 /// The nodes start in the background. Poll the service until its `health` is `running`.
 #[utoipa::path(post, path = "/api/v1/services", security(("token" = [])), request_body = NewService,
-    responses((status = 201, body = Service), Reads, Bodies))]
+    responses((status = 201, body = Service), CommonErrors, BodyErrors))]
 async fn create(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Body(new): Body<NewService>,
 ) -> Result<(StatusCode, Json<Service>), Problem> {
     let request = Create {
@@ -260,7 +267,7 @@ async fn create(
         region: new.region,
         plan: new.plan,
     };
-    let service = desk.create_for(&request, new.workload.unwrap_or_default())?;
+    let service = operations.create_for(&request, new.workload.unwrap_or_default())?;
     Ok((StatusCode::CREATED, Json(service)))
 }
 
@@ -268,26 +275,26 @@ async fn create(
 ///
 /// Connection details are omitted for viewers.
 #[utoipa::path(get, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
-    responses((status = 200, body = DetailedOverview), Reads))]
+    responses((status = 200, body = DetailedOverview), CommonErrors))]
 async fn show(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<DetailedOverview>, Problem> {
-    Ok(Json(desk.detailed_overview(&id)?))
+    Ok(Json(operations.detailed_overview(&id)?))
 }
 
 /// Updates a service's name, plan, release, maintenance window, backup hour or power state.
 ///
 /// If any of the changes is rejected, none is applied.
 #[utoipa::path(patch, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
-    request_body = Change, responses((status = 200, body = DetailedOverview), Reads, Bodies))]
+    request_body = Change, responses((status = 200, body = DetailedOverview), CommonErrors, BodyErrors))]
 async fn change(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
     Body(change): Body<Change>,
 ) -> Result<Json<DetailedOverview>, Problem> {
-    desk.change(&id, &change).await?;
-    Ok(Json(desk.detailed_overview(&id)?))
+    operations.change(&id, &change).await?;
+    Ok(Json(operations.detailed_overview(&id)?))
 }
 
 /// The plan to compare with.
@@ -302,35 +309,38 @@ struct NewPlan {
 /// Describes what a change to another plan would do, without making it.
 #[utoipa::path(get, path = "/api/v1/services/{id}/plan-change", security(("token" = [])),
     params(("id" = String, Path), NewPlan),
-    responses((status = 200, body = PlanChange), (status = 422, body = Wrong), Reads))]
+    responses((status = 200, body = PlanChange), (status = 422, body = ErrorBody), CommonErrors))]
 async fn plan_change(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
     Query(new): Query<NewPlan>,
 ) -> Result<Json<PlanChange>, Problem> {
-    Ok(Json(desk.plan_change(&id, &new.plan)?))
+    Ok(Json(operations.plan_change(&id, &new.plan)?))
 }
 
 /// Deletes a service and its data.
 ///
 /// Its backups are kept for seven days, during which the service can be restored.
 #[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
-    responses((status = 202, body = DetailedOverview), Reads))]
+    responses((status = 202, body = DetailedOverview), CommonErrors))]
 async fn delete(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
 ) -> Result<(StatusCode, Json<DetailedOverview>), Problem> {
-    desk.want(&id, DesiredState::Gone)?;
-    Ok((StatusCode::ACCEPTED, Json(desk.detailed_overview(&id)?)))
+    operations.want(&id, DesiredState::Gone)?;
+    Ok((
+        StatusCode::ACCEPTED,
+        Json(operations.detailed_overview(&id)?),
+    ))
 }
 
 /// Lists the deleted services that can still be restored, newest first.
 #[utoipa::path(get, path = "/api/v1/deleted-services", security(("token" = [])),
-    responses((status = 200, body = Vec<DeletedService>), Reads))]
+    responses((status = 200, body = Vec<DeletedService>), CommonErrors))]
 async fn deleted_services(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
 ) -> Result<Json<Vec<DeletedService>>, Problem> {
-    Ok(Json(desk.deleted_services()?))
+    Ok(Json(operations.deleted_services()?))
 }
 
 /// Restores a deleted service from its backups.
@@ -338,80 +348,83 @@ async fn deleted_services(
 /// The service gets its data, users and settings back, with a new ID, URI, password and CA.
 #[utoipa::path(post, path = "/api/v1/deleted-services/{id}/restore", security(("token" = [])),
     params(("id" = String, Path)), request_body = Undelete,
-    responses((status = 201, body = Forked), Reads, Bodies))]
+    responses((status = 201, body = Forked), CommonErrors, BodyErrors))]
 async fn undelete(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
     Body(request): Body<Undelete>,
 ) -> Result<(StatusCode, Json<Forked>), Problem> {
-    let restored = desk.undelete(&id, &request).await?;
+    let restored = operations.undelete(&id, &request).await?;
     Ok((StatusCode::CREATED, Json(restored)))
 }
 
 /// The target of a switchover.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct To {
+#[schema(as = To)]
+struct SwitchoverRequest {
     /// The ID of the standby to promote. Defaults to the standby with the least lag.
     node: Option<u64>,
 }
 
 /// The result of a switchover.
 #[derive(Debug, Serialize, ToSchema)]
-struct Leads {
+#[schema(as = Leads)]
+struct SwitchoverResult {
     /// The ID of the new primary.
     node: u64,
 }
 
 /// Performs a switchover: promotes a standby to primary.
 #[utoipa::path(post, path = "/api/v1/services/{id}/switchover", security(("token" = [])),
-    params(("id" = String, Path)), request_body = To,
-    responses((status = 200, body = Leads), Reads, Bodies))]
+    params(("id" = String, Path)), request_body = SwitchoverRequest,
+    responses((status = 200, body = SwitchoverResult), CommonErrors, BodyErrors))]
 async fn switchover(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
-    Body(to): Body<To>,
-) -> Result<Json<Leads>, Problem> {
-    let node = desk.hand_over(&id, to.node).await?;
-    Ok(Json(Leads { node }))
+    Body(to): Body<SwitchoverRequest>,
+) -> Result<Json<SwitchoverResult>, Problem> {
+    let node = operations.hand_over(&id, to.node).await?;
+    Ok(Json(SwitchoverResult { node }))
 }
 
 /// Performs a switchover. This is the original name of `POST /api/v1/services/{id}/switchover`.
 #[utoipa::path(post, path = "/api/v1/services/{id}/hand-over", security(("token" = [])),
-    params(("id" = String, Path)), request_body = To,
-    responses((status = 200, body = Leads), Reads, Bodies))]
+    params(("id" = String, Path)), request_body = SwitchoverRequest,
+    responses((status = 200, body = SwitchoverResult), CommonErrors, BodyErrors))]
 async fn hand_over(
     user: TokenUser,
     id: Path<String>,
-    to: Body<To>,
-) -> Result<Json<Leads>, Problem> {
+    to: Body<SwitchoverRequest>,
+) -> Result<Json<SwitchoverResult>, Problem> {
     switchover(user, id, to).await
 }
 
 /// Lists a service's backups, oldest first, after checking the manifest chain.
 #[utoipa::path(get, path = "/api/v1/services/{id}/backups", security(("token" = [])), params(("id" = String, Path)),
-    responses((status = 200, body = Vec<Backup>), Reads))]
+    responses((status = 200, body = Vec<Backup>), CommonErrors))]
 async fn backups(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<Vec<Backup>>, Problem> {
-    Ok(Json(desk.backups(&id).await?))
+    Ok(Json(operations.backups(&id).await?))
 }
 
 /// Returns the range of points to which a service can be restored, and its full backups.
 #[utoipa::path(get, path = "/api/v1/services/{id}/recovery-window", security(("token" = [])),
-    params(("id" = String, Path)), responses((status = 200, body = Restorable), Reads))]
+    params(("id" = String, Path)), responses((status = 200, body = Restorable), CommonErrors))]
 async fn recovery_window(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<Restorable>, Problem> {
-    Ok(Json(desk.restorable_states(&id).await?))
+    Ok(Json(operations.restorable_states(&id).await?))
 }
 
 /// Options for an on-demand backup.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct Now {
+#[schema(as = Now)]
+struct BackupRequest {
     /// Take a full backup instead of only archiving the log written since the last backup.
     #[serde(default)]
     base: bool,
@@ -419,13 +432,13 @@ struct Now {
 
 /// Backs up a service now and returns the new backups.
 #[utoipa::path(post, path = "/api/v1/services/{id}/backups", security(("token" = [])), params(("id" = String, Path)),
-    request_body = Now, responses((status = 200, body = Vec<Backup>), Reads, Bodies))]
+    request_body = BackupRequest, responses((status = 200, body = Vec<Backup>), CommonErrors, BodyErrors))]
 async fn back_up(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
-    Body(now): Body<Now>,
+    Body(request): Body<BackupRequest>,
 ) -> Result<Json<Vec<Backup>>, Problem> {
-    Ok(Json(desk.back_up(&id, now.base).await?))
+    Ok(Json(operations.back_up(&id, request.base).await?))
 }
 
 /// A request to create a new service from the backups of another, by default from its latest state.
@@ -457,9 +470,9 @@ struct NewFork {
 
 /// Creates a new service with the data that this service had at a log index or point in time.
 #[utoipa::path(post, path = "/api/v1/services/{id}/fork", security(("token" = [])), params(("id" = String, Path)),
-    request_body = NewFork, responses((status = 201, body = Forked), Reads, Bodies))]
+    request_body = NewFork, responses((status = 201, body = Forked), CommonErrors, BodyErrors))]
 async fn fork(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
     Body(request): Body<NewFork>,
 ) -> Result<(StatusCode, Json<Forked>), Problem> {
@@ -471,8 +484,8 @@ async fn fork(
         timeline: request.timeline,
     };
 
-    let state = desk.resolve(&id, &to.choice()?).await?;
-    let forked = desk.fork_at(&id, &request.name, &request.plan, &state);
+    let state = operations.resolve(&id, &to.choice()?).await?;
+    let forked = operations.fork_at(&id, &request.name, &request.plan, &state);
     Ok((StatusCode::CREATED, Json(forked.await?)))
 }
 
@@ -516,20 +529,21 @@ impl RestoreTo {
 /// This replaces the current data. The service keeps its URI and is offline during the restore.
 /// The replaced data stays restorable for seven days.
 #[utoipa::path(post, path = "/api/v1/services/{id}/restore", security(("token" = [])), params(("id" = String, Path)),
-    request_body = RestoreTo, responses((status = 202, body = RestoreAccepted), Reads, Bodies))]
+    request_body = RestoreTo, responses((status = 202, body = RestoreAccepted), CommonErrors, BodyErrors))]
 async fn restore(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
     Body(to): Body<RestoreTo>,
 ) -> Result<(StatusCode, Json<RestoreAccepted>), Problem> {
-    let accepted = desk.restore_to(&id, &to.choice()?).await?;
+    let accepted = operations.restore_to(&id, &to.choice()?).await?;
     Ok((StatusCode::ACCEPTED, Json(accepted)))
 }
 
 /// The recovery option to use.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct GoOn {
+#[schema(as = GoOn)]
+struct RecoveryRequest {
     /// The `confirm` value of an entry in the service's `left` list, such as `node-3@1234` or
     /// `archive@1200`.
     confirm: String,
@@ -539,26 +553,29 @@ struct GoOn {
 ///
 /// Writes that the chosen source does not contain are lost.
 #[utoipa::path(post, path = "/api/v1/services/{id}/recover", security(("token" = [])), params(("id" = String, Path)),
-    request_body = GoOn, responses((status = 202, body = DetailedOverview), Reads, Bodies))]
+    request_body = RecoveryRequest, responses((status = 202, body = DetailedOverview), CommonErrors, BodyErrors))]
 async fn recover(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
-    Body(with): Body<GoOn>,
+    Body(request): Body<RecoveryRequest>,
 ) -> Result<(StatusCode, Json<DetailedOverview>), Problem> {
-    desk.recover(&id, &with.confirm)?;
-    Ok((StatusCode::ACCEPTED, Json(desk.detailed_overview(&id)?)))
+    operations.recover(&id, &request.confirm)?;
+    Ok((
+        StatusCode::ACCEPTED,
+        Json(operations.detailed_overview(&id)?),
+    ))
 }
 
 /// Restarts a node.
 ///
 /// If the node is the primary and has a standby, a switchover is performed first.
 #[utoipa::path(post, path = "/api/v1/services/{id}/nodes/{node}/restart", security(("token" = [])),
-    params(("id" = String, Path), ("node" = u64, Path)), responses((status = 204), Reads))]
+    params(("id" = String, Path), ("node" = u64, Path)), responses((status = 204), CommonErrors))]
 async fn restart_node(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path((id, node)): Path<(String, u64)>,
 ) -> Result<StatusCode, Problem> {
-    desk.restart_node(&id, node).await?;
+    operations.restart_node(&id, node).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -566,7 +583,7 @@ async fn restart_node(
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct Which {
+struct EventQuery {
     /// Return only the events of this service.
     service: Option<String>,
     /// The maximum number of events, 1 to 1000. Defaults to 100.
@@ -575,19 +592,23 @@ struct Which {
 }
 
 /// Lists events, newest first.
-#[utoipa::path(get, path = "/api/v1/events", security(("token" = [])), params(Which),
-    responses((status = 200, body = Vec<DetailedEvent>), (status = 422, body = Wrong), Reads))]
+#[utoipa::path(get, path = "/api/v1/events", security(("token" = [])), params(EventQuery),
+    responses((status = 200, body = Vec<DetailedEvent>), (status = 422, body = ErrorBody), CommonErrors))]
 async fn events(
-    TokenUser(desk): TokenUser,
-    Query(which): Query<Which>,
+    TokenUser(operations): TokenUser,
+    Query(query): Query<EventQuery>,
 ) -> Result<Json<Vec<DetailedEvent>>, Problem> {
-    let count = which.count.unwrap_or(100);
+    let count = query.count.unwrap_or(100);
     if !(1..=EVENTS_MAX).contains(&count) {
         let message = format!("invalid count {count}: must be between 1 and {EVENTS_MAX}");
         return Err(crate::Error::Invalid(message).into());
     }
-    let service = which.service.as_deref();
-    Ok(Json(desk.detailed_events(service, None, count.into())?))
+    let service = query.service.as_deref();
+    Ok(Json(operations.detailed_events(
+        service,
+        None,
+        count.into(),
+    )?))
 }
 
 #[cfg(test)]
@@ -603,6 +624,7 @@ mod tests {
         };
         let new = operation("switchover");
         let old = operation("hand-over");
+
         assert_eq!(new["operationId"], "switchover");
         assert_eq!(old["operationId"], "hand_over");
         for part in ["parameters", "requestBody", "responses", "security"] {
@@ -624,7 +646,7 @@ mod tests {
         }
     }
 
-    /// A route that is added beside the document would be reachable and described nowhere.
+    /// A route added with `Router::route` would be reachable but missing from the document.
     #[test]
     fn every_route_is_in_the_document() {
         let sources = sources(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web"));
@@ -640,10 +662,12 @@ mod tests {
             .sum();
         let written = sources.matches("#[utoipa::path(").count() - 1;
         assert_eq!(described, written);
+
         for route in sources.split(".route(").map(str::trim_start) {
             let path = route.lines().next().unwrap_or_default();
             assert!(!path.starts_with("\"/api"), "use routes! for {path}");
         }
+
         for (path, item) in &document.paths.paths {
             let all = [&item.get, &item.post, &item.patch, &item.delete];
             for operation in all.into_iter().flatten() {

@@ -1,8 +1,8 @@
 //! The Backups tab: the recovery window, the full backups, and the forms that back up, restore and
 //! fork a service.
 //!
-//! Invariant: a restore asks first, and restores the exact point that the question named, even if
-//! the user typed a relative time.
+//! Invariant: a restore asks first, and restores the exact point that the confirmation named, even
+//! if the user typed a relative time.
 
 mod history;
 mod point;
@@ -21,7 +21,7 @@ use pontoon_control::model::{DesiredState, Overview, Role, Service};
 use super::forms::{
     AtField, Confirmation, FieldError, FormState, check_typed_name, unknown_action,
 };
-use super::layout::{Answer, Fields, done, field, file, token};
+use super::layout::{Fields, PageResult, csrf_field, field, file, redirect_with_notice};
 use super::service::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
 use crate::backups::{GRACE_DAYS, PointInTime, RecoveryWindow, RestoreChoice, RestoreOption};
@@ -45,78 +45,87 @@ pub fn routes() -> Router<Arc<Console>> {
         )
 }
 
-async fn show(person: SessionUser, Path(id): Path<String>) -> Answer {
-    let page = render(&person, &id, &FormState::default()).await;
-    page.map_err(|error| tab_error(&person, &id, Tab::Backups, &error))
+async fn show(caller: SessionUser, Path(id): Path<String>) -> PageResult {
+    let page = render(&caller, &id, &FormState::default()).await;
+    page.map_err(|error| tab_error(&caller, &id, Tab::Backups, &error))
 }
 
-async fn act(person: SessionUser, Path(id): Path<String>, Form(fields): Form<Fields>) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
-    submit(&person, &id, &fields).await
+async fn act(
+    caller: SessionUser,
+    Path(id): Path<String>,
+    Form(fields): Form<Fields>,
+) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    submit(&caller, &id, &fields).await
 }
 
 /// Performs one of the tab's forms. The caller has checked the CSRF token.
-pub async fn submit(person: &SessionUser, id: &str, fields: &Fields) -> Answer {
-    let fail = |error: Error| tab_error(person, id, Tab::Backups, &error);
-    match perform(person, id, fields).await {
+pub async fn submit(caller: &SessionUser, id: &str, fields: &Fields) -> PageResult {
+    let fail = |error: Error| tab_error(caller, id, Tab::Backups, &error);
+    match perform(caller, id, fields).await {
         Ok(response) => Ok(response),
         Err(error) => {
             let form = error.into_form(fields).map_err(fail)?;
-            render(person, id, &form).await.map_err(fail)
+            render(caller, id, &form).await.map_err(fail)
         }
     }
 }
 
-async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
-    let desk = &person.desk;
-    let service = desk.overview(id)?.service;
-    desk.may(Role::Operator)?;
+async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
+    let operations = &caller.operations;
+    let service = operations.overview(id)?.service;
+    operations.may(Role::Operator)?;
+
     let result = match field(fields, "action") {
         "base" => {
-            desk.back_up(id, true).await?;
+            operations.back_up(id, true).await?;
             "A full backup was taken. It is verified in the background.".to_string()
         }
         "back-up" => {
-            desk.back_up(id, false).await?;
+            operations.back_up(id, false).await?;
             "The log is archived up to now.".to_string()
         }
         "backup-hour" => {
             let hour = input::hour(field(fields, "hour")).at("hour")?;
-            desk.set_backup_hour(id, hour).at("hour")?;
+            operations.set_backup_hour(id, hour).at("hour")?;
             format!("The daily full backup is scheduled for {hour:02}:00 UTC.")
         }
-        "fork" => return fork(person, &service, fields).await,
+        "fork" => return fork(caller, &service, fields).await,
         REVIEW => {
             let choice = point::choice(fields)?;
             let at = point::field_of(fields);
-            check_reach(person, &service, &choice.target.moment)
+            check_reach(caller, &service, &choice.target.moment)
                 .await
                 .at(at)?;
-            return confirmation(person, &service, &choice, &FormState::default())
+            return confirmation(caller, &service, &choice, &FormState::default())
                 .await
                 .at(at);
         }
-        "restore" => return restore(person, &service, fields).await,
+        "restore" => return restore(caller, &service, fields).await,
         other => return Err(unknown_action(other)),
     };
-    Ok(done(&Tab::Backups.path(id), &result))
+    Ok(redirect_with_notice(&Tab::Backups.path(id), &result))
 }
 
 async fn restore(
-    person: &SessionUser,
+    caller: &SessionUser,
     service: &Service,
     fields: &Fields,
 ) -> Result<Response, FieldError> {
     let choice = point::choice(fields)?;
     let request = async {
         check_typed_name(fields, &service.name, "restored").at("name")?;
-        person.desk.restore_to(&service.id, &choice).await.at("")
+        caller
+            .operations
+            .restore_to(&service.id, &choice)
+            .await
+            .at("")
     };
     let accepted = match request.await {
         Ok(accepted) => accepted,
         Err(error) => {
             let form = error.into_form(fields)?;
-            return confirmation(person, service, &choice, &form).await.at("");
+            return confirmation(caller, service, &choice, &form).await.at("");
         }
     };
 
@@ -125,16 +134,19 @@ async fn restore(
     if let Some(warning) = accepted.warning {
         result += &format!(" Warning: {warning}.");
     }
-    Ok(done(&Tab::Backups.path(&service.id), &result))
+    Ok(redirect_with_notice(
+        &Tab::Backups.path(&service.id),
+        &result,
+    ))
 }
 
 /// Refuses a point that is known to be out of reach, so that the form can say so at its field.
 async fn check_reach(
-    person: &SessionUser,
+    caller: &SessionUser,
     service: &Service,
     moment: &PointInTime,
 ) -> Result<(), Error> {
-    let window = person.desk.recovery_window(&service.id).await.ok();
+    let window = caller.operations.recovery_window(&service.id).await.ok();
     let history = window.filter(|window| window.point_in_time);
     match (moment, history.and_then(|window| window.from_ms)) {
         (PointInTime::Time(_, ms), Some(from)) if *ms < from => Err(Error::Conflict(format!(
@@ -147,30 +159,30 @@ async fn check_reach(
 }
 
 async fn fork(
-    person: &SessionUser,
+    caller: &SessionUser,
     service: &Service,
     fields: &Fields,
 ) -> Result<Response, FieldError> {
-    let console = person.console();
-    let desk = &person.desk;
+    let console = caller.console();
+    let operations = &caller.operations;
     let name = checked_name(field(fields, "name")).at("name")?;
     let plan = console.catalog().chosen(field(fields, "plan")).at("plan")?;
-    let runtime = console.runtime_of(&desk.overview(&service.id)?);
+    let runtime = console.runtime_of(&operations.overview(&service.id)?);
     console.check_size(plan, runtime).at("plan")?;
 
     let choice = point::choice(fields)?;
     let at = point::field_of(fields);
-    let state = desk.resolve(&service.id, &choice).await.at(at)?;
-    let forking = desk.fork_at(&service.id, &name, &plan.id, &state);
+    let state = operations.resolve(&service.id, &choice).await.at(at)?;
+    let forking = operations.fork_at(&service.id, &name, &plan.id, &state);
     let forked = tokio::time::timeout(FORK_TIMEOUT, forking).await.ok();
 
     let point = point::text(&choice, &state.description);
     Ok(match forked.transpose().at(at)? {
-        Some(fork) => done(
+        Some(fork) => redirect_with_notice(
             &Tab::Overview.path(&fork.service.id),
             &format!("{name} was forked from {} at {point}.", service.name),
         ),
-        None => done(
+        None => redirect_with_notice(
             &Tab::Overview.path(&service.id),
             &format!("{name} is being forked at {point}. It is listed once its data is restored."),
         ),
@@ -178,13 +190,13 @@ async fn fork(
 }
 
 async fn confirmation(
-    person: &SessionUser,
+    caller: &SessionUser,
     service: &Service,
     choice: &RestoreChoice,
     form: &FormState,
 ) -> Result<Response, Error> {
-    let state = person.desk.resolve(&service.id, choice).await?;
-    let console = person.console();
+    let state = caller.operations.resolve(&service.id, choice).await?;
+    let console = caller.console();
     let warning = console.unchanged_warning(&service.id, &state.choice).await;
     let path = Tab::Backups.path(&service.id);
     let point = point::text(choice, &state.description);
@@ -216,34 +228,38 @@ async fn confirmation(
         button: "Restore service",
         cancel: &path,
     };
+
     let page = tab_page(
-        person,
+        caller,
         &service.id,
         Tab::Backups,
-        &question.card(person, form),
+        &question.card(caller, form),
     )?;
     Ok(form.respond(page))
 }
 
-async fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
-    let seen = person.desk.overview(id)?;
-    let restorable = person.desk.restorable_states(id).await;
+async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+    let overview = caller.operations.overview(id)?;
+    let restorable = caller.operations.restorable_states(id).await;
     let window = restorable.as_ref().map(|states| &states.window);
-    let may_change = person.desk.may(Role::Operator).is_ok() && person.desk.can_undelete(id)?;
-    let has_history = person.console().has_history(&seen.service)?;
+    let may_change =
+        caller.operations.may(Role::Operator).is_ok() && caller.operations.can_undelete(id)?;
+    let has_history = caller.console().has_history(&overview.service)?;
     let tab = BackupsTab {
-        person,
-        seen: &seen,
+        caller,
+        overview: &overview,
         path: Tab::Backups.path(id),
         has_history,
         options: restorable
             .as_ref()
             .map_or(&[], |states| &states.restore_options),
     };
+
     // Without its form on the page, an error is shown at the top.
     let action = form.value("action", "");
     let has_form = may_change && ["fork", REVIEW, "restore", "backup-hour"].contains(&action);
     let restore = form.of(if action == "restore" { action } else { REVIEW });
+
     let body = html! {
         link rel="stylesheet" href="/backups.css";
         script src="/backups.js" defer {}
@@ -263,12 +279,12 @@ async fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Resp
         }
         (tab.full_backups(window.ok(), may_change.then_some(form)))
     };
-    Ok(form.respond(tab_page(person, id, Tab::Backups, &body)?))
+    Ok(form.respond(tab_page(caller, id, Tab::Backups, &body)?))
 }
 
 /// The plans for a drop-down list, with labels that fit a phone.
-pub fn plan_options(person: &SessionUser) -> Vec<(&str, String)> {
-    let plans = person.console().catalog().tiers().concat();
+pub fn plan_options(caller: &SessionUser) -> Vec<(&str, String)> {
+    let plans = caller.console().catalog().tiers().concat();
     let label = |plan: &Plan| format!("{} ({})", plan.name, mib_text(plan.memory_mib.into()));
     plans
         .into_iter()
@@ -276,10 +292,10 @@ pub fn plan_options(person: &SessionUser) -> Vec<(&str, String)> {
         .collect()
 }
 
-/// What the cards of the tab have in common.
+/// The state shared by the tab's cards.
 struct BackupsTab<'a> {
-    person: &'a SessionUser,
-    seen: &'a Overview,
+    caller: &'a SessionUser,
+    overview: &'a Overview,
     path: String,
     has_history: bool,
     options: &'a [RestoreOption],
@@ -287,13 +303,13 @@ struct BackupsTab<'a> {
 
 impl BackupsTab<'_> {
     fn is_off(&self) -> bool {
-        self.seen.service.wanted != DesiredState::On
+        self.overview.service.wanted != DesiredState::On
     }
 
     fn restore_form(&self, form: &FormState) -> Markup {
         html! {
             form.card.point-form method="post" action=(self.path) aria-labelledby="restore-title" {
-                (token(self.person))
+                (csrf_field(self.caller))
                 h2 #restore-title { "Restore this service" }
                 p.hint { "Replaces the current data. You are asked to confirm." }
                 (point::states(form, self.options, self.has_history))
@@ -310,15 +326,15 @@ impl BackupsTab<'_> {
     }
 
     fn fork_form(&self, form: &FormState) -> Markup {
-        let plan = form.select("fork-plan", "plan", "Plan", plan_options(self.person));
+        let plan = form.select("fork-plan", "plan", "Plan", plan_options(self.caller));
         html! {
             form.card.point-form method="post" action=(self.path) aria-labelledby="fork-title" {
-                (token(self.person))
+                (csrf_field(self.caller))
                 h2 #fork-title { "Fork a new service" }
                 p.hint { "Copies the data into a new service. This one is not changed." }
                 div.fields {
                     (form.input("fork-name", "name", "Name").required().maxlength(60))
-                    (plan.value(&self.seen.service.plan))
+                    (plan.value(&self.overview.service.plan))
                 }
                 (point::states(form, self.options, self.has_history))
                 (point::fields(form, "fork", self.has_history))
@@ -336,7 +352,7 @@ impl BackupsTab<'_> {
                     h2 { "Full backups" }
                     @if form.is_some() && !self.is_off() {
                         form.actions method="post" action=(self.path) {
-                            (token(self.person))
+                            (csrf_field(self.caller))
                             button.plain name="action" value="back-up" { "Archive the log now" }
                             button name="action" value="base" { "Back up now" }
                         }
@@ -351,14 +367,14 @@ impl BackupsTab<'_> {
     }
 
     fn schedule_form(&self, form: &FormState) -> Markup {
-        let hour = self.seen.service.backup_hour;
+        let hour = self.overview.service.backup_hour;
         let unset = (String::new(), "24 hours after the previous one".to_string());
         let hours = (0..24).map(|hour| (hour.to_string(), format!("{hour:02}:00")));
         let options = hour.is_none().then_some(unset).into_iter().chain(hours);
         let select = form.select("backup-hour", "hour", "Daily full backup (UTC)", options);
         html! {
             form.fields.schedule method="post" action=(self.path) {
-                (token(self.person))
+                (csrf_field(self.caller))
                 (select.value(hour.map(|hour| hour.to_string()).unwrap_or_default()))
                 button.plain name="action" value="backup-hour" { "Save schedule" }
                 (form.error_at(""))

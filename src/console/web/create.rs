@@ -9,21 +9,23 @@ use pontoon_control::model::{Create, Role, Service};
 use pontoon_control::workload::Workload;
 
 use super::forms::{AtField, FieldError, FormState};
-use super::layout::{Answer, Fields, done, failed, field, page, token};
+use super::layout::{
+    Fields, PageResult, csrf_field, error_response, field, page, redirect_with_notice,
+};
 use super::plans::{Picker, Place};
 use super::service::Tab;
 use super::user::SessionUser;
 use crate::catalog::Runtime;
 use crate::{Error, checked_name};
 
-pub async fn show(person: SessionUser) -> Answer {
-    let allowed = person.desk.may(Role::Operator);
-    allowed.map_err(|e| failed(Some(&person), &e))?;
-    Ok(render(&person, &FormState::default()))
+pub async fn show(caller: SessionUser) -> PageResult {
+    let allowed = caller.operations.may(Role::Operator);
+    allowed.map_err(|e| error_response(Some(&caller), &e))?;
+    Ok(render(&caller, &FormState::default()))
 }
 
-fn render(person: &SessionUser, form: &FormState) -> Response {
-    let places = Place::all(person.console());
+fn render(caller: &SessionUser, form: &FormState) -> Response {
+    let places = Place::all(caller.console());
     let ids: Vec<String> = places.iter().map(Place::id).collect();
     let chosen = input::find(form.value("place", ""), ids.iter().map(String::as_str));
     let chosen = chosen
@@ -37,11 +39,12 @@ fn render(person: &SessionUser, form: &FormState) -> Response {
              region are only a label.",
         );
     }
+
     let body = html! {
         a.back href="/" { "← Services" }
         h1 { "Create a service" }
         form method="post" action="/new" {
-            (token(person))
+            (csrf_field(caller))
             div.card {
                 div.fields {
                     (form.input("name", "name", "Name").required().placeholder("For example, sessions")
@@ -50,18 +53,19 @@ fn render(person: &SessionUser, form: &FormState) -> Response {
                 }
             }
             div.card { (workloads(form)) }
-            div.card { (Picker::for_new(person.console(), chosen).render(form)) }
+            div.card { (Picker::for_new(caller.console(), chosen).render(form)) }
             div.actions {
                 button { "Create" }
                 a.button.plain href="/" { "Cancel" }
             }
         }
     };
-    form.respond(page("Create a service", Some(person), &body).into_response())
+    form.respond(page("Create a service", Some(caller), &body).into_response())
 }
 
 fn workloads(form: &FormState) -> Markup {
     let chosen = parse_workload(form.value("workload", "")).unwrap_or_default();
+
     html! {
         fieldset.workloads {
             legend { "Workload" }
@@ -90,6 +94,7 @@ fn workload_card(workload: Workload, is_chosen: bool) -> Markup {
             "Rarely used keys are evicted",
         ],
     };
+
     html! {
         label.tier {
             span {
@@ -110,25 +115,28 @@ fn parse_workload(text: &str) -> Result<Workload, String> {
     }
 }
 
-pub async fn submit(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
-    match create(&person, &fields) {
+pub async fn submit(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    match create(&caller, &fields) {
         Ok(service) => {
             let result = format!("{} was created.", service.name);
-            Ok(done(&Tab::Overview.path(&service.id), &result))
+            Ok(redirect_with_notice(
+                &Tab::Overview.path(&service.id),
+                &result,
+            ))
         }
         Err(error) => {
             let form = error.into_form(&fields);
             Ok(render(
-                &person,
-                &form.map_err(|e| failed(Some(&person), &e))?,
+                &caller,
+                &form.map_err(|e| error_response(Some(&caller), &e))?,
             ))
         }
     }
 }
 
-fn create(person: &SessionUser, fields: &Fields) -> Result<Service, FieldError> {
-    person.desk.may(Role::Operator)?;
+fn create(caller: &SessionUser, fields: &Fields) -> Result<Service, FieldError> {
+    caller.operations.may(Role::Operator)?;
     // The operation repeats these checks, but its error does not say which field is at fault.
     let name = checked_name(field(fields, "name")).at("name")?;
     let place = input::trim(field(fields, "place"));
@@ -140,7 +148,7 @@ fn create(person: &SessionUser, fields: &Fields) -> Result<Service, FieldError> 
             return Err(FieldError("place", Error::Invalid(message)));
         }
     };
-    person
+    caller
         .console()
         .catalog()
         .located(cloud, region)
@@ -153,5 +161,5 @@ fn create(person: &SessionUser, fields: &Fields) -> Result<Service, FieldError> 
         region: region.into(),
         plan: field(fields, "plan").into(),
     };
-    person.desk.create_for(&request, workload).at("plan")
+    caller.operations.create_for(&request, workload).at("plan")
 }

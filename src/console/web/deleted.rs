@@ -1,6 +1,6 @@
 //! The list of recently deleted services, and the page that restores one.
 //!
-//! Invariant: a link only leads to the question. Restoring takes a form with the CSRF token.
+//! Invariant: a link only leads to the confirmation. Restoring takes a form with the CSRF token.
 
 use std::sync::Arc;
 
@@ -14,7 +14,9 @@ use pontoon_control::model::Role;
 
 use super::backups::plan_options;
 use super::forms::{FieldError, FormState};
-use super::layout::{Answer, Fields, done, failed, field, page, table, time, token};
+use super::layout::{
+    Fields, PageResult, csrf_field, error_response, field, page, redirect_with_notice, table, time,
+};
 use super::service::{Tab, unavailable};
 use super::user::SessionUser;
 use crate::deleted::{DeletedService, Undelete};
@@ -25,13 +27,14 @@ pub fn routes() -> Router<Arc<Console>> {
 }
 
 /// The card for the list of services; empty if no service can be restored.
-pub fn section(person: &SessionUser) -> Markup {
-    let all = match person.desk.deleted_services() {
+pub fn section(caller: &SessionUser) -> Markup {
+    let all = match caller.operations.deleted_services() {
         Ok(all) if all.is_empty() => return html! {},
         Ok(all) => all,
         Err(error) => return html! { div.card { (unavailable(&error)) } },
     };
-    let may_restore = person.desk.may(Role::Operator).is_ok();
+    let may_restore = caller.operations.may(Role::Operator).is_ok();
+
     let rows = html! {
         thead {
             tr {
@@ -43,6 +46,7 @@ pub fn section(person: &SessionUser) -> Markup {
         }
         tbody { @for service in &all { (row(service, may_restore)) } }
     };
+
     html! {
         section.card {
             h2 { "Recently deleted" }
@@ -71,50 +75,62 @@ fn row(service: &DeletedService, may_restore: bool) -> Markup {
     }
 }
 
-async fn ask(person: SessionUser, Path(id): Path<String>) -> Answer {
-    render(&person, &id, &FormState::default()).map_err(|error| failed(Some(&person), &error))
+async fn ask(caller: SessionUser, Path(id): Path<String>) -> PageResult {
+    render(&caller, &id, &FormState::default())
+        .map_err(|error| error_response(Some(&caller), &error))
 }
 
 async fn restore(
-    person: SessionUser,
+    caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
-) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
+) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
     let request = Undelete {
         name: fields.get("name").cloned(),
         plan: fields.get("plan").cloned(),
     };
-    let error = match person.desk.begin_undelete(&id, &request).await {
+
+    let error = match caller.operations.begin_undelete(&id, &request).await {
         Ok(Some(restored)) => {
             let service = restored.service;
             let result = format!(
                 "{} was restored, with a new URI and password.",
                 service.name
             );
-            return Ok(done(&Tab::Overview.path(&service.id), &result));
+            return Ok(redirect_with_notice(
+                &Tab::Overview.path(&service.id),
+                &result,
+            ));
         }
-        Ok(None) => return Ok(done("/", "The service is being restored from its backups.")),
+        Ok(None) => {
+            return Ok(redirect_with_notice(
+                "/",
+                "The service is being restored from its backups.",
+            ));
+        }
         Err(error) => error,
     };
+
     let at = match (&error, &request.name) {
         (Error::Invalid(_), Some(name)) if checked_name(name).is_err() => "name",
         (Error::Invalid(_), _) => "plan",
         _ => "",
     };
     let form = FieldError(at, error).into_form(&fields);
-    let page = form.and_then(|form| render(&person, &id, &form));
-    page.map_err(|error| failed(Some(&person), &error))
+    let page = form.and_then(|form| render(&caller, &id, &form));
+    page.map_err(|error| error_response(Some(&caller), &error))
 }
 
-fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
-    let service = person.desk.deleted_service(id)?;
-    let plan = form.select("plan", "plan", "Plan", plan_options(person));
+fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+    let service = caller.operations.deleted_service(id)?;
+    let plan = form.select("plan", "plan", "Plan", plan_options(caller));
+
     let body = html! {
         a.back href="/" { "← Services" }
         h1 { "Restore " (service.name) }
         form.card.confirm method="post" action={ "/deleted/" (service.id) } {
-            (token(person))
+            (csrf_field(caller))
             p {
                 "This service was deleted at " (time(service.deleted_ms)) ". It can be restored "
                 "until " (time(service.until_ms)) "."
@@ -137,6 +153,6 @@ fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, 
             }
         }
     };
-    let page = page("Restore a deleted service", Some(person), &body);
+    let page = page("Restore a deleted service", Some(caller), &body);
     Ok(form.respond(page.into_response()))
 }

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 
 use pontoon_control::events::{Details, Severity};
 
-use super::layout::{Answer, Fields, failed, field, link, page, time};
+use super::layout::{Fields, PageResult, error_response, field, link, page, time};
 use super::service::Tab;
 use super::user::SessionUser;
 use crate::Error;
@@ -19,49 +19,55 @@ use crate::events::DetailedEvent;
 /// Events per page.
 const PAGE_LEN: usize = 100;
 
-pub async fn show(person: SessionUser, Query(query): Query<Fields>) -> Answer {
+pub async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
     let service = field(&query, "service");
     let before = field(&query, "before").parse().ok();
-    let events = one_page(&person, service, before).map_err(|e| failed(Some(&person), &e))?;
+    let events =
+        one_page(&caller, service, before).map_err(|e| error_response(Some(&caller), &e))?;
     // Older pages do not change.
     let live = link("/events/live", &[("service", service)]);
     let live = before.is_none().then_some(live);
-    let overview = (!service.is_empty()).then(|| person.desk.overview(service).ok());
+    let overview = (!service.is_empty()).then(|| caller.operations.overview(service).ok());
     let overview = overview.flatten();
+
     let body = html! {
-        @if let Some(seen) = &overview {
-            a.back href=(Tab::Overview.path(service)) { "← " (seen.service.name) }
+        @if let Some(overview) = &overview {
+            a.back href=(Tab::Overview.path(service)) { "← " (overview.service.name) }
         }
         h1 {
             "Events"
             @if !service.is_empty() {
-                " of " (overview.as_ref().map_or(service, |seen| seen.service.name.as_str()))
+                " of " (overview.as_ref().map_or(service, |overview| overview.service.name.as_str()))
             }
         }
         section.card { div #events data-part data-live=[live] { (events) } }
     };
-    Ok(page("Events", Some(&person), &body).into_response())
+    Ok(page("Events", Some(&caller), &body).into_response())
 }
 
 /// The newest events with ids below `before`, of one service or (if empty) of all.
-pub fn one_page(person: &SessionUser, service: &str, before: Option<i64>) -> Result<Markup, Error> {
-    let of = Some(service).filter(|id| !id.is_empty());
-    let mut events = person.desk.detailed_events(of, before, PAGE_LEN + 1)?;
+pub fn one_page(caller: &SessionUser, service: &str, before: Option<i64>) -> Result<Markup, Error> {
+    let service_filter = Some(service).filter(|id| !id.is_empty());
+    let mut events = caller
+        .operations
+        .detailed_events(service_filter, before, PAGE_LEN + 1)?;
     let has_older = events.len() > PAGE_LEN;
     events.truncate(PAGE_LEN);
-    let services = person
-        .desk
+
+    let services = caller
+        .operations
         .overviews()?
         .into_iter()
-        .map(|seen| seen.service);
+        .map(|overview| overview.service);
     let names: HashMap<String, String> = services.map(|s| (s.id, s.name)).collect();
     let prefix = |id: &str| match names.get(id) {
-        _ if of.is_some() => html! {},
+        _ if service_filter.is_some() => html! {},
         Some(name) => html! { a href=(Tab::Overview.path(id)) { (name) } ": " },
         // The service has been deleted.
         None => html! { (id) ": " },
     };
     let to = |before: &str| link("/events", &[("service", service), ("before", before)]);
+
     Ok(html! {
         (list(&events, prefix))
         @if has_older || before.is_some() {

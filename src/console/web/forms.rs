@@ -10,8 +10,8 @@ use maud::{Markup, Render, html};
 
 use pontoon_common::input;
 
-use super::layout::{Fields, field, log_failure, token};
-use super::problem::kind;
+use super::layout::{Fields, csrf_field, field, log_failure};
+use super::problem::status_and_code;
 use super::user::SessionUser;
 use crate::Error;
 
@@ -30,14 +30,15 @@ struct Refusal {
 static FRESH: FormState = FormState(None);
 
 impl FormState {
-    /// A form that sent `fields` and was refused because of the field `at` (empty: no one field).
+    /// A form that sent `fields` and was refused because of the field `at`, or as a whole if `at`
+    /// is empty.
     pub fn refused(fields: &Fields, at: &str, error: &Error) -> FormState {
         log_failure(error);
         FormState(Some(Refusal {
             fields: fields.clone(),
             at: at.into(),
             message: error.to_string(),
-            status: kind(error).0,
+            status: status_and_code(error).0,
         }))
     }
 
@@ -71,7 +72,7 @@ impl FormState {
         Some(&refusal.message)
     }
 
-    /// The same as markup, for a control that is not a [`Field`].
+    /// Renders the error of a control that is not a [`Field`].
     pub fn error_at(&self, name: &str) -> Markup {
         html! {
             @if let Some(message) = self.message_at(name) {
@@ -237,6 +238,7 @@ impl Render for Field<'_> {
         let name = self.name;
         let value = self.shown_value();
         let error = self.form.message_at(name);
+
         let hint_id = format!("{id}-hint");
         let error_id = format!("{id}-error");
         let notes = [error.and(Some(&*error_id)), self.hint.and(Some(&*hint_id))];
@@ -294,13 +296,13 @@ impl Render for Field<'_> {
     }
 }
 
-/// A question before an action that is disruptive or cannot be undone.
+/// A confirmation page for an action that is disruptive or cannot be undone.
 pub struct Confirmation<'a> {
     pub title: &'a str,
     pub consequences: Markup,
     /// The path that the form is posted to.
     pub action: &'a str,
-    /// The fields that it sends.
+    /// The form's hidden fields.
     pub hidden: &'a [(&'a str, &'a str)],
     /// The service name that the user must type into the field `name`, if any.
     pub type_name: Option<&'a str>,
@@ -310,10 +312,10 @@ pub struct Confirmation<'a> {
 }
 
 impl Confirmation<'_> {
-    pub fn card(&self, person: &SessionUser, form: &FormState) -> Markup {
+    pub fn card(&self, caller: &SessionUser, form: &FormState) -> Markup {
         html! {
             form.card.confirm method="post" action=(self.action) {
-                (token(person))
+                (csrf_field(caller))
                 @for (name, value) in self.hidden { input type="hidden" name=(name) value=(value); }
                 h2 { (self.title) }
                 (self.consequences)

@@ -10,13 +10,13 @@ use maud::{DOCTYPE, Markup, html};
 
 use pontoon_control::model::{Health, Role};
 
-pub use super::notice::done;
-use super::problem::kind;
+pub use super::notice::redirect_with_notice;
+use super::problem::status_and_code;
 use super::user::SessionUser;
 use crate::{Error, auth};
 
 /// A page, or the error page that replaces it.
-pub type Answer = Result<Response, Response>;
+pub type PageResult = Result<Response, Response>;
 /// The fields that a form sent.
 pub type Fields = HashMap<String, String>;
 
@@ -47,19 +47,20 @@ pub fn link(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// Wraps `body` in the page frame.
-pub fn page(title: &str, person: Option<&SessionUser>, body: &Markup) -> Html<String> {
-    page_with_heading(title, person, &html! {}, body)
+pub fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> Html<String> {
+    page_with_heading(title, caller, &html! {}, body)
 }
 
 /// Like [`page`], with the result of the last action between `heading` and `body`.
 pub fn page_with_heading(
     title: &str,
-    person: Option<&SessionUser>,
+    caller: Option<&SessionUser>,
     heading: &Markup,
     body: &Markup,
 ) -> Html<String> {
     // Browsers cache these files, and a new release's pages need its own.
     let version = [("v", env!("CARGO_PKG_VERSION"))];
+
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -79,7 +80,7 @@ pub fn page_with_heading(
                         img src="/icon.svg" alt="" width="26" height="26";
                         "Pontoon"
                     }
-                    @if let Some(person) = person { (navigation(person)) }
+                    @if let Some(caller) = caller { (navigation(caller)) }
                 }
                 main #content {
                     p #offline .notice.warning role="alert" hidden {
@@ -87,7 +88,7 @@ pub fn page_with_heading(
                         "be out of date. Services do not depend on the console. Reconnecting…"
                     }
                     (heading)
-                    @if let Some(message) = person.and_then(|p| p.notice.as_deref()) {
+                    @if let Some(message) = caller.and_then(|p| p.notice.as_deref()) {
                         (success(message))
                     }
                     (body)
@@ -99,15 +100,16 @@ pub fn page_with_heading(
     Html(page.into_string())
 }
 
-fn navigation(person: &SessionUser) -> Markup {
-    let who = &person.desk.who;
+fn navigation(caller: &SessionUser) -> Markup {
+    let who = &caller.operations.who;
     let mut sections = vec![("/events", "Events"), ("/members", "Members")];
     if who.role == Role::Admin && who.org == auth::MAIN {
         sections.push(("/alerts", "Alerts"));
     }
-    let current = sections.iter().find(|(to, _)| person.path.starts_with(to));
+    let current = sections.iter().find(|(to, _)| caller.path.starts_with(to));
     let current = current.map_or("/", |(to, _)| *to);
     sections.insert(0, ("/", "Services"));
+
     html! {
         nav aria-label="Main" {
             @for (to, label) in sections {
@@ -115,7 +117,7 @@ fn navigation(person: &SessionUser) -> Markup {
             }
         }
         form.account method="post" action="/sign-out" {
-            (token(person))
+            (csrf_field(caller))
             span title={ "Signed in as " (who.name) " (" (who.role.name()) ")" } { (who.name) }
             button.plain.small { "Sign out" }
         }
@@ -123,8 +125,8 @@ fn navigation(person: &SessionUser) -> Markup {
 }
 
 /// The CSRF token that each form of a session carries.
-pub fn token(person: &SessionUser) -> Markup {
-    html! { input type="hidden" name="csrf" value=(person.csrf); }
+pub fn csrf_field(caller: &SessionUser) -> Markup {
+    html! { input type="hidden" name="csrf" value=(caller.csrf); }
 }
 
 /// The result of an action that succeeded.
@@ -133,12 +135,12 @@ pub fn success(message: &str) -> Markup {
 }
 
 /// A new secret that is shown only once: its description, and the secret.
-pub struct Once(pub String, pub String);
+pub struct OneTimeSecret(pub String, pub String);
 
-impl Once {
-    /// The notice on the page that answers the form.
+impl OneTimeSecret {
+    /// The notice that displays the secret.
     pub fn card(&self) -> Markup {
-        let Once(description, secret) = self;
+        let OneTimeSecret(description, secret) = self;
         html! {
             div.notice.success role="status" {
                 p { (description) " Copy it now; it will not be shown again:" }
@@ -163,12 +165,12 @@ pub fn table(label: &str, content: &Markup) -> Markup {
 }
 
 /// An error as a page.
-pub fn failed(person: Option<&SessionUser>, error: &Error) -> Response {
-    refused(person, error, "/")
+pub fn error_response(caller: Option<&SessionUser>, error: &Error) -> Response {
+    error_response_from(caller, error, "/")
 }
 
 /// An error as a page, with a link back to the page `from`.
-pub fn refused(person: Option<&SessionUser>, error: &Error, from: &str) -> Response {
+pub fn error_response_from(caller: Option<&SessionUser>, error: &Error, from: &str) -> Response {
     log_failure(error);
     let (title, back) = match error {
         Error::NoService(_) => ("Service not found", "/"),
@@ -176,8 +178,8 @@ pub fn refused(person: Option<&SessionUser>, error: &Error, from: &str) -> Respo
         _ => ("Request failed", from),
     };
     (
-        kind(error).0,
-        error_page(title, person, &error.to_string(), back),
+        status_and_code(error).0,
+        error_page(title, caller, &error.to_string(), back),
     )
         .into_response()
 }
@@ -185,7 +187,7 @@ pub fn refused(person: Option<&SessionUser>, error: &Error, from: &str) -> Respo
 /// A page that has only an error message and a link back.
 pub fn error_page(
     title: &str,
-    person: Option<&SessionUser>,
+    caller: Option<&SessionUser>,
     message: &str,
     back: &str,
 ) -> Html<String> {
@@ -196,7 +198,7 @@ pub fn error_page(
             p { a href=(back) { "Back" } }
         }
     };
-    page(title, person, &body)
+    page(title, caller, &body)
 }
 
 /// Logs an error that is the console's fault rather than the user's.
@@ -278,7 +280,7 @@ mod tests {
             (Error::Conflict("taken".into()), "/members"),
             (Error::NoService("s-1".into()), "/"),
         ] {
-            let shown = refused(None, &error, "/members").into_body();
+            let shown = error_response_from(None, &error, "/members").into_body();
             let shown = axum::body::to_bytes(shown, usize::MAX).await.unwrap();
             let shown = String::from_utf8_lossy(&shown);
             let link = format!("<a href=\"{back}\">Back</a>");

@@ -52,43 +52,45 @@ pub fn routes() -> Router<Arc<Console>> {
         .route("/services/{id}/live", get(follow_service))
 }
 
-async fn follow_services(person: Option<SessionUser>, Query(query): Query<Fields>) -> Response {
-    follow(person, Page::Services(query))
+async fn follow_services(caller: Option<SessionUser>, Query(query): Query<Fields>) -> Response {
+    follow(caller, Page::Services(query))
 }
 
-async fn follow_events(person: Option<SessionUser>, Query(query): Query<Fields>) -> Response {
-    follow(person, Page::Events(field(&query, "service").into()))
+async fn follow_events(caller: Option<SessionUser>, Query(query): Query<Fields>) -> Response {
+    follow(caller, Page::Events(field(&query, "service").into()))
 }
 
 async fn follow_service(
-    person: Option<SessionUser>,
+    caller: Option<SessionUser>,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
 ) -> Response {
     // Only the pages of earlier releases send `shape`. They have other parts, and must reload.
-    let person = person.filter(|_| !query.contains_key("shape"));
+    let caller = caller.filter(|_| !query.contains_key("shape"));
     let with_overview = field(&query, "parts") == OVERVIEW;
-    follow(person, Page::Service { id, with_overview })
+    follow(caller, Page::Service { id, with_overview })
 }
 
-fn follow(person: Option<SessionUser>, page: Page) -> Response {
+fn follow(caller: Option<SessionUser>, page: Page) -> Response {
     // A reload leads to the sign-in page, which a redirect of this request would not.
-    let Some(person) = person else {
+    let Some(caller) = caller else {
         let reload = Ok::<_, Infallible>(signal("reload"));
         return Sse::new(stream::iter([reload])).into_response();
     };
-    if person.console().followers() > limits::FOLLOWERS_MAX {
+    if caller.console().followers() > limits::FOLLOWERS_MAX {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
+
     let follower = Follower {
-        changes: person.console().changes(),
-        person,
+        changes: caller.console().changes(),
+        caller,
         page,
         sent: HashMap::new(),
         queue: VecDeque::new(),
         next_ping: None,
         has_ended: false,
     };
+
     let events = stream::unfold(follower, |mut follower| async move {
         let event = follower.next().await?;
         Some((Ok::<_, Infallible>(event), follower))
@@ -113,15 +115,15 @@ enum Page {
 }
 
 impl Page {
-    fn parts(&self, person: &SessionUser) -> Result<Vec<Part>, Error> {
+    fn parts(&self, caller: &SessionUser) -> Result<Vec<Part>, Error> {
         Ok(match self {
-            Page::Services(query) => pages::live_parts(person, query)?.into(),
-            Page::Events(service) => vec![("events", events::one_page(person, service, None)?)],
+            Page::Services(query) => pages::live_parts(caller, query)?.into(),
+            Page::Events(service) => vec![("events", events::one_page(caller, service, None)?)],
             Page::Service { id, with_overview } => {
-                let seen = person.desk.overview(id)?;
-                let mut parts = vec![("now", service::header(person, &seen))];
+                let overview = caller.operations.overview(id)?;
+                let mut parts = vec![("now", service::header(caller, &overview))];
                 if *with_overview {
-                    parts.extend(service::live_parts(person, &seen)?);
+                    parts.extend(service::live_parts(caller, &overview)?);
                 }
                 parts
             }
@@ -131,7 +133,7 @@ impl Page {
 
 /// The stream to one browser.
 struct Follower {
-    person: SessionUser,
+    caller: SessionUser,
     page: Page,
     changes: watch::Receiver<u64>,
     /// The content that the browser has of each part.
@@ -160,17 +162,19 @@ impl Follower {
     /// Queues the parts that have changed, or the end of the stream.
     fn update(&mut self) {
         self.changes.mark_unchanged();
-        let store = &self.person.console().store;
-        let session = store.session(&self.person.session, now_ms());
-        if !matches!(session, Ok(Some((who, _))) if who == self.person.desk.who) {
+        let store = &self.caller.console().store;
+        let session = store.session(&self.caller.session, now_ms());
+        if !matches!(session, Ok(Some((who, _))) if who == self.caller.operations.who) {
             return self.end(Some("reload"));
         }
-        let parts = match self.page.parts(&self.person) {
+
+        let parts = match self.page.parts(&self.caller) {
             Ok(parts) => parts,
             Err(Error::NoService(_)) => return self.end(Some("gone")),
             // The browser connects again, and warns if the failure lasts.
             Err(_) => return self.end(None),
         };
+
         for (id, content) in parts {
             let content = content.into_string();
             if self.sent.get(id) != Some(&content) {
@@ -184,6 +188,7 @@ impl Follower {
                 self.sent.insert(id, content);
             }
         }
+
         if self.next_ping.is_none_or(|due| due <= Instant::now()) {
             self.queue.push_back(signal("ping"));
             self.next_ping = Some(Instant::now() + REFRESH_INTERVAL);

@@ -13,13 +13,13 @@ use utoipa_axum::routes;
 
 use pontoon_control::model::{Member, Organization, Role, Token};
 
-use super::api::{Bodies, Reads};
+use super::api::{BodyErrors, CommonErrors};
 use super::problem::{Body, Path, Problem};
 use super::user::TokenUser;
 use crate::Console;
 pub use page::{act, show};
 
-/// The part of the API.
+/// The API routes of this module.
 pub fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(organizations, add_organization))
@@ -33,9 +33,11 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
 ///
 /// Callers in the `main` organization see all organizations. Other callers see only their own.
 #[utoipa::path(get, path = "/api/v1/organizations", security(("token" = [])),
-    responses((status = 200, body = Vec<Organization>), Reads))]
-async fn organizations(TokenUser(desk): TokenUser) -> Result<Json<Vec<Organization>>, Problem> {
-    Ok(Json(desk.organizations()?))
+    responses((status = 200, body = Vec<Organization>), CommonErrors))]
+async fn organizations(
+    TokenUser(operations): TokenUser,
+) -> Result<Json<Vec<Organization>>, Problem> {
+    Ok(Json(operations.organizations()?))
 }
 
 /// A new organization.
@@ -50,7 +52,8 @@ struct NewOrganization {
 
 /// The created resource and its secret.
 #[derive(Debug, Serialize, ToSchema)]
-struct MadeOrganization {
+#[schema(as = MadeOrganization)]
+struct CreatedOrganization {
     /// The organization.
     organization: Organization,
     /// The administrator's password. It is returned only once.
@@ -59,24 +62,24 @@ struct MadeOrganization {
 
 /// Creates an organization and its first administrator.
 #[utoipa::path(post, path = "/api/v1/organizations", security(("token" = [])), request_body = NewOrganization,
-    responses((status = 201, body = MadeOrganization), Reads, Bodies))]
+    responses((status = 201, body = CreatedOrganization), CommonErrors, BodyErrors))]
 async fn add_organization(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Body(new): Body<NewOrganization>,
-) -> Result<(StatusCode, Json<MadeOrganization>), Problem> {
-    let (organization, password) = desk.add_organization(&new.name, &new.admin)?;
-    let made = MadeOrganization {
+) -> Result<(StatusCode, Json<CreatedOrganization>), Problem> {
+    let (organization, password) = operations.add_organization(&new.name, &new.admin)?;
+    let created = CreatedOrganization {
         organization,
         password,
     };
-    Ok((StatusCode::CREATED, Json(made)))
+    Ok((StatusCode::CREATED, Json(created)))
 }
 
 /// Lists the members of the token's organization.
 #[utoipa::path(get, path = "/api/v1/members", security(("token" = [])),
-    responses((status = 200, body = Vec<Member>), Reads))]
-async fn members(TokenUser(desk): TokenUser) -> Result<Json<Vec<Member>>, Problem> {
-    Ok(Json(desk.members()?))
+    responses((status = 200, body = Vec<Member>), CommonErrors))]
+async fn members(TokenUser(operations): TokenUser) -> Result<Json<Vec<Member>>, Problem> {
+    Ok(Json(operations.members()?))
 }
 
 /// A new member.
@@ -98,12 +101,12 @@ struct Password {
 
 /// Adds a member and returns their initial password.
 #[utoipa::path(post, path = "/api/v1/members", security(("token" = [])), request_body = NewMember,
-    responses((status = 201, body = Password), Reads, Bodies))]
+    responses((status = 201, body = Password), CommonErrors, BodyErrors))]
 async fn add_member(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Body(new): Body<NewMember>,
 ) -> Result<(StatusCode, Json<Password>), Problem> {
-    let password = desk.add_member(&new.name, new.role)?;
+    let password = operations.add_member(&new.name, new.role)?;
     Ok((StatusCode::CREATED, Json(Password { password })))
 }
 
@@ -127,17 +130,17 @@ struct Changed {
 
 /// Changes a member's role or resets their password.
 #[utoipa::path(patch, path = "/api/v1/members/{name}", security(("token" = [])), params(("name" = String, Path)),
-    request_body = ChangeMember, responses((status = 200, body = Changed), Reads, Bodies))]
+    request_body = ChangeMember, responses((status = 200, body = Changed), CommonErrors, BodyErrors))]
 async fn change_member(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(name): Path<String>,
     Body(change): Body<ChangeMember>,
 ) -> Result<Json<Changed>, Problem> {
     if let Some(role) = change.role {
-        desk.set_role(&name, role)?;
+        operations.set_role(&name, role)?;
     }
     let password = if change.reset_password {
-        Some(desk.reset_password(&name)?)
+        Some(operations.reset_password(&name)?)
     } else {
         None
     };
@@ -146,20 +149,20 @@ async fn change_member(
 
 /// Removes a member and signs them out.
 #[utoipa::path(delete, path = "/api/v1/members/{name}", security(("token" = [])), params(("name" = String, Path)),
-    responses((status = 204), Reads))]
+    responses((status = 204), CommonErrors))]
 async fn remove_member(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Problem> {
-    desk.remove_member(&name)?;
+    operations.remove_member(&name)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Lists the organization's API tokens, without their secrets.
 #[utoipa::path(get, path = "/api/v1/tokens", security(("token" = [])),
-    responses((status = 200, body = Vec<Token>), Reads))]
-async fn tokens(TokenUser(desk): TokenUser) -> Result<Json<Vec<Token>>, Problem> {
-    Ok(Json(desk.tokens()?))
+    responses((status = 200, body = Vec<Token>), CommonErrors))]
+async fn tokens(TokenUser(operations): TokenUser) -> Result<Json<Vec<Token>>, Problem> {
+    Ok(Json(operations.tokens()?))
 }
 
 /// A new API token.
@@ -177,7 +180,8 @@ struct NewToken {
 
 /// The created resource and its secret.
 #[derive(Debug, Serialize, ToSchema)]
-struct MadeToken {
+#[schema(as = MadeToken)]
+struct CreatedToken {
     /// The token.
     token: Token,
     /// The bearer token that clients send. It is returned only once.
@@ -186,22 +190,22 @@ struct MadeToken {
 
 /// Creates an API token.
 #[utoipa::path(post, path = "/api/v1/tokens", security(("token" = [])), request_body = NewToken,
-    responses((status = 201, body = MadeToken), Reads, Bodies))]
+    responses((status = 201, body = CreatedToken), CommonErrors, BodyErrors))]
 async fn add_token(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Body(new): Body<NewToken>,
-) -> Result<(StatusCode, Json<MadeToken>), Problem> {
-    let (token, secret) = desk.add_token(&new.name, new.role, new.days)?;
-    Ok((StatusCode::CREATED, Json(MadeToken { token, secret })))
+) -> Result<(StatusCode, Json<CreatedToken>), Problem> {
+    let (token, secret) = operations.add_token(&new.name, new.role, new.days)?;
+    Ok((StatusCode::CREATED, Json(CreatedToken { token, secret })))
 }
 
 /// Revokes an API token.
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", security(("token" = [])), params(("id" = String, Path)),
-    responses((status = 204), Reads))]
+    responses((status = 204), CommonErrors))]
 async fn remove_token(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
 ) -> Result<StatusCode, Problem> {
-    desk.remove_token(&id)?;
+    operations.remove_token(&id)?;
     Ok(StatusCode::NO_CONTENT)
 }

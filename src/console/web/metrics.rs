@@ -24,7 +24,7 @@ use utoipa_axum::routes;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::Health;
 
-use super::api::Reads;
+use super::api::CommonErrors;
 use super::problem::Problem;
 use super::user::TokenUser;
 use crate::metrics_history::Sample;
@@ -43,15 +43,15 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
 
 /// Returns metrics for the organization's services in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", security(("token" = [])),
-    responses((status = 200, body = String, content_type = "text/plain"), Reads))]
+    responses((status = 200, body = String, content_type = "text/plain"), CommonErrors))]
 async fn metrics(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     State(console): State<Arc<Console>>,
 ) -> Result<impl IntoResponse, Problem> {
     let mut services = Vec::new();
-    for overview in desk.overviews()? {
+    for overview in operations.overviews()? {
         let id = overview.service.id;
-        let latest = desk.samples(&id).ok().and_then(|mut all| all.pop());
+        let latest = operations.samples(&id).ok().and_then(|mut all| all.pop());
         let reachable = overview.nodes.iter().filter(|node| node.answers).count();
         services.push(ServiceMetrics {
             name: overview.service.name,
@@ -64,10 +64,12 @@ async fn metrics(
             id,
         });
     }
-    let mut events = console.noted_kinds(&desk.who.org);
+
+    let mut events = console.event_counts_of(&operations.who.org);
     // Alerts watch these series, and Prometheus sees no increase in one that first appears at 1.
     events.entry("problem".into()).or_default();
     events.entry("outage".into()).or_default();
+
     let text = Scrape { services, events }.into_text();
     let text = text.map_err(anyhow::Error::from)?;
     Ok((
@@ -173,6 +175,7 @@ impl Collector for Scrape {
         let encoder = &mut encoder;
         self.encode_health(encoder)?;
         self.encode_nodes(encoder)?;
+
         self.encode_per_service(
             encoder,
             "pontoon_service_commands_per_second",
@@ -269,6 +272,7 @@ mod tests {
             durability: DurabilityStatus::from_info("loading:0\ndurability:async\nasync_lag_ms:25"),
             ..service()
         });
+
         let lines = text.lines().filter(|line| !line.starts_with("# HELP "));
         let expected = r#"# TYPE pontoon_service_health gauge
 pontoon_service_health{service="s-1",name="sessions",health="starting"} 0

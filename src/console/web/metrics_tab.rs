@@ -5,6 +5,8 @@
 //! - Users' text appears only outside the SVG.
 
 mod plot;
+#[cfg(test)]
+mod testing;
 mod units;
 
 use std::sync::Arc;
@@ -17,9 +19,9 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::api::Reads;
-use super::layout::{self, Answer};
-use super::problem::{Path, Problem, Query, Wrong};
+use super::api::CommonErrors;
+use super::layout::{self, PageResult};
+use super::problem::{ErrorBody, Path, Problem, Query};
 use super::service::{Tab, tab_error, tab_page};
 use super::user::{SessionUser, TokenUser};
 use crate::metrics_history::{Metric, Metrics, Range};
@@ -141,26 +143,26 @@ struct Period {
 /// Returns a service's metrics over the last hour, day or week, and its changes of primary.
 #[utoipa::path(get, path = "/api/v1/services/{id}/metrics", security(("token" = [])),
     params(("id" = String, Path), Period),
-    responses((status = 200, body = Metrics), (status = 422, body = Wrong), Reads))]
+    responses((status = 200, body = Metrics), (status = 422, body = ErrorBody), CommonErrors))]
 async fn metric_history(
-    TokenUser(desk): TokenUser,
+    TokenUser(operations): TokenUser,
     Path(id): Path<String>,
     Query(period): Query<Period>,
 ) -> Result<Json<Metrics>, Problem> {
     let range = Range::parse(period.range.as_deref())?;
-    Ok(Json(desk.all_metrics(&id, range)?))
+    Ok(Json(operations.all_metrics(&id, range)?))
 }
 
 async fn page(
-    person: SessionUser,
+    caller: SessionUser,
     extract::Path(id): extract::Path<String>,
     extract::Query(period): extract::Query<Period>,
-) -> Answer {
+) -> PageResult {
     let page = Range::parse(period.range.as_deref())
-        .and_then(|range| person.desk.all_metrics(&id, range))
+        .and_then(|range| caller.operations.all_metrics(&id, range))
         .and_then(|metrics| body(&id, &metrics))
-        .and_then(|body| tab_page(&person, &id, Tab::Metrics, &body));
-    page.map_err(|error| tab_error(&person, &id, Tab::Metrics, &error))
+        .and_then(|body| tab_page(&caller, &id, Tab::Metrics, &body));
+    page.map_err(|error| tab_error(&caller, &id, Tab::Metrics, &error))
 }
 
 fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
@@ -172,6 +174,7 @@ fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
         seconds @ ..60 => format!("{seconds} seconds"),
         seconds => format!("{} minutes", seconds / 60),
     };
+
     Ok(html! {
         link rel="stylesheet" href="/metrics.css";
         script src="/metrics.js" defer {}
@@ -219,6 +222,7 @@ fn figure(chart: &Chart, metrics: &Metrics) -> anyhow::Result<Markup> {
         let text = |value: &Option<f64>| value.map(|v| units::format(v, metric.unit()));
         values.map(|v| text(v).unwrap_or_default()).collect()
     };
+
     Ok(html! {
         figure.card.chart id={ "chart-" (chart.id) } {
             figcaption { h3 { (chart.title) } span.when { "Latest" } }
@@ -265,20 +269,8 @@ fn primary_changes(metrics: &Metrics) -> Markup {
 
 #[cfg(test)]
 mod tests {
+    use super::testing::hour;
     use super::*;
-    use crate::metrics_history::{Marker, Reading};
-
-    /// An hour whose last points have these values for every metric, and a failover.
-    pub fn hour(last: &[Option<f64>]) -> Metrics {
-        let mut points = vec![Reading::default(); 240 - last.len()];
-        points.extend(last.iter().map(|v| Reading::new(|_| Some(((*v)?, 1.0)))));
-        let marker = Marker {
-            at_ms: 60_000,
-            event: "failover".into(),
-            text: "<script>alert(1)</script>".into(),
-        };
-        Metrics::new(Range::Hour, 0, &points, vec![marker])
-    }
 
     #[test]
     fn the_tab_shows_every_metric_and_keeps_text_as_text() {

@@ -19,7 +19,7 @@ const MESSAGE_LEN_MAX: usize = 1500;
 const LIFETIME: time::Duration = time::Duration::minutes(1);
 
 /// Redirects to the page `to`, which shows `message`.
-pub fn done(to: &str, message: &str) -> Response {
+pub fn redirect_with_notice(to: &str, message: &str) -> Response {
     let kept = &message.as_bytes()[..message.len().min(MESSAGE_LEN_MAX)];
     let mut cookie = new_cookie(COOKIE, hex::encode(kept));
     cookie.set_max_age(LIFETIME);
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     fn after_redirect(message: &str) -> Option<String> {
-        let response = done("/", message);
+        let response = redirect_with_notice("/", message);
         let set = response.headers()[header::SET_COOKIE].to_str().unwrap();
         assert!(set.len() < 4096);
         let mut headers = HeaderMap::new();

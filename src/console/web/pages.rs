@@ -14,12 +14,12 @@ use maud::{Markup, html};
 
 use pontoon_control::model::{Overview, Role};
 
-use super::layout::{Answer, Fields, badge, failed, field, file, link, page, table};
+use super::layout::{Fields, PageResult, badge, error_response, field, file, link, page, table};
 use super::service::Tab;
 use super::user::SessionUser;
 use super::{
-    alerts, backups, create, deleted, events, inside, live, members, metrics_tab, notice, plans,
-    service, sign_in,
+    acl_users, alerts, backups, browser, create, deleted, events, imports, live, members,
+    metrics_tab, notice, plans, service, settings, sign_in,
 };
 use crate::{Console, Error};
 
@@ -31,8 +31,8 @@ pub fn router() -> Router<Arc<Console>> {
     let asset = |kind: &'static str, text: &'static str| get(move || file(kind, text));
     Router::new()
         .route("/", get(list))
-        .route("/sign-in", get(sign_in::show).post(sign_in::enter))
-        .route("/sign-out", post(sign_in::leave))
+        .route("/sign-in", get(sign_in::show).post(sign_in::submit))
+        .route("/sign-out", post(sign_in::sign_out))
         .route("/new", get(create::show).post(create::submit))
         .route("/events", get(events::show))
         .route("/members", get(members::show).post(members::act))
@@ -48,17 +48,27 @@ pub fn router() -> Router<Arc<Console>> {
         )
         .merge(live::routes())
         .merge(service::routes())
-        .merge(inside::routes())
+        .route(
+            "/services/{id}/settings",
+            get(settings::show).post(settings::submit),
+        )
+        .route(
+            "/services/{id}/users",
+            get(acl_users::show).post(acl_users::submit),
+        )
+        .route("/services/{id}/data", post(imports::submit))
+        .merge(browser::routes())
         .merge(metrics_tab::routes())
         .merge(backups::routes())
         .merge(deleted::routes())
         .layer(from_fn(notice::remove_shown))
 }
 
-async fn list(person: SessionUser, Query(query): Query<Fields>) -> Answer {
-    let parts = live_parts(&person, &query).map_err(|e| failed(Some(&person), &e))?;
+async fn list(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
+    let parts = live_parts(&caller, &query).map_err(|e| error_response(Some(&caller), &e))?;
     let search = field(&query, "q");
     let number = field(&query, "page");
+
     let body = html! {
         div.head {
             h1 { "Services" }
@@ -68,7 +78,7 @@ async fn list(person: SessionUser, Query(query): Query<Fields>) -> Answer {
                         aria-label="Search services";
                     button.plain { "Search" }
                 }
-                @if person.desk.may(Role::Operator).is_ok() {
+                @if caller.operations.may(Role::Operator).is_ok() {
                     a.button href="/new" { "Create a service" }
                 }
             }
@@ -77,13 +87,13 @@ async fn list(person: SessionUser, Query(query): Query<Fields>) -> Answer {
             @for part in parts { (live::region(part)) }
         }
     };
-    Ok(page("Services", Some(&person), &body).into_response())
+    Ok(page("Services", Some(&caller), &body).into_response())
 }
 
 /// The parts of the list that are kept up to date.
-pub fn live_parts(person: &SessionUser, query: &Fields) -> Result<[live::Part; 2], Error> {
-    let services = services(person.console(), person.desk.overviews()?, query);
-    Ok([("now", services), ("deleted", deleted::section(person))])
+pub fn live_parts(caller: &SessionUser, query: &Fields) -> Result<[live::Part; 2], Error> {
+    let services = services(caller.console(), caller.operations.overviews()?, query);
+    Ok([("now", services), ("deleted", deleted::section(caller))])
 }
 
 /// One page of the services that match the search, by name.
@@ -96,14 +106,16 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
             }
         };
     }
+
     let search = field(query, "q").trim();
     let wanted = search.to_lowercase();
-    all.retain(|seen| {
-        let service = &seen.service;
-        let status = seen.health.name();
+    all.retain(|overview| {
+        let service = &overview.service;
+        let status = overview.health.name();
         service.name.to_lowercase().contains(&wanted) || service.id == wanted || status == wanted
     });
-    all.sort_by_cached_key(|seen| seen.service.name.to_lowercase());
+    all.sort_by_cached_key(|overview| overview.service.name.to_lowercase());
+
     let last = all.len().div_ceil(PAGE_LEN).max(1);
     let number = field(query, "page")
         .parse::<usize>()
@@ -112,6 +124,7 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
     let start = (number - 1) * PAGE_LEN;
     let shown = &all[start..all.len().min(start + PAGE_LEN)];
     let to = |number: usize| link("/", &[("q", search), ("page", &number.to_string())]);
+
     let rows = html! {
         thead {
             tr {
@@ -119,8 +132,9 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
                 th.wide.number { "Memory used" }
             }
         }
-        tbody { @for seen in shown { (row(console, seen)) } }
+        tbody { @for overview in shown { (row(console, overview)) } }
     };
+
     html! {
         div.card {
             @if shown.is_empty() {
@@ -139,18 +153,19 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
     }
 }
 
-fn row(console: &Console, seen: &Overview) -> Markup {
-    let service = &seen.service;
-    let primary = seen.nodes.iter().find(|node| node.role == "primary");
+fn row(console: &Console, overview: &Overview) -> Markup {
+    let service = &overview.service;
+    let primary = overview.nodes.iter().find(|node| node.role == "primary");
+
     html! {
         tr id=(service.id) {
             td.name {
                 a href=(Tab::Overview.path(&service.id)) { (service.name) }
                 p.hint.wide { (service.id) }
             }
-            td { (badge(seen.health)) }
+            td { (badge(overview.health)) }
             td { (plans::name(console, service)) }
-            td.wide { (plans::location(console, seen)) }
+            td.wide { (plans::location(console, overview)) }
             td.wide.number {
                 @if let Some(primary) = primary { (plans::memory_used(service, primary)) }
             }
@@ -161,7 +176,7 @@ fn row(console: &Console, seen: &Overview) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_list_is_searched_and_paged() {
@@ -169,20 +184,22 @@ mod tests {
         let console = console_with_one(dir.path());
         let one = console.overview("s-1").unwrap();
         let named = |n: usize| {
-            let mut seen = one.clone();
-            seen.service.name = format!("<Cache {n:03}>");
-            seen
+            let mut overview = one.clone();
+            overview.service.name = format!("<Cache {n:03}>");
+            overview
         };
         let shown = |name: &str, value: &str| {
             let query = Fields::from([(name.to_string(), value.to_string())]);
             services(&console, (0..120).map(named).collect(), &query).into_string()
         };
+
         let first = shown("page", "junk");
         assert_eq!(first.matches("&lt;Cache").count(), PAGE_LEN);
         assert!(
             first.contains("1 to 50 of 120") && first.contains("/?page=2"),
             "{first}"
         );
+
         let last = shown("page", "99");
         assert!(
             last.contains("101 to 120 of 120") && !last.contains("Next"),

@@ -40,9 +40,9 @@ pub fn failover(plan: &Plan) -> &'static str {
 }
 
 /// Where a service runs.
-pub fn location(console: &Console, seen: &Overview) -> String {
-    let service = &seen.service;
-    if console.runtime_of(seen) == Runtime::Local {
+pub fn location(console: &Console, overview: &Overview) -> String {
+    let service = &overview.service;
+    if console.runtime_of(overview) == Runtime::Local {
         return THIS_MACHINE.into();
     }
     match console.catalog().region(&service.cloud, &service.region) {
@@ -52,13 +52,13 @@ pub fn location(console: &Console, seen: &Overview) -> String {
     }
 }
 
-/// The same, with the label of a local service.
-pub fn location_with_label(console: &Console, seen: &Overview) -> String {
-    let service = &seen.service;
-    if console.runtime_of(seen) == Runtime::Local && !service.region.is_empty() {
+/// Like [`location`], with the cloud and region label of a local service.
+pub fn location_with_label(console: &Console, overview: &Overview) -> String {
+    let service = &overview.service;
+    if console.runtime_of(overview) == Runtime::Local && !service.region.is_empty() {
         return labeled(&format!("{}/{}", service.cloud, service.region));
     }
-    location(console, seen)
+    location(console, overview)
 }
 
 fn labeled(place: &str) -> String {
@@ -102,7 +102,8 @@ impl<'a> Place<'a> {
 /// The tiers side by side, and the sizes of each. It sends the field `plan`.
 pub struct Picker<'a> {
     console: &'a Console,
-    /// The places for which prices and refusals are rendered. The script shows the chosen one's.
+    /// The regions for which prices and refusals are rendered. The script shows only the chosen
+    /// one.
     places: Vec<Place<'a>>,
     chosen_place: String,
     /// The plan of the service that is being resized.
@@ -119,13 +120,13 @@ impl<'a> Picker<'a> {
         }
     }
 
-    pub fn for_service(console: &'a Console, seen: &'a Overview) -> Picker<'a> {
-        let service = &seen.service;
+    pub fn for_service(console: &'a Console, overview: &'a Overview) -> Picker<'a> {
+        let service = &overview.service;
         let found = console.catalog().region(&service.cloud, &service.region);
         let place = found.map(|(cloud, region)| Place {
             cloud,
             region,
-            runtime: console.runtime_of(seen),
+            runtime: console.runtime_of(overview),
         });
         Picker {
             console,
@@ -217,6 +218,7 @@ fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
     let largest = sizes[sizes.len() - 1];
     let least = smallest.max_connections();
     let most = largest.max_connections();
+
     html! {
         label.tier {
             span {
@@ -237,7 +239,7 @@ fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forks::tests::console;
+    use crate::testing::console;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn prices_and_clouds_are_shown_only_where_they_are_real() {

@@ -16,25 +16,26 @@ use crate::limits;
 
 /// An error response.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Wrong {
+#[schema(as = Wrong)]
+pub struct ErrorBody {
     /// A stable, machine-readable error code, such as `invalid` or `no-service`.
     pub code: String,
     /// A human-readable description of the error and how to fix it.
     pub message: String,
 }
 
-/// A request that was not carried out.
+/// An API error with its HTTP status.
 #[derive(Debug)]
-pub struct Problem(StatusCode, Wrong);
+pub struct Problem(StatusCode, ErrorBody);
 
 impl Problem {
     fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Problem {
         let code = code.to_string();
         let message = pontoon_common::secret::redact(&message.into());
-        Problem(status, Wrong { code, message })
+        Problem(status, ErrorBody { code, message })
     }
 
-    /// With a body beyond the bound.
+    /// The request body exceeds the limit.
     pub fn too_long() -> Problem {
         let message = format!(
             "the request body exceeds the limit of {} bytes",
@@ -43,7 +44,7 @@ impl Problem {
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-long", message)
     }
 
-    /// Without a valid token: none was `sent`, or one that is not valid.
+    /// The token is missing or, if one was `sent`, invalid.
     pub fn unauthorized(sent: bool) -> Problem {
         let message = if sent {
             "invalid API token: it has expired, was revoked, or belongs to another console; \
@@ -54,7 +55,7 @@ impl Problem {
         Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
 
-    /// For a path that is not there.
+    /// No route matches the path.
     pub fn no_path(uri: &Uri) -> Problem {
         let message = format!(
             "unknown path {}; /openapi.json lists the available routes",
@@ -63,14 +64,14 @@ impl Problem {
         Problem::new(StatusCode::NOT_FOUND, "no-path", message)
     }
 
-    /// For a method that a path does not have.
+    /// The route does not support the method.
     pub fn no_method() -> Problem {
         let message = "method not allowed; the Allow header lists the methods of this path";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "no-method", message)
     }
 
-    /// Whether a path is the API's, and what is wrong with it is told to a program.
-    pub fn concerns(uri: &Uri) -> bool {
+    /// Whether a path belongs to the API, whose errors are JSON rather than pages.
+    pub fn is_api_path(uri: &Uri) -> bool {
         uri.path().starts_with("/api/") || ["/openapi.json", "/metrics"].contains(&uri.path())
     }
 }
@@ -83,7 +84,7 @@ impl From<anyhow::Error> for Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
-        let (status, code) = kind(&error);
+        let (status, code) = status_and_code(&error);
         if let Error::Failed(error) = &error {
             tracing::error!("API request failed: {error:#}");
         }
@@ -91,8 +92,8 @@ impl From<Error> for Problem {
     }
 }
 
-/// The status of an error, and its one word.
-pub fn kind(error: &Error) -> (StatusCode, &'static str) {
+/// The HTTP status and machine-readable code of an error.
+pub fn status_and_code(error: &Error) -> (StatusCode, &'static str) {
     match error {
         Error::NoService(_) => (StatusCode::NOT_FOUND, "no-service"),
         Error::Missing(_) => (StatusCode::NOT_FOUND, "not-there"),
@@ -103,7 +104,7 @@ pub fn kind(error: &Error) -> (StatusCode, &'static str) {
     }
 }
 
-macro_rules! refused {
+macro_rules! impl_from_rejection {
     ($($rejection:ty),*) => { $(
         impl From<$rejection> for Problem {
             fn from(rejection: $rejection) -> Problem {
@@ -112,7 +113,7 @@ macro_rules! refused {
         }
     )* };
 }
-refused!(JsonRejection, PathRejection, QueryRejection);
+impl_from_rejection!(JsonRejection, PathRejection, QueryRejection);
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
@@ -127,14 +128,14 @@ impl IntoResponse for Problem {
     }
 }
 
-/// A JSON body: an object.
+/// Extracts a body that must be a JSON object.
 pub struct Body<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Self::Rejection> {
-        // serde would take an array for a struct, its fields in their order.
+        // Parse a map first, because serde would also accept an array as a struct.
         let object = Json::<serde_json::Map<String, Value>>::from_request(request, state).await?;
         let parsed = serde_json::from_value(Value::Object(object.0));
         parsed
@@ -143,12 +144,12 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     }
 }
 
-/// The parameters of a path.
+/// Extracts path parameters, and rejects invalid ones with a [`Problem`].
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Problem))]
 pub struct Path<T>(pub T);
 
-/// The query.
+/// Extracts query parameters, and rejects invalid ones with a [`Problem`].
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Problem))]
 pub struct Query<T>(pub T);

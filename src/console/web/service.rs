@@ -18,9 +18,9 @@ use maud::{Markup, html};
 
 use pontoon_control::model::{Health, Overview};
 
-use super::layout::{badge, capitalized, failed, link, log_failure, page_with_heading};
+use super::layout::{badge, capitalized, error_response, link, log_failure, page_with_heading};
 use super::plans;
-use super::problem::kind;
+use super::problem::status_and_code;
 use super::user::SessionUser;
 use crate::{Console, Error};
 pub use general::general_settings;
@@ -91,20 +91,26 @@ impl Tab {
 
 /// A page with the service's header and tab bar above `body`.
 pub fn tab_page(
-    person: &SessionUser,
+    caller: &SessionUser,
     id: &str,
     tab: Tab,
     body: &Markup,
 ) -> Result<Response, Error> {
-    Ok(framed(person, &person.desk.overview(id)?, tab, body, ""))
+    Ok(framed(
+        caller,
+        &caller.operations.overview(id)?,
+        tab,
+        body,
+        "",
+    ))
 }
 
 /// A tab that cannot show its content, with the reason.
-pub fn tab_error(person: &SessionUser, id: &str, tab: Tab, error: &Error) -> Response {
+pub fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error) -> Response {
     let body = html! { div.card { (unavailable(error)) } };
-    match tab_page(person, id, tab, &body) {
-        Ok(page) => (kind(error).0, page).into_response(),
-        Err(error) => failed(Some(person), &error),
+    match tab_page(caller, id, tab, &body) {
+        Ok(page) => (status_and_code(error).0, page).into_response(),
+        Err(error) => error_response(Some(caller), &error),
     }
 }
 
@@ -115,13 +121,20 @@ pub fn unavailable(error: &Error) -> Markup {
 }
 
 /// `parts` selects what is kept up to date besides the header; see [`super::live`].
-fn framed(person: &SessionUser, seen: &Overview, tab: Tab, body: &Markup, parts: &str) -> Response {
-    let id = &seen.service.id;
-    let name = &seen.service.name;
+fn framed(
+    caller: &SessionUser,
+    overview: &Overview,
+    tab: Tab,
+    body: &Markup,
+    parts: &str,
+) -> Response {
+    let id = &overview.service.id;
+    let name = &overview.service.name;
     let live = link(&format!("/services/{id}/live"), &[("parts", parts)]);
+
     let heading = html! {
         a.back href="/" { "← Services" }
-        div #now data-part data-live=(live) { (header(person, seen)) }
+        div #now data-part data-live=(live) { (header(caller, overview)) }
         nav.tabs aria-label="Service" {
             @for other in Tab::ALL {
                 a href=(other.path(id)) aria-current=[(other == tab).then_some("page")] {
@@ -131,24 +144,25 @@ fn framed(person: &SessionUser, seen: &Overview, tab: Tab, body: &Markup, parts:
         }
     };
     let title = format!("{name}: {}", tab.label());
-    page_with_heading(&title, Some(person), &heading, body).into_response()
+    page_with_heading(&title, Some(caller), &heading, body).into_response()
 }
 
 /// The service's name and status, and what is being done to it.
-pub fn header(person: &SessionUser, seen: &Overview) -> Markup {
-    let console = person.console();
-    let service = &seen.service;
-    let is_troubled = matches!(seen.health, Health::Down | Health::Degraded);
+pub fn header(caller: &SessionUser, overview: &Overview) -> Markup {
+    let console = caller.console();
+    let service = &overview.service;
+    let is_troubled = matches!(overview.health, Health::Down | Health::Degraded);
+
     html! {
-        h1 { (service.name) " " (badge(seen.health)) }
+        h1 { (service.name) " " (badge(overview.health)) }
         p.hint {
-            (plans::name(console, service)) " · " (plans::location(console, seen)) " · "
+            (plans::name(console, service)) " · " (plans::location(console, overview)) " · "
             (service.id)
         }
-        @if !seen.doing.is_empty() {
-            p.notice.warning[is_troubled] role="status" { (seen.doing) }
+        @if !overview.doing.is_empty() {
+            p.notice.warning[is_troubled] role="status" { (overview.doing) }
         }
-        @for fork in &seen.forks {
+        @for fork in &overview.forks {
             p.notice role="status" { "Creating fork " (fork.name) ": " (fork.said) }
         }
     }

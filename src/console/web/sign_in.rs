@@ -9,23 +9,29 @@ use axum_extra::extract::CookieJar;
 use maud::html;
 use serde::Deserialize;
 
-use super::layout::{Answer, Fields, failed, field, page};
+use super::layout::{Fields, PageResult, error_response, field, page};
 use super::user::{
-    COOKIE, FORM_COOKIE, Peer, SessionUser, cookie, expired_cookie, form_token, new_cookie, same,
+    COOKIE, FORM_COOKIE, Peer, SessionUser, cookie, expired_cookie, form_token, new_cookie,
+    verify_csrf,
 };
 use crate::auth::{self, Refused};
 use crate::db::{NewEvent, SIGN_IN};
 use crate::{Console, Error};
 
-/// The form, for whoever has no session.
-pub async fn show(person: Option<SessionUser>, headers: HeaderMap) -> Response {
-    match person {
+/// Shows the sign-in form, or redirects a user who is already signed in.
+pub async fn show(caller: Option<SessionUser>, headers: HeaderMap) -> Response {
+    match caller {
         Some(_) => Redirect::to("/").into_response(),
-        None => answer(StatusCode::OK, &headers, auth::OPERATOR, None),
+        None => form_response(StatusCode::OK, &headers, auth::OPERATOR, None),
     }
 }
 
-fn answer(status: StatusCode, headers: &HeaderMap, name: &str, problem: Option<&str>) -> Response {
+fn form_response(
+    status: StatusCode,
+    headers: &HeaderMap,
+    name: &str,
+    problem: Option<&str>,
+) -> Response {
     let token = form_token(headers);
     let page = form(&token, name, problem);
     let cookies = CookieJar::new().add(new_cookie(FORM_COOKIE, token));
@@ -61,7 +67,7 @@ fn form(token: &str, name: &str, problem: Option<&str>) -> Html<String> {
     page("Sign in", None, &body)
 }
 
-/// What the form sends.
+/// The fields of the sign-in form.
 #[derive(Deserialize)]
 pub struct SignIn {
     csrf: String,
@@ -69,26 +75,28 @@ pub struct SignIn {
     password: String,
 }
 
-/// Lets a member in.
-pub async fn enter(
+/// Checks the credentials and starts a session.
+pub async fn submit(
     State(console): State<Arc<Console>>,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     headers: HeaderMap,
     Form(sent): Form<SignIn>,
-) -> Answer {
-    same(cookie(&headers, FORM_COOKIE).unwrap_or(""), &sent.csrf)?;
-    let fail = |error: anyhow::Error| failed(None, &Error::Failed(error));
+) -> PageResult {
+    verify_csrf(cookie(&headers, FORM_COOKIE).unwrap_or(""), &sent.csrf)?;
+
+    let fail = |error: anyhow::Error| error_response(None, &Error::Failed(error));
     let checked = auth::check(&console, from, &sent.name, &sent.password).await;
     match checked.map_err(fail)? {
-        Ok(who) => {
-            let session = auth::begin(&console.store, &who).map_err(fail)?;
-            console.noted(NewEvent {
+        Ok(principal) => {
+            let session = auth::begin(&console.store, &principal).map_err(fail)?;
+            console.note_event(NewEvent {
                 service: None,
-                org: &who.org,
-                by: &who.name,
+                org: &principal.org,
+                by: &principal.name,
                 kind: SIGN_IN,
                 text: &format!("signed in from {from}"),
             });
+
             let cookies = CookieJar::new()
                 .add(new_cookie(COOKIE, session))
                 .add(expired_cookie(FORM_COOKIE));
@@ -105,37 +113,42 @@ pub async fn enter(
                     format!("Too many sign-in attempts. Try again in {seconds} seconds."),
                 ),
             };
+
             if refused == Refused::Wrong {
-                // Whose administrators are to know; what is no member's name is not repeated, since it may be a password.
+                // Record the event in the member's organization. An unknown name is omitted,
+                // because it may be a password typed into the wrong field.
                 let member = console.store.member(&sent.name).map_err(fail)?;
-                let member = member.map(|(who, _)| who);
+                let member = member.map(|(principal, _)| principal);
                 let text = match &member {
-                    Some(who) => format!("failed sign-in as {} from {from}", who.name),
+                    Some(principal) => format!("failed sign-in as {} from {from}", principal.name),
                     None => format!("failed sign-in from {from}"),
                 };
-                console.noted(NewEvent {
+                console.note_event(NewEvent {
                     service: None,
-                    org: member.as_ref().map_or(auth::MAIN, |who| &who.org),
+                    org: member
+                        .as_ref()
+                        .map_or(auth::MAIN, |principal| &principal.org),
                     by: "",
                     kind: SIGN_IN,
                     text: &text,
                 });
             }
-            Ok(answer(status, &headers, &sent.name, Some(&text)))
+
+            Ok(form_response(status, &headers, &sent.name, Some(&text)))
         }
     }
 }
 
-/// Ends the session.
-pub async fn leave(
-    person: SessionUser,
+/// Signs the user out.
+pub async fn sign_out(
+    caller: SessionUser,
     State(console): State<Arc<Console>>,
     Form(fields): Form<Fields>,
-) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
-    let ended = console.store.end_session(&person.session);
-    ended.map_err(|e| failed(Some(&person), &Error::Failed(e)))?;
-    // Pages that follow a service end with it.
+) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    let ended = console.store.end_session(&caller.session);
+    ended.map_err(|e| error_response(Some(&caller), &Error::Failed(e)))?;
+    // Wake the live update streams, so that those of this session close.
     console.changed.send_modify(|n| *n += 1);
     let cookies = CookieJar::new().add(expired_cookie(COOKIE));
     Ok((cookies, Redirect::to("/sign-in")).into_response())

@@ -130,6 +130,7 @@ fn fill(template: &str, connection: &Connection, ca_file: &str) -> String {
         ("HOST", quoted(&connection.host)),
         ("PORT", connection.port.to_string()),
     ];
+
     let filled = |piece: &str| {
         let mut values = values.iter();
         let found = values.find_map(|(name, value)| Some((value, piece.strip_prefix(name)?)));
@@ -158,6 +159,7 @@ mod tests {
             name_uri: None,
             replica_name_uri: None,
         };
+
         let all = all(&connection, "x-ca.pem");
         assert!(all.iter().all(|(_, text)| text.contains("x-ca.pem")));
         let of = |name| &all.iter().find(|(n, _)| *n == name).unwrap().1;

@@ -18,22 +18,24 @@ use crate::auth::hashed;
 use crate::operations::Operations;
 use crate::{Console, now_ms};
 
-/// The name of the session's cookie. The prefix holds it to this host and TLS.
+/// The name of the session cookie. The `__Host-` prefix restricts it to this host and to TLS.
 pub const COOKIE: &str = "__Host-pontoon";
-/// The name of the cookie that the sign-in form repeats: nobody has a session then.
+/// The name of the cookie that holds the CSRF token of the sign-in form, which has no session yet.
 pub const FORM_COOKIE: &str = "__Host-pontoon-form";
 
-/// The address that a request came from, and the place that its connection has until it ends.
+/// A request's client address, and the permit of its connection.
 #[derive(Debug, Clone)]
 pub struct Peer {
     pub ip: IpAddr,
-    _place: Arc<ConnectionPermit>,
+    _permit: Arc<ConnectionPermit>,
 }
 
 impl Peer {
-    /// Of a connection from `ip`, which has that place.
-    pub fn new(ip: IpAddr, place: Arc<ConnectionPermit>) -> Peer {
-        Peer { ip, _place: place }
+    pub fn new(ip: IpAddr, permit: Arc<ConnectionPermit>) -> Peer {
+        Peer {
+            ip,
+            _permit: permit,
+        }
     }
 }
 
@@ -69,7 +71,7 @@ pub fn expired_cookie(name: &'static str) -> Cookie<'static> {
     cookie
 }
 
-/// What a form that is sent without a session repeats.
+/// The CSRF token for the sign-in form: the one in the cookie if it is well-formed, or a new one.
 pub fn form_token(headers: &HeaderMap) -> String {
     match cookie(headers, FORM_COOKIE) {
         Some(known) if known.len() == 32 && known.bytes().all(|b| b.is_ascii_alphanumeric()) => {
@@ -79,14 +81,14 @@ pub fn form_token(headers: &HeaderMap) -> String {
     }
 }
 
-/// A person who signed in.
+/// A member who is signed in through a browser.
 pub struct SessionUser {
-    /// The session, as it is stored.
+    /// The hash of the session cookie.
     pub session: String,
-    /// What each of their forms carries.
+    /// The CSRF token that each form must carry.
     pub csrf: String,
-    /// The console for them.
-    pub desk: Operations,
+    /// The operations authorized for this member.
+    pub operations: Operations,
     /// The path of the request.
     pub path: String,
     /// The result of the user's last action, if no page has shown it yet.
@@ -100,20 +102,20 @@ impl SessionUser {
         &self.console
     }
 
-    /// Whether a form of this session sent `token`.
-    pub fn sent(&self, token: &str) -> Result<(), CsrfError> {
-        same(&self.csrf, token)
+    /// Checks a form's CSRF token against the session's.
+    pub fn check_csrf(&self, token: &str) -> Result<(), CsrfError> {
+        verify_csrf(&self.csrf, token)
     }
 }
 
-/// Whether a form repeated what it was given.
-pub fn same(given: &str, sent: &str) -> Result<(), CsrfError> {
+/// Compares a submitted CSRF token with the expected one in constant time.
+pub fn verify_csrf(expected: &str, sent: &str) -> Result<(), CsrfError> {
     use subtle::ConstantTimeEq;
-    let same = !given.is_empty() && bool::from(given.as_bytes().ct_eq(sent.as_bytes()));
-    if same { Ok(()) } else { Err(CsrfError) }
+    let is_equal = !expected.is_empty() && bool::from(expected.as_bytes().ct_eq(sent.as_bytes()));
+    if is_equal { Ok(()) } else { Err(CsrfError) }
 }
 
-/// A form that is not one of the session.
+/// A form's CSRF token is missing or wrong.
 #[derive(Debug)]
 pub struct CsrfError;
 
@@ -134,12 +136,12 @@ impl OptionalFromRequestParts<Arc<Console>> for SessionUser {
     ) -> Result<Option<Self>, Self::Rejection> {
         Ok(cookie(&parts.headers, COOKIE).and_then(|cookie| {
             let session = hashed(cookie);
-            let (who, csrf) = console.store.session(&session, now_ms()).ok()??;
-            let desk = Operations::new(console.clone(), who);
+            let (principal, csrf) = console.store.session(&session, now_ms()).ok()??;
+            let operations = Operations::new(console.clone(), principal);
             Some(SessionUser {
                 session,
                 csrf,
-                desk,
+                operations,
                 path: parts.uri.path().into(),
                 notice: notice::pending(&parts.headers),
                 console: console.clone(),
@@ -155,16 +157,16 @@ impl FromRequestParts<Arc<Console>> for SessionUser {
         parts: &mut Parts,
         console: &Arc<Console>,
     ) -> Result<Self, Self::Rejection> {
-        let person =
+        let caller =
             <Self as OptionalFromRequestParts<_>>::from_request_parts(parts, console).await;
-        match person {
-            Ok(Some(person)) => Ok(person),
+        match caller {
+            Ok(Some(caller)) => Ok(caller),
             _ => Err(Redirect::to("/sign-in")),
         }
     }
 }
 
-/// A program that showed a valid token: the console for it.
+/// An API client with a valid token, and the operations authorized for it.
 pub struct TokenUser(pub Operations);
 
 impl FromRequestParts<Arc<Console>> for TokenUser {
@@ -179,12 +181,12 @@ impl FromRequestParts<Arc<Console>> for TokenUser {
             .get(header::AUTHORIZATION)
             .and_then(|value| value.to_str().ok()?.split_once(' '))
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let who = match token {
+        let principal = match token {
             Some((_, token)) => console.store.token(&hashed(token.trim()), now_ms())?,
             None => None,
         };
-        match who {
-            Some(who) => Ok(TokenUser(Operations::new(console.clone(), who))),
+        match principal {
+            Some(principal) => Ok(TokenUser(Operations::new(console.clone(), principal))),
             None => Err(Problem::unauthorized(token.is_some())),
         }
     }

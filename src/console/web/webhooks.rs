@@ -6,7 +6,7 @@ use axum::Json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::api::Reads;
+use super::api::CommonErrors;
 use super::problem::Problem;
 use super::user::TokenUser;
 use crate::Console;
@@ -21,15 +21,15 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
 
 /// Lists the console's webhooks. Requires an administrator of the main organization.
 #[utoipa::path(get, path = "/api/v1/webhooks", security(("token" = [])),
-    responses((status = 200, body = Vec<Webhook>), Reads))]
-async fn list_webhooks(TokenUser(desk): TokenUser) -> Result<Json<Vec<Webhook>>, Problem> {
-    Ok(Json(desk.webhooks()?))
+    responses((status = 200, body = Vec<Webhook>), CommonErrors))]
+async fn list_webhooks(TokenUser(operations): TokenUser) -> Result<Json<Vec<Webhook>>, Problem> {
+    Ok(Json(operations.webhooks()?))
 }
 
 /// Sends a test event to each webhook and returns the results. Requires an administrator of the
 /// main organization.
 #[utoipa::path(post, path = "/api/v1/webhooks/test", security(("token" = [])),
-    responses((status = 200, body = Vec<TestResult>), Reads))]
-async fn test_webhooks(TokenUser(desk): TokenUser) -> Result<Json<Vec<TestResult>>, Problem> {
-    Ok(Json(desk.test_webhooks().await?))
+    responses((status = 200, body = Vec<TestResult>), CommonErrors))]
+async fn test_webhooks(TokenUser(operations): TokenUser) -> Result<Json<Vec<TestResult>>, Problem> {
+    Ok(Json(operations.test_webhooks().await?))
 }

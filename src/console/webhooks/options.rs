@@ -44,6 +44,7 @@ impl Options {
         let slack = self.slack_urls.iter().map(|url| (url, Format::Slack));
         // Stray spaces in a variable give empty values.
         let given = json.chain(slack).filter(|(url, _)| !url.trim().is_empty());
+
         let mut targets = Vec::new();
         for (number, (text, format)) in (1..).zip(given) {
             let invalid =
@@ -52,6 +53,7 @@ impl Options {
             let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
             let url = url.with_context(invalid)?;
             let host = url.host_str().with_context(invalid)?;
+
             let webhook = Webhook {
                 number,
                 host: url.port().map_or(host.into(), |p| format!("{host}:{p}")),
@@ -66,7 +68,7 @@ impl Options {
         Ok(targets)
     }
 
-    /// None if the secret is still to be generated.
+    /// Reads the signing secret. Returns `None` if it has yet to be generated.
     pub(super) fn read_secret(&self, dir: &Path) -> anyhow::Result<Option<String>> {
         let generated = dir.join(SECRET_FILE);
         let path = self.secret_file.as_ref().unwrap_or(&generated);
@@ -78,6 +80,7 @@ impl Options {
                 read.with_context(|| format!("cannot read the webhook secret {}", path.display()))?
             }
         };
+
         ensure!(
             secret.chars().count() >= SECRET_LEN_MIN,
             "the webhook secret in {} is too short; use at least {SECRET_LEN_MIN} characters",
@@ -120,6 +123,7 @@ mod tests {
             (3, "chat.example.com", Format::Slack),
         ];
         assert_eq!(shown.collect::<Vec<_>>(), expected);
+
         options.slack_urls.push("htps://host/hidden".into());
         assert_eq!(
             format!("{:#}", options.targets().unwrap_err()),

@@ -34,25 +34,26 @@ pub struct Payload {
 }
 
 impl Payload {
-    /// None if webhooks do not receive this event.
+    /// The payload for an event, or `None` if webhooks do not receive it.
     pub fn of(
         at_ms: i64,
-        note: &NewEvent<'_>,
+        event: &NewEvent<'_>,
         details: &Details,
         service_name: Option<&str>,
     ) -> Option<Payload> {
-        let kind = match note.kind {
+        let kind = match event.kind {
             _ if details.is_primary_change() => FAILOVER,
             kind if kind == OUTAGE || KINDS.contains(&kind) => kind,
             _ => return None,
         };
+
         Some(Payload {
             at_ms,
-            service: note.service.map(str::to_string),
-            organization: note.org.into(),
+            service: event.service.map(str::to_string),
+            organization: event.org.into(),
             kind: kind.into(),
-            text: truncated(note.text, EVENT_LEN_MAX).into(),
-            by: note.by.into(),
+            text: truncated(event.text, EVENT_LEN_MAX).into(),
+            by: event.by.into(),
             id: new_id(),
             service_name: service_name.map(str::to_string),
             details: details.clone(),

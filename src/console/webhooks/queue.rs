@@ -26,7 +26,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 const ATTEMPTS_MIN: u32 = 3;
 /// How long an event is retried.
 pub const RETRY_PERIOD_MS: i64 = 24 * 3600 * 1000;
-/// The same after status 500, which this very event may cause while later ones wait behind it.
+/// The retry period after status 500. It is shorter, because the event itself may cause the error
+/// and block the queue.
 const SERVER_ERROR_RETRY_PERIOD_MS: i64 = 3600 * 1000;
 
 #[derive(Default)]

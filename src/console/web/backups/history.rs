@@ -9,7 +9,7 @@ use crate::backups::{FullBackup, RecoveryWindow, Verification};
 use crate::now_ms;
 use crate::web::layout::{self, bytes, plural, time};
 
-/// Full backups that are shown. The API lists all of them.
+/// The maximum number of full backups shown. The API lists all of them.
 const BACKUPS_SHOWN_MAX: usize = 100;
 /// A window that ends this recently reaches the present.
 const PRESENT_MS: u64 = 2000;
@@ -33,6 +33,7 @@ pub fn timeline(window: &RecoveryWindow) -> Markup {
             }
         };
     };
+
     let now = now_ms().cast_unsigned().max(to);
     let backups = window
         .full_backups
@@ -45,6 +46,7 @@ pub fn timeline(window: &RecoveryWindow) -> Markup {
     let span = now.saturating_sub(start).max(1) as f64;
     let share = |ms: u64| format!("{:.2}%", ms as f64 / span * 100.0);
     let position = |ms: u64| share(ms.saturating_sub(start));
+
     let end = if now - to < PRESENT_MS {
         "now".into()
     } else {
@@ -60,6 +62,7 @@ pub fn timeline(window: &RecoveryWindow) -> Markup {
     } else {
         format!("You can restore the latest state, as of {end}, or the newest full backup.")
     };
+
     html! {
         p { (summary) }
         svg.timeline role="img" aria-label="Timeline of the recovery window and its full backups"
@@ -115,6 +118,7 @@ pub fn table(backups: &[FullBackup]) -> Markup {
     if backups.is_empty() {
         return html! { p.hint { "No full backups to show." } };
     }
+
     let rows = html! {
         thead {
             tr {
@@ -143,6 +147,7 @@ pub fn table(backups: &[FullBackup]) -> Markup {
             }
         }
     };
+
     html! {
         (layout::table("Full backups", &rows))
         @if backups.len() > BACKUPS_SHOWN_MAX {
@@ -181,12 +186,14 @@ mod tests {
             grace_until_ms: None,
             full_backups: vec![backup],
         };
+
         let drawn = timeline(&window).into_string();
         assert!(
             drawn.contains(r#"x="0.00%" y="13" width="75.00%""#),
             "{drawn}"
         );
         assert!(!drawn.contains("to now."), "{drawn}");
+
         let listed = table(&window.full_backups).into_string();
         assert!(
             listed.contains(">failed<") && listed.contains("&lt;b&gt;"),

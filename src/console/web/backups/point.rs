@@ -92,6 +92,7 @@ pub fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
             @for name in ["at", "zone", "time", "index"] { (form.error_at(name)) }
         };
     }
+
     let ids = ["at", "zone", "time", "index", "shift"].map(|name| format!("{prefix}-{name}"));
     let [at, zone, time, index, shift] = &ids;
     let sent = form.value("zone", "UTC");
@@ -99,6 +100,7 @@ pub fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
     let zones = ZONES.iter().map(String::as_str);
     let zones = zones.chain((!is_listed).then_some(sent));
     let has_options = ["index", "shift-expiry"].map(|name| form.value(name, "")) != ["", ""];
+
     html! {
         div.fields {
             (form.input(at, "at", "Date and time").kind("datetime-local").attr_step("1"))
@@ -181,7 +183,7 @@ pub fn utc(ms: u64) -> String {
     format!("{} UTC", stamp(ms.cast_signed()).trim_end_matches('Z'))
 }
 
-/// A choice for a sentence: its time in the pages' format, or else its `description`.
+/// Describes a choice: its time in the pages' format, or else its `description`.
 pub fn text(choice: &RestoreChoice, description: &str) -> String {
     match choice.target.moment {
         PointInTime::Time(_, ms) => utc(ms),

@@ -12,34 +12,35 @@ use pontoon_control::model::{Member, Organization, Role, Token};
 
 use crate::web::forms::{AtField, Confirmation, Field, FieldError, FormState, unknown_action};
 use crate::web::layout::{
-    Answer, Fields, Once, failed, field, link, page, refused, success, table, time, token,
+    Fields, OneTimeSecret, PageResult, csrf_field, error_response, error_response_from, field,
+    link, page, success, table, time,
 };
 use crate::web::user::SessionUser;
 use crate::{Error, auth, checked_name};
 
 const PATH: &str = "/members";
 
-/// The page, or with `remove=NAME` or `revoke=ID` the question before that action.
-pub async fn show(person: SessionUser, Query(query): Query<Fields>) -> Answer {
+/// The page, or with `remove=NAME` or `revoke=ID` the confirmation before that action.
+pub async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
     let page = match (query.get("remove"), query.get("revoke")) {
-        (Some(name), _) => confirm_removal(&person, name),
-        (_, Some(id)) => confirm_revocation(&person, id),
-        _ => render(&person, &FormState::default(), &html! {}),
+        (Some(name), _) => confirm_removal(&caller, name),
+        (_, Some(id)) => confirm_revocation(&caller, id),
+        _ => render(&caller, &FormState::default(), &html! {}),
     };
-    page.map_err(|e| failed(Some(&person), &e))
+    page.map_err(|e| error_response(Some(&caller), &e))
 }
 
-fn confirm_removal(person: &SessionUser, name: &str) -> Result<Response, Error> {
-    person.desk.may(Role::Admin)?;
+fn confirm_removal(caller: &SessionUser, name: &str) -> Result<Response, Error> {
+    caller.operations.may(Role::Admin)?;
     let title = format!("Remove the member {name}?");
     let consequence = "The member is signed out and can no longer sign in.";
     let fields = [("action", "remove-member"), ("name", name)];
-    Ok(ask(person, &title, consequence, &fields, "Remove member"))
+    Ok(ask(caller, &title, consequence, &fields, "Remove member"))
 }
 
-fn confirm_revocation(person: &SessionUser, id: &str) -> Result<Response, Error> {
-    let found = person
-        .desk
+fn confirm_revocation(caller: &SessionUser, id: &str) -> Result<Response, Error> {
+    let found = caller
+        .operations
         .tokens()?
         .into_iter()
         .find(|token| token.id == id);
@@ -47,11 +48,11 @@ fn confirm_revocation(person: &SessionUser, id: &str) -> Result<Response, Error>
     let title = format!("Revoke the API token {}?", found.name);
     let consequence = "Requests that use this token are refused from now on.";
     let fields = [("action", "remove-token"), ("id", id)];
-    Ok(ask(person, &title, consequence, &fields, "Revoke token"))
+    Ok(ask(caller, &title, consequence, &fields, "Revoke token"))
 }
 
 fn ask(
-    person: &SessionUser,
+    caller: &SessionUser,
     title: &str,
     consequence: &str,
     hidden: &[(&str, &str)],
@@ -66,27 +67,28 @@ fn ask(
         button,
         cancel: PATH,
     };
-    let body = html! { h1 { "Members" } (question.card(person, &FormState::default())) };
-    page("Members", Some(person), &body).into_response()
+    let body = html! { h1 { "Members" } (question.card(caller, &FormState::default())) };
+    page("Members", Some(caller), &body).into_response()
 }
 
-fn render(person: &SessionUser, state: &FormState, result: &Markup) -> Result<Response, Error> {
-    let desk = &person.desk;
-    let is_admin = desk.may(Role::Admin).is_ok();
-    let organizations = desk.organizations()?;
-    let own = organizations.iter().find(|o| o.id == desk.who.org);
+fn render(caller: &SessionUser, state: &FormState, result: &Markup) -> Result<Response, Error> {
+    let operations = &caller.operations;
+    let is_admin = operations.may(Role::Admin).is_ok();
+    let organizations = operations.organizations()?;
+    let own = organizations.iter().find(|o| o.id == operations.who.org);
+
     let body = html! {
         h1 { "Members of " (own.map_or("", |o| o.name.as_str())) }
         (result)
         (state.alert())
-        (members(person, &desk.members()?, is_admin, state.of("add-member")))
-        @if is_admin { (tokens(person, &desk.tokens()?, state.of("add-token"))) }
-        @if is_admin && desk.who.org == auth::MAIN {
-            (organization_card(person, &organizations, state.of("add-organization")))
+        (members(caller, &operations.members()?, is_admin, state.of("add-member")))
+        @if is_admin { (tokens(caller, &operations.tokens()?, state.of("add-token"))) }
+        @if is_admin && operations.who.org == auth::MAIN {
+            (organization_card(caller, &organizations, state.of("add-organization")))
         }
-        (own_password(person, state.of("choose-password")))
+        (own_password(caller, state.of("choose-password")))
     };
-    Ok(state.respond(page("Members", Some(person), &body).into_response()))
+    Ok(state.respond(page("Members", Some(caller), &body).into_response()))
 }
 
 fn role_field<'a>(form: &'a FormState, id: &'a str) -> Field<'a> {
@@ -98,7 +100,7 @@ fn role_field<'a>(form: &'a FormState, id: &'a str) -> Field<'a> {
     )
 }
 
-fn members(person: &SessionUser, all: &[Member], is_admin: bool, form: &FormState) -> Markup {
+fn members(caller: &SessionUser, all: &[Member], is_admin: bool, form: &FormState) -> Markup {
     let rows = html! {
         thead {
             tr { th { "Name" } th { "Role" } @if is_admin { th { span.hidden { "Actions" } } } }
@@ -108,11 +110,12 @@ fn members(person: &SessionUser, all: &[Member], is_admin: bool, form: &FormStat
                 tr {
                     td.name { (member.name) }
                     td { (member.role.name()) }
-                    @if is_admin { td { (member_actions(person, member)) } }
+                    @if is_admin { td { (member_actions(caller, member)) } }
                 }
             }
         }
     };
+
     html! {
         section.card {
             h2 { "Members" }
@@ -123,7 +126,7 @@ fn members(person: &SessionUser, all: &[Member], is_admin: bool, form: &FormStat
             (table("Members", &rows))
             @if is_admin {
                 form.fields.adding method="post" action=(PATH) {
-                    (token(person))
+                    (csrf_field(caller))
                     (form.input("member-name", "name", "Name").required())
                     (role_field(form, "member-role"))
                     button name="action" value="add-member" { "Add a member" }
@@ -133,10 +136,10 @@ fn members(person: &SessionUser, all: &[Member], is_admin: bool, form: &FormStat
     }
 }
 
-fn member_actions(person: &SessionUser, member: &Member) -> Markup {
+fn member_actions(caller: &SessionUser, member: &Member) -> Markup {
     html! {
         form.actions method="post" action=(PATH) {
-            (token(person))
+            (csrf_field(caller))
             input type="hidden" name="name" value=(member.name);
             select name="role" aria-label={ "Role of " (member.name) } {
                 @for role in Role::ALL { option selected[role == member.role] { (role.name()) } }
@@ -149,7 +152,7 @@ fn member_actions(person: &SessionUser, member: &Member) -> Markup {
     }
 }
 
-fn tokens(person: &SessionUser, all: &[Token], form: &FormState) -> Markup {
+fn tokens(caller: &SessionUser, all: &[Token], form: &FormState) -> Markup {
     let rows = html! {
         thead {
             tr {
@@ -172,12 +175,13 @@ fn tokens(person: &SessionUser, all: &[Token], form: &FormState) -> Markup {
             }
         }
     };
+
     html! {
         section.card {
             h2 { "API tokens" }
             @if all.is_empty() { p.hint { "No API tokens." } } @else { (table("Tokens", &rows)) }
             form.fields.adding method="post" action=(PATH) {
-                (token(person))
+                (csrf_field(caller))
                 (form.input("token-name", "name", "Name").required())
                 (role_field(form, "token-role"))
                 (form.input("token-days", "days", "Expires in (days)").value(90)
@@ -188,17 +192,18 @@ fn tokens(person: &SessionUser, all: &[Token], form: &FormState) -> Markup {
     }
 }
 
-fn organization_card(person: &SessionUser, all: &[Organization], form: &FormState) -> Markup {
+fn organization_card(caller: &SessionUser, all: &[Organization], form: &FormState) -> Markup {
     let rows = html! {
         thead { tr { th { "Name" } th { "ID" } } }
         tbody { @for one in all { tr { td.name { (one.name) } td { (one.id) } } } }
     };
+
     html! {
         section.card {
             h2 { "Organizations" }
             (table("Organizations", &rows))
             form.fields.adding method="post" action=(PATH) {
-                (token(person))
+                (csrf_field(caller))
                 (form.input("org-name", "name", "Name").required())
                 (form.input("org-admin", "admin", "Administrator's name").required())
                 button name="action" value="add-organization" { "Create an organization" }
@@ -207,17 +212,18 @@ fn organization_card(person: &SessionUser, all: &[Organization], form: &FormStat
     }
 }
 
-fn own_password(person: &SessionUser, form: &FormState) -> Markup {
+fn own_password(caller: &SessionUser, form: &FormState) -> Markup {
     let hint = format!(
         "At least {} characters. Changing your password signs out your other sessions.",
         auth::PASSWORD_MIN
     );
+
     html! {
         section.card {
             h2 { "Your password" }
             form.fields method="post" action=(PATH) {
-                (token(person))
-                input type="hidden" name="username" value=(person.desk.who.name);
+                (csrf_field(caller))
+                input type="hidden" name="username" value=(caller.operations.who.name);
                 (form.input("chosen", "password", "New password").kind("password").required()
                     .autocomplete("new-password").hint(&hint))
                 button.plain name="action" value="choose-password" { "Change password" }
@@ -227,65 +233,69 @@ fn own_password(person: &SessionUser, form: &FormState) -> Markup {
 }
 
 /// Performs one of the page's forms.
-pub async fn act(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
-    let page = match perform(&person, &fields) {
-        Ok(result) => render(&person, &FormState::default(), &result),
+pub async fn act(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    let page = match perform(&caller, &fields) {
+        Ok(result) => render(&caller, &FormState::default(), &result),
         Err(error) => error
             .into_form(&fields)
-            .and_then(|form| render(&person, &form, &html! {})),
+            .and_then(|form| render(&caller, &form, &html! {})),
     };
-    page.map_err(|e| refused(Some(&person), &e, PATH))
+    page.map_err(|e| error_response_from(Some(&caller), &e, PATH))
 }
 
-/// Returns the notice with the result.
-fn perform(person: &SessionUser, fields: &Fields) -> Result<Markup, FieldError> {
-    let desk = &person.desk;
+/// Performs a form's action and returns the notice with its result.
+fn perform(caller: &SessionUser, fields: &Fields) -> Result<Markup, FieldError> {
+    let operations = &caller.operations;
     let action = field(fields, "action");
     let name = input::trim(field(fields, "name"));
     if action != "choose-password" {
-        desk.may(Role::Admin)?;
+        operations.may(Role::Admin)?;
     }
+
     Ok(match action {
         "add-member" => {
-            let password = desk.add_member(name, role(fields).at("role")?).at("name")?;
-            Once(format!("Password for {name}."), password).card()
+            let password = operations
+                .add_member(name, role(fields).at("role")?)
+                .at("name")?;
+            OneTimeSecret(format!("Password for {name}."), password).card()
         }
         "set-role" => {
             let role = role(fields).at("")?;
-            desk.set_role(name, role)?;
+            operations.set_role(name, role)?;
             success(&format!("The role of {name} is now {}.", role.name()))
         }
-        "reset-password" => Once(
+        "reset-password" => OneTimeSecret(
             format!("New password for {name}."),
-            desk.reset_password(name)?,
+            operations.reset_password(name)?,
         )
         .card(),
         "remove-member" => {
-            desk.remove_member(name)?;
+            operations.remove_member(name)?;
             success(&format!("The member {name} was removed."))
         }
         "add-token" => {
             let role = role(fields).at("role")?;
             let days = days(fields).at("days")?;
             checked_name(name).at("name")?;
-            let (created, secret) = desk.add_token(name, role, days).at("days")?;
-            Once(format!("API token {}.", created.name), secret).card()
+            let (created, secret) = operations.add_token(name, role, days).at("days")?;
+            OneTimeSecret(format!("API token {}.", created.name), secret).card()
         }
         "remove-token" => {
-            desk.remove_token(field(fields, "id"))?;
+            operations.remove_token(field(fields, "id"))?;
             success("The API token was revoked.")
         }
         "add-organization" => {
             let admin = input::trim(field(fields, "admin"));
             checked_name(name).at("name")?;
-            let (created, password) = desk.add_organization(name, admin).at("admin")?;
+            let (created, password) = operations.add_organization(name, admin).at("admin")?;
             let description = format!("Password for {admin}, administrator of {}.", created.name);
-            Once(description, password).card()
+            OneTimeSecret(description, password).card()
         }
         "choose-password" => {
             let password = field(fields, "password");
-            desk.choose_password(password, &person.session)
+            operations
+                .choose_password(password, &caller.session)
                 .at("password")?;
             success("Your password was changed.")
         }

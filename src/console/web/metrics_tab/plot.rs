@@ -99,6 +99,7 @@ pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::R
                 }
             }
         }
+
         // The first line is drawn last, on top.
         for (line, color) in lines.iter().zip(LINES).rev() {
             let middles = (0..).map(|i: i64| start_ms + i * metrics.step_ms + metrics.step_ms / 2);
@@ -110,12 +111,13 @@ pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::R
                 if run.len() > 1 {
                     chart.draw_series([PathElement::new(run.clone(), color.stroke_width(2))])?;
                 }
-                // So few points can fall on a single pixel.
+                // A run this short may cover a single pixel, so mark it with a dot.
                 if let (Some(last), 1..=3) = (run.last(), run.len()) {
                     chart.draw_series([Circle::new(*last, 2, color.filled())])?;
                 }
             }
         }
+
         root.present()?;
         let x = |at_ms: i64| f64::from(chart.backend_coord(&(at_ms, 0)).0) / f64::from(SIZE.0);
         (x(start_ms), x(end_ms))
@@ -147,7 +149,7 @@ fn time_label(range: Range, at_ms: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::web::metrics_tab::tests::hour;
+    use crate::web::metrics_tab::testing::hour;
 
     #[test]
     fn a_chart_has_axes_units_gaps_and_markers() {

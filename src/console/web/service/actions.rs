@@ -14,55 +14,59 @@ use super::{Tab, confirm, general, overview, resize};
 use crate::Error;
 use crate::web::backups;
 use crate::web::forms::{AtField, FieldError, FormState, check_typed_name, unknown_action};
-use crate::web::inside::settings_tab;
-use crate::web::layout::{Answer, Fields, capitalized, done, field, refused};
+use crate::web::layout::{
+    Fields, PageResult, capitalized, error_response_from, field, redirect_with_notice,
+};
+use crate::web::settings::settings_tab;
 use crate::web::user::SessionUser;
 
 pub async fn act(
-    person: SessionUser,
+    caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
-) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
+) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
     let action = field(&fields, "action");
     if ["back-up", "base", "backup-hour", "fork", "restore"].contains(&action) {
-        return backups::submit(&person, &id, &fields).await;
+        return backups::submit(&caller, &id, &fields).await;
     }
-    let fail = |e: Error| refused(Some(&person), &e, &Tab::Overview.path(&id));
-    match perform(&person, &id, &fields).await {
+
+    let fail = |e: Error| error_response_from(Some(&caller), &e, &Tab::Overview.path(&id));
+    match perform(&caller, &id, &fields).await {
         Ok(redirect) => Ok(redirect),
         Err(error) => {
             let form = error.into_form(&fields).map_err(fail)?;
-            show_again(&person, &id, action, &form).await.map_err(fail)
+            show_again(&caller, &id, action, &form).await.map_err(fail)
         }
     }
 }
 
 async fn show_again(
-    person: &SessionUser,
+    caller: &SessionUser,
     id: &str,
     action: &str,
     form: &FormState,
 ) -> Result<Response, Error> {
     match action {
-        "rename" | "upgrade" | "window" => settings_tab(person, id, form).await,
-        "plan" => resize::render(person, id, form),
-        "delete" => confirm::delete_page(person, id, form),
-        _ => overview::render(person, id, form, false),
+        "rename" | "upgrade" | "window" => settings_tab(caller, id, form).await,
+        "plan" => resize::render(caller, id, form),
+        "delete" => confirm::delete_page(caller, id, form),
+        _ => overview::render(caller, id, form, false),
     }
 }
 
-async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
-    let desk = &person.desk;
+async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
+    let operations = &caller.operations;
     let sent = |name: &str| field(fields, name);
-    let name = confirm::changeable(person, id)?.service.name;
+    let name = confirm::changeable(caller, id)?.service.name;
+
     let (tab, result) = match sent("action") {
         "on" => {
-            desk.want(id, DesiredState::On)?;
+            operations.want(id, DesiredState::On)?;
             (Tab::Overview, format!("{name} was powered on."))
         }
         "off" => {
-            desk.want(id, DesiredState::Off)?;
+            operations.want(id, DesiredState::Off)?;
             (
                 Tab::Overview,
                 format!("{name} was powered off. Its data is kept."),
@@ -71,7 +75,7 @@ async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         "hand-over" => {
             let node = Some(sent("node")).filter(|node| !node.trim().is_empty());
             let node = node.map(input::number).transpose().at("")?;
-            let primary = desk.hand_over(id, node).await?;
+            let primary = operations.hand_over(id, node).await?;
             (
                 Tab::Overview,
                 format!("Switched over: node {primary} is now the primary."),
@@ -79,27 +83,28 @@ async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         }
         "restart" => {
             let node = input::number(sent("node")).at("")?;
-            desk.restart_node(id, node).await?;
+            operations.restart_node(id, node).await?;
             (Tab::Overview, format!("Node {node} was restarted."))
         }
         "recover" => {
             check_typed_name(fields, &name, "changed").at("name")?;
-            desk.recover(id, sent("confirm"))?;
+            operations.recover(id, sent("confirm"))?;
             (Tab::Overview, "Recovery has started.".into())
         }
-        "plan" => return resize::apply(person, id, sent("plan")).await.at("plan"),
+        "plan" => return resize::apply(caller, id, sent("plan")).await.at("plan"),
         "rename" => {
-            desk.rename(id, sent("name")).at("name")?;
-            let name = desk.overview(id)?.service.name;
+            operations.rename(id, sent("name")).at("name")?;
+            let name = operations.overview(id)?.service.name;
             (Tab::Settings, format!("The service is now named {name}."))
         }
         "upgrade" => {
             let is_now = input::same(sent("when"), "now");
-            desk.upgrade(id, sent("release").trim(), is_now)
+            operations
+                .upgrade(id, sent("release").trim(), is_now)
                 .at("release")?;
             (
                 Tab::Settings,
-                general::upgrade_result(person.console(), &desk.overview(id)?.service),
+                general::upgrade_result(caller.console(), &operations.overview(id)?.service),
             )
         }
         "window" => {
@@ -107,7 +112,7 @@ async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
                 day: Day::ALL[input::weekday(sent("day")).at("day")?],
                 hour: input::hour(sent("hour")).at("hour")?,
             };
-            desk.set_window(id, window)?;
+            operations.set_window(id, window)?;
             let start = capitalized(&window.text());
             (
                 Tab::Settings,
@@ -116,10 +121,10 @@ async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         }
         "delete" => {
             check_typed_name(fields, &name, "deleted").at("name")?;
-            desk.want(id, DesiredState::Gone)?;
-            return Ok(done("/", &format!("{name} was deleted.")));
+            operations.want(id, DesiredState::Gone)?;
+            return Ok(redirect_with_notice("/", &format!("{name} was deleted.")));
         }
         other => return Err(unknown_action(other)),
     };
-    Ok(done(&tab.path(id), &result))
+    Ok(redirect_with_notice(&tab.path(id), &result))
 }

@@ -15,24 +15,24 @@ use crate::web::user::SessionUser;
 
 const DAY_MS: u64 = 86_400_000;
 
-pub async fn power_off(person: SessionUser, Path(id): Path<String>) -> Response {
-    power_off_page(&person, &id).unwrap_or_else(|e| tab_error(&person, &id, Tab::Overview, &e))
+pub async fn power_off(caller: SessionUser, Path(id): Path<String>) -> Response {
+    power_off_page(&caller, &id).unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
-pub async fn delete(person: SessionUser, Path(id): Path<String>) -> Response {
-    let page = delete_page(&person, &id, &FormState::default());
-    page.unwrap_or_else(|e| tab_error(&person, &id, Tab::Overview, &e))
+pub async fn delete(caller: SessionUser, Path(id): Path<String>) -> Response {
+    let page = delete_page(&caller, &id, &FormState::default());
+    page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
 /// A service that the user may change.
-pub fn changeable(person: &SessionUser, id: &str) -> Result<Overview, Error> {
-    let seen = person.desk.overview(id)?;
-    person.desk.may(Role::Operator)?;
-    Ok(seen)
+pub fn changeable(caller: &SessionUser, id: &str) -> Result<Overview, Error> {
+    let overview = caller.operations.overview(id)?;
+    caller.operations.may(Role::Operator)?;
+    Ok(overview)
 }
 
-fn power_off_page(person: &SessionUser, id: &str) -> Result<Response, Error> {
-    let name = changeable(person, id)?.service.name;
+fn power_off_page(caller: &SessionUser, id: &str) -> Result<Response, Error> {
+    let name = changeable(caller, id)?.service.name;
     let path = Tab::Overview.path(id);
     let card = Confirmation {
         title: &format!("Power off {name}?"),
@@ -52,12 +52,12 @@ fn power_off_page(person: &SessionUser, id: &str) -> Result<Response, Error> {
         button: "Power off",
         cancel: &path,
     }
-    .card(person, &FormState::default());
-    tab_page(person, id, Tab::Overview, &card)
+    .card(caller, &FormState::default());
+    tab_page(caller, id, Tab::Overview, &card)
 }
 
-pub fn delete_page(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
-    let name = changeable(person, id)?.service.name;
+pub fn delete_page(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+    let name = changeable(caller, id)?.service.name;
     let path = Tab::Overview.path(id);
     let grace = plural(GRACE_MS.unsigned_abs() / DAY_MS, "day");
     let card = Confirmation {
@@ -79,6 +79,6 @@ pub fn delete_page(person: &SessionUser, id: &str, form: &FormState) -> Result<R
         button: "Delete service",
         cancel: &path,
     }
-    .card(person, form);
-    Ok(form.respond(tab_page(person, id, Tab::Overview, &card)?))
+    .card(caller, form);
+    Ok(form.respond(tab_page(caller, id, Tab::Overview, &card)?))
 }

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use pontoon_control::model::{Connection, Health, Overview, Role, Service};
 
 use crate::Error;
-use crate::web::layout::{Answer, copy_button, failed};
+use crate::web::layout::{PageResult, copy_button, error_response};
 use crate::web::snippets;
 use crate::web::user::SessionUser;
 
@@ -20,15 +20,15 @@ const MASK: &str = "••••••••";
 const FILE_NAME_PREFIX_LEN: usize = 30;
 
 /// The Connect card. `is_revealed` serves browsers without JavaScript.
-pub fn card(person: &SessionUser, seen: &Overview, is_revealed: bool) -> Markup {
-    let Some(connection) = &seen.connection else {
+pub fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool) -> Markup {
+    let Some(connection) = &overview.connection else {
         return html! {
             section.card {
                 h2 { "Connect" }
                 p.empty.hint {
-                    @if person.desk.may(Role::Operator).is_err() {
+                    @if caller.operations.may(Role::Operator).is_err() {
                         "Viewers cannot see connection details. Ask an operator for them."
-                    } @else if seen.health == Health::Off {
+                    } @else if overview.health == Health::Off {
                         "Power the service on to see its connection details."
                     } @else {
                         "Connection details appear here as soon as the service has started."
@@ -37,8 +37,9 @@ pub fn card(person: &SessionUser, seen: &Overview, is_revealed: bool) -> Markup 
             }
         };
     };
-    let id = &seen.service.id;
-    let ca_file = ca_file_name(&seen.service);
+
+    let id = &overview.service.id;
+    let ca_file = ca_file_name(&overview.service);
     let masked = masked(connection);
     let rows = parameters(connection).into_iter().zip(parameters(&masked));
     let examples = snippets::all(connection, &ca_file).into_iter();
@@ -52,6 +53,7 @@ pub fn card(person: &SessionUser, seen: &Overview, is_revealed: bool) -> Markup 
             }
         }
     };
+
     html! {
         section.card {
             div.card-head {
@@ -146,15 +148,18 @@ fn ca_file_name(service: &Service) -> String {
 }
 
 /// Serves the service's CA certificate as a download.
-pub async fn download_ca(person: SessionUser, Path(id): Path<String>) -> Answer {
-    let fail = |e: Error| failed(Some(&person), &e);
-    let seen = person.desk.overview(&id).map_err(fail)?;
-    person.desk.may(Role::Operator).map_err(fail)?;
+pub async fn download_ca(caller: SessionUser, Path(id): Path<String>) -> PageResult {
+    let fail = |e: Error| error_response(Some(&caller), &e);
+    let overview = caller.operations.overview(&id).map_err(fail)?;
+    caller.operations.may(Role::Operator).map_err(fail)?;
     let missing = "the service has no CA certificate yet; try again when it has started";
-    let connection = seen
+    let connection = overview
         .connection
         .ok_or_else(|| Error::Conflict(missing.into()));
-    let attachment = format!("attachment; filename=\"{}\"", ca_file_name(&seen.service));
+    let attachment = format!(
+        "attachment; filename=\"{}\"",
+        ca_file_name(&overview.service)
+    );
     let headers = [
         (header::CONTENT_TYPE, "application/x-pem-file".to_string()),
         (header::CONTENT_DISPOSITION, attachment),
@@ -165,7 +170,7 @@ pub async fn download_ca(person: SessionUser, Path(id): Path<String>) -> Answer 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forks::tests::console_with_one;
+    use crate::testing::console_with_one;
 
     #[test]
     fn only_the_password_of_a_uri_is_masked() {

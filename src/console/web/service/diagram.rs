@@ -11,10 +11,12 @@ pub fn cluster(nodes: &[Node]) -> Markup {
     let Some(primary) = nodes.iter().find(|n| n.role == "primary") else {
         return html! {};
     };
+
     let others: Vec<&Node> = nodes.iter().filter(|n| n.id != primary.id).collect();
     let rows = others.len().max(1) as f64;
     let height = rows * 56.0 + 8.0;
     let middle = height / 2.0;
+
     let mut words = format!("Clients connect to node {}, the primary.", primary.id);
     for other in &others {
         let how = if other.answers {
@@ -24,6 +26,7 @@ pub fn cluster(nodes: &[Node]) -> Markup {
         };
         words.push_str(&format!(" Node {}, {}, {how}.", other.id, other.role));
     }
+
     let block = |x: f64, y: f64, title: &str, under: &str, class: &str| {
         html! {
             rect.(class) x=(x) y=(y - 22.0) width="120" height="44" rx="8" {}
@@ -31,6 +34,7 @@ pub fn cluster(nodes: &[Node]) -> Markup {
             text.small x=(x + 60.0) y=(y + 14.0) { (under) }
         }
     };
+
     html! {
         svg.cluster viewBox={ "0 0 460 " (height) } role="img" aria-label=(words) {
             @for (i, other) in others.iter().enumerate() {

@@ -8,12 +8,12 @@ use pontoon_control::model::{Day, Service};
 use super::Tab;
 use crate::Console;
 use crate::web::forms::FormState;
-use crate::web::layout::{capitalized, token};
+use crate::web::layout::{capitalized, csrf_field};
 use crate::web::user::SessionUser;
 
 /// The cards with these settings, for an operator.
-pub fn general_settings(person: &SessionUser, service: &Service, state: &FormState) -> Markup {
-    let console = person.console();
+pub fn general_settings(caller: &SessionUser, service: &Service, state: &FormState) -> Markup {
+    let console = caller.console();
     let path = Tab::Overview.path(&service.id);
     let rename = state.of("rename");
     let upgrade = state.of("upgrade");
@@ -26,6 +26,7 @@ pub fn general_settings(person: &SessionUser, service: &Service, state: &FormSta
     let times = [("window", "In the maintenance window"), ("now", "Now")];
     let days = Day::ALL.map(|day| (day.name(), capitalized(day.name())));
     let hours = (0..24).map(|hour| (hour, format!("{hour:02}:00")));
+
     html! {
         section.card {
             h2 { "Upgrade and maintenance" }
@@ -33,14 +34,14 @@ pub fn general_settings(person: &SessionUser, service: &Service, state: &FormSta
                 (upgrade_result(console, service)) " An upgrade restarts one node at a time."
             }
             form.fields method="post" action=(path) {
-                (token(person))
+                (csrf_field(caller))
                 (upgrade.select("release", "release", "Release", releases).value(release))
                 (upgrade.select("when", "when", "When", times))
                 button.plain name="action" value="upgrade" { "Upgrade" }
                 (upgrade.error_at(""))
             }
             form.fields method="post" action=(path) {
-                (token(person))
+                (csrf_field(caller))
                 (window.select("day", "day", "Maintenance day", days)
                     .value(service.window.day.name()))
                 (window.select("hour", "hour", "Maintenance hour (UTC)", hours)
@@ -52,7 +53,7 @@ pub fn general_settings(person: &SessionUser, service: &Service, state: &FormSta
         section.card {
             h2 { "Service name" }
             form.fields method="post" action=(path) {
-                (token(person))
+                (csrf_field(caller))
                 (rename.input("rename", "name", "Name").value(&service.name).required()
                     .hint("Renaming does not change the URI or the service ID."))
                 button.plain name="action" value="rename" { "Rename" }

@@ -8,11 +8,11 @@ use maud::{Markup, html};
 use super::confirm::changeable;
 use super::{Tab, tab_page, unavailable};
 use crate::Error;
-use crate::web::layout::{copy_button, count, failed, table, time};
-use crate::web::problem::kind;
+use crate::web::layout::{copy_button, count, error_response, table, time};
+use crate::web::problem::status_and_code;
 use crate::web::user::SessionUser;
 
-/// Clients that the page lists. It shows the number of all of them.
+/// The maximum number of clients listed. The heading shows the total.
 const CLIENTS_SHOWN_MAX: usize = 500;
 /// Replaced nodes whose logs the page shows. `pontoon service logs --node` reads the others.
 const REPLACED_SHOWN_MAX: usize = 3;
@@ -34,8 +34,9 @@ const CLIENT_COLUMNS: [(&str, &str, bool); 8] = [
 ];
 
 /// One of the tab's views. The links to the others remain if it fails.
-fn view(person: &SessionUser, id: &str, current: &str, content: Result<Markup, Error>) -> Response {
+fn view(caller: &SessionUser, id: &str, current: &str, content: Result<Markup, Error>) -> Response {
     let path = Tab::Overview.path(id);
+
     let body = html! {
         div.card-head {
             nav.segments aria-label="Logs" {
@@ -52,28 +53,33 @@ fn view(person: &SessionUser, id: &str, current: &str, content: Result<Markup, E
             Err(error) => { div.card { (unavailable(error)) } }
         }
     };
-    match (tab_page(person, id, Tab::Logs, &body), content) {
+    match (tab_page(caller, id, Tab::Logs, &body), content) {
         (Ok(page), Ok(_)) => page,
-        (Ok(page), Err(error)) => (kind(&error).0, page).into_response(),
-        (Err(error), _) => failed(Some(person), &error),
+        (Ok(page), Err(error)) => (status_and_code(&error).0, page).into_response(),
+        (Err(error), _) => error_response(Some(caller), &error),
     }
 }
 
-pub async fn node_logs(person: SessionUser, Path(id): Path<String>) -> Response {
-    let content = log_cards(&person, &id).await;
-    view(&person, &id, "logs", content)
+pub async fn node_logs(caller: SessionUser, Path(id): Path<String>) -> Response {
+    let content = log_cards(&caller, &id).await;
+    view(&caller, &id, "logs", content)
 }
 
-async fn log_cards(person: &SessionUser, id: &str) -> Result<Markup, Error> {
-    let current = changeable(person, id)?.nodes.into_iter();
+async fn log_cards(caller: &SessionUser, id: &str) -> Result<Markup, Error> {
+    let current = changeable(caller, id)?.nodes.into_iter();
     let mut nodes: Vec<(u64, String)> = current.map(|node| (node.id, node.role)).collect();
-    let replaced = person.console().replaced_nodes(id)?;
+    let replaced = caller.console().replaced_nodes(id)?;
     for node in replaced.into_iter().take(REPLACED_SHOWN_MAX) {
         nodes.push((node, "replaced by a restore".into()));
     }
 
     let ids: Vec<u64> = nodes.iter().map(|(node, _)| *node).collect();
-    let logs = join_all(ids.into_iter().map(|node| person.desk.node_log(id, node))).await;
+    let logs = join_all(
+        ids.into_iter()
+            .map(|node| caller.operations.node_log(id, node)),
+    )
+    .await;
+
     Ok(html! {
         @if nodes.is_empty() { div.card { p.empty.hint { "The service has no nodes." } } }
         @for ((node, role), log) in nodes.iter().zip(&logs) {
@@ -94,8 +100,8 @@ async fn log_cards(person: &SessionUser, id: &str) -> Result<Markup, Error> {
     })
 }
 
-pub async fn slow_log(person: SessionUser, Path(id): Path<String>) -> Response {
-    let content = person.desk.slow(&id).await.map(|commands| {
+pub async fn slow_log(caller: SessionUser, Path(id): Path<String>) -> Response {
+    let content = caller.operations.slow(&id).await.map(|commands| {
         let rows = html! {
             thead {
                 tr { th { "Time" } th.number { "Duration" } th { "Command" } th.wide { "Client" } }
@@ -122,11 +128,11 @@ pub async fn slow_log(person: SessionUser, Path(id): Path<String>) -> Response {
             }
         }
     });
-    view(&person, &id, "slow", content)
+    view(&caller, &id, "slow", content)
 }
 
-pub async fn clients(person: SessionUser, Path(id): Path<String>) -> Response {
-    let content = person.desk.clients(&id).await.map(|clients| {
+pub async fn clients(caller: SessionUser, Path(id): Path<String>) -> Response {
+    let content = caller.operations.clients(&id).await.map(|clients| {
         let rows = html! {
             thead {
                 tr { @for (_, heading, wide) in CLIENT_COLUMNS { th.wide[wide] { (heading) } } }
@@ -151,7 +157,7 @@ pub async fn clients(person: SessionUser, Path(id): Path<String>) -> Response {
             }
         }
     });
-    view(&person, &id, "clients", content)
+    view(&caller, &id, "clients", content)
 }
 
 /// A field of a line of CLIENT LIST.

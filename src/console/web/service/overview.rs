@@ -12,7 +12,7 @@ use super::{Tab, connect, diagram, framed, general};
 use crate::Error;
 use crate::web::forms::FormState;
 use crate::web::layout::{
-    Answer, Fields, bytes, capitalized, count, failed, field, link, plural, token,
+    Fields, PageResult, bytes, capitalized, count, csrf_field, error_response, field, link, plural,
 };
 use crate::web::user::SessionUser;
 use crate::web::{events, live, plans};
@@ -21,28 +21,30 @@ use crate::web::{events, live, plans};
 const EVENTS_SHOWN: usize = 8;
 
 pub async fn show(
-    person: SessionUser,
+    caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
-) -> Answer {
+) -> PageResult {
     let is_revealed = field(&query, "reveal") == "yes";
-    render(&person, &id, &FormState::default(), is_revealed).map_err(|e| failed(Some(&person), &e))
+    render(&caller, &id, &FormState::default(), is_revealed)
+        .map_err(|e| error_response(Some(&caller), &e))
 }
 
 pub fn render(
-    person: &SessionUser,
+    caller: &SessionUser,
     id: &str,
     form: &FormState,
     is_revealed: bool,
 ) -> Result<Response, Error> {
-    let seen = person.desk.overview(id)?;
+    let overview = caller.operations.overview(id)?;
     let [recover, connection, summary, nodes, events] =
-        parts(person, &seen, form, is_revealed)?.map(live::region);
+        parts(caller, &overview, form, is_revealed)?.map(live::region);
+
     let body = html! {
         (form.alert())
         // A live update would remove the error of a refused form, so this copy is not updated.
-        @if form.of("recover").is_refused() && !seen.left.is_empty() {
-            (recover_form(person, &seen, form))
+        @if form.of("recover").is_refused() && !overview.left.is_empty() {
+            (recover_form(caller, &overview, form))
         } @else {
             (form.error_at("name"))
             (recover)
@@ -57,41 +59,50 @@ pub fn render(
             (events)
         }
     };
-    Ok(form.respond(framed(person, &seen, Tab::Overview, &body, live::OVERVIEW)))
+    Ok(form.respond(framed(
+        caller,
+        &overview,
+        Tab::Overview,
+        &body,
+        live::OVERVIEW,
+    )))
 }
 
 /// The parts of the overview that are kept up to date.
-pub fn live_parts(person: &SessionUser, seen: &Overview) -> Result<[live::Part; 5], Error> {
-    parts(person, seen, &FormState::default(), false)
+pub fn live_parts(caller: &SessionUser, overview: &Overview) -> Result<[live::Part; 5], Error> {
+    parts(caller, overview, &FormState::default(), false)
 }
 
 fn parts(
-    person: &SessionUser,
-    seen: &Overview,
+    caller: &SessionUser,
+    overview: &Overview,
     form: &FormState,
     is_revealed: bool,
 ) -> Result<[live::Part; 5], Error> {
-    let service = Some(seen.service.id.as_str());
-    let recent = person.desk.detailed_events(service, None, EVENTS_SHOWN)?;
+    let service = Some(overview.service.id.as_str());
+    let recent = caller
+        .operations
+        .detailed_events(service, None, EVENTS_SHOWN)?;
     Ok([
-        ("recover", recover_form(person, seen, form)),
-        ("connection", connect::card(person, seen, is_revealed)),
-        ("summary", summary(person, seen)),
-        ("nodes", nodes(person, seen)),
+        ("recover", recover_form(caller, overview, form)),
+        ("connection", connect::card(caller, overview, is_revealed)),
+        ("summary", summary(caller, overview)),
+        ("nodes", nodes(caller, overview)),
         ("events", events::list(&recent, |_| html! {})),
     ])
 }
 
-fn may_change(person: &SessionUser, seen: &Overview) -> bool {
-    person.desk.may(Role::Operator).is_ok() && seen.service.wanted != DesiredState::Gone
+fn may_change(caller: &SessionUser, overview: &Overview) -> bool {
+    caller.operations.may(Role::Operator).is_ok() && overview.service.wanted != DesiredState::Gone
 }
 
-fn summary(person: &SessionUser, seen: &Overview) -> Markup {
-    let console = person.console();
-    let service = &seen.service;
+fn summary(caller: &SessionUser, overview: &Overview) -> Markup {
+    let console = caller.console();
+    let service = &overview.service;
     let path = Tab::Overview.path(&service.id);
     let plan = console.catalog().plan(&service.plan);
-    let primary = seen.nodes.iter().find(|node| node.role == "primary");
+    let primary = overview.nodes.iter().find(|node| node.role == "primary");
+
     html! {
         section.card.summary {
             h2 { "Service" }
@@ -111,7 +122,7 @@ fn summary(person: &SessionUser, seen: &Overview) -> Markup {
                     dt { "Backups" } dd { (capitalized(&plan.history)) }
                     dt { "Connections" } dd { "Up to " (count(plan.max_connections())) }
                 }
-                dt { "Location" } dd { (plans::location_with_label(console, seen)) }
+                dt { "Location" } dd { (plans::location_with_label(console, overview)) }
                 dt { "Release" } dd { (general::release_name(console, &service.release)) }
                 @if !service.next_release.is_empty() {
                     dt { "Upgrade" }
@@ -121,10 +132,10 @@ fn summary(person: &SessionUser, seen: &Overview) -> Markup {
                     }
                 }
             }
-            @if !seen.limits.is_empty() { p.hint { (seen.limits.join(" ")) } }
-            @if may_change(person, seen) {
+            @if !overview.limits.is_empty() { p.hint { (overview.limits.join(" ")) } }
+            @if may_change(caller, overview) {
                 form.actions method="post" action=(path) {
-                    (token(person))
+                    (csrf_field(caller))
                     a.button.plain href={ (path) "/resize" } { "Resize" }
                     @if service.wanted == DesiredState::On {
                         a.button.plain href={ (path) "/power-off" } { "Power off" }
@@ -138,39 +149,41 @@ fn summary(person: &SessionUser, seen: &Overview) -> Markup {
     }
 }
 
-fn nodes(person: &SessionUser, seen: &Overview) -> Markup {
-    let has_standby = seen.nodes.iter().any(|node| node.role == "standby");
+fn nodes(caller: &SessionUser, overview: &Overview) -> Markup {
+    let has_standby = overview.nodes.iter().any(|node| node.role == "standby");
+
     html! {
         section.card {
             div.card-head {
                 h2 { "Nodes" }
-                @if has_standby && may_change(person, seen) {
-                    form method="post" action=(Tab::Overview.path(&seen.service.id)) {
-                        (token(person))
+                @if has_standby && may_change(caller, overview) {
+                    form method="post" action=(Tab::Overview.path(&overview.service.id)) {
+                        (csrf_field(caller))
                         button.plain.small name="action" value="hand-over" { "Switch over" }
                     }
                 }
             }
-            @if seen.nodes.len() > 1 { (diagram::cluster(&seen.nodes)) }
-            @if seen.nodes.is_empty() { p.hint { "No nodes are running." } }
-            div.nodes { @for node in &seen.nodes { (node_card(person, seen, node)) } }
+            @if overview.nodes.len() > 1 { (diagram::cluster(&overview.nodes)) }
+            @if overview.nodes.is_empty() { p.hint { "No nodes are running." } }
+            div.nodes { @for node in &overview.nodes { (node_card(caller, overview, node)) } }
         }
     }
 }
 
-fn node_card(person: &SessionUser, seen: &Overview, node: &Node) -> Markup {
+fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
     let state = match (node.lost, node.answers, node.running) {
         (true, _, _) => "disk lost or corrupt",
         (_, true, _) => "healthy",
         (_, _, true) => "running but unreachable",
         _ => "stopped",
     };
-    let is_failed = node.lost || (!node.answers && seen.service.wanted == DesiredState::On);
+    let is_failed = node.lost || (!node.answers && overview.service.wanted == DesiredState::On);
     let lag = match node.lag {
         0 => "none".to_string(),
         1 => "1 entry".to_string(),
         lag => format!("{} entries", count(lag)),
     };
+
     html! {
         div.node.failed[is_failed] id={ "node-" (node.id) } {
             div.card-head {
@@ -192,9 +205,9 @@ fn node_card(person: &SessionUser, seen: &Overview, node: &Node) -> Markup {
                 @if !node.host.is_empty() { dt { "Host" } dd { (node.host) } }
             }
             @for trouble in &node.troubles { p.problem { (trouble) } }
-            @if node.answers && may_change(person, seen) {
-                form.actions method="post" action=(Tab::Overview.path(&seen.service.id)) {
-                    (token(person))
+            @if node.answers && may_change(caller, overview) {
+                form.actions method="post" action=(Tab::Overview.path(&overview.service.id)) {
+                    (csrf_field(caller))
                     input type="hidden" name="node" value=(node.id);
                     button.plain.small name="action" value="restart"
                         aria-label={ "Restart node " (node.id) } { "Restart" }
@@ -209,15 +222,19 @@ fn node_card(person: &SessionUser, seen: &Overview, node: &Node) -> Markup {
 }
 
 /// The choice of a source to recover from, if the service has lost a majority of its disks.
-fn recover_form(person: &SessionUser, seen: &Overview, form: &FormState) -> Markup {
-    if seen.left.is_empty() || !may_change(person, seen) {
+fn recover_form(caller: &SessionUser, overview: &Overview, form: &FormState) -> Markup {
+    if overview.left.is_empty() || !may_change(caller, overview) {
         return html! {};
     }
     let form = form.of("recover");
-    let label = format!("Type the service name ({}) to confirm", seen.service.name);
+    let label = format!(
+        "Type the service name ({}) to confirm",
+        overview.service.name
+    );
+
     html! {
-        form.card.confirm method="post" action=(Tab::Overview.path(&seen.service.id)) {
-            (token(person))
+        form.card.confirm method="post" action=(Tab::Overview.path(&overview.service.id)) {
+            (csrf_field(caller))
             h2 { "A majority of the disks is lost or unreachable" }
             p {
                 "The service cannot elect a primary. Choose a source to recover from. Writes that "
@@ -225,7 +242,7 @@ fn recover_form(person: &SessionUser, seen: &Overview, form: &FormState) -> Mark
             }
             fieldset {
                 legend { "Recover from" }
-                @for source in &seen.left {
+                @for source in &overview.left {
                     label.choice {
                         input type="radio" name="confirm" value=(source.confirm) required
                             checked[form.value("confirm", "") == source.confirm];

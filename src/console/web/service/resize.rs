@@ -1,4 +1,4 @@
-//! The page that changes a service's plan, and the question before a downgrade.
+//! The page that changes a service's plan, and the confirmation before a downgrade.
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
@@ -8,26 +8,27 @@ use super::confirm::changeable;
 use super::{Tab, tab_error, tab_page};
 use crate::Error;
 use crate::web::forms::{Confirmation, FieldError, FormState};
-use crate::web::layout::{Answer, Fields, done, field, token};
+use crate::web::layout::{Fields, PageResult, csrf_field, field, redirect_with_notice};
 use crate::web::plans::{self, Picker};
 use crate::web::user::SessionUser;
 
-pub async fn show(person: SessionUser, Path(id): Path<String>) -> Response {
-    let page = render(&person, &id, &FormState::default());
-    page.unwrap_or_else(|e| tab_error(&person, &id, Tab::Overview, &e))
+pub async fn show(caller: SessionUser, Path(id): Path<String>) -> Response {
+    let page = render(&caller, &id, &FormState::default());
+    page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
-pub fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
-    let seen = changeable(person, id)?;
-    let console = person.console();
+pub fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+    let overview = changeable(caller, id)?;
+    let console = caller.console();
     let path = Tab::Overview.path(id);
-    let picker = Picker::for_service(console, &seen);
+    let picker = Picker::for_service(console, &overview);
+
     let body = html! {
         form.card method="post" action={ (path) "/resize" } {
-            (token(person))
+            (csrf_field(caller))
             h2 { "Resize" }
             p.hint {
-                "The current plan is " (plans::name(console, &seen.service)) ". The service keeps "
+                "The current plan is " (plans::name(console, &overview.service)) ". The service keeps "
                 "its data and URI, and stays available while its nodes change one at a time."
             }
             (picker.render(form))
@@ -37,31 +38,32 @@ pub fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Respon
             }
         }
     };
-    Ok(form.respond(tab_page(person, id, Tab::Overview, &body)?))
+    Ok(form.respond(tab_page(caller, id, Tab::Overview, &body)?))
 }
 
 /// Changes the plan, unless that is a downgrade, which is confirmed first.
 pub async fn submit(
-    person: SessionUser,
+    caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
-) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
-    let answer = ask_or_apply(&person, &id, field(&fields, "plan")).await;
+) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    let answer = ask_or_apply(&caller, &id, field(&fields, "plan")).await;
     let answer = answer.or_else(|error| {
         let form = FieldError("plan", error).into_form(&fields)?;
-        render(&person, &id, &form)
+        render(&caller, &id, &form)
     });
-    answer.map_err(|e| tab_error(&person, &id, Tab::Overview, &e))
+    answer.map_err(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
-async fn ask_or_apply(person: &SessionUser, id: &str, plan: &str) -> Result<Response, Error> {
-    let service = changeable(person, id)?.service;
-    let change = person.desk.plan_change(id, plan)?;
+async fn ask_or_apply(caller: &SessionUser, id: &str, plan: &str) -> Result<Response, Error> {
+    let service = changeable(caller, id)?.service;
+    let change = caller.operations.plan_change(id, plan)?;
     if !change.is_downgrade {
-        return apply(person, id, plan).await;
+        return apply(caller, id, plan).await;
     }
-    let console = person.console();
+
+    let console = caller.console();
     let path = Tab::Overview.path(id);
     let from = plans::name(console, &service);
     let to = &console.catalog().chosen(plan)?.name;
@@ -74,19 +76,19 @@ async fn ask_or_apply(person: &SessionUser, id: &str, plan: &str) -> Result<Resp
         button: "Downgrade",
         cancel: &path,
     }
-    .card(person, &FormState::default());
-    tab_page(person, id, Tab::Overview, &card)
+    .card(caller, &FormState::default());
+    tab_page(caller, id, Tab::Overview, &card)
 }
 
-pub async fn apply(person: &SessionUser, id: &str, plan: &str) -> Result<Response, Error> {
-    let before = person.desk.overview(id)?.service;
-    person.desk.change_plan(id, plan).await?;
-    let after = person.desk.overview(id)?.service;
-    let name = plans::name(person.console(), &after);
+pub async fn apply(caller: &SessionUser, id: &str, plan: &str) -> Result<Response, Error> {
+    let before = caller.operations.overview(id)?.service;
+    caller.operations.change_plan(id, plan).await?;
+    let after = caller.operations.overview(id)?.service;
+    let name = plans::name(caller.console(), &after);
     let result = if (&before.plan, before.memory_mib) == (&after.plan, after.memory_mib) {
         format!("The plan is already {name}. Nothing was changed.")
     } else {
         format!("The plan was changed to {name}. The nodes follow one at a time.")
     };
-    Ok(done(&Tab::Overview.path(id), &result))
+    Ok(redirect_with_notice(&Tab::Overview.path(id), &result))
 }

@@ -1,0 +1,166 @@
+//! A session in one database of a service's primary, with the scan loop that all searches share.
+//!
+//! Invariants:
+//! - Browsing does not count as a use of a key, so it does not change what is evicted.
+//! - A scan visits a bounded number of elements per command, and stops at its time limit.
+
+use std::time::{Duration, Instant};
+
+use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_resp::Value;
+
+use super::blob;
+use crate::service_admin::{CommandError, execute};
+use crate::{Console, Error};
+
+/// The most elements that one scan command visits.
+const SCAN_COUNT_MAX: usize = 1000;
+/// How long a search runs before it returns what it has found, with a cursor to continue from.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bytes of a pattern. A longer one is refused.
+const PATTERN_LEN_MAX: usize = 1024;
+
+/// A command and its arguments.
+pub type Command = Vec<Vec<u8>>;
+
+/// Copies the words of a command.
+pub fn command(words: &[&[u8]]) -> Command {
+    words.iter().map(|word| word.to_vec()).collect()
+}
+
+/// The bytes of a string reply; empty for any other reply.
+pub fn bytes(reply: &Value) -> &[u8] {
+    reply.as_bytes().unwrap_or_default()
+}
+
+/// The count in an integer reply; 0 for any other reply.
+pub fn count(reply: &Value) -> u64 {
+    let number = reply.as_int().and_then(|n| u64::try_from(n).ok());
+    number.unwrap_or(0)
+}
+
+/// The items of an array reply; none for any other reply.
+pub fn items(reply: Value) -> Vec<Value> {
+    match reply {
+        Value::Array(items) => items,
+        _ => Vec::new(),
+    }
+}
+
+/// A numeric cursor. The empty text is the start.
+pub fn position(cursor: &str) -> Result<u64, Error> {
+    if cursor.is_empty() {
+        return Ok(0);
+    }
+    cursor.parse().map_err(|_| {
+        Error::Invalid(format!(
+            "invalid cursor {cursor:?}; use the cursor of the previous page"
+        ))
+    })
+}
+
+/// The glob for a pattern as a user types it. The empty text matches everything.
+pub fn checked_glob(pattern: &str) -> Result<Vec<u8>, Error> {
+    match pattern.len() {
+        0 => Ok(b"*".to_vec()),
+        1..=PATTERN_LEN_MAX => Ok(blob::glob(pattern)),
+        len => Err(Error::Invalid(format!(
+            "the pattern has {len} bytes; the limit is {PATTERN_LEN_MAX}"
+        ))),
+    }
+}
+
+/// An admin session with one database selected.
+pub struct Database {
+    pub session: AdminSession,
+    pub number: u32,
+}
+
+impl Database {
+    /// Opens database `number` at the primary of a service.
+    pub async fn open(console: &Console, id: &str, number: u32) -> Result<Database, Error> {
+        let mut session = console.talk(id).await?;
+        execute(&mut session, &["CLIENT", "NO-TOUCH", "ON"]).await?;
+        match execute(&mut session, &["SELECT", &number.to_string()]).await {
+            Ok(_) => Ok(Database { session, number }),
+            Err(CommandError::Other(reason)) if reason.contains("out of range") => {
+                Err(Error::Invalid(format!(
+                    "database {number} does not exist; use a number below the service's \
+                     \"databases\" setting"
+                )))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Runs a command. An error reply is returned as an error.
+    pub async fn ask(&mut self, words: &[&[u8]]) -> Result<Value, Error> {
+        Ok(execute(&mut self.session, words).await?)
+    }
+
+    /// Runs commands in one round trip. Error replies are returned among the others.
+    pub async fn pipeline(&mut self, commands: &[Command]) -> Result<Vec<Value>, Error> {
+        let replies = self.session.pipeline(commands).await;
+        Ok(replies.map_err(CommandError::NoResponse)?)
+    }
+
+    /// One step of the scan command that starts with `head`: the next cursor and the items.
+    pub async fn scan_step(
+        &mut self,
+        head: &[&[u8]],
+        cursor: u64,
+        glob: &[u8],
+        count: usize,
+    ) -> Result<(u64, Vec<Value>), Error> {
+        let cursor = cursor.to_string();
+        let count = count.to_string();
+        let tail: [&[u8]; 5] = [
+            cursor.as_bytes(),
+            b"MATCH",
+            glob,
+            b"COUNT",
+            count.as_bytes(),
+        ];
+
+        let mut reply = items(self.ask(&[head, &tail[..]].concat()).await?);
+        let found = reply.pop().map(items).unwrap_or_default();
+        let next = reply.first().map(bytes).unwrap_or_default();
+        Ok((position(&String::from_utf8_lossy(next))?, found))
+    }
+
+    /// Scans until it has about `wanted` matches of `width` items each, or the time is up. Returns
+    /// the items, and the cursor unless the scan is complete. No match is dropped between pages.
+    pub async fn scan(
+        &mut self,
+        head: &[&[u8]],
+        mut cursor: u64,
+        glob: &[u8],
+        (wanted, width): (usize, usize),
+    ) -> Result<(Vec<Value>, Option<String>), Error> {
+        let started = Instant::now();
+        let mut found = Vec::new();
+        let mut count = wanted;
+        // A page of large values must not be overshot by much, even in a step that is discarded.
+        let count_max = SCAN_COUNT_MAX.min(wanted * 10);
+
+        loop {
+            let (next, step) = self.scan_step(head, cursor, glob, count).await?;
+            if count > wanted && step.len() > wanted * width {
+                count = wanted;
+                continue;
+            }
+            if step.len() < wanted * width / 4 {
+                count = count_max.min(count * 2);
+            }
+
+            found.extend(step);
+            if next == 0 {
+                return Ok((found, None));
+            }
+            if found.len() >= wanted * width || started.elapsed() >= SEARCH_TIMEOUT {
+                return Ok((found, Some(next.to_string())));
+            }
+            cursor = next;
+        }
+    }
+}

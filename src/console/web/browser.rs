@@ -1,0 +1,143 @@
+//! The routes of the Data tab, and the API routes for a service's slow log, clients, key list, node
+//! logs and recent samples.
+//!
+//! Invariant: every page reads through `Operations`, which refuses viewers.
+
+mod address;
+mod api;
+mod editor;
+mod key;
+mod list;
+mod memory;
+mod submit;
+mod text;
+
+use std::sync::Arc;
+
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Json, Router};
+use maud::{Markup, html};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::metrics_history::Sample;
+use crate::service_admin::{Keys, Slow};
+use crate::web::api::CommonErrors;
+use crate::web::layout::{file, link};
+use crate::web::problem::{ErrorBody, Path, Problem, Query};
+use crate::web::service::{Tab, tab_error, tab_page};
+use crate::web::user::{SessionUser, TokenUser};
+use crate::{Console, Error};
+
+/// The pages of the Data tab, with their style sheet and script.
+pub fn routes() -> Router<Arc<Console>> {
+    let style = || file("text/css", include_str!("browser/data.css"));
+    let script = || file("text/javascript", include_str!("browser/data.js"));
+    let edit = get(key::element_page).post(submit::submit);
+    Router::new()
+        .route("/services/{id}/data", get(list::page))
+        .route("/services/{id}/data/new", get(editor::new_key_page))
+        .route("/services/{id}/data/edit", edit)
+        .route("/services/{id}/data/delete", get(key::delete_page))
+        .route("/services/{id}/data/memory", get(memory::page))
+        .route("/data.css", get(style))
+        .route("/data.js", get(script))
+}
+
+/// The API routes of this module.
+pub fn api() -> OpenApiRouter<Arc<Console>> {
+    OpenApiRouter::new()
+        .routes(routes!(slow))
+        .routes(routes!(clients))
+        .routes(routes!(keys))
+        .routes(routes!(log))
+        .routes(routes!(samples))
+        .merge(api::router())
+}
+
+/// The Data tab around a page's body, or around the error that prevented it.
+fn tab(caller: &SessionUser, id: &str, body: Result<Markup, Error>) -> Response {
+    let version = [("v", env!("CARGO_PKG_VERSION"))];
+    let page = body.and_then(|body| {
+        let body = html! {
+            link rel="stylesheet" href=(link("/data.css", &version));
+            script src=(link("/data.js", &version)) defer {}
+            div.data { (body) }
+        };
+        tab_page(caller, id, Tab::Data, &body)
+    });
+    page.unwrap_or_else(|error| tab_error(caller, id, Tab::Data, &error))
+}
+
+/// Returns the primary's slow log, newest first.
+#[utoipa::path(get, path = "/api/v1/services/{id}/slow", security(("token" = [])), params(("id" = String, Path)),
+    responses((status = 200, body = Vec<Slow>), (status = 422, body = ErrorBody), CommonErrors))]
+async fn slow(
+    TokenUser(operations): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<Slow>>, Problem> {
+    Ok(Json(operations.slow(&id).await?))
+}
+
+/// Lists the clients connected to the primary, in the format of CLIENT LIST.
+#[utoipa::path(get, path = "/api/v1/services/{id}/clients", security(("token" = [])), params(("id" = String, Path)),
+    responses((status = 200, body = Vec<String>), (status = 422, body = ErrorBody), CommonErrors))]
+async fn clients(
+    TokenUser(operations): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<String>>, Problem> {
+    Ok(Json(operations.clients(&id).await?))
+}
+
+/// Filters for the key list.
+#[derive(Debug, Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Browse {
+    /// The database number. Defaults to 0.
+    db: Option<u32>,
+    /// A glob pattern, as in the KEYS command. Defaults to `*`.
+    pattern: Option<String>,
+    /// The cursor returned with the previous page.
+    cursor: Option<String>,
+}
+
+/// Returns a page of the keys that match a pattern.
+#[utoipa::path(get, path = "/api/v1/services/{id}/keys", security(("token" = [])), params(("id" = String, Path), Browse),
+    responses((status = 200, body = Keys), (status = 422, body = ErrorBody), CommonErrors))]
+async fn keys(
+    TokenUser(operations): TokenUser,
+    Path(id): Path<String>,
+    Query(browse): Query<Browse>,
+) -> Result<Json<Keys>, Problem> {
+    let pattern = browse.pattern.unwrap_or_default();
+    let cursor = browse.cursor.unwrap_or_else(|| "0".into());
+    Ok(Json(
+        operations
+            .keys(&id, browse.db.unwrap_or(0), &pattern, &cursor)
+            .await?,
+    ))
+}
+
+/// Returns the most recent lines of a node's log file.
+#[utoipa::path(get, path = "/api/v1/services/{id}/nodes/{node}/log", security(("token" = [])),
+    params(("id" = String, Path), ("node" = u64, Path)), responses((status = 200, body = String, content_type = "application/json"), CommonErrors))]
+async fn log(
+    TokenUser(operations): TokenUser,
+    Path((id, node)): Path<(String, u64)>,
+) -> Result<Json<String>, Problem> {
+    Ok(Json(operations.node_log(&id, node).await?))
+}
+
+/// Returns a service's metrics for the last 30 minutes, oldest first.
+#[utoipa::path(get, path = "/api/v1/services/{id}/samples", security(("token" = [])), params(("id" = String, Path)),
+    responses((status = 200, body = Vec<Sample>), CommonErrors))]
+async fn samples(
+    TokenUser(operations): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<Sample>>, Problem> {
+    Ok(Json(operations.samples(&id)?))
+}

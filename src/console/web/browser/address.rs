@@ -1,0 +1,170 @@
+//! The URLs of the Data tab: which database, key and element a page is about.
+//!
+//! Invariant: the name of an existing key or element travels in the URL, as `key` or, if it is not
+//! UTF-8, as `key_hex`. A form field would not do, because browsers rewrite its line breaks.
+
+use maud::{Markup, html};
+use url::form_urlencoded::Serializer;
+
+use pontoon_common::input;
+
+use crate::Error;
+use crate::service_admin::browser::blob::Blob;
+use crate::web::layout::{Fields, field};
+
+/// The bytes that the parameter `what` or `what_hex` names, if either was sent.
+pub fn named(what: &str, text: Option<String>, hex: Option<String>) -> Result<Option<Blob>, Error> {
+    match (text, hex) {
+        (Some(_), Some(_)) => Err(Error::Invalid(format!(
+            "both {what} and {what}_hex were given; use one of them"
+        ))),
+        (None, Some(digits)) => {
+            let bytes = Blob::from_hex(&digits);
+            bytes
+                .map(Some)
+                .map_err(|e| Error::Invalid(format!("{what}_hex: {e}")))
+        }
+        (text, None) => Ok(text.map(|text| Blob(text.into_bytes()))),
+    }
+}
+
+/// The key of a request that needs one.
+pub fn required_key(key: Option<Blob>) -> Result<Blob, Error> {
+    key.ok_or_else(|| Error::Invalid("no key was named; add the parameter key or key_hex".into()))
+}
+
+/// A numeric parameter or form field, which is 0 if it is empty.
+pub fn number<T: TryFrom<u64>>(fields: &Fields, name: &str) -> Result<T, Error> {
+    let text = input::trim(field(fields, name));
+    let number = if text.is_empty() {
+        Ok(0)
+    } else {
+        input::number(text)
+    };
+    let number = number.ok().and_then(|number| T::try_from(number).ok());
+    number.ok_or_else(|| {
+        let what = if name == "db" { "database" } else { name };
+        Error::Invalid(format!(
+            "invalid {what} {text:?}; use a whole number, starting at 0"
+        ))
+    })
+}
+
+/// A database, key or element of a service.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Address {
+    pub service: String,
+    pub db: u32,
+    /// The search pattern that links back to the key list preserve.
+    pub pattern: String,
+    pub key: Option<Blob>,
+    pub element: Option<Blob>,
+}
+
+impl Address {
+    /// Reads the query of a page.
+    pub fn parse(service: &str, query: &Fields) -> Result<Address, Error> {
+        let name = |what: &str| {
+            let hex = query.get(&format!("{what}_hex"));
+            named(what, query.get(what).cloned(), hex.cloned())
+        };
+        Ok(Address {
+            service: service.into(),
+            db: number(query, "db")?,
+            pattern: field(query, "pattern").into(),
+            key: name("key")?,
+            element: name("element")?,
+        })
+    }
+
+    /// The key, on a page that needs one.
+    pub fn key(&self) -> Result<Blob, Error> {
+        required_key(self.key.clone())
+    }
+
+    /// A key of the same database, or with `None` its key list.
+    pub fn with_key(&self, key: Option<&Blob>) -> Address {
+        Address {
+            key: key.cloned(),
+            element: None,
+            ..self.clone()
+        }
+    }
+
+    /// An element of the same key, or with `None` the key itself.
+    pub fn with_element(&self, element: Option<&Blob>) -> Address {
+        Address {
+            element: element.cloned(),
+            ..self.clone()
+        }
+    }
+
+    /// The path of a page of the tab, such as `/edit`.
+    pub fn path(&self, page: &str) -> String {
+        format!("/services/{}/data{page}", self.service)
+    }
+
+    fn parameters(&self) -> Vec<(String, String)> {
+        let mut all = vec![("db".to_string(), self.db.to_string())];
+        if !self.pattern.is_empty() {
+            all.push(("pattern".into(), self.pattern.clone()));
+        }
+        for (what, name) in [("key", &self.key), ("element", &self.element)] {
+            // Hidden fields carry these too, and only hexadecimal protects their line breaks.
+            let is_plain = |text: &&str| !text.contains(char::is_control);
+            all.extend(name.as_ref().map(|name| {
+                match std::str::from_utf8(&name.0).ok().filter(is_plain) {
+                    Some(text) => (what.to_string(), text.to_string()),
+                    None => (format!("{what}_hex"), hex::encode(&name.0)),
+                }
+            }));
+        }
+        all
+    }
+
+    /// The URL of `page` for this address, with the non-empty parameters of `more`.
+    pub fn url(&self, page: &str, more: &[(&str, &str)]) -> String {
+        let mut query = Serializer::new(String::new());
+        query.extend_pairs(self.parameters());
+        query.extend_pairs(more.iter().filter(|(_, value)| !value.is_empty()));
+        format!("{}?{}", self.path(page), query.finish())
+    }
+
+    /// This address as the hidden fields of a GET form.
+    pub fn hidden_fields(&self) -> Markup {
+        html! {
+            @for (name, value) in self.parameters() {
+                input type="hidden" name=(name) value=(value);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_name_survives_its_link() {
+        for name in [
+            &b""[..],
+            b"a b+&=%41#",
+            b"\xff\0",
+            b"\r\n",
+            "é\\".as_bytes(),
+        ] {
+            let address = Address {
+                service: "s-1".into(),
+                db: 3,
+                pattern: "a*".into(),
+                key: Some(Blob(name.to_vec())),
+                element: Some(Blob(name.to_vec())),
+            };
+            let url = address.url("", &[]);
+            let query = url.strip_prefix("/services/s-1/data?").unwrap();
+            let query = url::form_urlencoded::parse(query.as_bytes());
+            let parsed = Address::parse("s-1", &query.into_owned().collect());
+            assert_eq!(parsed.unwrap(), address);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! The forms that create a key, add or change an element, and set an expiry.
+//!
+//! Invariant: a form can be rendered from its submitted fields alone, so what the user typed comes
+//! back even if the key has disappeared.
+
+use axum::response::Response;
+use maud::{Markup, html};
+
+use super::address::Address;
+use super::tab;
+use super::text::{Format, expiry, type_label};
+use crate::Error;
+use crate::limits::CONSOLE_BODY_LEN;
+use crate::service_admin::browser::keys::DataType;
+use crate::service_admin::browser::values::{Element, Excerpt};
+use crate::web::forms::FormState;
+use crate::web::layout::{Fields, csrf_field, field};
+use crate::web::problem::{Path, Query};
+use crate::web::user::SessionUser;
+
+/// Fields that the form for a stream entry has room for. The API takes more.
+pub const ENTRY_FIELDS_MAX: usize = 10;
+
+/// The type that a form or query names in `kind`.
+pub fn kind(fields: &Fields) -> Result<Option<DataType>, Error> {
+    let text = field(fields, "kind").trim();
+    let parsed = (!text.is_empty()).then(|| text.parse::<DataType>());
+    parsed.transpose().map_err(|_| {
+        let names = DataType::ALL.map(DataType::name).join(", ");
+        Error::Invalid(format!("unknown type {text:?}; expected one of {names}"))
+    })
+}
+
+/// A form that posts an edit. The script checks its size against `data-limit` before it is sent.
+fn edit_form(
+    caller: &SessionUser,
+    at: &Address,
+    hidden: &[(&str, &str)],
+    content: &Markup,
+) -> Markup {
+    html! {
+        form method="post" action=(at.url("/edit", &[])) data-limit=(CONSOLE_BODY_LEN) {
+            (csrf_field(caller))
+            @for (name, value) in hidden { input type="hidden" name=(name) value=(value); }
+            (content)
+        }
+    }
+}
+
+/// The page for a new key.
+pub async fn new_key_page(
+    caller: SessionUser,
+    Path(id): Path<String>,
+    Query(query): Query<Fields>,
+) -> Response {
+    let body = caller.operations.may_browse(&id).and_then(|()| {
+        let at = Address::parse(&id, &query)?.with_key(None);
+        let kind = kind(&query)?.unwrap_or(DataType::String);
+        Ok(create_form(&caller, &at, kind, &FormState::default()))
+    });
+    tab(&caller, &id, body)
+}
+
+/// The form for a new key with its first element.
+pub fn create_form(caller: &SessionUser, at: &Address, kind: DataType, form: &FormState) -> Markup {
+    let content = html! {
+        div.fields {
+            (form.input("key", "key", "Key"))
+            (form.input("db", "db", "Database").value(at.db).kind("number"))
+        }
+        (new_element(kind, form))
+        div.fields {
+            (form.input("ttl", "ttl", "Time to live").placeholder("never expires")
+                .hint("Optional. For example 90s, 1h or 7d."))
+            (format_choice(form, "text"))
+        }
+        (form.error_at(""))
+        div.actions { button { "Create key" } }
+    };
+
+    html! {
+        a.back href=(at.url("", &[])) { "← Keys" }
+        section.card {
+            div.card-head {
+                h2 { "New key" }
+                nav.segments aria-label="Type" {
+                    @for other in DataType::ALL {
+                        a href=(at.url("/new", &[("kind", other.name())]))
+                            aria-current=[(other == kind).then_some("true")] { (type_label(other)) }
+                    }
+                }
+            }
+            (edit_form(caller, at, &[("action", "create"), ("kind", kind.name())], &content))
+        }
+    }
+}
+
+/// The form that adds an element to an existing key.
+pub fn add_form(caller: &SessionUser, at: &Address, kind: DataType, form: &FormState) -> Markup {
+    let title = format!("Add {}", kind.element());
+
+    let content = html! {
+        (new_element(kind, form))
+        div.fields {
+            @if kind == DataType::List {
+                (form.select("end", "end", "Position", [("tail", "Last"), ("head", "First")]))
+            }
+            (format_choice(form, "text"))
+        }
+        (form.error_at(""))
+        div.actions { button { (title) } }
+    };
+
+    html! {
+        section.card {
+            h2 { (title) }
+            (edit_form(caller, at, &[("action", "add"), ("kind", kind.name())], &content))
+        }
+    }
+}
+
+fn new_element(kind: DataType, form: &FormState) -> Markup {
+    let pair = |n: usize| {
+        let name = format!("field-{n}");
+        let value = format!("value-{n}");
+        let labels = (format!("Field {n}"), format!("Value {n}"));
+        html! {
+            div.fields.pair {
+                (form.input(&name, &name, &labels.0))
+                (form.textarea(&value, &value, &labels.1))
+            }
+        }
+    };
+    let is_used = |n: usize| {
+        let names = [format!("field-{n}"), format!("value-{n}")];
+        names.iter().any(|name| !form.value(name, "").is_empty())
+    };
+
+    html! {
+        @match kind {
+            DataType::String | DataType::List => { (form.textarea("value", "value", "Value")) }
+            DataType::Hash => {
+                (form.input("name", "name", "Field"))
+                (form.textarea("value", "value", "Value"))
+                (form.input("field-ttl", "field_ttl", "Time to live of the field")
+                    .placeholder("as long as the key").hint("Optional. For example 90s, 1h or 7d."))
+            }
+            DataType::Set | DataType::Zset => {
+                (form.textarea("name", "name", "Member"))
+                @if kind == DataType::Zset { (form.input("score", "value", "Score").required()) }
+            }
+            DataType::Stream => {
+                (form.input("name", "name", "Entry ID").value("*").hint("* generates the next ID."))
+                (pair(1))
+                details open[(2..=ENTRY_FIELDS_MAX).any(is_used)] {
+                    summary { "More fields" }
+                    @for n in 2..=ENTRY_FIELDS_MAX { (pair(n)) }
+                }
+            }
+        }
+    }
+}
+
+fn format_choice(form: &FormState, initial: &str) -> Markup {
+    html! {
+        (form.select("format", "format", "Format", Format::OPTIONS).value(initial)
+            .hint("How the text above is stored."))
+    }
+}
+
+/// The fields that tie an edit to the bytes that were shown.
+pub fn version_fields(value: &Excerpt) -> [(&'static str, String); 3] {
+    [
+        ("version", value.version.clone()),
+        ("offset", value.offset.to_string()),
+        ("length", value.length.to_string()),
+    ]
+}
+
+/// The initial fields of [`update_form`] for an element.
+pub fn update_fields(kind: DataType, element: &Element) -> Fields {
+    let value = element.value.as_ref();
+    let data = value
+        .map(|value| value.data.0.as_slice())
+        .unwrap_or_default();
+    let mut fields: Vec<_> = value.into_iter().flat_map(version_fields).collect();
+    let (name, edited) = match kind {
+        DataType::Set | DataType::Zset => {
+            fields.push(("value", String::from_utf8_lossy(data).into_owned()));
+            ("new_name", element.name.0.as_slice())
+        }
+        _ => ("value", data),
+    };
+
+    let (format, text) = Format::encode(edited);
+    fields.extend([(name, text), ("format", <&str>::from(format).into())]);
+    if value.is_some_and(|value| !value.is_whole()) {
+        fields.push(("part", "yes".into()));
+    }
+    fields
+        .into_iter()
+        .map(|(name, text)| (name.into(), text))
+        .collect()
+}
+
+/// The form that changes a string or an element, filled in from `fields`.
+pub fn update_form(
+    caller: &SessionUser,
+    at: &Address,
+    kind: DataType,
+    fields: &Fields,
+    form: &FormState,
+) -> Markup {
+    let mut hidden = vec![("action", "update"), ("kind", kind.name())];
+    let kept = ["version", "offset", "length", "part"].into_iter();
+    hidden.extend(kept.filter_map(|name| Some((name, fields.get(name)?.as_str()))));
+    let value = field(fields, "value");
+
+    let content = html! {
+        @if matches!(kind, DataType::Set | DataType::Zset) {
+            (form.textarea("name", "new_name", "Member").value(field(fields, "new_name")))
+            @if kind == DataType::Zset {
+                (form.input("score", "value", "Score").value(value).required())
+            }
+        } @else if fields.contains_key("part") {
+            div.tall {
+                (form.textarea("value", "value", "Part of the value").value(value)
+                    .hint("Saving replaces only this part. The rest of the value is kept."))
+            }
+        } @else {
+            div.tall { (form.textarea("value", "value", "Value").value(value)) }
+        }
+        (form.error_at(""))
+        div.fields.short {
+            (format_choice(form, field(fields, "format")))
+            button { "Save" }
+        }
+    };
+    edit_form(caller, at, &hidden, &content)
+}
+
+/// The form that sets or removes the expiry of a key, or of the hash field that `at` names.
+pub fn expiry_form(
+    caller: &SessionUser,
+    at: &Address,
+    ttl_ms: Option<u64>,
+    form: &FormState,
+) -> Markup {
+    let (title, noun) = match at.element {
+        Some(_) => ("Field expiry", "field"),
+        None => ("Expiry", "key"),
+    };
+    let hint = format!("From now, for example 90s, 1h 30m or 7d. Then the {noun} is deleted.");
+    let set = form.of("expire");
+    let remove = form.of("persist");
+
+    let content = html! {
+        @if at.element.is_some() && ttl_ms.is_some() {
+            p { "This field expires " (expiry(ttl_ms)) "." }
+        }
+        (set.input("ttl", "ttl", "Time to live").placeholder("1h").hint(&hint))
+        (set.error_at("")) (remove.error_at(""))
+        div.actions {
+            button.plain name="action" value="expire" { "Set expiry" }
+            @if ttl_ms.is_some() { button.plain name="action" value="persist" { "Remove expiry" } }
+        }
+    };
+    html! { section.card { h2 { (title) } (edit_form(caller, at, &[], &content)) } }
+}

@@ -1,0 +1,438 @@
+//! The pages about one key: its elements, one element's value, and the confirmation before a
+//! deletion.
+//!
+//! Invariant: a part of a value is always labelled as a part.
+
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+
+use super::address::{Address, number};
+use super::list::{length, page_links};
+use super::text::{Format, expiry, label, preview, type_label};
+use super::{editor, tab};
+use crate::Error;
+use crate::service_admin::browser::edit::REWRITE_LEN_MAX;
+use crate::service_admin::browser::keys::{DataType, KeySummary};
+use crate::service_admin::browser::values::{Element, Excerpt, KeyContents, PART_LEN, Selection};
+use crate::web::forms::{Confirmation, FormState};
+use crate::web::layout::{Fields, bytes, capitalized, count, field, table};
+use crate::web::problem::{Path, Query};
+use crate::web::user::SessionUser;
+
+/// Fields of a stream entry that its row shows. The entry's page has all of them.
+const ROW_FIELDS_MAX: usize = 8;
+
+/// Parses the part of the key that a page's query selects.
+fn selection(at: &Address, query: &Fields) -> Result<Selection, Error> {
+    Ok(Selection {
+        pattern: field(query, "match").trim().into(),
+        cursor: field(query, "cursor").into(),
+        element: at.element.clone(),
+        field: number(query, "field")?,
+        offset: number(query, "offset")?,
+        length: PART_LEN,
+    })
+}
+
+/// Reads the element at an address, or the value of a string.
+pub async fn read_element(
+    caller: &SessionUser,
+    at: &Address,
+    query: &Fields,
+) -> Result<(KeySummary, Element), Error> {
+    let key = at.key()?;
+    let selection = selection(at, query)?;
+    let read = caller
+        .operations
+        .read_key(&at.service, at.db, &key.0, &selection);
+    let mut contents = read.await?;
+    Ok((contents.key, contents.elements.pop().unwrap_or_default()))
+}
+
+/// The page of a key.
+pub async fn page(caller: &SessionUser, id: &str, query: &Fields) -> Response {
+    let at = match Address::parse(id, query) {
+        Ok(at) => at.with_element(None),
+        Err(error) => return tab(caller, id, Err(error)),
+    };
+    tab(
+        caller,
+        id,
+        view(caller, &at, query, &FormState::default()).await,
+    )
+}
+
+/// A key with its value and its forms.
+pub async fn view(
+    caller: &SessionUser,
+    at: &Address,
+    query: &Fields,
+    form: &FormState,
+) -> Result<Markup, Error> {
+    let name = at.key()?;
+    let selection = selection(at, query)?;
+    let operations = &caller.operations;
+    let id = &at.service;
+
+    let (key, value) = match operations.read_key(id, at.db, &name.0, &selection).await {
+        Ok(contents) => {
+            let value = match contents.elements.first() {
+                Some(value) if contents.key.kind == DataType::String => {
+                    element_view(caller, at, DataType::String, value, 0)
+                }
+                _ => elements(at, &contents, &selection),
+            };
+            (contents.key, value)
+        }
+        // A key with an element too large to transfer can still be expired and deleted.
+        Err(Error::Conflict(reason)) => {
+            let key = operations.key_summary(id, at.db, &name.0).await?;
+            (
+                key,
+                html! { p.notice.error role="alert" { "Cannot read the value: " (reason) } },
+            )
+        }
+        Err(error) => return Err(error),
+    };
+
+    Ok(html! {
+        a.back href=(at.with_key(None).url("", &[])) { "← Keys" }
+        section.card {
+            div.card-head {
+                h2.bytes { (label(&name.0)) }
+                a.button.plain.danger href=(at.url("/delete", &[])) { "Delete key" }
+            }
+            dl.key-facts {
+                div { dt { "Type" } dd { (type_label(key.kind)) } }
+                div { dt { "Length" } dd { (length(&key)) } }
+                div { dt { "Memory" } dd { (bytes(key.memory_bytes)) } }
+                div { dt { "Expires" } dd { (expiry(key.ttl_ms)) } }
+                div { dt { "Database" } dd { (at.db) } }
+            }
+            (value)
+        }
+        div.columns {
+            @if key.kind != DataType::String {
+                (editor::add_form(caller, at, key.kind, form.of("add")))
+            }
+            (editor::expiry_form(caller, at, key.ttl_ms, form))
+        }
+    })
+}
+
+/// A page of a collection's elements.
+fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Markup {
+    let kind = contents.key.kind;
+    let (name_heading, value_heading) = match kind {
+        DataType::Hash => ("Field", Some("Value")),
+        DataType::Set => ("Member", None),
+        DataType::Zset => ("Member", Some("Score")),
+        DataType::Stream => ("ID", Some("Fields")),
+        DataType::List | DataType::String => ("Index", Some("Value")),
+    };
+    let shows_expiry = contents.elements.iter().any(|e| e.ttl_ms.is_some());
+
+    let rows = html! {
+        thead {
+            tr {
+                th { (name_heading) }
+                @if let Some(heading) = value_heading { th { (heading) } }
+                @if shows_expiry { th { "Expires" } }
+                th { span.hidden { "Actions" } }
+            }
+        }
+        tbody { @for element in &contents.elements { (row(at, kind, element, shows_expiry)) } }
+    };
+    let pattern = selection.pattern.as_str();
+    let next = contents.cursor.as_deref();
+    let is_one_page = next.is_none() && selection.cursor.is_empty() && pattern.is_empty();
+
+    html! {
+        @if !is_one_page && !matches!(kind, DataType::List | DataType::Stream) {
+            @let form = FormState::default();
+            @let title = format!("{name_heading} pattern");
+            form.fields.short method="get" action=(at.path("")) {
+                (at.hidden_fields())
+                (form.input("match", "match", &title).value(pattern).placeholder("*"))
+                button.plain { "Search" }
+            }
+        }
+        @if !contents.elements.is_empty() {
+            (table("Elements", &rows))
+        } @else if next.is_some() {
+            p.empty { "No matches so far. The next page continues the search." }
+        } @else {
+            p.empty { "Nothing to show." }
+        }
+        @if !is_one_page {
+            div.pager {
+                span.hint { (contents.elements.len()) " of " (length(&contents.key)) }
+                (page_links(at, &[("match", pattern)], &selection.cursor, next))
+            }
+        }
+    }
+}
+
+fn row(at: &Address, kind: DataType, element: &Element, shows_expiry: bool) -> Markup {
+    let name = preview(&element.name.0);
+    let there = at.with_element(Some(&element.name));
+    let open = if kind == DataType::Stream {
+        "View"
+    } else {
+        "Edit"
+    };
+
+    html! {
+        tr {
+            td.bytes.index[kind == DataType::List] { (name) }
+            @if kind != DataType::Set { td.bytes { (summary(element)) } }
+            @if element.ttl_ms.is_some() {
+                td { (expiry(element.ttl_ms)) }
+            } @else if shows_expiry {
+                td { "with the key" }
+            }
+            td {
+                @if element.name_truncated {
+                    p.hint { "Too long to edit here" }
+                } @else {
+                    div.actions {
+                        a.button.plain.small href=(there.url("/edit", &[]))
+                            aria-label={ (open) " " (name) } { (open) }
+                        a.button.plain.small.danger href=(there.url("/delete", &[]))
+                            aria-label={ "Remove " (name) } { "Remove" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The start of an element's value, or of a stream entry's fields.
+fn summary(element: &Element) -> Markup {
+    let shown = &element.fields[..element.fields.len().min(ROW_FIELDS_MAX)];
+
+    html! {
+        @if let Some(value) = &element.value { (preview(&value.data.0)) }
+        @for field in shown {
+            span.entry-field { b { (preview(&field.name.0)) } " " (preview(&field.value.data.0)) }
+        }
+        @if element.field_count > shown.len() {
+            span.entry-field.hint { "and " (element.field_count - shown.len()) " more" }
+        }
+    }
+}
+
+/// The page of one element.
+pub async fn element_page(
+    caller: SessionUser,
+    Path(id): Path<String>,
+    Query(query): Query<Fields>,
+) -> Response {
+    let at = match caller
+        .operations
+        .may_browse(&id)
+        .and(Address::parse(&id, &query))
+    {
+        // Refused forms are shown at this path, too.
+        Ok(at) if at.element.is_none() => return Redirect::to(&at.url("", &[])).into_response(),
+        Ok(at) => at,
+        Err(error) => return tab(&caller, &id, Err(error)),
+    };
+    let body = element_cards(&caller, &at, &query, &FormState::default()).await;
+    tab(&caller, &id, body)
+}
+
+/// An element with its forms. `form` is the state of a hash field's expiry form.
+pub async fn element_cards(
+    caller: &SessionUser,
+    at: &Address,
+    query: &Fields,
+    form: &FormState,
+) -> Result<Markup, Error> {
+    let (key, element) = read_element(caller, at, query).await?;
+    let view = element_view(caller, at, key.kind, &element, number(query, "field")?);
+
+    Ok(html! {
+        (element_card(at, key.kind, &view))
+        @if key.kind == DataType::Hash || form.is_refused() {
+            div.columns { (editor::expiry_form(caller, at, element.ttl_ms, form)) }
+        }
+    })
+}
+
+/// A card for one element or string, with a link back to its key.
+pub fn element_card(at: &Address, kind: DataType, content: &Markup) -> Markup {
+    let key = at.key.as_ref().map(|key| preview(&key.0));
+
+    html! {
+        (back_to_key(at))
+        section.card {
+            h2.bytes {
+                @if let Some(name) = &at.element {
+                    (capitalized(kind.element())) " " (preview(&name.0)) " of "
+                }
+                (key.unwrap_or_default())
+            }
+            (content)
+        }
+    }
+}
+
+/// The link from a page about an element or an action to the page of its key.
+pub fn back_to_key(at: &Address) -> Markup {
+    html! { a.back href=(at.with_element(None).url("", &[])) { "← Back to the key" } }
+}
+
+/// One value: a form if it can be edited, and else its text. `position` is a stream entry's field.
+fn element_view(
+    caller: &SessionUser,
+    at: &Address,
+    kind: DataType,
+    element: &Element,
+    position: usize,
+) -> Markup {
+    let value = element.value.as_ref();
+
+    html! {
+        @if let Some(field) = element.fields.first() {
+            @let link = |position: usize| at.url("/edit", &[("field", &position.to_string())]);
+            h3.bytes { (label(&field.name.0)) @if field.name_truncated { "…" } }
+            (parts(at, &field.value, position))
+            (read_only(&field.value))
+            div.pager {
+                span.hint {
+                    "Field " (position + 1) " of " (element.field_count) ". "
+                    "Stream entries cannot be changed, only added and removed."
+                }
+                @if position > 0 {
+                    a.button.plain.small href=(link(position - 1)) { "Previous field" }
+                }
+                @if position + 1 < element.field_count {
+                    a.button.plain.small href=(link(position + 1)) { "Next field" }
+                }
+            }
+        } @else if element.name_truncated && matches!(kind, DataType::Set | DataType::Zset) {
+            p { "This member is too long to edit here. Use a Redis client." }
+        } @else if let Some(value) = value.filter(|value| value.total > REWRITE_LEN_MAX) {
+            (parts(at, value, 0))
+            (read_only(value))
+            p.hint { "Values above " (bytes(REWRITE_LEN_MAX)) " cannot be edited here." }
+        } @else {
+            @if let Some(value) = value { (parts(at, value, 0)) }
+            @let fields = editor::update_fields(kind, element);
+            (editor::update_form(caller, at, kind, &fields, &FormState::default()))
+        }
+    }
+}
+
+/// Renders a value that cannot be edited.
+pub fn read_only(value: &Excerpt) -> Markup {
+    let (format, text) = Format::encode(&value.data.0);
+
+    html! {
+        // Browsers drop the first line break, which must not be the value's.
+        pre { "\n" (text) }
+        @if format == Format::Escaped { p.hint { r"Bytes that are not text are shown as \xHH." } }
+    }
+}
+
+/// Shows which part of a large value is displayed, with links to the other parts.
+fn parts(at: &Address, value: &Excerpt, position: usize) -> Markup {
+    if value.is_whole() {
+        return html! {};
+    }
+    let page = if at.element.is_some() { "/edit" } else { "" };
+    let end = value.offset + value.length;
+    let position = position.to_string();
+    let link = |offset: u64| {
+        at.url(
+            page,
+            &[("field", &position), ("offset", &offset.to_string())],
+        )
+    };
+
+    html! {
+        form.notice.actions method="get" action=(at.path(page)) {
+            (at.hidden_fields())
+            input type="hidden" name="field" value=(position);
+            span.part {
+                "This is a part of the value: " (count(value.length)) " of " (count(value.total))
+                " bytes."
+            }
+            label for="offset" { "Offset" }
+            input #offset name="offset" type="number" min="0" value=(value.offset);
+            button.plain.small { "Go" }
+            @if value.offset > 0 { a.button.plain.small href=(link(0)) { "First part" } }
+            @if end < value.total { a.button.plain.small href=(link(end)) { "Next part" } }
+        }
+    }
+}
+
+/// The confirmation before a key or an element is deleted.
+pub async fn delete_page(
+    caller: SessionUser,
+    Path(id): Path<String>,
+    Query(query): Query<Fields>,
+) -> Response {
+    tab(&caller, &id, confirmation(&caller, &id, &query).await)
+}
+
+async fn confirmation(caller: &SessionUser, id: &str, query: &Fields) -> Result<Markup, Error> {
+    caller.operations.may_browse(id)?;
+    let at = Address::parse(id, query)?;
+    let name = at.key()?;
+    let (key, element) = if at.element.is_some() {
+        let (key, element) = read_element(caller, &at, &Fields::new()).await?;
+        (key, Some(element))
+    } else {
+        (
+            caller.operations.key_summary(id, at.db, &name.0).await?,
+            None,
+        )
+    };
+
+    let noun = key.kind.element();
+    let (action, button) = match element {
+        Some(_) => ("remove", format!("Remove {noun}")),
+        None => ("delete", "Delete key".to_string()),
+    };
+
+    let consequences = html! {
+        @if let Some(element) = &element {
+            p {
+                "This removes the " (noun) " " code { (preview(&element.name.0)) } " from the key "
+                code { (preview(&name.0)) } " in database " (at.db) "."
+                @if key.length == 1 && key.kind != DataType::Stream {
+                    " It is the only " (noun) ", so the key is deleted too."
+                }
+            }
+            @if key.kind != DataType::Set { p.bytes { (summary(element)) } }
+        } @else {
+            p {
+                "This deletes the " (type_label(key.kind).to_lowercase()) " "
+                code { (preview(&name.0)) } " (" (length(&key)) ") from database " (at.db) "."
+            }
+        }
+        p { "Only a restore from a backup can undo this." }
+    };
+
+    let value = element.as_ref().and_then(|element| element.value.as_ref());
+    let version = value.map(editor::version_fields);
+    let mut hidden = vec![("action", action), ("kind", key.kind.name())];
+    hidden.extend(
+        version
+            .iter()
+            .flatten()
+            .map(|(name, value)| (*name, value.as_str())),
+    );
+    let question = Confirmation {
+        title: &format!("{button}?"),
+        consequences,
+        action: &at.url("/edit", &[]),
+        hidden: &hidden,
+        type_name: None,
+        button: &button,
+        cancel: &at.with_element(None).url("", &[]),
+    };
+    Ok(question.card(caller, &FormState::default()))
+}

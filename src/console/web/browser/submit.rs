@@ -1,0 +1,252 @@
+//! Handles the forms of the Data tab: turns one into an edit, and shows its result or its error.
+//!
+//! Invariants:
+//! - A form that changes a value must carry the version that it showed.
+//! - A refused form gets a newer version only if the page shows the whole newer value.
+//! - A score that was left as it was shown is not written.
+
+use axum::extract::Form;
+use axum::response::Response;
+use maud::html;
+
+use super::address::{Address, number};
+use super::text::Format;
+use super::{editor, key, tab};
+use crate::Error;
+use crate::service_admin::browser::blob::Blob;
+use crate::service_admin::browser::edit::{EditAction, KeyEdit, Refusal};
+use crate::service_admin::browser::keys::DataType;
+use crate::service_admin::browser::values::version;
+use crate::web::forms::FormState;
+use crate::web::layout::{Fields, PageResult, capitalized, field, redirect_with_notice};
+use crate::web::problem::{Path, Query};
+use crate::web::user::SessionUser;
+
+/// Applies a form.
+pub async fn submit(
+    caller: SessionUser,
+    Path(id): Path<String>,
+    Query(query): Query<Fields>,
+    Form(fields): Form<Fields>,
+) -> PageResult {
+    caller.check_csrf(field(&fields, "csrf"))?;
+    let submission = caller.operations.may_browse(&id).and_then(|()| {
+        let action = field(&fields, "action");
+        let unknown = |_| Error::Invalid(format!("unknown action {action:?}"));
+        Ok(Submission {
+            at: Address::parse(&id, &query)?,
+            action: action.parse().map_err(unknown)?,
+            kind: editor::kind(&fields)?,
+            fields: &fields,
+        })
+    });
+    let submission = submission.map_err(|error| tab(&caller, &id, Err(error)))?;
+
+    Ok(match submission.apply(&caller).await {
+        Ok(result) => result,
+        Err(rejection) => submission.refused(&caller, rejection).await,
+    })
+}
+
+/// The name of the field at fault, or the empty text, and the error.
+struct Rejection(String, Error);
+
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Rejection {
+        Rejection(String::new(), error)
+    }
+}
+
+/// A submitted form.
+struct Submission<'a> {
+    at: Address,
+    action: EditAction,
+    kind: Option<DataType>,
+    fields: &'a Fields,
+}
+
+impl Submission<'_> {
+    /// The bytes of a text field, in the format that the form chose.
+    fn bytes(&self, name: &str) -> Result<Option<Blob>, Rejection> {
+        let invalid = |at: &str, message: String| Rejection(at.into(), Error::Invalid(message));
+        let format = match field(self.fields, "format") {
+            "" => Ok(Format::Text),
+            other => other.parse::<Format>(),
+        };
+        let unknown = "unknown format; expected text, crlf or escaped";
+        let format = format.map_err(|_| invalid("format", unknown.into()))?;
+        let decoded = self
+            .fields
+            .get(name)
+            .map(|text| format.decode(text).map(Blob));
+        decoded
+            .transpose()
+            .map_err(|message| invalid(name, message))
+    }
+
+    /// The fields and values of a stream entry, without the rows that were left empty.
+    fn entry_fields(&self) -> Result<Vec<Blob>, Rejection> {
+        let mut all = Vec::new();
+        for n in 1..=editor::ENTRY_FIELDS_MAX {
+            let name = self.bytes(&format!("field-{n}"))?.unwrap_or_default();
+            let value = self.bytes(&format!("value-{n}"))?.unwrap_or_default();
+            if !name.0.is_empty() || !value.0.is_empty() {
+                all.extend([name, value]);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The text of an optional field, unless it was left empty.
+    fn optional(&self, name: &str) -> Option<String> {
+        let text = field(self.fields, name).trim();
+        (!text.is_empty()).then(|| text.into())
+    }
+
+    /// Whether the form changes a member of a sorted set, and has the score that it showed.
+    fn keeps_score(&self) -> bool {
+        let score = field(self.fields, "value").trim().as_bytes();
+
+        self.kind == Some(DataType::Zset)
+            && self.fields.contains_key("new_name")
+            && version(score, 0, score.len() as u64) == field(self.fields, "version")
+    }
+
+    fn edit(&self) -> Result<KeyEdit, Rejection> {
+        let fields = self.fields;
+        let at = &self.at;
+        let mut edit = if self.action == EditAction::Create {
+            let db = number(fields, "db").map_err(|error| Rejection("db".into(), error))?;
+            KeyEdit::new(self.action, db, self.bytes("key")?.unwrap_or_default())
+        } else {
+            KeyEdit::new(self.action, at.db, at.key()?)
+        };
+
+        edit.kind = self.kind;
+        // The expiry form sends its field with either of its buttons.
+        if self.action != EditAction::Persist {
+            edit.ttl = self.optional("ttl");
+        }
+        edit.field_ttl = self.optional("field_ttl");
+        edit.value = self.bytes("value")?;
+
+        match self.action {
+            EditAction::Create | EditAction::Add => {
+                edit.name = self.bytes("name")?;
+                edit.head = fields.get("end").map(|end| end == "head");
+                if self.kind == Some(DataType::Stream) {
+                    edit.name.take_if(|id| id.0.trim_ascii().is_empty());
+                    edit.fields = Some(self.entry_fields()?);
+                }
+            }
+            EditAction::Update | EditAction::Remove => {
+                edit.name = at.element.clone();
+                edit.new_name = self.bytes("new_name")?;
+                if self.keeps_score() {
+                    edit.value = None;
+                } else if !matches!(self.kind, Some(DataType::Set | DataType::Stream)) {
+                    edit.version = Some(field(fields, "version").into());
+                    edit.offset = Some(number(fields, "offset")?);
+                    edit.length = Some(number(fields, "length")?);
+                }
+            }
+            EditAction::Expire | EditAction::Persist => edit.name = at.element.clone(),
+            EditAction::Delete => {}
+        }
+        Ok(edit)
+    }
+
+    /// Applies the edit and redirects to the page that shows its result.
+    async fn apply(&self, caller: &SessionUser) -> Result<Response, Rejection> {
+        let edit = self.edit()?;
+        let result = caller.operations.edit_key(&self.at.service, &edit).await;
+        let result = result.map_err(|Refusal { field, error, .. }| {
+            Rejection(
+                if field == "fields" { "field-1" } else { field }.into(),
+                error,
+            )
+        })?;
+
+        let mut message = capitalized(&result.outcome) + ".";
+        if !result.exists && self.action == EditAction::Remove {
+            message += " The key had nothing else in it and was deleted.";
+        }
+
+        let mut next = self.at.with_key(result.exists.then_some(&edit.key));
+        next.db = edit.db;
+        let is_part = result.kind == DataType::String && self.fields.contains_key("part");
+        let offset = if is_part {
+            field(self.fields, "offset")
+        } else {
+            ""
+        };
+        Ok(redirect_with_notice(
+            &next.url("", &[("offset", offset)]),
+            &message,
+        ))
+    }
+
+    /// The form again, with what was typed and with the error at its field.
+    async fn refused(&self, caller: &SessionUser, rejection: Rejection) -> Response {
+        let at = &self.at;
+        let kind = self.kind.unwrap_or(DataType::String);
+        let Rejection(at_fault, error) = rejection;
+        let is_stale = at_fault == "version" && self.action == EditAction::Update;
+        let is_hidden = matches!(
+            &*at_fault,
+            "action" | "kind" | "version" | "offset" | "length"
+        );
+        let at_fault = match &*at_fault {
+            _ if is_stale => "value",
+            name if !is_hidden && self.fields.contains_key(name) => name,
+            _ => "",
+        };
+
+        let form = FormState::refused(self.fields, at_fault, &error);
+        let body = match self.action {
+            EditAction::Create => editor::create_form(caller, at, kind, &form),
+            EditAction::Update => {
+                let mut fields = self.fields.clone();
+                let mut current = None;
+                // After a push or pop, the same index names another element of a list.
+                if is_stale
+                    && kind != DataType::List
+                    && let Ok(read) = key::read_element(caller, at, &Fields::new()).await
+                {
+                    let was_whole = !fields.contains_key("part");
+                    current = read.1.value.filter(|value| was_whole && value.is_whole());
+                }
+                let newer = current.iter().flat_map(editor::version_fields);
+                fields.extend(newer.map(|(name, value)| (name.to_string(), value)));
+                let content = html! {
+                    (editor::update_form(caller, at, kind, &fields, &form))
+                    @if let Some(current) = &current {
+                        h3 { "Current value" }
+                        (key::read_only(current))
+                        p.hint { "Save again to replace it with your text." }
+                    } @else if is_stale {
+                        p.hint { "Copy your changes, then go back to the key to load it again." }
+                    }
+                };
+                key::element_card(at, kind, &content)
+            }
+            EditAction::Remove | EditAction::Delete => html! {
+                (key::back_to_key(at))
+                p.notice.error role="alert" { (error.to_string()) }
+            },
+            EditAction::Add | EditAction::Expire | EditAction::Persist => {
+                let view = match at.element {
+                    Some(_) => key::element_cards(caller, at, &Fields::new(), &form).await,
+                    None => key::view(caller, at, &Fields::new(), &form).await,
+                };
+                // If the key is gone or has another type, its page would not have this form.
+                match (view, self.action) {
+                    (Ok(view), _) if !is_hidden => view,
+                    (_, EditAction::Add) => editor::add_form(caller, at, kind, &form),
+                    _ => editor::expiry_form(caller, at, None, &form),
+                }
+            }
+        };
+        form.respond(tab(caller, &at.service, Ok(body)))
+    }
+}

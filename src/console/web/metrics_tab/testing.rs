@@ -1,0 +1,15 @@
+//! A metric history for the unit tests of the Metrics tab.
+
+use crate::metrics_history::{Marker, Metrics, Range, Reading};
+
+/// An hour whose last points have these values for every metric, and a failover.
+pub(crate) fn hour(last: &[Option<f64>]) -> Metrics {
+    let mut points = vec![Reading::default(); 240 - last.len()];
+    points.extend(last.iter().map(|v| Reading::new(|_| Some(((*v)?, 1.0)))));
+    let marker = Marker {
+        at_ms: 60_000,
+        event: "failover".into(),
+        text: "<script>alert(1)</script>".into(),
+    };
+    Metrics::new(Range::Hour, 0, &points, vec![marker])
+}
