@@ -100,7 +100,7 @@ pub mod limits {
     };
     pub use pontoon_gateway::limits::{
         ACCEPT_BACKLOG, GATEWAY_CHUNK, GATEWAY_CONNECT_MAX, GATEWAY_HANDOVER,
-        STAND_IN_CONNECTIONS_MAX,
+        LOADING_CONNECTIONS_MAX as STAND_IN_CONNECTIONS_MAX,
     };
     pub use pontoon_keyspace::limits::{
         DUE_COUNT_BUCKETS_MAX, EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX,

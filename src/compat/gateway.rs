@@ -7,7 +7,7 @@ pub use pontoon_gateway::{Gateway, Options};
 pub mod limits {
     pub use pontoon_gateway::limits::{
         ACCEPT_BACKLOG, GATEWAY_CHUNK, GATEWAY_CONNECT_MAX, GATEWAY_HANDOVER,
-        STAND_IN_CONNECTIONS_MAX,
+        LOADING_CONNECTIONS_MAX as STAND_IN_CONNECTIONS_MAX,
     };
 }
 pub mod listen {

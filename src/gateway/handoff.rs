@@ -19,108 +19,115 @@ use pontoon_net::fd_passing;
 
 use crate::limits;
 
-/// Never sent: it ends with the connection.
-pub type Ended = oneshot::Receiver<std::convert::Infallible>;
+/// Resolves when a connection that was handed off closes. No value is ever sent: the sender is
+/// dropped instead.
+pub type Closed = oneshot::Receiver<std::convert::Infallible>;
 
-/// The ways to the nodes of one cluster.
-pub struct Hands {
+/// The handoff channels to the nodes of one cluster, opened on first use.
+pub struct Handoff {
     cluster: String,
-    by_node: tokio::sync::Mutex<HashMap<u64, Arc<Hand>>>,
+    by_node: tokio::sync::Mutex<HashMap<u64, Arc<NodeChannel>>>,
 }
 
-/// The way to one node.
-struct Hand {
+/// The Unix socket to one node, and the connections that were passed over it.
+struct NodeChannel {
     stream: tokio::net::unix::OwnedWriteHalf,
     served: Mutex<Served>,
 }
 
-/// The connections that the node serves; none takes a place any more once it is gone.
+/// The open connections that were handed off to a node. None is added once the node has exited.
 #[derive(Default)]
 struct Served {
     next: u64,
-    gone: bool,
+    node_exited: bool,
     by_number: HashMap<u64, oneshot::Sender<std::convert::Infallible>>,
 }
 
-/// A connection's place, given back unless the node took it: also where the client gives up meanwhile.
+/// Removes a connection from [`Served`] when dropped, unless its socket was sent. This also covers
+/// a handoff that is cancelled because the client disconnects.
 struct ConnectionPermit<'a> {
-    hand: &'a Hand,
+    channel: &'a NodeChannel,
     number: u64,
-    is_taken: bool,
+    is_sent: bool,
 }
 
 impl Drop for ConnectionPermit<'_> {
     fn drop(&mut self) {
-        if !self.is_taken {
-            self.hand.served.lock().by_number.remove(&self.number);
+        if !self.is_sent {
+            self.channel.served.lock().by_number.remove(&self.number);
         }
     }
 }
 
-impl Hands {
-    /// To the nodes of `cluster`.
-    pub fn new(cluster: String) -> Hands {
-        Hands {
+impl Handoff {
+    pub fn new(cluster: String) -> Handoff {
+        Handoff {
             cluster,
             by_node: Default::default(),
         }
     }
 
-    /// Hands a connection to a node. None: it must be forwarded.
-    pub async fn hand(&self, node: u64, client: &TcpStream) -> Option<Ended> {
-        let hand = self.reach(node).await?;
-        let (ended, end) = oneshot::channel();
+    /// Passes a client's socket to a node. Returns `None` if the connection must be proxied.
+    pub async fn hand_off(&self, node: u64, client: &TcpStream) -> Option<Closed> {
+        let channel = self.channel_to(node).await?;
+
+        let (on_close, closed) = oneshot::channel();
         let number = {
-            let mut served = hand.served.lock();
-            if served.gone {
+            let mut served = channel.served.lock();
+            if served.node_exited {
                 return None;
             }
             served.next += 1;
             let number = served.next;
-            served.by_number.insert(number, ended);
+            served.by_number.insert(number, on_close);
             number
         };
-        let mut place = ConnectionPermit {
-            hand: &hand,
+
+        let mut permit = ConnectionPermit {
+            channel: &channel,
             number,
-            is_taken: false,
+            is_sent: false,
         };
-        let sent = fd_passing::send(hand.stream.as_ref(), number, client.as_fd());
+        let sent = fd_passing::send(channel.stream.as_ref(), number, client.as_fd());
         let sent = tokio::time::timeout(limits::GATEWAY_CONNECT_MAX, sent).await;
-        place.is_taken = matches!(sent, Ok(Ok(())));
-        place.is_taken.then_some(end)
+        permit.is_sent = matches!(sent, Ok(Ok(())));
+        permit.is_sent.then_some(closed)
     }
 
-    async fn reach(&self, node: u64) -> Option<Arc<Hand>> {
+    /// Returns the channel to `node`, and opens one if necessary.
+    async fn channel_to(&self, node: u64) -> Option<Arc<NodeChannel>> {
         let mut by_node = self.by_node.lock().await;
-        if let Some(hand) = by_node.get(&node)
-            && !hand.served.lock().gone
+        if let Some(channel) = by_node.get(&node)
+            && !channel.served.lock().node_exited
         {
-            return Some(hand.clone());
+            return Some(channel.clone());
         }
-        // At once or not at all: it is of this machine.
+
+        // No timeout is needed: a connection to a Unix socket succeeds or fails immediately.
         let (reader, stream) = fd_passing::connect(&self.cluster, node)
             .await
             .ok()?
             .into_split();
-        let hand = Arc::new(Hand {
+        let channel = Arc::new(NodeChannel {
             stream,
             served: Mutex::default(),
         });
-        tokio::spawn(listen(hand.clone(), reader));
-        by_node.insert(node, hand.clone());
-        Some(hand)
+
+        tokio::spawn(track_closures(channel.clone(), reader));
+        by_node.insert(node, channel.clone());
+        Some(channel)
     }
 }
 
-/// Hears which connections have ended, until the node is gone, and all with it.
-async fn listen(hand: Arc<Hand>, mut node: OwnedReadHalf) {
+/// Removes each connection that the node reports as closed, and all of them when the node exits.
+async fn track_closures(channel: Arc<NodeChannel>, mut node: OwnedReadHalf) {
     let mut number = [0; fd_passing::NUMBER_LEN];
     while node.read_exact(&mut number).await.is_ok() {
         let number = u64::from_le_bytes(number);
-        hand.served.lock().by_number.remove(&number);
+        channel.served.lock().by_number.remove(&number);
     }
-    let mut served = hand.served.lock();
-    served.gone = true;
+
+    let mut served = channel.served.lock();
+    served.node_exited = true;
     served.by_number.clear();
 }

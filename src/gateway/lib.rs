@@ -24,4 +24,6 @@ mod routing;
 pub use listen::{Gateway, Options};
 
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;

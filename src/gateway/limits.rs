@@ -4,7 +4,7 @@ pub(crate) use pontoon_common::limits::*;
 
 /// Connections to the `LOADING` responder during a restore. Further connections wait in the listen
 /// backlog.
-pub const STAND_IN_CONNECTIONS_MAX: usize = 256;
+pub const LOADING_CONNECTIONS_MAX: usize = 256;
 /// The size of each thread's read buffer, and the most that is buffered per direction for a peer
 /// that does not read, in bytes.
 pub const GATEWAY_CHUNK: usize = 64 * 1024;

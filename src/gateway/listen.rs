@@ -23,27 +23,29 @@ use pontoon_admin_client::topology::{GRACE, SILENCE, Topology};
 use pontoon_net::socket::tune;
 use pontoon_net::tls::proxy::Key;
 
-use super::handoff::{Ended, Hands};
+use super::handoff::{Closed, Handoff};
 use super::proxy;
 use super::routing::{self, CutOff, Endpoint};
 use crate::limits;
 
-/// How a gateway behaves.
+/// The configuration of a gateway.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where clients connect.
+    /// The address to which clients connect.
     pub listen: SocketAddr,
     /// How long a new connection waits for a primary. Then it is closed.
     pub wait: Duration,
-    /// The most connections at a time. One more is closed at once.
+    /// The connection limit. Further connections are closed immediately.
     pub connections_max: usize,
-    /// Threads that move bytes. 0: as many as there are cores.
+    /// The number of worker threads. 0 = one per core.
     pub threads: usize,
-    /// Lets other gateway processes listen on the same address; the kernel spreads connections over them.
+    /// Lets other gateway processes listen on the same address. The kernel distributes the
+    /// connections among them.
     pub shared: bool,
-    /// With it nodes are told who the clients are.
+    /// If set, each proxied connection starts with a PROXY header that is signed with this key and
+    /// gives the node the client's address.
     pub proxy_key: Option<Key>,
-    /// The cluster's id: with it connections are handed to those of its nodes that are on this machine.
+    /// The cluster ID. If set, sockets are handed off to the cluster's nodes on this machine.
     pub cluster: Option<String>,
 }
 
@@ -61,7 +63,7 @@ impl Default for Options {
     }
 }
 
-/// A listener that runs. Dropping it ends it and all its connections.
+/// A running gateway. Dropping it closes the listeners and all proxied connections.
 pub struct Gateway {
     addr: SocketAddr,
     replica_addr: Option<SocketAddr>,
@@ -73,19 +75,19 @@ pub struct Gateway {
 type Accepted = (std::net::TcpStream, Endpoint);
 
 struct State {
-    view: watch::Receiver<Topology>,
+    topology: watch::Receiver<Topology>,
     options: Options,
-    /// Connections that exist, waiting ones included.
-    count: AtomicUsize,
+    /// The number of open connections, including those that wait for a node.
+    connections: AtomicUsize,
     /// Counts replica connections, to spread them over the standbys.
     turn: AtomicUsize,
     table: Mutex<Table>,
-    hands: Option<Hands>,
-    /// The gateway ends, and with it no connection that was handed to a node.
-    ending: AtomicBool,
+    handoff: Option<Handoff>,
+    /// Set when the gateway is dropped. Connections that were handed off then stay open.
+    stopping: AtomicBool,
 }
 
-/// Which connection goes to which node.
+/// The abort handles of the routed connections, by node and endpoint.
 #[derive(Default)]
 struct Table {
     next: u64,
@@ -93,22 +95,22 @@ struct Table {
 }
 
 impl Gateway {
-    /// Listens at `options.listen` and follows `view`.
+    /// Listens at `options.listen` and routes connections according to `topology`.
     ///
     /// # Errors
     /// When the address cannot be listened on.
-    pub fn start(options: Options, view: watch::Receiver<Topology>) -> io::Result<Gateway> {
-        Gateway::start_with_replica(options, None, view)
+    pub fn start(options: Options, topology: watch::Receiver<Topology>) -> io::Result<Gateway> {
+        Gateway::start_with_replica(options, None, topology)
     }
 
-    /// Like [`Gateway::start`], with a second listener at `replica` that leads to the standbys.
+    /// Like [`Gateway::start`], with a second listener at `replica` that routes to the standbys.
     ///
     /// # Errors
     /// When an address cannot be listened on; the error names it.
     pub fn start_with_replica(
         options: Options,
         replica: Option<SocketAddr>,
-        view: watch::Receiver<Topology>,
+        topology: watch::Receiver<Topology>,
     ) -> io::Result<Gateway> {
         let listen = |addr: SocketAddr| {
             bind(addr, options.shared).map_err(|error| {
@@ -119,22 +121,24 @@ impl Gateway {
         let replica = replica.map(listen).transpose()?;
         let addr = listener.local_addr()?;
         let replica_addr = replica.as_ref().map(|l| l.local_addr()).transpose()?;
+
         let threads = match options.threads {
             0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
             n => n,
         };
         let state = Arc::new(State {
-            view,
-            hands: options.cluster.clone().map(Hands::new),
+            topology,
+            handoff: options.cluster.clone().map(Handoff::new),
             options,
-            count: AtomicUsize::new(0),
+            connections: AtomicUsize::new(0),
             turn: AtomicUsize::new(0),
             table: Mutex::default(),
-            ending: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
         });
         let workers = (0..threads)
-            .map(|n| worker(n, state.clone()))
+            .map(|n| spawn_worker(n, state.clone()))
             .collect::<io::Result<Vec<_>>>()?;
+
         let mut tasks = JoinSet::new();
         if let Some(replica) = replica {
             tasks.spawn(accept(
@@ -145,7 +149,8 @@ impl Gateway {
             ));
         }
         tasks.spawn(accept(listener, Endpoint::Primary, workers, state.clone()));
-        tasks.spawn(cut(state.clone()));
+        tasks.spawn(close_lost_connections(state.clone()));
+
         Ok(Gateway {
             addr,
             replica_addr,
@@ -166,17 +171,17 @@ impl Gateway {
         self.addr
     }
 
-    /// Connections that exist now, those that wait for a primary included.
+    /// The number of open connections, including those that wait for a primary.
     #[must_use]
     pub fn connections(&self) -> usize {
-        self.state.count.load(Ordering::Relaxed)
+        self.state.connections.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        self.state.ending.store(true, Ordering::Relaxed);
-        // The workers end when the accepting tasks have dropped their channels.
+        self.state.stopping.store(true, Ordering::Relaxed);
+        // The workers exit when the accept tasks have dropped their senders.
         self.tasks.abort_all();
         let mut table = self.state.table.lock();
         table
@@ -212,13 +217,15 @@ async fn accept(
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // Out of files or memory: the connection stays in the backlog. Others pass at once.
+                // If the process is out of file descriptors or memory, the connection stays in the
+                // backlog, so a retry without a pause would spin.
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 continue;
             }
         };
-        if state.count.load(Ordering::Relaxed) >= state.options.connections_max {
+
+        if state.connections.load(Ordering::Relaxed) >= state.options.connections_max {
             tracing::warn!(
                 max = state.options.connections_max,
                 "connection limit reached; closed a new connection"
@@ -228,7 +235,8 @@ async fn accept(
         let Ok(stream) = stream.into_std() else {
             continue;
         };
-        state.count.fetch_add(1, Ordering::Relaxed);
+
+        state.connections.fetch_add(1, Ordering::Relaxed);
         next = (next + 1) % workers.len();
         if workers[next].send((stream, endpoint)).await.is_err() {
             return;
@@ -236,12 +244,13 @@ async fn accept(
     }
 }
 
-/// Starts one thread that moves bytes; it ends when the sender is dropped.
-fn worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<Accepted>> {
+/// Starts a worker thread, which exits when all senders have been dropped.
+fn spawn_worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<Accepted>> {
     let (sender, mut inbox) = mpsc::channel::<Accepted>(limits::GATEWAY_HANDOVER);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     std::thread::Builder::new()
         .name(format!("gateway-{number}"))
         .spawn(move || {
@@ -249,8 +258,7 @@ fn worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<Accepted>
                 while let Some((stream, endpoint)) = inbox.recv().await {
                     let state = state.clone();
                     tokio::spawn(async move {
-                        // Counted down also when the task is aborted.
-                        let _counted = Counted(state.clone());
+                        let _count_guard = CountGuard(state.clone());
                         if let Err(reason) = serve(stream, endpoint, &state).await {
                             tracing::debug!(%reason, "connection closed");
                         }
@@ -261,23 +269,24 @@ fn worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<Accepted>
     Ok(sender)
 }
 
-struct Counted(Arc<State>);
+/// Decrements the connection count when dropped, which also covers an aborted task.
+struct CountGuard(Arc<State>);
 
-impl Drop for Counted {
+impl Drop for CountGuard {
     fn drop(&mut self) {
-        self.0.count.fetch_sub(1, Ordering::Relaxed);
+        self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// How a client is served by a node.
 enum Route {
-    /// The node has its connection.
-    Handed(Ended),
-    /// The gateway moves its bytes.
-    Through(TcpStream),
+    /// The socket was handed off to the node.
+    HandedOff(Closed),
+    /// The gateway copies data to and from this connection to the node.
+    Proxied(TcpStream),
 }
 
-/// One connection, from its acceptance to its end.
+/// Routes a client to a node, and returns when the connection closes.
 async fn serve(
     client: std::net::TcpStream,
     endpoint: Endpoint,
@@ -285,74 +294,92 @@ async fn serve(
 ) -> io::Result<()> {
     let mut client = TcpStream::from_std(client)?;
     tune(&client, limits::PEER_SILENCE_SECONDS)?;
-    let waited = tokio::time::timeout(state.options.wait, reach(state, endpoint, &client));
-    let (node, way) = tokio::select! {
-        reached = waited => reached.map_err(|_| {
+
+    let routing = tokio::time::timeout(state.options.wait, route_client(state, endpoint, &client));
+    let (node, route) = tokio::select! {
+        routed = routing => routed.map_err(|_| {
             io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a primary")
         })?,
-        // A client that gave up waiting does not hold a place.
-        () = gone(&client) => return Err(io::ErrorKind::ConnectionAborted.into()),
+        // A client that disconnects while it waits must not count against the limit.
+        () = wait_for_disconnect(&client) => return Err(io::ErrorKind::ConnectionAborted.into()),
     };
+
     let (handle, registration) = AbortHandle::new_pair();
-    let _entry = Entry::new(state, (node, endpoint), handle);
-    // The view may have changed while the connection was made.
+    let _entry = TableEntry::new(state, (node, endpoint), handle);
+    // The node may have been lost before the connection was entered in the table.
     let is_lost = {
-        let view = state.view.borrow();
-        !view.lost(std::iter::once(node), Instant::now()).is_empty()
+        let topology = state.topology.borrow();
+        !topology
+            .lost(std::iter::once(node), Instant::now())
+            .is_empty()
     };
     let lost = || io::Error::new(io::ErrorKind::ConnectionReset, "the node is unreachable");
-    match way {
-        Route::Handed(ended) => {
-            // This thread is not woken for what the client says.
+
+    match route {
+        Route::HandedOff(closed) => {
+            // Deregisters the socket, so that the client's requests do not wake this thread.
             let client = client.into_std()?;
-            if !is_lost && Abortable::new(ended, registration).await.is_ok()
-                || state.ending.load(Ordering::Relaxed)
+            if !is_lost && Abortable::new(closed, registration).await.is_ok()
+                || state.stopping.load(Ordering::Relaxed)
             {
                 return Ok(());
             }
-            // The node has a descriptor of it still.
+
+            // Closing our descriptor is not enough, because the node has its own.
             client.shutdown(std::net::Shutdown::Both)?;
             Err(lost())
         }
-        Route::Through(_) if is_lost => Err(lost()),
-        Route::Through(mut upstream) => {
+        Route::Proxied(_) if is_lost => Err(lost()),
+        Route::Proxied(mut upstream) => {
             tune(&upstream, limits::PEER_SILENCE_SECONDS)?;
             if let Some(key) = &state.options.proxy_key {
                 let from = client.peer_addr()?;
                 let to = upstream.peer_addr()?;
-                // A primary whose clock is wrong would refuse all clients.
-                let theirs_ms = state.view.borrow().wall_ms(node, Instant::now());
-                let header = match theirs_ms {
+                // The node checks the header's timestamp against its own clock. Use that clock, or
+                // a node with clock skew would reject every client.
+                let node_time_ms = state.topology.borrow().wall_ms(node, Instant::now());
+                let header = match node_time_ms {
                     Some(now_ms) => key.header_at(from, to, now_ms),
                     None => key.header(from, to),
                 };
                 upstream.write_all(&header).await?;
             }
-            Abortable::new(proxy::both(&mut client, &mut upstream), registration)
-                .await
-                .unwrap_or_else(|_| Err(lost()))
+
+            Abortable::new(
+                proxy::copy_bidirectional(&mut client, &mut upstream),
+                registration,
+            )
+            .await
+            .unwrap_or_else(|_| Err(lost()))
         }
     }
 }
 
 /// Connects a client to a node of its endpoint. Waits and retries until the caller gives up.
-async fn reach(state: &State, endpoint: Endpoint, client: &TcpStream) -> (u64, Route) {
-    let mut view = state.view.clone();
+async fn route_client(state: &State, endpoint: Endpoint, client: &TcpStream) -> (u64, Route) {
+    let mut topology = state.topology.clone();
     let turn = match endpoint {
         Endpoint::Primary => 0,
         Endpoint::Replica => state.turn.fetch_add(1, Ordering::Relaxed),
     };
+
     loop {
-        let targets = routing::targets(&view.borrow_and_update(), endpoint, turn, Instant::now());
+        let targets = routing::targets(
+            &topology.borrow_and_update(),
+            endpoint,
+            turn,
+            Instant::now(),
+        );
         for (id, addr) in targets {
-            if let Some(hands) = &state.hands
-                && let Some(ended) = hands.hand(id, client).await
+            if let Some(handoff) = &state.handoff
+                && let Some(closed) = handoff.hand_off(id, client).await
             {
-                return (id, Route::Handed(ended));
+                return (id, Route::HandedOff(closed));
             }
+
             match tokio::time::timeout(limits::GATEWAY_CONNECT_MAX, TcpStream::connect(&addr)).await
             {
-                Ok(Ok(stream)) => return (id, Route::Through(stream)),
+                Ok(Ok(stream)) => return (id, Route::Proxied(stream)),
                 Ok(Err(error)) => {
                     tracing::debug!(node = id, addr, %error, "cannot connect to the node")
                 }
@@ -361,49 +388,50 @@ async fn reach(state: &State, endpoint: Endpoint, client: &TcpStream) -> (u64, R
                 }
             }
         }
-        // Either the view changes, or what failed is tried again soon.
+
+        // Retry when the topology changes, or after a short pause.
         let pause = Duration::from_millis(50);
-        if let Ok(Err(_)) = tokio::time::timeout(pause, view.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(pause, topology.changed()).await {
             tokio::time::sleep(pause).await;
         }
     }
 }
 
-/// Ready when the client closed its side before a primary was reached.
-async fn gone(client: &TcpStream) {
+/// Returns when the client disconnects without having sent any data.
+async fn wait_for_disconnect(client: &TcpStream) {
     let mut byte = [0; 1];
     loop {
         match client.peek(&mut byte).await {
             Ok(0) | Err(_) => return,
-            // It has begun its handshake. That it also went away is then seen by the pump.
+            // Unread data hides a disconnect. The proxy or the node detects it later.
             Ok(_) => std::future::pending().await,
         }
     }
 }
 
-/// A connection's place in the table.
-struct Entry<'a> {
+/// Keeps a connection in the [`Table`] until dropped.
+struct TableEntry<'a> {
     state: &'a State,
     key: (u64, Endpoint),
     number: u64,
 }
 
-impl<'a> Entry<'a> {
-    fn new(state: &'a State, key: (u64, Endpoint), handle: AbortHandle) -> Entry<'a> {
+impl<'a> TableEntry<'a> {
+    fn new(state: &'a State, key: (u64, Endpoint), handle: AbortHandle) -> TableEntry<'a> {
         let mut table = state.table.lock();
         table.next += 1;
         let number = table.next;
         table.by_node.entry(key).or_default().insert(number, handle);
-        Entry { state, key, number }
+        TableEntry { state, key, number }
     }
 }
 
-impl Drop for Entry<'_> {
+impl Drop for TableEntry<'_> {
     fn drop(&mut self) {
         let mut table = self.state.table.lock();
-        if let Some(of_node) = table.by_node.get_mut(&self.key) {
-            of_node.remove(&self.number);
-            if of_node.is_empty() {
+        if let Some(handles) = table.by_node.get_mut(&self.key) {
+            handles.remove(&self.number);
+            if handles.is_empty() {
                 table.by_node.remove(&self.key);
             }
         }
@@ -411,23 +439,24 @@ impl Drop for Entry<'_> {
 }
 
 /// Closes the connections to lost nodes, and the replica connections to nodes that are cut off from
-/// the primary. Runs whenever the view changes, and when a grace period may have passed.
-async fn cut(state: Arc<State>) {
-    let mut view = state.view.clone();
+/// the primary. Runs whenever the topology changes, and when a grace period may have passed.
+async fn close_lost_connections(state: Arc<State>) {
+    let mut topology = state.topology.clone();
     let mut cut_off = CutOff::default();
     loop {
         let now = Instant::now();
-        let look_again = {
-            let view = view.borrow_and_update();
+        let recheck_soon = {
+            let topology = topology.borrow_and_update();
             let mut table = state.table.lock();
-            let lost = view.lost(table.by_node.keys().map(|(id, _)| *id), now);
+            let lost = topology.lost(table.by_node.keys().map(|(id, _)| *id), now);
             let replicas = table
                 .by_node
                 .keys()
-                .filter(|(_, at)| *at == Endpoint::Replica);
-            let stale = cut_off.update(&view, replicas.map(|(id, _)| *id), now);
-            table.by_node.retain(|&(node, endpoint), of_node| {
-                let connections = of_node.len();
+                .filter(|(_, endpoint)| *endpoint == Endpoint::Replica);
+            let stale = cut_off.update(&topology, replicas.map(|(id, _)| *id), now);
+
+            table.by_node.retain(|&(node, endpoint), handles| {
+                let connections = handles.len();
                 if lost.contains(&node) {
                     tracing::warn!(node, connections, "closing connections to a lost node");
                 } else if endpoint == Endpoint::Replica && stale.contains(&node) {
@@ -439,15 +468,17 @@ async fn cut(state: Arc<State>) {
                 } else {
                     return true;
                 }
-                of_node.values().for_each(AbortHandle::abort);
+                handles.values().for_each(AbortHandle::abort);
                 false
             });
-            // Anyone connected elsewhere than to the primary may yet turn out to be lost.
-            let primary = view.primary.map(|(id, _)| id);
+
+            // Any node other than the primary can become lost merely because time passes.
+            let primary = topology.primary.map(|(id, _)| id);
             table.by_node.keys().any(|(id, _)| Some(*id) != primary)
         };
-        let pause = if look_again { GRACE / 4 } else { SILENCE };
-        if let Ok(Err(_)) = tokio::time::timeout(pause, view.changed()).await {
+
+        let pause = if recheck_soon { GRACE / 4 } else { SILENCE };
+        if let Ok(Err(_)) = tokio::time::timeout(pause, topology.changed()).await {
             return;
         }
     }

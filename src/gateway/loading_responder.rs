@@ -20,22 +20,24 @@ use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::Pair;
 use pontoon_resp::Parser;
 
-use crate::limits::STAND_IN_CONNECTIONS_MAX;
+use crate::limits::LOADING_CONNECTIONS_MAX;
 
-/// How long a client may be silent.
+/// The timeout for each read from a client and each write to it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The file in a service's folder that says how far its restore has come, for people.
+/// The file in a service's directory that describes the progress of its restore as text.
 pub const PROGRESS: &str = "restoring";
 
-/// What every request is answered, with what the file `progress` says, if it is there.
-async fn loading(progress: &Path) -> String {
-    let far = tokio::fs::read_to_string(progress).await;
-    let far = far.ok().filter(|text| !text.is_empty());
-    let far = far.map_or(String::new(), |text| format!(", {text}"));
-    format!("-LOADING this service is being restored from a backup{far}: try again in a moment\r\n")
+/// Returns the `LOADING` error, which includes the text of the file `progress` if it exists.
+async fn loading_reply(progress: &Path) -> String {
+    let detail = tokio::fs::read_to_string(progress).await;
+    let detail = detail.ok().filter(|text| !text.is_empty());
+    let detail = detail.map_or(String::new(), |text| format!(", {text}"));
+    format!(
+        "-LOADING this service is being restored from a backup{detail}: try again in a moment\r\n"
+    )
 }
 
-/// One or more listeners that run.
+/// One or more running listeners.
 pub struct LoadingResponder(Vec<tokio::task::JoinHandle<()>>);
 
 impl Drop for LoadingResponder {
@@ -45,10 +47,10 @@ impl Drop for LoadingResponder {
 }
 
 impl LoadingResponder {
-    /// Listens with a service's own certificate. Clients are told what the file `progress` says.
+    /// Listens with the service's certificate. Replies include the text of the file `progress`.
     ///
     /// # Errors
-    /// When the certificate cannot be read, or the address not be listened on.
+    /// When the certificate cannot be read or the address cannot be bound.
     pub async fn start(
         addr: SocketAddr,
         pair: Pair,
@@ -57,7 +59,7 @@ impl LoadingResponder {
         LoadingResponder::start_for(Allow::default(), addr, pair, progress).await
     }
 
-    /// The same, and clients that are not on the allow-list are disconnected without an answer.
+    /// Like [`LoadingResponder::start`], but disconnects clients that are not on the allow-list.
     pub async fn start_for(
         allow: Allow,
         addr: SocketAddr,
@@ -67,19 +69,24 @@ impl LoadingResponder {
         let progress: Arc<Path> = progress.into();
         let tls = TlsAcceptor::from(Certificate::open(pair)?.server_config()?);
         let listener = TcpListener::bind(addr).await?;
-        Ok(LoadingResponder(vec![tokio::spawn(async move {
-            let mut all = JoinSet::new();
+
+        let task = tokio::spawn(async move {
+            let mut clients = JoinSet::new();
             loop {
+                let has_room = clients.len() < LOADING_CONNECTIONS_MAX;
                 tokio::select! {
-                    Some(_) = all.join_next(), if !all.is_empty() => {}
-                    accepted = listener.accept(), if all.len() < STAND_IN_CONNECTIONS_MAX => match accepted {
+                    Some(_) = clients.join_next(), if !clients.is_empty() => {}
+                    accepted = listener.accept(), if has_room => match accepted {
                         Ok((_, from)) if !allow.holds(from.ip()) => {}
-                        Ok((tcp, _)) => drop(all.spawn(answer(tcp, tls.clone(), progress.clone()))),
+                        Ok((tcp, _)) => {
+                            clients.spawn(serve_client(tcp, tls.clone(), progress.clone()));
+                        }
                         Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
                     },
                 }
             }
-        })]))
+        });
+        Ok(LoadingResponder(vec![task]))
     }
 
     /// Takes over the listeners of `other`, so that all are dropped together.
@@ -88,16 +95,16 @@ impl LoadingResponder {
     }
 }
 
-/// One connection.
-async fn answer(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
-    let patience = Duration::from_secs(HANDSHAKE_SECONDS_MAX);
-    let Ok(Ok(mut stream)) = tokio::time::timeout(patience, tls.accept(tcp)).await else {
+async fn serve_client(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
+    let timeout = Duration::from_secs(HANDSHAKE_SECONDS_MAX);
+    let Ok(Ok(mut stream)) = tokio::time::timeout(timeout, tls.accept(tcp)).await else {
         return;
     };
+
     let mut parser = Parser::new();
     let mut input = BytesMut::new();
     loop {
-        let asked = match parser.next(&input, false) {
+        let got_request = match parser.next(&input, false) {
             Ok(Some(request)) => {
                 let consumed = request.consumed;
                 let empty = request.args.is_empty();
@@ -111,18 +118,19 @@ async fn answer(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
                     _ => return,
                 }
             }
-            // What a client that has not logged in may not send: it has been told enough.
+            // A malformed or oversized request gets one last reply before the connection closes.
             Err(_) => Err(()),
         };
-        if asked != Ok(false) {
-            // Who does not read holds no place that others need.
-            let said = loading(&progress).await;
-            let told = async {
-                stream.write_all(said.as_bytes()).await?;
+
+        if got_request != Ok(false) {
+            // The timeout frees the slot of a client that does not read its replies.
+            let reply = loading_reply(&progress).await;
+            let write = async {
+                stream.write_all(reply.as_bytes()).await?;
                 stream.flush().await
             };
-            if !matches!(tokio::time::timeout(IDLE_TIMEOUT, told).await, Ok(Ok(())))
-                || asked.is_err()
+            if !matches!(tokio::time::timeout(IDLE_TIMEOUT, write).await, Ok(Ok(())))
+                || got_request.is_err()
             {
                 return;
             }
@@ -142,17 +150,20 @@ mod tests {
         let ca = Authority::create(dir.path(), "test").unwrap();
         let issued = ca.issue_server(&["localhost".to_string()]).unwrap();
         let (cert, key) = issued.write(dir.path(), "server").unwrap();
-        // An address of its own: no other test takes the port meanwhile.
+
+        // No other test uses this IP address, so the port stays free after it is released.
         let free = std::net::TcpListener::bind("127.0.0.3:0").unwrap();
         let addr = free.local_addr().unwrap();
         drop(free);
+
         let progress = dir.path().join(PROGRESS);
-        let none = loading(&progress).await;
+        let plain_reply = loading_reply(&progress).await;
         std::fs::write(&progress, "3 of 7 MiB are read").unwrap();
-        let told = loading(&progress).await;
-        assert_eq!(told.replace(", 3 of 7 MiB are read", ""), none);
+        let reply = loading_reply(&progress).await;
+        assert_eq!(reply.replace(", 3 of 7 MiB are read", ""), plain_reply);
+
         let pair = Pair { cert, key };
-        let stand_in = LoadingResponder::start(addr, pair, progress).await.unwrap();
+        let responder = LoadingResponder::start(addr, pair, progress).await.unwrap();
         let roots = tls::files::roots(&ca.cert_path()).unwrap();
         let config = tls::trusting(roots).unwrap();
         let tcp = TcpStream::connect(addr).await.unwrap();
@@ -161,16 +172,18 @@ mod tests {
             .connect(name, tcp)
             .await
             .unwrap();
+
         stream
             .write_all(b"*2\r\n$4\r\nAUTH\r\n$1\r\nx\r\nPING\r\n")
             .await
             .unwrap();
-        let mut both = vec![0; told.len() * 2];
-        stream.read_exact(&mut both).await.unwrap();
-        assert_eq!(both, told.repeat(2).as_bytes());
-        drop(stand_in);
-        let ended = stream.read(&mut both).await;
-        assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
+        let mut replies = vec![0; reply.len() * 2];
+        stream.read_exact(&mut replies).await.unwrap();
+        assert_eq!(replies, reply.repeat(2).as_bytes());
+
+        drop(responder);
+        let read = stream.read(&mut replies).await;
+        assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
         let free = async {
             while TcpListener::bind(addr).await.is_err() {
                 tokio::task::yield_now().await;

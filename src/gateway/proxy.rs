@@ -18,45 +18,47 @@ thread_local! {
     static CHUNK: RefCell<Vec<u8>> = RefCell::new(vec![0; limits::GATEWAY_CHUNK]);
 }
 
-/// One direction.
+/// The state of the copy in one direction.
 #[derive(Default)]
 struct Direction {
-    /// What was read and not yet taken, from `sent` on.
-    kept: Vec<u8>,
+    /// Data that the destination did not accept immediately. The first `sent` bytes have been
+    /// written since.
+    pending: Vec<u8>,
     sent: usize,
-    /// The reader's end of file was seen.
+    /// Whether the source has reached end of file.
     eof: bool,
-    /// That end was passed on.
+    /// Whether the destination has been shut down after that end of file.
     done: bool,
 }
 
-/// Moves bytes both ways until `b` has ended, or either fails. What `a` says behind that nobody hears: a client that keeps its
-/// side open must not hold a place for as long as it likes.
+/// Copies data in both directions until `node` closes its side or either socket fails. It does not
+/// wait for `client` to close, which could otherwise hold a connection slot indefinitely.
 ///
 /// # Errors
-/// That of the socket that failed; the caller drops both.
-pub async fn both<A, B>(a: &mut A, b: &mut B) -> io::Result<()>
+/// When either socket fails. The caller then drops both.
+pub async fn copy_bidirectional<A, B>(client: &mut A, node: &mut B) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
     let mut up = Direction::default();
     let mut down = Direction::default();
+
     poll_fn(|cx| {
         CHUNK.with_borrow_mut(|chunk| {
-            // What `b` said last arrives first: where it has closed, the other direction fails.
-            let ended = down.poll(cx, b, a, chunk);
-            if ended.is_pending() {
-                let _ = up.poll(cx, a, b, chunk)?;
+            // Deliver the node's last replies first: once it has closed, writing to it fails.
+            let finished = down.poll(cx, node, client, chunk);
+            if finished.is_pending() {
+                let _ = up.poll(cx, client, node, chunk)?;
             }
-            ended
+            finished
         })
     })
     .await
 }
 
 impl Direction {
-    /// As far as it goes now. Ready: this direction has ended.
+    /// Copies until a socket would block. Returns `Ready` when this direction is finished.
     fn poll<R, W>(
         &mut self,
         cx: &mut Context<'_>,
@@ -71,22 +73,26 @@ impl Direction {
         if self.done {
             return Poll::Ready(Ok(()));
         }
+
         loop {
-            while self.sent < self.kept.len() {
-                let n = ready!(Pin::new(&mut *to).poll_write(cx, &self.kept[self.sent..]))?;
+            while self.sent < self.pending.len() {
+                let n = ready!(Pin::new(&mut *to).poll_write(cx, &self.pending[self.sent..]))?;
                 if n == 0 {
                     return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
                 }
                 self.sent += n;
             }
             if self.sent > 0 {
-                (self.kept, self.sent) = (Vec::new(), 0);
+                self.pending = Vec::new();
+                self.sent = 0;
             }
+
             if self.eof {
                 ready!(Pin::new(&mut *to).poll_shutdown(cx))?;
                 self.done = true;
                 return Poll::Ready(Ok(()));
             }
+
             let mut buffer = ReadBuf::new(chunk);
             ready!(Pin::new(&mut *from).poll_read(cx, &mut buffer))?;
             let read = buffer.filled();
@@ -94,14 +100,15 @@ impl Direction {
                 self.eof = true;
                 continue;
             }
-            let taken = match Pin::new(&mut *to).poll_write(cx, read) {
+
+            let written = match Pin::new(&mut *to).poll_write(cx, read) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(n)) => n,
                 Poll::Ready(Err(e)) => return Poll::Ready(Err(e)),
                 Poll::Pending => 0,
             };
-            if taken < read.len() {
-                self.kept = read[taken..].to_vec();
+            if written < read.len() {
+                self.pending = read[written..].to_vec();
             }
         }
     }

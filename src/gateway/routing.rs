@@ -1,6 +1,6 @@
 //! Chooses the nodes for a connection, by the endpoint at which it arrived.
 //!
-//! Invariants: the replica endpoint never leads to a witness, a learner, or a standby that is
+//! Invariants: the replica endpoint never routes to a witness, a learner, or a standby that is
 //! loading, lagging or cut off from the primary. This module uses no clock and no network.
 
 use std::collections::BTreeMap;
@@ -23,47 +23,53 @@ pub enum Endpoint {
 /// The ids and client addresses of the nodes to try, in order. Consecutive values of `turn` spread
 /// replica connections over the standbys.
 pub fn targets(
-    view: &Topology,
+    topology: &Topology,
     endpoint: Endpoint,
     turn: usize,
     now: Instant,
 ) -> Vec<(u64, String)> {
     let mut found = Vec::new();
     if endpoint == Endpoint::Replica {
-        let standbys = view.nodes.iter();
-        let standbys = standbys.filter(|(id, node)| serves_reads(view, **id, node, now));
+        let standbys = topology.nodes.iter();
+        let standbys = standbys.filter(|(id, node)| serves_reads(topology, **id, node, now));
         found.extend(standbys.map(|(id, node)| (*id, node.address.client.clone())));
         let first = turn % found.len().max(1);
         found.rotate_left(first);
     }
-    found.extend(view.target().map(|(id, addr)| (id, addr.to_string())));
+
+    found.extend(topology.target().map(|(id, addr)| (id, addr.to_string())));
     found
 }
 
 /// Whether a node is a healthy standby that is caught up.
-fn serves_reads(view: &Topology, id: u64, node: &ObservedNode, now: Instant) -> bool {
-    let Some(own) = node.status.as_ref() else {
+fn serves_reads(topology: &Topology, id: u64, node: &ObservedNode, now: Instant) -> bool {
+    let Some(node_status) = node.status.as_ref() else {
         return false;
     };
+
     // Reports arrive up to a second apart, so each lag is taken from within one report.
-    let unapplied = own.committed.saturating_sub(own.applied);
+    let unapplied = node_status.committed.saturating_sub(node_status.applied);
     node.role(now) == "standby"
-        && matches!(own.state.as_str(), "running" | "disk low")
-        && unreplicated(view, id).is_some_and(|entries| entries.max(unapplied) <= LAG_MAX)
+        && matches!(node_status.state.as_str(), "running" | "disk low")
+        && unreplicated(topology, id).is_some_and(|entries| entries.max(unapplied) <= LAG_MAX)
 }
 
 /// How many committed entries the primary has yet to replicate to a node; `None` if the two are not
 /// in contact. Without a primary no node is behind, and each enforces its own staleness limit.
-fn unreplicated(view: &Topology, id: u64) -> Option<u64> {
-    let Some((primary, _)) = view.primary.filter(|(primary, _)| *primary != id) else {
+fn unreplicated(topology: &Topology, id: u64) -> Option<u64> {
+    let Some((primary, _)) = topology.primary.filter(|(primary, _)| *primary != id) else {
         return Some(0);
     };
-    let status = |id: u64| view.nodes.get(&id)?.status.as_ref();
-    let own = status(id)?;
-    let theirs = status(primary)?;
-    let member = theirs.members.iter().find(|member| member.id == id)?;
-    (member.reachable && own.leader == primary)
-        .then_some(theirs.committed.saturating_sub(member.matched))
+
+    let status = |id: u64| topology.nodes.get(&id)?.status.as_ref();
+    let node_status = status(id)?;
+    let primary_status = status(primary)?;
+    let member = primary_status
+        .members
+        .iter()
+        .find(|member| member.id == id)?;
+    (member.reachable && node_status.leader == primary)
+        .then_some(primary_status.committed.saturating_sub(member.matched))
 }
 
 /// Since when each node with replica connections has been cut off from the primary. Such a node
@@ -72,16 +78,17 @@ fn unreplicated(view: &Topology, id: u64) -> Option<u64> {
 pub struct CutOff(BTreeMap<u64, Instant>);
 
 impl CutOff {
-    /// Returns those of `connected` that have been cut off for too long.
+    /// Returns the nodes in `connected` that have been cut off for at least [`CUT_OFF_TIMEOUT`].
     pub fn update(
         &mut self,
-        view: &Topology,
+        topology: &Topology,
         connected: impl Iterator<Item = u64>,
         now: Instant,
     ) -> Vec<u64> {
-        let cut_off = connected.filter(|id| unreplicated(view, *id).is_none());
+        let cut_off = connected.filter(|id| unreplicated(topology, *id).is_none());
         let since = |id| (id, self.0.get(&id).copied().unwrap_or(now));
         self.0 = cut_off.map(since).collect();
+
         let overdue = self.0.iter();
         let overdue = overdue.filter(|(_, at)| now.duration_since(**at) >= CUT_OFF_TIMEOUT);
         overdue.map(|(id, _)| *id).collect()
@@ -93,73 +100,89 @@ mod tests {
     use pontoon_proto::StatusReply;
 
     use super::*;
-    use crate::tests::replicating;
+    use crate::testing::replicating;
 
     fn cluster() -> Topology {
         replicating(["a", "b", "c"])
     }
 
-    fn status(view: &mut Topology, id: u64) -> &mut StatusReply {
-        view.nodes.get_mut(&id).unwrap().status.as_mut().unwrap()
+    fn status(topology: &mut Topology, id: u64) -> &mut StatusReply {
+        topology
+            .nodes
+            .get_mut(&id)
+            .unwrap()
+            .status
+            .as_mut()
+            .unwrap()
     }
 
-    fn order(view: &Topology, endpoint: Endpoint, turn: usize) -> Vec<u64> {
-        let found = targets(view, endpoint, turn, Instant::now());
+    fn order(topology: &Topology, endpoint: Endpoint, turn: usize) -> Vec<u64> {
+        let found = targets(topology, endpoint, turn, Instant::now());
         found.into_iter().map(|(id, _)| id).collect()
     }
 
     #[test]
     fn standbys_take_turns_and_the_primary_comes_last() {
-        let mut view = cluster();
-        assert_eq!(order(&view, Endpoint::Replica, 0), [2, 3, 1]);
-        assert_eq!(order(&view, Endpoint::Replica, 1), [3, 2, 1]);
-        assert_eq!(order(&view, Endpoint::Primary, 1), [1]);
-        view.nodes.get_mut(&1).unwrap().connected = false;
-        view.settle(Instant::now());
-        assert_eq!(order(&view, Endpoint::Replica, 0), [2, 3]);
-        assert!(order(&view, Endpoint::Primary, 0).is_empty());
+        let mut topology = cluster();
+        assert_eq!(order(&topology, Endpoint::Replica, 0), [2, 3, 1]);
+        assert_eq!(order(&topology, Endpoint::Replica, 1), [3, 2, 1]);
+        assert_eq!(order(&topology, Endpoint::Primary, 1), [1]);
+
+        topology.nodes.get_mut(&1).unwrap().connected = false;
+        topology.settle(Instant::now());
+        assert_eq!(order(&topology, Endpoint::Replica, 0), [2, 3]);
+        assert!(order(&topology, Endpoint::Primary, 0).is_empty());
     }
 
     #[test]
     fn only_a_healthy_standby_that_is_caught_up_gets_connections() {
         let faults: [fn(&mut Topology); 9] = [
-            |view| view.nodes.get_mut(&2).unwrap().connected = false,
-            |view| status(view, 2).role = "witness".into(),
-            |view| status(view, 2).role = "learner".into(),
-            |view| status(view, 2).state = "loading".into(),
-            |view| status(view, 2).leader = 0,
-            |view| status(view, 2).applied -= LAG_MAX + 1,
-            |view| status(view, 1).members[1].matched -= LAG_MAX + 1,
-            |view| status(view, 1).members[1].reachable = false,
-            |view| status(view, 1).members.retain(|member| member.id != 2),
+            |topology| topology.nodes.get_mut(&2).unwrap().connected = false,
+            |topology| status(topology, 2).role = "witness".into(),
+            |topology| status(topology, 2).role = "learner".into(),
+            |topology| status(topology, 2).state = "loading".into(),
+            |topology| status(topology, 2).leader = 0,
+            |topology| status(topology, 2).applied -= LAG_MAX + 1,
+            |topology| status(topology, 1).members[1].matched -= LAG_MAX + 1,
+            |topology| status(topology, 1).members[1].reachable = false,
+            |topology| status(topology, 1).members.retain(|member| member.id != 2),
         ];
+
         for (number, fault) in faults.iter().enumerate() {
-            let mut view = cluster();
-            fault(&mut view);
-            assert_eq!(order(&view, Endpoint::Replica, 0), [3, 1], "fault {number}");
+            let mut topology = cluster();
+            fault(&mut topology);
+            assert_eq!(
+                order(&topology, Endpoint::Replica, 0),
+                [3, 1],
+                "fault {number}"
+            );
         }
     }
 
     #[test]
-    fn an_older_report_of_a_standby_is_no_lag() {
-        let mut view = cluster();
-        let standby = status(&mut view, 2);
+    fn an_outdated_standby_report_does_not_count_as_lag() {
+        let mut topology = cluster();
+        let standby = status(&mut topology, 2);
         (standby.committed, standby.applied) = (1, 1);
-        assert_eq!(order(&view, Endpoint::Replica, 0), [2, 3, 1]);
+        assert_eq!(order(&topology, Endpoint::Replica, 0), [2, 3, 1]);
     }
 
     #[test]
-    fn a_node_is_given_up_once_it_stays_cut_off() {
-        let mut view = cluster();
+    fn a_node_is_reported_once_it_stays_cut_off() {
+        let mut topology = cluster();
         let mut cut_off = CutOff::default();
         let start = Instant::now();
         let mut after =
-            |view: &Topology, n| cut_off.update(view, 1..=3, start + CUT_OFF_TIMEOUT * n);
-        status(&mut view, 1).members[1].reachable = false;
-        status(&mut view, 1).members[2].matched = 0;
-        assert!(after(&view, 0).is_empty());
+            |topology: &Topology, n| cut_off.update(topology, 1..=3, start + CUT_OFF_TIMEOUT * n);
+        status(&mut topology, 1).members[1].reachable = false;
+        status(&mut topology, 1).members[2].matched = 0;
+
+        assert!(after(&topology, 0).is_empty());
         assert!(after(&cluster(), 1).is_empty());
-        assert!(after(&view, 2).is_empty(), "it was in contact in between");
-        assert_eq!(after(&view, 3), [2], "lag alone closes nothing");
+        assert!(
+            after(&topology, 2).is_empty(),
+            "it was in contact in between"
+        );
+        assert_eq!(after(&topology, 3), [2], "lag alone closes nothing");
     }
 }

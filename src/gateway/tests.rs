@@ -6,12 +6,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use pontoon_admin_client::topology::{Address, GRACE, ObservedNode, SILENCE, Topology};
+use pontoon_admin_client::topology::{GRACE, SILENCE, Topology};
 use pontoon_common::clock::Clock;
 use pontoon_net::fd_passing;
 use pontoon_net::tls::proxy::Key;
-use pontoon_proto::{Member, StatusReply};
 
+use super::testing::{node, replicating, topology};
 use super::{Gateway, Options, proxy};
 
 /// An upstream that answers each connection with `name` (one byte) and echoes what follows.
@@ -31,62 +31,8 @@ async fn upstream(name: u8) -> String {
     addr
 }
 
-fn status(role: &str, term: u64) -> StatusReply {
-    StatusReply {
-        role: role.into(),
-        serving: role == "primary",
-        term,
-        ..StatusReply::default()
-    }
-}
-
-fn node(client: &str, role: &str, term: u64) -> ObservedNode {
-    ObservedNode {
-        connected: true,
-        heard: Some(Instant::now()),
-        status: Some(status(role, term)),
-        ..ObservedNode::new(Address {
-            client: client.into(),
-            peer: String::new(),
-        })
-    }
-}
-
-fn view(nodes: impl IntoIterator<Item = (u64, ObservedNode)>) -> Topology {
-    let mut view = Topology {
-        nodes: nodes.into_iter().collect(),
-        primary: None,
-    };
-    view.settle(Instant::now());
-    view
-}
-
-/// Node 1 is the primary, and the others are standbys that are caught up.
-pub(crate) fn replicating<const N: usize>(addrs: [&str; N]) -> Topology {
-    const INDEX: u64 = 50_000;
-    let member = |id| Member {
-        id,
-        matched: INDEX,
-        reachable: true,
-        ..Member::default()
-    };
-    view((1..).zip(addrs).map(|(id, addr)| {
-        let role = if id == 1 { "primary" } else { "standby" };
-        let mut node = node(addr, role, 1);
-        node.status = Some(StatusReply {
-            state: "running".into(),
-            leader: 1,
-            committed: INDEX,
-            applied: INDEX,
-            members: (1..=N as u64).map(member).collect(),
-            ..status(role, 1)
-        });
-        (id, node)
-    }))
-}
-
-fn start(view: Topology, options: Options) -> (Gateway, watch::Sender<Topology>) {
-    let (sender, receiver) = watch::channel(view);
+fn start(topology: Topology, options: Options) -> (Gateway, watch::Sender<Topology>) {
+    let (sender, receiver) = watch::channel(topology);
     let gateway = Gateway::start(
         Options {
             threads: 2,
@@ -114,16 +60,16 @@ async fn echo(stream: &mut TcpStream, text: &[u8]) -> std::io::Result<()> {
 }
 
 #[tokio::test]
-async fn new_connections_follow_the_primary_and_old_ones_stay_with_a_node_that_answers() {
+async fn a_switchover_reroutes_new_connections_and_keeps_old_ones() {
     let a = upstream(b'a').await;
     let b = upstream(b'b').await;
-    let first = view([(1, node(&a, "primary", 1)), (2, node(&b, "standby", 1))]);
+    let first = topology([(1, node(&a, "primary", 1)), (2, node(&b, "standby", 1))]);
     let (gateway, sender) = start(first, Options::default());
     let (mut old, name) = connect(&gateway).await;
     assert_eq!(name, b'a');
 
     sender
-        .send(view([
+        .send(topology([
             (1, node(&a, "standby", 2)),
             (2, node(&b, "primary", 2)),
         ]))
@@ -136,40 +82,42 @@ async fn new_connections_follow_the_primary_and_old_ones_stay_with_a_node_that_a
 }
 
 #[tokio::test]
-async fn connections_to_a_primary_that_does_not_know_that_it_is_deposed_are_cut() {
+async fn connections_to_a_stale_primary_are_closed() {
     let a = upstream(b'a').await;
     let b = upstream(b'b').await;
-    let first = view([(1, node(&a, "primary", 1)), (2, node(&b, "standby", 1))]);
+    let first = topology([(1, node(&a, "primary", 1)), (2, node(&b, "standby", 1))]);
     let (gateway, sender) = start(first, Options::default());
     let (mut old, _) = connect(&gateway).await;
 
-    let began = Instant::now();
+    let started = Instant::now();
     sender
-        .send(view([
+        .send(topology([
             (1, node(&a, "primary", 1)),
             (2, node(&b, "primary", 2)),
         ]))
         .unwrap();
+
     let mut byte = [0];
     let cut = tokio::time::timeout(Duration::from_secs(10), old.read(&mut byte))
         .await
         .unwrap();
     assert!(matches!(cut, Ok(0) | Err(_)), "{cut:?}");
     assert!(
-        began.elapsed() >= GRACE,
-        "it was given no time to say that it knows"
+        started.elapsed() >= GRACE,
+        "the connection was closed before the grace period ended"
     );
     assert_eq!(connect(&gateway).await.1, b'b');
 }
 
 #[tokio::test]
-async fn a_silent_node_keeps_its_connections_while_no_other_serves() {
+async fn an_unreachable_node_keeps_its_connections_while_there_is_no_primary() {
     let a = upstream(b'a').await;
-    let (gateway, sender) = start(view([(1, node(&a, "primary", 1))]), Options::default());
+    let (gateway, sender) = start(topology([(1, node(&a, "primary", 1))]), Options::default());
     let (mut old, _) = connect(&gateway).await;
+
     let mut silent = node(&a, "primary", 1);
     (silent.connected, silent.heard) = (false, None);
-    sender.send(view([(1, silent)])).unwrap();
+    sender.send(topology([(1, silent)])).unwrap();
     tokio::time::sleep(GRACE * 2).await;
     echo(&mut old, b"still there").await.unwrap();
 }
@@ -177,13 +125,16 @@ async fn a_silent_node_keeps_its_connections_while_no_other_serves() {
 #[tokio::test]
 async fn a_connection_waits_for_a_primary() {
     let a = upstream(b'a').await;
-    let (gateway, sender) = start(view([(1, node(&a, "standby", 1))]), Options::default());
+    let (gateway, sender) = start(topology([(1, node(&a, "standby", 1))]), Options::default());
     let mut waiting = TcpStream::connect(gateway.addr()).await.unwrap();
     waiting.write_all(b"hello").await.unwrap();
     while gateway.connections() == 0 {
         tokio::task::yield_now().await;
     }
-    sender.send(view([(1, node(&a, "primary", 2))])).unwrap();
+
+    sender
+        .send(topology([(1, node(&a, "primary", 2))]))
+        .unwrap();
     let mut got = [0; 6];
     waiting.read_exact(&mut got).await.unwrap();
     assert_eq!(&got, b"ahello");
@@ -191,18 +142,20 @@ async fn a_connection_waits_for_a_primary() {
 
 #[tokio::test]
 async fn a_primary_that_refuses_connections_is_tried_until_it_accepts() {
-    // A port that nobody listens on for now. An address of its own: no other test takes the port meanwhile.
+    // Reserve a port and release it. No other test uses this IP address, so it stays free.
     let listener = TcpListener::bind("127.0.0.2:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     drop(listener);
+
     let (gateway, _sender) = start(
-        view([(1, node(&addr.to_string(), "primary", 1))]),
+        topology([(1, node(&addr.to_string(), "primary", 1))]),
         Options::default(),
     );
     let mut waiting = TcpStream::connect(gateway.addr()).await.unwrap();
     while gateway.connections() == 0 {
         tokio::task::yield_now().await;
     }
+
     let listener = TcpListener::bind(addr).await.unwrap();
     let (mut accepted, _) = listener.accept().await.unwrap();
     accepted.write_all(b"!").await.unwrap();
@@ -216,29 +169,32 @@ async fn without_a_primary_a_connection_is_closed_after_the_wait() {
         ..Options::default()
     };
     let (gateway, _sender) = start(Topology::default(), options);
-    let began = Instant::now();
+
+    let started = Instant::now();
     let mut stream = TcpStream::connect(gateway.addr()).await.unwrap();
     let end = stream.read(&mut [0]).await;
     assert!(matches!(end, Ok(0) | Err(_)));
-    assert!(began.elapsed() >= Duration::from_millis(100));
+    assert!(started.elapsed() >= Duration::from_millis(100));
     while gateway.connections() > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
-async fn one_connection_more_than_the_bound_is_closed_and_a_place_becomes_free_again() {
+async fn the_connection_limit_is_enforced_and_slots_are_reused() {
     let a = upstream(b'a').await;
     let options = Options {
         connections_max: 2,
         ..Options::default()
     };
-    let (gateway, _sender) = start(view([(1, node(&a, "primary", 1))]), options);
+    let (gateway, _sender) = start(topology([(1, node(&a, "primary", 1))]), options);
     let (first, _) = connect(&gateway).await;
     let (mut second, _) = connect(&gateway).await;
+
     let mut third = TcpStream::connect(gateway.addr()).await.unwrap();
     assert!(matches!(third.read(&mut [0]).await, Ok(0) | Err(_)));
     echo(&mut second, b"unharmed").await.unwrap();
+
     drop(first);
     while gateway.connections() > 1 {
         tokio::task::yield_now().await;
@@ -248,9 +204,9 @@ async fn one_connection_more_than_the_bound_is_closed_and_a_place_becomes_free_a
 }
 
 #[tokio::test]
-async fn an_end_of_file_is_passed_on_and_the_other_direction_goes_on() {
+async fn a_half_close_is_forwarded() {
     let a = upstream(b'a').await;
-    let (gateway, _sender) = start(view([(1, node(&a, "primary", 1))]), Options::default());
+    let (gateway, _sender) = start(topology([(1, node(&a, "primary", 1))]), Options::default());
     let (mut stream, _) = connect(&gateway).await;
     stream.write_all(b"last words").await.unwrap();
     stream.shutdown().await.unwrap();
@@ -260,14 +216,18 @@ async fn an_end_of_file_is_passed_on_and_the_other_direction_goes_on() {
 }
 
 #[tokio::test]
-async fn a_client_whose_node_ended_the_connection_holds_no_place() {
+async fn a_connection_closed_by_the_node_frees_its_slot() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let (gateway, _sender) = start(view([(1, node(&addr, "primary", 1))]), Options::default());
+    let (gateway, _sender) = start(
+        topology([(1, node(&addr, "primary", 1))]),
+        Options::default(),
+    );
     let mut client = TcpStream::connect(gateway.addr()).await.unwrap();
     let (mut accepted, _) = listener.accept().await.unwrap();
     accepted.write_all(b"!").await.unwrap();
     drop(accepted);
+
     assert_eq!(client.read_u8().await.unwrap(), b'!');
     while gateway.connections() > 0 {
         tokio::task::yield_now().await;
@@ -278,11 +238,12 @@ async fn a_client_whose_node_ended_the_connection_holds_no_place() {
 #[tokio::test]
 async fn large_transfers_arrive_whole_through_both_sockets() {
     let a = upstream(b'a').await;
-    let (gateway, _sender) = start(view([(1, node(&a, "primary", 1))]), Options::default());
+    let (gateway, _sender) = start(topology([(1, node(&a, "primary", 1))]), Options::default());
     let (stream, _) = connect(&gateway).await;
     let sent: Vec<u8> = (0..8_000_003_u32)
         .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
         .collect();
+
     let (mut r, mut w) = stream.into_split();
     let copy = sent.clone();
     let writer = tokio::spawn(async move { w.write_all(&copy).await.map(|()| w) });
@@ -293,13 +254,14 @@ async fn large_transfers_arrive_whole_through_both_sockets() {
 }
 
 #[tokio::test]
-async fn what_a_slow_reader_does_not_take_stops_the_writer() {
+async fn a_slow_reader_applies_backpressure() {
     const PIPE: usize = 1000;
     let (mut client, mut a) = tokio::io::duplex(PIPE);
     let (mut b, mut server) = tokio::io::duplex(PIPE);
-    tokio::spawn(async move { proxy::both(&mut a, &mut b).await });
+    tokio::spawn(async move { proxy::copy_bidirectional(&mut a, &mut b).await });
+
     let mut written = 0_usize;
-    // The writer gets as far as two pipes and what the pump keeps, and no further.
+    // The writer blocks once both pipes and the proxy's buffer are full.
     while let Ok(n) =
         tokio::time::timeout(Duration::from_millis(200), client.write(&[7; 100])).await
     {
@@ -310,10 +272,12 @@ async fn what_a_slow_reader_does_not_take_stops_the_writer() {
         );
     }
     assert!(written >= 2 * PIPE);
+
     let mut got = vec![0; written];
     server.read_exact(&mut got).await.unwrap();
     assert!(got.iter().all(|b| *b == 7));
-    // And it goes on afterwards, in both directions.
+
+    // Copying resumes in both directions.
     client.write_all(b"on").await.unwrap();
     let mut two = [0; 2];
     server.read_exact(&mut two).await.unwrap();
@@ -323,77 +287,91 @@ async fn what_a_slow_reader_does_not_take_stops_the_writer() {
 }
 
 #[tokio::test]
-async fn a_primary_whose_clock_is_wrong_is_told_of_its_clients_by_that_clock() {
+async fn the_proxy_header_uses_the_clock_of_the_node() {
     const HOUR_MS: u64 = 3_600_000;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut ahead = node(&listener.local_addr().unwrap().to_string(), "primary", 1);
-    let theirs_ms = Clock::system().wall_ms() + HOUR_MS;
+    let node_time_ms = Clock::system().wall_ms() + HOUR_MS;
     if let Some(status) = &mut ahead.status {
-        status.wall_ms = theirs_ms;
+        status.wall_ms = node_time_ms;
     }
+
     let options = Options {
         proxy_key: Some(Key::of(&[7; 32])),
         ..Options::default()
     };
-    let (gateway, _sender) = start(view([(1, ahead)]), options);
+    let (gateway, _sender) = start(topology([(1, ahead)]), options);
     let _client = TcpStream::connect(gateway.addr()).await.unwrap();
     let (mut accepted, _) = listener.accept().await.unwrap();
-    // Of a client with an IPv4 address: last come the time and 32 bytes that prove it.
+
+    // An IPv4 header has 71 bytes, and ends with the timestamp and a 32-byte signature.
     let mut header = [0; 71];
     accepted.read_exact(&mut header).await.unwrap();
-    let said = u64::from_be_bytes(header[31..39].try_into().unwrap());
-    assert!((theirs_ms..theirs_ms + 60_000).contains(&said), "{said}");
+    let timestamp = u64::from_be_bytes(header[31..39].try_into().unwrap());
+    assert!(
+        (node_time_ms..node_time_ms + 60_000).contains(&timestamp),
+        "{timestamp}"
+    );
 }
 
 #[test]
-fn the_highest_term_that_serves_and_answers_is_the_primary() {
+fn the_reachable_primary_with_the_highest_term_is_the_target() {
     let now = Instant::now();
-    let mut v = view([
+    let mut cluster = topology([
         (1, node("a", "primary", 4)),
         (2, node("b", "primary", 5)),
         (3, node("c", "standby", 5)),
     ]);
-    assert_eq!(v.target(), Some((2, "b")));
-    // Silence ends that; the deposed one is the best that is known.
+    assert_eq!(cluster.target(), Some((2, "b")));
+
+    // When node 2 times out, the deposed primary is the best remaining choice.
     let later = now + SILENCE * 2;
-    v.nodes.get_mut(&1).unwrap().heard = Some(later);
-    assert!(v.settle(later));
-    assert_eq!(v.target(), Some((1, "a")));
-    // A primary that does not serve yet is none.
-    v.nodes
+    cluster.nodes.get_mut(&1).unwrap().heard = Some(later);
+    assert!(cluster.settle(later));
+    assert_eq!(cluster.target(), Some((1, "a")));
+
+    // A primary that is not serving yet is not a target.
+    cluster
+        .nodes
         .get_mut(&1)
         .unwrap()
         .status
         .as_mut()
         .unwrap()
         .serving = false;
-    assert!(v.settle(later));
-    assert_eq!(v.target(), None);
-    assert_eq!(v.nodes[&2].role(later), "unknown");
+    assert!(cluster.settle(later));
+    assert_eq!(cluster.target(), None);
+    assert_eq!(cluster.nodes[&2].role(later), "unknown");
 }
 
 #[test]
-fn connections_end_only_where_another_node_serves() {
-    let mut v = view([(1, node("a", "standby", 5)), (2, node("b", "primary", 5))]);
+fn a_node_is_lost_only_while_there_is_a_primary() {
+    let mut cluster = topology([(1, node("a", "standby", 5)), (2, node("b", "primary", 5))]);
     let all = || [1, 2, 9].into_iter();
     let now = Instant::now();
     assert_eq!(
-        v.lost(all(), now),
+        cluster.lost(all(), now),
         [9],
         "a node that is not known is lost, a standby that answers is not"
     );
+
     let later = now + SILENCE + GRACE;
-    v.nodes.get_mut(&2).unwrap().heard = Some(later);
-    assert_eq!(v.lost(all(), later), [1, 9], "a silent standby is lost");
-    v.primary = None;
+    cluster.nodes.get_mut(&2).unwrap().heard = Some(later);
+    assert_eq!(
+        cluster.lost(all(), later),
+        [1, 9],
+        "a silent standby is lost"
+    );
+
+    cluster.primary = None;
     assert!(
-        v.lost(all(), later).is_empty(),
+        cluster.lost(all(), later).is_empty(),
         "without a primary nothing is concluded"
     );
 }
 
-/// A node of this machine that takes connections itself: it answers each with the client's port, then echoes.
-fn taker(cluster: &str, id: u64) -> tokio::task::JoinHandle<()> {
+/// A mock node that accepts handoffs. It sends each client the client's port and then echoes.
+fn handoff_node(cluster: &str, id: u64) -> tokio::task::JoinHandle<()> {
     let listener = fd_passing::listen(cluster, id).unwrap();
     tokio::spawn(async move {
         let gateway = fd_passing::accept(&listener).await.unwrap();
@@ -408,7 +386,7 @@ fn taker(cluster: &str, id: u64) -> tokio::task::JoinHandle<()> {
                     .await
                     .unwrap();
                 let mut byte = [0];
-                // A zero ends it from this side.
+                // A zero byte makes the node close the connection.
                 while matches!(tcp.read(&mut byte).await, Ok(1)) && byte != [0] {
                     tcp.write_all(&byte).await.unwrap();
                 }
@@ -420,82 +398,90 @@ fn taker(cluster: &str, id: u64) -> tokio::task::JoinHandle<()> {
     })
 }
 
-async fn handed(gateway: &Gateway) -> TcpStream {
+async fn connect_handed_off(gateway: &Gateway) -> TcpStream {
     let mut stream = TcpStream::connect(gateway.addr()).await.unwrap();
     let port = stream.read_u16().await.unwrap();
     assert_eq!(port, stream.local_addr().unwrap().port(), "its own address");
     stream
 }
 
-fn handing(cluster: &str) -> Options {
+fn handoff_options(cluster: &str) -> Options {
     Options {
         cluster: Some(cluster.into()),
         ..Options::default()
     }
 }
 
-async fn ends(stream: &mut TcpStream) {
+async fn assert_closed(stream: &mut TcpStream) {
     let mut byte = [0];
     let read = tokio::time::timeout(Duration::from_secs(10), stream.read(&mut byte));
-    let read = read.await.expect("it goes on");
+    let read = read.await.expect("the connection is still open");
     assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
 }
 
 #[tokio::test]
-async fn a_node_of_this_machine_has_the_connection_itself_and_it_outlives_the_gateway() {
+async fn a_handed_off_connection_outlives_the_gateway() {
     let cluster = format!("handed-{}", std::process::id());
-    let _node = taker(&cluster, 1);
+    let _node = handoff_node(&cluster, 1);
     let nowhere = "127.0.0.1:1";
-    let first = view([(1, node(nowhere, "primary", 1))]);
-    let (gateway, _sender) = start(first, handing(&cluster));
-    let mut one = handed(&gateway).await;
-    let mut other = handed(&gateway).await;
+    let first = topology([(1, node(nowhere, "primary", 1))]);
+    let (gateway, _sender) = start(first, handoff_options(&cluster));
+
+    let mut one = connect_handed_off(&gateway).await;
+    let mut other = connect_handed_off(&gateway).await;
     echo(&mut one, b"hello").await.unwrap();
     assert_eq!(gateway.connections(), 2);
+
     other.write_all(&[0]).await.unwrap();
-    ends(&mut other).await;
+    assert_closed(&mut other).await;
     while gateway.connections() > 1 {
         tokio::task::yield_now().await;
     }
+
     drop(gateway);
     echo(&mut one, b"without it").await.unwrap();
 }
 
 #[tokio::test]
-async fn connections_that_were_handed_over_end_with_their_node() {
+async fn handed_off_connections_close_when_their_node_is_lost() {
     let cluster = format!("lost-{}", std::process::id());
-    let hangs = taker(&cluster, 1);
-    let dies = taker(&cluster, 2);
+    let deposed = handoff_node(&cluster, 1);
+    let crashing = handoff_node(&cluster, 2);
     let nowhere = "127.0.0.1:1";
-    let of = |first, second| {
-        view([
+    let with_terms = |first, second| {
+        topology([
             (1, node(nowhere, "primary", first)),
             (2, node(nowhere, "primary", second)),
         ])
     };
-    let (gateway, sender) = start(of(2, 1), handing(&cluster));
-    let mut old = handed(&gateway).await;
-    // It believes in an older term, and is not asked.
-    sender.send(of(2, 3)).unwrap();
-    ends(&mut old).await;
-    let mut new = handed(&gateway).await;
-    dies.abort();
-    ends(&mut new).await;
-    drop(hangs);
+    let (gateway, sender) = start(with_terms(2, 1), handoff_options(&cluster));
+    let mut old = connect_handed_off(&gateway).await;
+
+    // Node 1 is deposed but keeps its socket open, so the gateway must shut the connection down.
+    sender.send(with_terms(2, 3)).unwrap();
+    assert_closed(&mut old).await;
+
+    let mut new = connect_handed_off(&gateway).await;
+    crashing.abort();
+    assert_closed(&mut new).await;
+    drop(deposed);
 }
 
 #[tokio::test]
-async fn a_node_that_takes_no_connections_gets_what_clients_say() {
+async fn a_node_without_handoff_is_proxied() {
     let a = upstream(b'a').await;
     let cluster = format!("elsewhere-{}", std::process::id());
-    let (gateway, _sender) = start(view([(1, node(&a, "primary", 1))]), handing(&cluster));
+    let (gateway, _sender) = start(
+        topology([(1, node(&a, "primary", 1))]),
+        handoff_options(&cluster),
+    );
     let (mut client, name) = connect(&gateway).await;
     assert_eq!(name, b'a');
     echo(&mut client, b"forwarded").await.unwrap();
 }
 
-fn start_with_replica(view: Topology) -> (Gateway, watch::Sender<Topology>) {
-    let (sender, receiver) = watch::channel(view);
+fn start_with_replica(topology: Topology) -> (Gateway, watch::Sender<Topology>) {
+    let (sender, receiver) = watch::channel(topology);
     let options = Options::default();
     let replica = Some(options.listen);
     let gateway = Gateway::start_with_replica(options, replica, receiver).unwrap();
@@ -523,14 +509,14 @@ async fn the_replica_endpoint_follows_the_standbys_and_then_the_primary() {
     assert_eq!([primary, one, two], *b"abc");
 
     sender.send(replicating([&a, &b])).unwrap();
-    ends(&mut second).await;
+    assert_closed(&mut second).await;
     echo(&mut first, b"its standby is still a member")
         .await
         .unwrap();
     assert_eq!(connect_replica(&gateway).await.1, b'b');
 
     sender.send(replicating([&a])).unwrap();
-    ends(&mut first).await;
+    assert_closed(&mut first).await;
     assert_eq!(connect_replica(&gateway).await.1, b'a');
     echo(&mut writer, b"unaffected").await.unwrap();
 }
@@ -546,8 +532,8 @@ async fn a_standby_that_refuses_connections_is_skipped() {
 async fn a_replica_address_that_is_in_use_is_named() {
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let taken = other.local_addr().unwrap();
-    let view = watch::channel(Topology::default()).1;
-    let started = Gateway::start_with_replica(Options::default(), Some(taken), view);
+    let topology = watch::channel(Topology::default()).1;
+    let started = Gateway::start_with_replica(Options::default(), Some(taken), topology);
     let error = started.err().unwrap();
     assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse);
     assert!(error.to_string().contains(&taken.to_string()), "{error}");
