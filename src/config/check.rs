@@ -11,7 +11,8 @@ use super::keys::{Extras, Node};
 use super::load::Problem;
 use super::types::Role;
 
-/// The longest cluster id: with `node-<id>.` before it and `.pontoon` behind, each label stays within DNS's 63.
+/// The maximum length of a cluster ID. It is one label of the certificate name
+/// `node-<id>.<cluster_id>.pontoon`, and DNS limits a label to 63 bytes.
 const CLUSTER_ID_LEN_MAX: usize = 40;
 const CLUSTER_ID_RULE: &str = "use 1 to 40 lower-case letters, digits and hyphens";
 const ASYNC_LAG_MS_MAX: u64 = 10_000;
@@ -32,7 +33,7 @@ impl Node {
             problems.push(Problem::new(key, wrong, right.to_string()))
         };
 
-        // Who this node is.
+        // Identity, files and password.
         if self.node_id == 0 {
             problem(
                 "node_id",
@@ -40,9 +41,10 @@ impl Node {
                 "use a number of 1 or more",
             );
         }
-        if let Some(wrong) = cluster_id_wrong(&self.cluster_id) {
+        if let Some(wrong) = cluster_id_problem(&self.cluster_id) {
             problem("cluster_id", wrong, CLUSTER_ID_RULE);
         }
+
         let witness = self.role == Role::Witness;
         for (name, path) in [
             ("data_dir", &self.data_dir),
@@ -57,6 +59,7 @@ impl Node {
                 problem(name, "missing".into(), "set a path");
             }
         }
+
         let password = self.password.expose();
         if password.is_empty() && !witness {
             problem(
@@ -72,7 +75,7 @@ impl Node {
             );
         }
 
-        // Where it listens and what it is called.
+        // Addresses.
         if self.client_addr.port() != 0 && self.client_addr.port() == self.peer_addr.port() {
             problem(
                 "peer_addr",
@@ -108,42 +111,47 @@ impl Node {
                 "use a loopback address such as 127.0.0.1:6380, or remove the key",
             );
         }
+
         self.check_members(&mut problem);
         self.check_numbers(&mut problem);
     }
 
     fn check_members(&self, problem: &mut impl FnMut(&str, String, &str)) {
         let mut seen = HashSet::new();
-        for m in &self.members {
-            if m.id == 0 || !seen.insert(m.id) {
+        for member in &self.members {
+            if member.id == 0 || !seen.insert(member.id) {
                 problem(
                     "members",
-                    format!("id {} is 0 or a duplicate", m.id),
+                    format!("id {} is 0 or a duplicate", member.id),
                     "give each member a unique id of 1 or more",
                 );
             }
-            for (what, addr) in [("peer_addr", &m.peer_addr), ("client_addr", &m.client_addr)] {
+            for (field, addr) in [
+                ("peer_addr", &member.peer_addr),
+                ("client_addr", &member.client_addr),
+            ] {
                 if !is_host_port(addr) {
                     problem(
                         "members",
-                        format!("{what} {addr:?} of id {} is not host:port", m.id),
+                        format!("{field} {addr:?} of id {} is not host:port", member.id),
                         "use an address such as db1:7379",
                     );
                 }
             }
-            if !m.announced.is_empty() && !is_host_port(&m.announced) {
+            if !member.announced.is_empty() && !is_host_port(&member.announced) {
                 problem(
                     "members",
                     format!(
                         "announced {:?} of id {} is not host:port",
-                        m.announced, m.id
+                        member.announced, member.id
                     ),
                     "use an address such as db1.example:6379",
                 );
             }
         }
-        let listed = self.members.iter().find(|m| m.id == self.node_id);
-        if let Some(own) = listed.filter(|m| m.data == (self.role == Role::Witness)) {
+
+        let listed = self.members.iter().find(|member| member.id == self.node_id);
+        if let Some(own) = listed.filter(|member| member.data == (self.role == Role::Witness)) {
             problem(
                 "role",
                 format!("members has data = {} for this node", own.data),
@@ -157,14 +165,15 @@ impl Node {
                 "set bootstrap on a data node",
             );
         }
-        if self.role == Role::Witness && !self.members.iter().any(|m| m.data) {
+        if self.role == Role::Witness && !self.members.iter().any(|member| member.data) {
             problem(
                 "members",
                 "role is witness, but no data node is listed".into(),
                 "list the data nodes, which a witness with an empty log asks before it joins",
             );
         }
-        if self.bootstrap && !self.members.iter().any(|m| m.id == self.node_id) {
+
+        if self.bootstrap && !self.members.iter().any(|member| member.id == self.node_id) {
             problem(
                 "members",
                 format!(
@@ -174,7 +183,10 @@ impl Node {
                 "add it to members",
             );
         }
-        if self.bootstrap && !self.members.is_empty() && !self.members.iter().any(|m| m.data) {
+        if self.bootstrap
+            && !self.members.is_empty()
+            && !self.members.iter().any(|member| member.data)
+        {
             problem(
                 "members",
                 "all members are witnesses".into(),
@@ -184,7 +196,7 @@ impl Node {
     }
 
     fn check_numbers(&self, problem: &mut impl FnMut(&str, String, &str)) {
-        let mut within = |name: &str, value: u64, min: u64, max: u64| {
+        let mut check_range = |name: &str, value: u64, min: u64, max: u64| {
             if value < min || value > max {
                 problem(
                     name,
@@ -193,64 +205,66 @@ impl Node {
                 );
             }
         };
-        within("memory_mib", self.memory_mib, 32, 1 << 24);
-        within("maxmemory_percent", self.maxmemory_percent, 10, 90);
-        within("databases", self.databases, 1, limits::DATABASES_MAX as u64);
-        within(
+
+        check_range("memory_mib", self.memory_mib, 32, 1 << 24);
+        check_range("maxmemory_percent", self.maxmemory_percent, 10, 90);
+        check_range("databases", self.databases, 1, limits::DATABASES_MAX as u64);
+        check_range(
             "standby_staleness_ms",
             self.standby_staleness_ms,
             10,
             3_600_000,
         );
-        within("idle_timeout_s", self.idle_timeout_s, 0, 31_536_000);
-        within("heartbeat_ms", self.heartbeat_ms, 10, 10_000);
-        within(
+        check_range("idle_timeout_s", self.idle_timeout_s, 0, 31_536_000);
+        check_range("heartbeat_ms", self.heartbeat_ms, 10, 10_000);
+        check_range(
             "election_timeout_min_ms",
             self.election_timeout_min_ms,
             50,
             60_000,
         );
-        within(
+        check_range(
             "election_timeout_max_ms",
             self.election_timeout_max_ms,
             51,
             60_000,
         );
-        within("io_threads", self.io_threads, 0, 256);
-        within(
+        check_range("io_threads", self.io_threads, 0, 256);
+        check_range(
             "log_segment_bytes",
             self.log_segment_bytes,
             1 << 20,
             1 << 30,
         );
-        within(
+        check_range(
             "log_disk_cap_bytes",
             self.log_disk_cap_bytes,
             8 << 20,
             1 << 50,
         );
-        within("scrub_interval_s", self.scrub_interval_s, 0, 31_536_000);
-        within("disk_mib", self.disk_mib, 0, 1 << 30);
-        within("disk_low_mib", self.disk_low_mib, 0, 1 << 20);
-        within("disk_ballast_mib", self.disk_ballast_mib, 0, 1 << 20);
-        within(
+        check_range("scrub_interval_s", self.scrub_interval_s, 0, 31_536_000);
+        check_range("disk_mib", self.disk_mib, 0, 1 << 30);
+        check_range("disk_low_mib", self.disk_low_mib, 0, 1 << 20);
+        check_range("disk_ballast_mib", self.disk_ballast_mib, 0, 1 << 20);
+        check_range(
             "store_window_bytes",
             self.store_window_bytes,
             1 << 20,
             1 << 30,
         );
-        within(
+        check_range(
             "store_backlog_bytes",
             self.store_backlog_bytes,
             2 << 20,
             1 << 32,
         );
-        within(
+        check_range(
             "store_flush_interval_ms",
             self.store_flush_interval_ms,
             100,
             3_600_000,
         );
+
         if self.election_timeout_min_ms >= self.election_timeout_max_ms {
             problem(
                 "election_timeout_max_ms",
@@ -271,6 +285,7 @@ impl Node {
                 "use at least twice heartbeat_ms, so that one late heartbeat does not cause a failover",
             );
         }
+
         if self.disk_mib != 0 && self.disk_mib <= self.disk_low_mib {
             problem(
                 "disk_mib",
@@ -301,6 +316,7 @@ impl Node {
                 "use at least twice store_window_bytes, so that one buffer can fill while another is written",
             );
         }
+
         for name in &self.restricted_commands {
             if name.is_empty()
                 || !name
@@ -320,34 +336,35 @@ impl Node {
 /// Checks a cluster's id.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Describes why the ID is invalid.
 pub fn check_cluster_id(id: &str) -> Result<(), String> {
-    cluster_id_wrong(id).map_or(Ok(()), Err)
+    cluster_id_problem(id).map_or(Ok(()), Err)
 }
 
 /// Parses a cluster id, in any letter case.
 ///
 /// # Errors
-/// What is wrong with it, and the fix.
+/// Describes why the ID is invalid, and the fix.
 pub fn parse_cluster_id(text: &str) -> Result<String, String> {
     let id = input::trim(text).to_ascii_lowercase();
-    match cluster_id_wrong(&id) {
+    match cluster_id_problem(&id) {
         Some(wrong) => Err(format!("{wrong}; {CLUSTER_ID_RULE}")),
         None => Ok(id),
     }
 }
 
-fn cluster_id_wrong(id: &str) -> Option<String> {
+fn cluster_id_problem(id: &str) -> Option<String> {
     if id.is_empty() {
         return Some("missing".into());
     }
-    let fits = id.len() <= CLUSTER_ID_LEN_MAX
+
+    let is_valid = id.len() <= CLUSTER_ID_LEN_MAX
         && id
             .bytes()
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !id.starts_with('-')
         && !id.ends_with('-');
-    (!fits).then(|| format!("{id:?} is not valid in a certificate name"))
+    (!is_valid).then(|| format!("{id:?} is not valid in a certificate name"))
 }
 
 fn is_loopback(addr: &SocketAddr) -> bool {
@@ -362,10 +379,11 @@ pub fn is_host_port(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
     };
-    let name = !host.is_empty()
+
+    let is_host_name = !host.is_empty()
         && host.len() <= 253
         && host
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.' || b == b'_');
-    name && port.parse::<u16>().is_ok_and(|p| p != 0)
+    is_host_name && port.parse::<u16>().is_ok_and(|p| p != 0)
 }

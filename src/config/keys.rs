@@ -1,7 +1,8 @@
 //! The configuration keys. To add one, add an entry here and its validation in `check.rs`.
 //!
 //! The order is that of the printed file. A key that is an `Option` or has no sensible default is
-//! printed as a commented example. Programs construct `Node`, so a new key goes after `@extras`.
+//! printed as a commented example. A new key goes after `@extras`, because a new field would break
+//! users of the released API that construct `Node`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use serde::Serialize;
 
 use pontoon_common::limits;
 
-use super::load::{Problem, take, take_s3fifo};
+use super::load::{Problem, take_key, take_s3fifo};
 use super::types::{Durability, Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
 
 macro_rules! keys {
@@ -51,7 +52,7 @@ macro_rules! keys {
             /// Like [`Node::take_from`], which must be called afterwards.
             pub(super) fn take_from(table: &mut toml::Table, problems: &mut Vec<Problem>) -> Extras {
                 let mut extras = Extras { s3fifo_policy: take_s3fifo(table), ..Extras::default() };
-                $( take(table, stringify!($x_name), Kind::$x_kind, &mut extras.$x_name, problems); )+
+                $( take_key(table, stringify!($x_name), Kind::$x_kind, &mut extras.$x_name, problems); )+
                 extras
             }
         }
@@ -63,10 +64,11 @@ macro_rules! keys {
         ];
 
         impl Node {
-            /// Takes each known key out of `table`; what is of the wrong type is added to `problems`.
+            /// Removes each known key from `table` and parses it. Reports invalid values in
+            /// `problems`.
             pub(super) fn take_from(table: &mut toml::Table, problems: &mut Vec<Problem>) -> Node {
                 let mut node = Node::default();
-                $( take(table, stringify!($name), Kind::$kind, &mut node.$name, problems); )+
+                $( take_key(table, stringify!($name), Kind::$kind, &mut node.$name, problems); )+
                 node
             }
         }
@@ -89,7 +91,7 @@ keys! {
     data_dir: PathBuf, Text, PathBuf::new(), "\"/var/lib/pontoon/node-1\"";
 
     /// The address and port of the TLS listener for clients.
-    client_addr: SocketAddr, Text, any(6379), "";
+    client_addr: SocketAddr, Text, wildcard_addr(6379), "";
     /// The host:port reported to clients in -MOVED and CLUSTER replies. If empty, client_addr is
     /// used; with redirect on, that must not be an unspecified address such as 0.0.0.0.
     announced: String, Text, String::new(), "";
@@ -100,7 +102,7 @@ keys! {
     tls_key: PathBuf, Text, PathBuf::new(), "\"/etc/pontoon/server.key\"";
 
     /// The address and port for other nodes, gateways and admin clients (mutual TLS).
-    peer_addr: SocketAddr, Text, any(7379), "";
+    peer_addr: SocketAddr, Text, wildcard_addr(7379), "";
     /// The certificate presented to peers (PEM), issued for node-<node_id>.<cluster_id>.pontoon.
     peer_cert: PathBuf, Text, PathBuf::new(), "\"/etc/pontoon/node.pem\"";
     /// The private key of peer_cert (PEM).
@@ -224,7 +226,7 @@ keys! {
     async_lag_ms: u64, Number, 100;
 }
 
-/// What a managed service refuses unless its operator decides otherwise.
+/// The commands that are refused by default (`restricted_commands`).
 pub const RESTRICTED: [&str; 16] = [
     "bgrewriteaof",
     "cluster",
@@ -244,24 +246,24 @@ pub const RESTRICTED: [&str; 16] = [
     "shutdown",
 ];
 
-fn any(port: u16) -> SocketAddr {
+fn wildcard_addr(port: u16) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port)
 }
 
 impl Node {
-    /// The most clients of a service: max(10000, 4 x its memory in MiB).
+    /// The client limit: 4 per MiB of memory, and at least 10,000.
     #[must_use]
     pub fn maxclients(&self) -> u64 {
         maxclients(self.memory_mib)
     }
 
-    /// The most memory that the data set may use, bytes: a share of the plan's memory.
+    /// The memory limit of the data set, in bytes.
     #[must_use]
     pub fn maxmemory(&self) -> u64 {
         maxmemory(self.memory_mib, self.maxmemory_percent)
     }
 
-    /// host:port that clients are told.
+    /// The `host:port` that is reported to clients.
     #[must_use]
     pub fn announced(&self) -> String {
         if self.announced.is_empty() {
@@ -271,7 +273,7 @@ impl Node {
         }
     }
 
-    /// Threads that load the data: `io_threads`, or one for each processor.
+    /// The number of threads that load the data: `io_threads`, or one per core.
     #[must_use]
     pub fn threads(&self) -> usize {
         match self.io_threads {
@@ -280,8 +282,8 @@ impl Node {
         }
     }
 
-    /// Threads for Raft's tasks: half of those, and at most two. The tasks of a commit run one
-    /// after another, so further threads only add wakeups.
+    /// The number of threads for Raft's tasks: half of [`Node::threads`], and at most two. The
+    /// tasks of a commit run one after another, so further threads only add wakeups.
     #[must_use]
     pub fn raft_threads(&self) -> usize {
         (self.threads() / 2).clamp(1, 2)
@@ -298,15 +300,15 @@ impl Node {
     }
 }
 
-/// The share of a plan's memory that is maxmemory unless it is said, %.
+/// The default for `maxmemory`, as a percentage of the plan's memory.
 pub const MAXMEMORY_PERCENT: u64 = 70;
 
-/// The bytes that data may take of a plan's memory.
+/// The memory limit of the data set in bytes: `percent` of `memory_mib`.
 pub fn maxmemory(memory_mib: u64, percent: u64) -> u64 {
     (memory_mib << 20) / 100 * percent
 }
 
-/// The most clients of a service whose data node has `memory_mib` MiB.
+/// The client limit of a node with `memory_mib` MiB of memory.
 #[must_use]
 pub fn maxclients(memory_mib: u64) -> u64 {
     memory_mib.saturating_mul(4).max(10_000)

@@ -22,14 +22,14 @@ const S3FIFO_POLICIES: [(&str, Eviction); 2] = [
     ("volatile-s3fifo", Eviction::VolatileLfu),
 ];
 
-/// One thing wrong with a configuration.
+/// One error in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// The key, or the place in the file.
     pub key: String,
-    /// What was wrong.
+    /// A description of the error.
     pub wrong: String,
-    /// What would be right.
+    /// How to fix the error.
     pub right: String,
 }
 
@@ -53,12 +53,12 @@ impl std::fmt::Display for Problem {
     }
 }
 
-/// Everything wrong with a configuration, at least one problem.
+/// All the problems of an invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     /// Where the configuration came from, for the first line of the message.
     pub source: String,
-    /// All that is wrong.
+    /// Never empty.
     pub problems: Vec<Problem>,
 }
 
@@ -75,13 +75,14 @@ impl std::fmt::Display for Error {
 }
 
 impl Node {
-    /// Reads `file`, lets `variables` and then `flags` override it, reads the password file, and checks the whole.
+    /// Reads `file`, overrides it with `variables` and then `flags`, reads the password file, and
+    /// validates the result.
     ///
-    /// `variables` and `flags` are pairs of a key's name (not the variable's or flag's) and its text.
+    /// `variables` and `flags` are pairs of a key's name, as written in the file, and its value.
     /// The keys of [`Extras`] are validated, but not returned.
     ///
     /// # Errors
-    /// All problems at once.
+    /// When the file is unreadable or the configuration is invalid. All problems are listed.
     pub fn load(
         file: Option<&Path>,
         variables: &[(String, String)],
@@ -91,10 +92,10 @@ impl Node {
         Ok(node)
     }
 
-    /// As `load`, with the text of the file.
+    /// Like [`Node::load`], but takes the text of the file.
     ///
     /// # Errors
-    /// All problems at once.
+    /// When the configuration is invalid. All problems are listed.
     pub fn parse(
         text: &str,
         variables: &[(String, String)],
@@ -113,6 +114,7 @@ impl Node {
             source: source(),
             problems: vec![syntax_problem(text, &error)],
         })?;
+
         let mut problems = Vec::new();
         let mut table = normalize::keys(table, &mut problems);
         for (name, value) in variables.iter().chain(flags) {
@@ -122,7 +124,7 @@ impl Node {
         let extras = Extras::take_from(&mut table, &mut problems);
         let mut node = Node::take_from(&mut table, &mut problems);
         for unknown in table.keys() {
-            problems.push(Problem::new(unknown, "unknown key", meant(unknown)));
+            problems.push(Problem::new(unknown, "unknown key", suggest_key(unknown)));
         }
         if let Some(path) = node.password_file.clone() {
             read_password(&path, &mut node, &mut problems);
@@ -142,7 +144,7 @@ impl Node {
         }
     }
 
-    /// The pairs for `load` out of the environment: every `PONTOON_<KEY>` that is set.
+    /// Collects the `PONTOON_<KEY>` environment variables, in the form that [`Node::load`] takes.
     #[must_use]
     pub fn variables() -> Vec<(String, String)> {
         KEYS.iter()
@@ -162,12 +164,12 @@ pub(super) fn take_s3fifo(table: &mut toml::Table) -> Option<&'static str> {
     Some(name)
 }
 
-/// Takes the key `name` out of `table` into `into`, or says what is wrong with it.
-pub(super) fn take<T: DeserializeOwned>(
+/// Removes the key `name` from `table` and parses it into `field`, or reports a problem.
+pub(super) fn take_key<T: DeserializeOwned>(
     table: &mut toml::Table,
     name: &str,
     kind: Kind,
-    into: &mut T,
+    field: &mut T,
     problems: &mut Vec<Problem>,
 ) {
     let Some(value) = table.remove(name) else {
@@ -177,7 +179,8 @@ pub(super) fn take<T: DeserializeOwned>(
         Ok(value) => value,
         Err(problem) => return problems.push(problem),
     };
-    let fits = match kind {
+
+    let has_right_type = match kind {
         Kind::Text | Kind::Hidden => value.is_str(),
         Kind::Number => value.as_integer().is_some_and(|n| n >= 0),
         Kind::Switch => value.is_bool(),
@@ -188,7 +191,7 @@ pub(super) fn take<T: DeserializeOwned>(
             .as_array()
             .is_some_and(|a| a.iter().all(toml::Value::is_table)),
     };
-    if !fits {
+    if !has_right_type {
         let wrong = match (&value, kind) {
             (_, Kind::Hidden) => "not a string".to_string(),
             (toml::Value::Integer(n), _) => format!("invalid value {n}"),
@@ -200,26 +203,28 @@ pub(super) fn take<T: DeserializeOwned>(
             format!("expected {}", kind.wanted()),
         ));
     }
-    let shown = match (&value, kind) {
+
+    let text = match (&value, kind) {
         (toml::Value::String(s), Kind::Text) => Some(s.clone()),
         _ => None,
     };
     match value.try_into() {
-        Ok(v) => *into = v,
+        Ok(v) => *field = v,
         Err(e) => {
-            let what = e.message().trim().to_string();
-            let (wrong, mut right) = match shown {
-                // The kinds of string that are parsed further: addresses and policies.
+            let message = e.message().trim().to_string();
+            let (wrong, mut right) = match text {
+                // Addresses and enumerated values get more helpful messages than serde's.
                 Some(s) if name.ends_with("_addr") || name == "insecure_plaintext" => (
                     format!("{s:?} is not an address"),
                     "use an IP address and port such as 127.0.0.1:6379".into(),
                 ),
-                Some(s) if what.contains("unknown variant") => (
+                Some(s) if message.contains("unknown variant") => (
                     format!("{s:?} is not a valid choice"),
-                    what.split_once("expected ")
-                        .map_or(what.clone(), |(_, r)| format!("expected {r}")),
+                    message
+                        .split_once("expected ")
+                        .map_or(message.clone(), |(_, r)| format!("expected {r}")),
                 ),
-                _ => (what, format!("expected {}", kind.wanted())),
+                _ => (message, format!("expected {}", kind.wanted())),
             };
             if name == POLICY_KEY {
                 right.extend(S3FIFO_POLICIES.map(|(name, _)| format!(", `{name}`")));
@@ -248,6 +253,7 @@ fn read_password(path: &Path, node: &mut Node, problems: &mut Vec<Problem>) {
             "set only one of password and password_file",
         ));
     }
+
     match input::read_password(path) {
         Ok(password) if password.is_empty() && node.role != Role::Witness => {
             let wrong = format!("the first line of {} is empty", path.display());
@@ -266,8 +272,8 @@ fn read_password(path: &Path, node: &mut Node, problems: &mut Vec<Problem>) {
     }
 }
 
-/// Advice for a name that is no key: the key that it was probably meant to be.
-fn meant(name: &str) -> String {
+/// The advice for an unknown key, which names a similar key if there is one.
+fn suggest_key(name: &str) -> String {
     match nearest(name, KEYS.iter().map(|k| k.name)) {
         Some(key) => format!("did you mean {key}?"),
         None => "`pontoon node --print-config` lists all keys".to_string(),

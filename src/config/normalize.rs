@@ -49,7 +49,7 @@ pub(super) fn value(name: &str, kind: Kind, value: Value) -> Result<Value, Probl
 
 fn string(name: &str, kind: Kind, text: &str) -> Option<Value> {
     Some(match kind {
-        // A carriage return is left by a file of variables with Windows line endings.
+        // An environment file with Windows line endings leaves a carriage return.
         Kind::Hidden => text.strip_suffix('\r').unwrap_or(text).into(),
         Kind::Text if CHOICES.contains(&name) => {
             let lower = input::trim(text).to_ascii_lowercase();

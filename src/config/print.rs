@@ -1,14 +1,15 @@
 //! The documented configuration: every key, its meaning and its default, as a TOML file.
 //!
-//! The values that have defaults are those of `Node::default`, so the text cannot drift from the code.
+//! The defaults come from `Node::default`, so the text cannot drift from the code.
 
 use super::keys::{Extras, KEYS, Node};
 use super::types::Key;
 
-/// A commented TOML file with all keys. Keys with a default are shown with it; the others with an example in a comment.
+/// Returns a commented TOML file with all keys. Each key is set to its default, or has a
+/// commented-out example if there is no default.
 #[must_use]
 pub fn documented() -> String {
-    let invalid = "every value is one of TOML's";
+    let invalid = "the defaults can be serialized as TOML";
     let mut defaults = toml::Table::try_from(Node::default()).expect(invalid);
     defaults.extend(toml::Table::try_from(Extras::default()).expect(invalid));
 

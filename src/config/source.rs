@@ -35,6 +35,7 @@ impl Source {
             variables: variables.to_vec(),
             flags: flags.to_vec(),
         };
+
         if let Some(path) = file {
             source.text = input::read_text(path).map_err(|error| Error {
                 source: source.name(),
@@ -51,7 +52,7 @@ impl Source {
     /// Builds and validates the configuration.
     ///
     /// # Errors
-    /// All problems at once, each [located](Source::locate).
+    /// When the configuration is invalid. Lists all problems, with their [origins](Source::locate).
     pub fn load(&self) -> Result<Node, Error> {
         load_with_extras(self).map(|(node, _)| node)
     }
@@ -64,7 +65,7 @@ impl Source {
         })
     }
 
-    /// The error that reports `problems`, each [located](Source::locate).
+    /// Builds an error from `problems`, adding their [origins](Source::locate).
     pub fn error(&self, problems: Vec<Problem>) -> Error {
         Error {
             source: self.name(),
@@ -79,6 +80,7 @@ impl Source {
             let is_set = pairs.iter().any(|(key, _)| key == name);
             KEYS.iter().find(|key| is_set && key.name == name)
         };
+
         let key = if let Some(key) = set_by(&self.flags) {
             format!("--{}", key.flag())
         } else if let Some(key) = set_by(&self.variables) {
@@ -111,7 +113,7 @@ impl Source {
 /// Like [`Source::load`], with the keys that [`Node`] cannot hold.
 ///
 /// # Errors
-/// The same.
+/// See [`Source::load`].
 pub fn load_with_extras(source: &Source) -> Result<(Node, Extras), Error> {
     source.parse().map_err(|error| source.error(error.problems))
 }

@@ -21,6 +21,7 @@ fn load(extra: &str, flags: &[(&str, &str)]) -> Result<Node, super::Error> {
         .iter()
         .map(|(k, v)| (k.to_string(), v.to_string()))
         .collect();
+
     // A key of `extra` replaces the one of GOOD.
     let extra_keys: Vec<&str> = extra
         .lines()
@@ -34,16 +35,17 @@ fn load(extra: &str, flags: &[(&str, &str)]) -> Result<Node, super::Error> {
                 .is_none_or(|(k, _)| !extra_keys.contains(&k.trim()))
         })
         .collect();
+
     Node::parse(&format!("{}\n{extra}", good.join("\n")), &[], &flags)
 }
 
-fn refused(extra: &str, flags: &[(&str, &str)], want: Expect) {
+fn assert_refused(extra: &str, flags: &[(&str, &str)], want: Expect) {
     let error = load(extra, flags).expect_err("this configuration must be refused");
     want.assert_eq(&error.to_string());
 }
 
 #[test]
-fn what_is_wrong_is_named_with_what_would_be_right() {
+fn errors_name_the_problem_and_the_fix() {
     let cases: &[(&str, Expect)] = &[
         (
             "node_id = 0",
@@ -217,6 +219,7 @@ fn what_is_wrong_is_named_with_what_would_be_right() {
               line 11: key with no value, expected `=`; use TOML syntax: key = value"#]],
         ),
     ];
+
     for (extra, want) in cases {
         let error = load(extra, &[]).expect_err(extra);
         want.assert_eq(&error.to_string());
@@ -237,6 +240,7 @@ fn flags_win_over_variables_and_variables_over_the_file() {
         ],
     )
     .unwrap();
+
     assert_eq!(
         (node.databases, node.memory_mib, node.heartbeat_ms),
         (6, 4096, 20)
@@ -247,7 +251,7 @@ fn flags_win_over_variables_and_variables_over_the_file() {
 
 #[test]
 fn an_override_that_cannot_be_read_is_refused() {
-    refused(
+    assert_refused(
         "",
         &[
             ("databases", "many"),
@@ -283,6 +287,7 @@ fn values_may_have_units_any_case_and_stray_spaces() {
         ("client_addr", "127.0.0.1:6400 "),
         ("lua_scripting", "OFF"),
     ];
+
     let node = load(file, &flags).unwrap();
     assert_eq!((node.memory_mib, node.disk_mib), (1536, 4096));
     assert_eq!(
@@ -322,6 +327,7 @@ fn a_problem_names_the_line_variable_or_flag_that_set_the_key() {
         let error = source.load().unwrap_err().to_string();
         error.replace(&format!("{}/", dir.path().display()), "")
     };
+
     expect![[r#"
         node.toml is invalid:
           node.toml, line 14: io_threads: set twice, in different spellings; remove one
@@ -329,6 +335,7 @@ fn a_problem_names_the_line_variable_or_flag_that_set_the_key() {
           --databases: invalid value "x"; expected a non-negative integer
           PONTOON_HEARTBEAT_MS: invalid value "1GB"; expected a non-negative integer, or a duration such as "250ms" or "2s""#]]
     .assert_eq(&error("memory_mib = \"1,5GB\"\ndatabases = 1\nio_threads = 1\nIO_THREADS = 2\n"));
+
     let unquoted = error("memory_mib = 1GB\n");
     assert!(unquoted.contains("node.toml, line 11: "), "{unquoted}");
     assert!(unquoted.contains("in straight quotes"), "{unquoted}");
@@ -353,6 +360,7 @@ fn the_password_comes_from_its_file_and_is_never_shown() {
         "password = \"a long secret\"",
         &format!("password_file = {path:?}"),
     );
+
     let node = Node::parse(&text, &[], &[]).unwrap();
     assert_eq!(node.password.expose(), "sesame");
     assert!(!format!("{node:?}").contains("sesame"));
@@ -371,8 +379,10 @@ fn the_printed_file_has_every_key_and_is_itself_a_configuration() {
             key.name
         );
     }
-    // With the examples taken as they are, only what cannot be read here may be wrong.
-    let opened: String = text
+
+    // Uncommenting the examples gives a valid configuration, except for `password_file`, whose file
+    // does not exist.
+    let uncommented: String = text
         .lines()
         .map(|l| {
             match l.strip_prefix("# ").filter(|l| {
@@ -385,7 +395,8 @@ fn the_printed_file_has_every_key_and_is_itself_a_configuration() {
             }
         })
         .collect();
-    let node = Node::parse(&opened, &[], &[]).unwrap();
+
+    let node = Node::parse(&uncommented, &[], &[]).unwrap();
     let defaults = Node::default();
     assert_eq!(node.restricted_commands, defaults.restricted_commands);
     assert_eq!(node.log_segment_bytes, defaults.log_segment_bytes);
@@ -393,7 +404,7 @@ fn the_printed_file_has_every_key_and_is_itself_a_configuration() {
 }
 
 #[test]
-fn a_new_service_is_closed_where_its_operator_opened_nothing() {
+fn the_defaults_are_restrictive() {
     let node = load("", &[]).unwrap();
     let mut refused = node.restricted_commands.clone();
     refused.sort();
@@ -404,7 +415,7 @@ fn a_new_service_is_closed_where_its_operator_opened_nothing() {
 }
 
 #[test]
-fn memory_decides_how_many_clients_and_how_much_data() {
+fn maxclients_and_maxmemory_follow_the_memory_size() {
     let with = |mib| Node {
         memory_mib: mib,
         ..Node::default()
@@ -412,7 +423,7 @@ fn memory_decides_how_many_clients_and_how_much_data() {
     assert_eq!(with(1024).maxclients(), 10_000);
     assert_eq!(with(2500).maxclients(), 10_000);
     assert_eq!(with(4096).maxclients(), 16_384);
-    // All of them may be relayed.
+    // A standby must be able to forward every client, even with the largest plan.
     assert!(with(256 * 1024).maxclients() <= pontoon_common::limits::RELAYS_MAX as u64);
     assert_eq!(with(1000).maxmemory(), 700 * 1024 * 1024);
 }

@@ -4,16 +4,16 @@
 
 use serde::{Deserialize, Serialize};
 
-/// One key of the configuration, as documented, and as named by flags and variables.
+/// The description of one configuration key.
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
     /// The name in the TOML file, for example `client_addr`.
     pub name: &'static str,
-    /// Its documentation, a line each.
+    /// The lines of its documentation.
     pub doc: &'static [&'static str],
     /// How its value is written.
     pub kind: Kind,
-    /// What a file without a default shows as an example, in TOML.
+    /// An example value in TOML, printed for a key that has no default.
     pub example: &'static str,
 }
 
@@ -24,7 +24,7 @@ impl Key {
         format!("PONTOON_{}", self.name.to_uppercase())
     }
 
-    /// The flag that overrides both: `client-addr`.
+    /// The name of the flag that overrides the file and the variable: `client-addr`.
     #[must_use]
     pub fn flag(&self) -> String {
         self.name.replace('_', "-")
@@ -49,7 +49,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What a value of this kind is called in an error.
+    /// Describes the expected value, for error messages.
     #[must_use]
     pub fn wanted(self) -> &'static str {
         match self {
@@ -64,11 +64,11 @@ impl Kind {
     }
 }
 
-/// A member that the cluster begins with.
+/// An initial member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
-    /// Its number, never reused.
+    /// The node ID, which is never reused.
     pub id: u64,
     /// `host:port` where the other nodes and operators reach it.
     pub peer_addr: String,
@@ -83,7 +83,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// `host:port` that clients are told.
+    /// The `host:port` that is reported to clients.
     #[must_use]
     pub fn announced(&self) -> &str {
         if self.announced.is_empty() {
@@ -103,7 +103,7 @@ fn is_yes(b: &bool) -> bool {
     *b
 }
 
-/// What goes when memory is full: the eight policies of Redis's `maxmemory-policy`.
+/// The eviction policies of Redis's `maxmemory-policy`.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, strum::IntoStaticStr,
 )]
@@ -113,24 +113,24 @@ pub enum Eviction {
     /// Refuse commands that need memory.
     #[default]
     Noeviction,
-    /// Among all keys, those not used for longest.
+    /// Evict the least recently used keys.
     AllkeysLru,
-    /// Among all keys, those used least often.
+    /// Evict the least frequently used keys.
     AllkeysLfu,
-    /// Among all keys, any.
+    /// Evict random keys.
     AllkeysRandom,
-    /// Among keys with an expiry, those not used for longest.
+    /// Evict the least recently used keys that have an expiry.
     VolatileLru,
-    /// Among keys with an expiry, those used least often.
+    /// Evict the least frequently used keys that have an expiry.
     VolatileLfu,
-    /// Among keys with an expiry, any.
+    /// Evict random keys that have an expiry.
     VolatileRandom,
-    /// Among keys with an expiry, those that expire soonest.
+    /// Evict the keys that expire soonest.
     VolatileTtl,
 }
 
 impl Eviction {
-    /// All of them, in the order in which Redis documents them.
+    /// All policies, in the order in which Redis documents them.
     pub const ALL: [Eviction; 8] = [
         Eviction::Noeviction,
         Eviction::AllkeysLru,
@@ -142,7 +142,7 @@ impl Eviction {
         Eviction::VolatileTtl,
     ];
 
-    /// The name as `CONFIG GET maxmemory-policy` answers it.
+    /// The name that `CONFIG GET maxmemory-policy` returns.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.into()
@@ -159,14 +159,14 @@ pub enum Durability {
     Async,
 }
 
-/// What a node is for.
+/// The role of a node in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
     /// Keeps the data and serves clients.
     #[default]
     Data,
-    /// Keeps the log and votes; has no data and serves nobody.
+    /// Keeps the log and votes, but holds no data and serves no clients.
     Witness,
 }
 
@@ -174,26 +174,25 @@ pub enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StandbyReads {
-    /// From what it has, refused beyond a bound on its age.
+    /// Reads local data, provided that it is within the staleness limit.
     #[default]
     Stale,
-    /// After the primary has said how far it must be: nothing acknowledged before is missed.
+    /// First catches up to the primary's read index, so that no committed write is missed.
     Linearizable,
 }
 
-/// A password: compared and sent, never shown.
+/// A password that is hidden from `Debug` and `Serialize`.
 #[derive(Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps `text`.
     #[must_use]
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
 
-    /// The content, for comparing it in constant time or handing it to a client. Never for a log.
+    /// Returns the plain text, which must never be logged.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
