@@ -19,7 +19,7 @@ use super::workdir::WorkDir;
 use super::workload::Workload;
 use super::{compare, fill, restart};
 
-/// Keys that must return their values after a restart.
+/// The number of keys whose values are verified after a restart.
 const CHECKED_KEYS: u32 = 1000;
 
 /// Compare throughput and restart time with another Pontoon binary, on one node each
@@ -32,9 +32,9 @@ pub struct Args {
     /// Path of the other binary
     binary: PathBuf,
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     #[command(flatten)]
-    data: fill::Wanted,
+    data: fill::DataArgs,
     /// Workloads to run
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["get", "set"])]
     mix: Vec<Workload>,
@@ -48,7 +48,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 31, value_parser = clap::value_parser!(u64).range(0..=600))]
     pause: u64,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -57,17 +57,18 @@ pub struct Args {
 /// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     compare::check_batch_len(&args.pipeline, args.data.value_size)?;
-    let scratch = args.place.scratch()?;
+
+    let scratch = args.work_dir.scratch()?;
     let dir = |name| scratch.path.join(name);
     let other =
         Pontoon::start_binary(&args.binary, &dir("other"), Plan::Hobbyist, &args.pontoon).await?;
     let ours = Pontoon::start(&dir("pontoon"), Plan::Hobbyist, &args.pontoon).await?;
     for (side, name) in [(&ours, "pontoon"), (&other, "other")] {
         fill::fill(&side.leader()?.1, name, args.data).await?;
-        side.settled().await?;
+        side.wait_settled().await?;
     }
 
-    let [our_seconds, other_seconds] = restarts(args, [&ours, &other]).await?;
+    let [our_seconds, other_seconds] = measure_restarts(args, [&ours, &other]).await?;
     let both = our_seconds
         .iter()
         .copied()
@@ -109,13 +110,13 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 }
 
 /// The seconds that each restart of each side took.
-async fn restarts(args: &Args, sides: [&Pontoon; 2]) -> anyhow::Result<[Vec<f64>; 2]> {
+async fn measure_restarts(args: &Args, sides: [&Pontoon; 2]) -> anyhow::Result<[Vec<f64>; 2]> {
     let mut seconds = [Vec::new(), Vec::new()];
     for pair in 0..args.schedule.pairs {
         progress!("restart: pair {} of {}", pair + 1, args.schedule.pairs);
         tokio::time::sleep(Duration::from_secs(args.pause)).await;
 
-        let values = restart::Wanted::draw(args.data, CHECKED_KEYS, pair.into());
+        let values = restart::ExpectedValues::sample(args.data, CHECKED_KEYS, pair.into());
         for side in pairs::order(pair) {
             let (_, target) = sides[side].leader()?;
             seconds[side].push(restart::restart_pontoon(sides[side], &target, &values).await?);

@@ -33,88 +33,95 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     archive: Option<PathBuf>,
     #[command(flatten)]
-    half: impact::Args,
+    impact: impact::ImpactArgs,
 }
 
-/// How many times as long as before a write may take at the 99th percentile.
-const SLOWER_MAX: f64 = 1.5;
+/// The highest acceptable ratio of the p99 write latency to its baseline.
+const P99_RATIO_MAX: f64 = 1.5;
 
-/// Carries it out.
+/// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let half = HalfLoad::measure(args.plan, &args.half).await?;
-    let leader = half.leader;
-    let keys = args.half.data.keys;
-    let at = |name: &str| half.scratch.path.join(name);
-    let path = |name: &str| at(name).display().to_string();
-    let key = at("master.key");
+    let half_load = HalfLoad::measure(args.plan, &args.impact).await?;
+    let leader = half_load.leader;
+    let keys = args.impact.data.keys;
+
+    let scratch_path = |name: &str| half_load.scratch.path.join(name);
+    let path = |name: &str| scratch_path(name).display().to_string();
+    let key = scratch_path("master.key");
     secret::write(&key, &hex::encode(rand::random::<[u8; 32]>()))?;
-    let elsewhere = args.archive.as_deref().map(Scratch::within).transpose()?;
-    let archive = elsewhere.as_ref().map_or(at("archive"), |s| s.path.clone());
+    let archive_dir = args.archive.as_deref().map(Scratch::within).transpose()?;
+    let archive = archive_dir
+        .as_ref()
+        .map_or(scratch_path("archive"), |s| s.path.clone());
     let store = [
         format!("--store={}", archive.display()),
         format!("--master-key={}", key.display()),
         "--output=json".to_string(),
     ];
-    let of = [format!("--dir={}", half.dir.display())];
+    let create_args = [format!("--dir={}", half_load.dir.display())];
+
     let mut pairs = Vec::new();
     let mut count = 0_u32;
-    for _ in 0..args.half.pairs {
-        let taken = async {
-            let until = Instant::now() + Duration::from_secs(args.half.before);
+    for _ in 0..args.impact.pairs {
+        let backups = async {
+            let until = Instant::now() + Duration::from_secs(args.impact.before);
             while Instant::now() < until {
-                backup("create", &store, &of).await?;
+                run_backup_command("create", &store, &create_args).await?;
                 count += 1;
             }
             Ok(())
         };
-        pairs.push(half.pair("during backups", taken).await?.0);
+        pairs.push(half_load.pair("during backups", backups).await?.0);
     }
-    let slower = impact::slower(&pairs)?;
-    let service = half.pontoon.service()?.cluster_id;
-    let leads = half.pontoon.leader()?.0;
-    let proof = [
+    let p99_ratio = impact::p99_ratio(&pairs)?;
+
+    let service = half_load.pontoon.status()?.cluster_id;
+    let leader_after = half_load.pontoon.leader()?.0;
+    let verify_args = [
         format!("--service={service}"),
         format!("--scratch={}", path("scratch")),
     ];
-    std::fs::create_dir_all(at("scratch"))?;
-    let proven = backup("verify", &store, &proof).await?;
+    std::fs::create_dir_all(scratch_path("scratch"))?;
+    let verification = run_backup_command("verify", &store, &verify_args).await?;
+
     print(
-        args.half.output,
+        args.impact.output,
         || {
             format!(
                 "Full backups at half of the peak write rate: {} keys, plan {}\n\
                  \n\
                  {}\n\
                  {count} backups; p99 ratio (during / before): {}; last backup verified: \
-                 {proven}; primary before: node {leader}, after: node {leads}",
+                 {verification}; primary before: node {leader}, after: node {leader_after}",
                 keys,
                 args.plan.name(),
-                half.table("during backups", &pairs),
-                slower.text()
+                half_load.table("during backups", &pairs),
+                p99_ratio.text()
             )
         },
         || {
-            let mut all = half.json(&pairs, slower);
-            all["keys"] = keys.into();
-            all["plan"] = args.plan.name().into();
-            all["backups"] = count.into();
-            all["proven"] = proven.clone();
-            all
+            let mut report = half_load.json(&pairs, p99_ratio);
+            report["keys"] = keys.into();
+            report["plan"] = args.plan.name().into();
+            report["backups"] = count.into();
+            report["proven"] = verification.clone();
+            report
         },
     );
-    let good = slower.median <= SLOWER_MAX && leader == leads;
-    Ok(if good {
+
+    let passed = p99_ratio.median <= P99_RATIO_MAX && leader == leader_after;
+    Ok(if passed {
         ExitStatus::Yes
     } else {
         ExitStatus::No
     })
 }
 
-/// What `pontoon backup` answers.
-async fn backup(verb: &str, store: &[String], args: &[String]) -> anyhow::Result<Json> {
+/// Runs `pontoon backup VERB` and parses its JSON output.
+async fn run_backup_command(verb: &str, store: &[String], args: &[String]) -> anyhow::Result<Json> {
     let words = ["backup".to_string(), verb.to_string()];
     let all = [&words, store, args].concat();
-    let said = ours(&all, impact::OPERATION_TIMEOUT).await;
-    let said = said.with_context(|| format!("backup {verb}"))?;
-    Ok(serde_json::from_slice(&said)?)
+    let stdout = ours(&all, impact::OPERATION_TIMEOUT).await;
+    let stdout = stdout.with_context(|| format!("backup {verb}"))?;
+    Ok(serde_json::from_slice(&stdout)?)
 }

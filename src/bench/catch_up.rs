@@ -19,7 +19,7 @@ use super::process::signal_pid;
 use super::stats::{rate, rounded};
 use super::workdir::WorkDir;
 use super::workload::Workload;
-use super::{fill, until};
+use super::{fill, poll_until};
 
 /// Measure how fast a restarted standby catches up under peak writes, and count elections
 #[derive(Debug, clap::Args)]
@@ -29,9 +29,9 @@ Examples:
   pontoon bench catch-up --before 600      also look for elections for ten minutes")]
 pub struct Args {
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     #[command(flatten)]
-    data: fill::Wanted,
+    data: fill::DataArgs,
     /// Time at peak load before the outage, in seconds
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(0..=3600))]
     before: u64,
@@ -39,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     outage: u64,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -49,19 +49,21 @@ pub struct Args {
 const LAG_MAX: Duration = Duration::from_millis(100);
 
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.place.scratch()?;
+    let scratch = args.work_dir.scratch()?;
     let dir = scratch.path.join("pontoon");
     let pontoon = &Pontoon::start(&dir, Plan::Premium, &args.pontoon).await?;
     let (leader, target) = pontoon.leader()?;
     fill::fill(&target, "pontoon", args.data).await?;
+
     let status = async |id| {
-        let reply = pontoon.operator(id).await?.status(Empty {}).await?;
+        let reply = pontoon.admin_client(id).await?.status(Empty {}).await?;
         anyhow::Ok(reply.into_inner())
     };
-    let mut nodes = pontoon.service()?.nodes.into_iter();
+    let mut nodes = pontoon.status()?.nodes.into_iter();
     let standby = nodes.find_map(|node| Some((node.id, node.pid?)).filter(|_| node.id != leader));
     let (standby, pid) = standby.context("no standby is running")?;
     let term = status(leader).await?.term;
+
     let shape = Shape {
         mix: Workload::Set,
         connections: 50,
@@ -72,7 +74,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         duration: Duration::from_secs(args.before + args.outage) + OPERATION_TIMEOUT,
         rate: None,
     };
-    let load = Load::begin(target, shape, 1)?;
+    let load = Load::start(target, shape, 1)?;
     progress!("writing for {} s", args.before);
     tokio::time::sleep(Duration::from_secs(args.before)).await;
 
@@ -81,8 +83,9 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let suspended = Suspended::new(pid);
     tokio::time::sleep(Duration::from_secs(args.outage)).await;
     drop(suspended);
+
     let restarted = Instant::now();
-    until("the standby to catch up", OPERATION_TIMEOUT, || async {
+    poll_until("the standby to catch up", OPERATION_TIMEOUT, || async {
         let committed = status(leader).await?.committed;
         tokio::time::sleep(LAG_MAX).await;
         Ok(status(standby)
@@ -92,9 +95,11 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     })
     .await?;
     let seconds = rounded(restarted.elapsed().as_secs_f64());
+
     load.finish();
-    let load = load.done().await?;
+    let load = load.wait().await?;
     let elections = status(leader).await?.term - term;
+
     print(
         args.output,
         || {

@@ -59,7 +59,7 @@ pub struct Args {
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = supervisor::parse_setting)]
     settings: Vec<(String, String)>,
     #[command(flatten)]
-    data: fill::Wanted,
+    data: fill::DataArgs,
     #[command(flatten)]
     schedule: Schedule,
     #[command(flatten)]
@@ -104,7 +104,8 @@ impl CloudLoad {
         )
     }
 
-    /// The name and ratio of the figure that matters, and its target in the `async` mode.
+    /// The figure by which this load is judged: its name, its ratio, and its target in `async`
+    /// mode.
     fn headline(self, row: &Row) -> (&'static str, Spread, Goal) {
         match self {
             Self::Lone => ("p50", row.p50_ratio, Goal::AtMost(1.25)),
@@ -126,9 +127,9 @@ fn parse_delay(text: &str) -> anyhow::Result<Duration> {
 
 /// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.common.place.scratch()?;
+    let scratch = args.common.work_dir.scratch()?;
     let program = &args.common.valkey_server;
-    let mut valkey = Redis::start_without_log(program, &scratch.folder("valkey")?).await?;
+    let mut valkey = Redis::start_without_log(program, &scratch.create_dir("valkey")?).await?;
     valkey.add_replicas(program).await?;
 
     let layout = Layout {
@@ -137,7 +138,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         settings: args.settings.clone(),
         ..Layout::default()
     };
-    let mut nodes = Nodes::start(&scratch.folder("pontoon")?, &layout).await?;
+    let mut nodes = Nodes::start(&scratch.create_dir("pontoon")?, &layout).await?;
     nodes.config_set("durability", &args.durability).await?;
 
     let set = |number| fill_request(number, args.data.value_size as usize);
@@ -202,7 +203,7 @@ struct Report {
     /// One for each of `Args::load`.
     rows: Vec<Row>,
     valkey_version: String,
-    /// The median sync of the fastest node.
+    /// The median sync time of the fastest node.
     sync_p50_us: u64,
     async_replies: u64,
     async_waits: u64,

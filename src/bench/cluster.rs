@@ -16,9 +16,9 @@ use pontoon_supervisor::{self as supervisor, StatusFile};
 use super::client::{Target, tls_config};
 use super::process::Process;
 
-/// How the nodes of the cluster are to be.
+/// The options for the nodes of a cluster.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Wanted {
+pub struct ClusterArgs {
     /// Memory of each node, in MiB
     #[arg(long, value_name = "MB", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
     pub memory: u64,
@@ -30,37 +30,34 @@ pub struct Wanted {
     pub settings: Vec<(String, String)>,
 }
 
-/// A cluster that runs.
+/// A running `pontoon dev` cluster.
 pub struct Pontoon {
     dir: PathBuf,
     credentials: Arc<Credentials>,
-    /// Stopped when this is dropped: it stops the nodes and gateways in order.
+    /// The supervisor. Dropping it shuts down the nodes and gateways.
     _process: Process,
 }
 
-/// What the logs and stores say.
+/// Statistics of the nodes' logs and stores.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// fdatasyncs of the leader's log since its start.
+pub struct LogStats {
+    /// The number of log syncs at the primary since it started.
     pub leader_syncs: u64,
-    /// Of all nodes' logs.
+    /// The number of log syncs at all nodes.
     pub all_syncs: u64,
-    /// Bytes that wait for the store, at the node where they are most.
+    /// The largest store backlog of any node.
     pub backlog_bytes: u64,
 }
 
-/// How long the cluster may take to serve, or its stores to catch up.
+/// How long the cluster may take to become available, or its stores to catch up.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Pontoon {
-    /// Starts a cluster in `dir` and waits until it serves.
-    ///
-    /// # Errors
-    /// When it does not.
-    pub async fn start(dir: &Path, plan: Plan, wanted: &Wanted) -> anyhow::Result<Pontoon> {
-        Pontoon::start_binary(&std::env::current_exe()?, dir, plan, wanted).await
+    /// Starts a cluster in `dir` and waits until it is healthy.
+    pub async fn start(dir: &Path, plan: Plan, options: &ClusterArgs) -> anyhow::Result<Pontoon> {
+        Pontoon::start_binary(&std::env::current_exe()?, dir, plan, options).await
     }
 
     /// Like [`Pontoon::start`], with another build of Pontoon.
@@ -68,27 +65,29 @@ impl Pontoon {
         binary: &Path,
         dir: &Path,
         plan: Plan,
-        wanted: &Wanted,
+        options: &ClusterArgs,
     ) -> anyhow::Result<Pontoon> {
         let mut args = vec![
             "dev".to_string(),
             format!("--plan={}", plan.name()),
             format!("--dir={}", dir.display()),
             format!("--port={}", supervisor::free_ports(1)?[0]),
-            format!("--memory={}", wanted.memory),
+            format!("--memory={}", options.memory),
             "--bind=127.0.0.1".to_string(),
         ];
-        if wanted.unrestricted {
+        if options.unrestricted {
             args.push("--unrestricted".into());
         }
-        for (key, value) in &wanted.settings {
+        for (key, value) in &options.settings {
             args.push(format!("--set={key}={value}"));
         }
-        let printed = dir.with_extension("printed");
-        let mut process = Process::begin("pontoon dev", binary, &args, &printed)?;
-        wait_whole(dir, Some(&mut process)).await?;
-        let service = StatusFile::read(dir)?;
-        let credentials = Credentials::open(&service.cluster_id, supervisor::credentials(dir))?;
+
+        let output_path = dir.with_extension("printed");
+        let mut process = Process::start("pontoon dev", binary, &args, &output_path)?;
+        wait_healthy(dir, Some(&mut process)).await?;
+
+        let status = StatusFile::read(dir)?;
+        let credentials = Credentials::open(&status.cluster_id, supervisor::credentials(dir))?;
         Ok(Pontoon {
             dir: dir.to_path_buf(),
             credentials,
@@ -96,103 +95,76 @@ impl Pontoon {
         })
     }
 
-    /// Waits until every node runs, one as primary and the others as its standbys.
-    ///
-    /// # Errors
-    /// When that takes too long.
-    pub async fn whole(&self) -> anyhow::Result<()> {
-        wait_whole(&self.dir, None).await
+    /// Waits until one node is the primary and all others are running as standbys.
+    pub async fn wait_healthy(&self) -> anyhow::Result<()> {
+        wait_healthy(&self.dir, None).await
     }
 
-    /// How the cluster is now.
-    ///
-    /// # Errors
-    /// When its file cannot be read.
-    pub fn service(&self) -> anyhow::Result<StatusFile> {
+    /// Reads the cluster's current status from the supervisor's status file.
+    pub fn status(&self) -> anyhow::Result<StatusFile> {
         StatusFile::read(&self.dir)
     }
 
-    /// The stable address.
-    ///
-    /// # Errors
-    /// When the cluster's files cannot be read.
+    /// The service endpoint.
     pub fn gateway(&self) -> anyhow::Result<Target> {
-        let service = self.service()?;
-        self.target(SocketAddr::from(([127, 0, 0, 1], service.port)), &service)
+        let status = self.status()?;
+        self.target(SocketAddr::from(([127, 0, 0, 1], status.port)), &status)
     }
 
-    /// The leader's own address, and its id.
-    ///
-    /// # Errors
-    /// When none leads.
+    /// The primary's node ID and direct address.
     pub fn leader(&self) -> anyhow::Result<(u64, Target)> {
-        let service = self.service()?;
-        let node = service.nodes.iter().find(|n| n.role == "primary");
+        let status = self.status()?;
+        let node = status.nodes.iter().find(|n| n.role == "primary");
         let node = node.context("the Pontoon cluster has no primary")?;
-        Ok((node.id, self.target(node.client_addr.parse()?, &service)?))
+        Ok((node.id, self.target(node.client_addr.parse()?, &status)?))
     }
 
-    fn target(&self, addr: SocketAddr, service: &StatusFile) -> anyhow::Result<Target> {
+    fn target(&self, addr: SocketAddr, status: &StatusFile) -> anyhow::Result<Target> {
         Ok(Target {
             addr,
-            tls: tls_config(&service.ca)?,
-            password: service.password.clone(),
+            tls: tls_config(&status.ca)?,
+            password: status.password.clone(),
         })
     }
 
-    /// The pids of nodes, and of gateways where `gateways` says so.
-    ///
-    /// # Errors
-    /// When the cluster's file cannot be read.
+    /// The process IDs of the nodes, and optionally of the gateways.
     pub fn pids(&self, gateways: bool) -> anyhow::Result<Vec<u32>> {
-        let service = self.service()?;
-        let nodes = service.nodes.iter().filter_map(|n| n.pid);
-        let gateway_pids = service.gateways.iter().filter_map(|g| g.pid);
+        let status = self.status()?;
+        let nodes = status.nodes.iter().filter_map(|n| n.pid);
+        let gateway_pids = status.gateways.iter().filter_map(|g| g.pid);
         Ok(nodes.chain(gateway_pids.filter(|_| gateways)).collect())
     }
 
-    /// Asks every node for its log and store.
-    ///
-    /// # Errors
-    /// When one does not answer.
-    pub async fn counts(&self) -> anyhow::Result<Counts> {
-        let mut counts = Counts::default();
-        for node in &self.service()?.nodes {
+    /// Collects log and store statistics from every node.
+    pub async fn log_stats(&self) -> anyhow::Result<LogStats> {
+        let mut log_stats = LogStats::default();
+        for node in &self.status()?.nodes {
             let log = log_status(&self.credentials, node.id, &node.peer_addr).await?;
-            counts.all_syncs += log.syncs;
+            log_stats.all_syncs += log.syncs;
             if node.role == "primary" {
-                counts.leader_syncs = log.syncs;
+                log_stats.leader_syncs = log.syncs;
             }
-            counts.backlog_bytes = counts.backlog_bytes.max(log.store_backlog_bytes);
+            log_stats.backlog_bytes = log_stats.backlog_bytes.max(log.store_backlog_bytes);
         }
-        Ok(counts)
+        Ok(log_stats)
     }
 
-    /// Speaks to a node as its operator.
-    ///
-    /// # Errors
-    /// When it does not answer.
-    pub async fn operator(&self, id: u64) -> anyhow::Result<grpc::Client> {
-        let service = self.service()?;
-        let node = service.nodes.iter().find(|n| n.id == id);
+    /// Connects to a node's admin port.
+    pub async fn admin_client(&self, id: u64) -> anyhow::Result<grpc::Client> {
+        let status = self.status()?;
+        let node = status.nodes.iter().find(|n| n.id == id);
         let node = node.with_context(|| format!("there is no node {id}"))?;
-        self.operator_at(id, &node.peer_addr).await
+        self.admin_client_at(id, &node.peer_addr).await
     }
 
-    /// The same at a peer address, for a node that `pontoon dev` does not know.
-    ///
-    /// # Errors
-    /// When it does not answer.
-    pub async fn operator_at(&self, id: u64, addr: &str) -> anyhow::Result<grpc::Client> {
+    /// Connects to the admin port at `addr`, for a node that the supervisor does not manage.
+    pub async fn admin_client_at(&self, id: u64, addr: &str) -> anyhow::Result<grpc::Client> {
         Ok(grpc::connect(&self.credentials, addr, Some(id), REQUEST_TIMEOUT).await?)
     }
 
-    /// Waits until the stores have written everything.
-    ///
-    /// # Errors
-    /// When a node does not answer, or that takes too long.
-    pub async fn settled(&self) -> anyhow::Result<()> {
-        wait_settled(async || Ok(self.counts().await?.backlog_bytes)).await
+    /// Waits until the stores have written their backlog.
+    pub async fn wait_settled(&self) -> anyhow::Result<()> {
+        wait_settled(async || Ok(self.log_stats().await?.backlog_bytes)).await
     }
 }
 
@@ -215,7 +187,7 @@ pub async fn wait_settled(
     backlog_bytes: impl AsyncFn() -> anyhow::Result<u64>,
 ) -> anyhow::Result<()> {
     let started = Instant::now();
-    while backlog_bytes().await? > BACKLOG_SETTLED {
+    while backlog_bytes().await? > IDLE_BACKLOG_BYTES {
         ensure!(
             started.elapsed() < READY_TIMEOUT,
             "Pontoon's store still has a backlog after {} s",
@@ -226,20 +198,22 @@ pub async fn wait_settled(
     Ok(())
 }
 
-/// What an idle cluster's marks leave in the backlog between two flushes, bytes.
-const BACKLOG_SETTLED: u64 = 64 * 1024;
+/// The largest store backlog that counts as idle, in bytes. Even an idle cluster logs a few entries
+/// between two flushes.
+const IDLE_BACKLOG_BYTES: u64 = 64 * 1024;
 
-async fn wait_whole(dir: &Path, mut process: Option<&mut Process>) -> anyhow::Result<()> {
-    let began = Instant::now();
+async fn wait_healthy(dir: &Path, mut process: Option<&mut Process>) -> anyhow::Result<()> {
+    let started = Instant::now();
     loop {
         if let Some(process) = &mut process {
             process.check()?;
         }
-        if StatusFile::read(dir).is_ok_and(|s| serves(&s)) {
+        if StatusFile::read(dir).is_ok_and(|s| is_healthy(&s)) {
             return Ok(());
         }
+
         ensure!(
-            began.elapsed() < READY_TIMEOUT,
+            started.elapsed() < READY_TIMEOUT,
             "Pontoon is not ready after {} s; see the logs in {}/node-*/log",
             READY_TIMEOUT.as_secs(),
             dir.display()
@@ -248,10 +222,10 @@ async fn wait_whole(dir: &Path, mut process: Option<&mut Process>) -> anyhow::Re
     }
 }
 
-fn serves(service: &StatusFile) -> bool {
-    let role = |name: &str| service.nodes.iter().filter(|n| n.role == name).count();
-    service.running
-        && service.nodes.iter().all(|n| n.pid.is_some())
+fn is_healthy(status: &StatusFile) -> bool {
+    let role = |name: &str| status.nodes.iter().filter(|n| n.role == name).count();
+    status.running
+        && status.nodes.iter().all(|n| n.pid.is_some())
         && role("primary") == 1
-        && role("standby") == service.nodes.len() - 1
+        && role("standby") == status.nodes.len() - 1
 }

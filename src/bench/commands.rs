@@ -43,7 +43,7 @@ Examples:
   pontoon bench commands --only lrem,setbit --elements 1000000 --output json")]
 pub struct Args {
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     /// Elements of each collection; a large string has 100 times as many bytes
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1000..=2_000_000))]
     elements: u32,
@@ -54,7 +54,7 @@ pub struct Args {
     #[arg(long, value_name = "COMMAND,...", value_delimiter = ',')]
     only: Vec<String>,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Path of the valkey-server binary
     #[arg(long, value_name = "PATH", default_value = "valkey-server")]
     valkey_server: PathBuf,
@@ -63,11 +63,11 @@ pub struct Args {
     output: Output,
 }
 
-/// What a case cost one server.
+/// The cost of one case on one server.
 #[derive(Debug, Clone, Copy)]
 struct Cost {
     us_per_call: f64,
-    /// Of all threads, until the last reply.
+    /// The CPU time of all threads, up to the last reply.
     cpu_us_per_call: f64,
     peak_bytes: f64,
     written_bytes: f64,
@@ -140,10 +140,10 @@ impl Row {
 }
 
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let cases = selected(&args.only)?;
-    let scratch = args.place.scratch()?;
+    let cases = select_cases(&args.only)?;
+    let scratch = args.work_dir.scratch()?;
 
-    let valkey = Redis::start(&args.valkey_server, &scratch.folder("valkey")?, None).await;
+    let valkey = Redis::start(&args.valkey_server, &scratch.create_dir("valkey")?, None).await;
     let mut valkey = valkey.context("cannot start Valkey; pass its path with --valkey-server")?;
     let mut theirs = Server {
         client: Client::connect(valkey.target()).await?,
@@ -171,14 +171,14 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
         // Valkey's log would otherwise keep the setup of every case.
         theirs.send(&["FLUSHALL SYNC", "BGREWRITEAOF"]).await?;
-        valkey.settled().await?;
+        valkey.wait_settled().await?;
     }
 
     report(args, &valkey.version().await?, &rows);
     Ok(ExitStatus::Yes)
 }
 
-fn selected(only: &[String]) -> anyhow::Result<Vec<Case>> {
+fn select_cases(only: &[String]) -> anyhow::Result<Vec<Case>> {
     let is_named = |case: &Case, name: &String| case.command().eq_ignore_ascii_case(name);
     let mut cases = cases::all();
     for name in only {
@@ -200,7 +200,7 @@ async fn compare(
 ) -> anyhow::Result<Row> {
     let elements = args.elements as usize;
     let setup = case.setup(elements)?;
-    let is_shared = theirs.knows(case.command()).await?;
+    let is_shared = theirs.supports(case.command()).await?;
 
     let mut pontoon = Vec::new();
     let mut valkey = Vec::new();
@@ -270,7 +270,7 @@ struct Server<'a> {
 }
 
 impl Server<'_> {
-    async fn knows(&mut self, command: &str) -> anyhow::Result<bool> {
+    async fn supports(&mut self, command: &str) -> anyhow::Result<bool> {
         let info = self
             .client
             .ask(&[b"COMMAND", b"INFO", command.as_bytes()])
@@ -291,11 +291,11 @@ impl Server<'_> {
     }
 
     async fn flush_store(&mut self) -> anyhow::Result<()> {
-        // A snapshot waits for a log entry that the last one lacks.
+        // A snapshot needs at least one log entry that is newer than the previous snapshot.
         self.send(&["INCR flushes"]).await?;
 
         if let Some(cluster) = self.cluster {
-            let mut admin = cluster.operator(cluster.leader()?.0).await?;
+            let mut admin = cluster.admin_client(cluster.leader()?.0).await?;
             admin.snapshot(Empty {}).await?;
         }
         Ok(())

@@ -19,24 +19,24 @@ use super::goal::Goal;
 use super::load::{Load, Shape};
 use super::redis::{self, Redis};
 use super::stats::{Spread, ms, rate, rounded};
-use super::syncs::Counting;
+use super::syncs::SyncCounter;
 use super::workdir::{Scratch, WorkDir};
 use super::workload::Workload;
 use super::{fill, noop_server, process};
 
-/// What the generator must be able to drive, as a multiple of the fastest rate of a row.
+/// The rate that the load generator must reach, as a multiple of the fastest server's rate.
 const HEADROOM: f64 = 1.3;
-/// Bytes of one batch.
+/// The maximum size of the values in one pipeline, in bytes.
 const BATCH_LEN_MAX: u64 = 16 * 1024 * 1024;
 
-/// What is compared, and how long.
+/// The options of the throughput comparison.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct CompareArgs {
     /// Pontoon's plan, which sets the number of nodes
     #[arg(long, value_enum, default_value = "hobbyist")]
     plan: Plan,
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     /// Workloads to run
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["set", "get"])]
     mix: Vec<Workload>,
@@ -47,7 +47,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
     #[command(flatten)]
-    data: fill::Wanted,
+    data: fill::DataArgs,
     /// Measured time of each run, in seconds
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
     duration: u64,
@@ -64,7 +64,7 @@ pub struct Args {
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["leader", "gateway"])]
     via: Vec<Via>,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
@@ -76,7 +76,7 @@ pub struct Args {
     output: Output,
 }
 
-/// The other side.
+/// The Redis setup to compare with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Peer {
     /// One redis-server that syncs before it replies
@@ -85,7 +85,7 @@ enum Peer {
     RedisReplicas,
 }
 
-/// Where Pontoon is asked.
+/// The address through which Pontoon is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Via {
     /// The primary's own address
@@ -104,21 +104,23 @@ enum Side {
 
 const PEER_NAMES: [&str; 2] = ["redis", "valkey"];
 
-/// One run.
+/// The results of one run. Latencies are in microseconds.
 struct Run {
     rate: f64,
     p50: f64,
     p99: f64,
     p999: f64,
     kernel_syncs: Result<u64, String>,
+    /// The syncs that Pontoon counted at the primary, and at all nodes.
     log_syncs: Option<(u64, u64)>,
+    /// The store backlog at the start and at the end of the run, in bytes.
     backlog: Option<(u64, u64)>,
     cpu_us: f64,
     generator_cpu: f64,
     replies: u64,
 }
 
-/// All that runs.
+/// The servers under comparison and their work directory.
 struct Sides {
     pontoon: Pontoon,
     peers: Vec<Redis>,
@@ -136,9 +138,10 @@ pub fn check_batch_len(pipelines: &[u64], value_size: u32) -> anyhow::Result<()>
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub async fn run(args: &CompareArgs) -> anyhow::Result<ExitStatus> {
     check_batch_len(&args.pipeline, args.data.value_size)?;
-    let scratch = args.place.scratch()?;
+    let scratch = args.work_dir.scratch()?;
+
     let programs: Vec<_> = [&args.redis_server]
         .into_iter()
         .chain(&args.valkey_server)
@@ -153,7 +156,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut peers = Vec::new();
     let mut versions = Vec::new();
     for (program, name) in programs.into_iter().zip(PEER_NAMES) {
-        let mut peer = Redis::start(program, &scratch.folder(name)?, None).await?;
+        let mut peer = Redis::start(program, &scratch.create_dir(name)?, None).await?;
         if args.peer == Peer::RedisReplicas {
             peer.add_replicas(program).await?;
         }
@@ -161,6 +164,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         versions.push(peer.version().await?);
         peers.push(peer);
     }
+
     let pontoon = Pontoon::start(&scratch.path.join("pontoon"), args.plan, &args.pontoon).await?;
     let mut sides = Sides {
         pontoon,
@@ -174,9 +178,10 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let version = &versions[0];
     let valkey_version = versions.get(1);
     let valkey = valkey_version.map_or(String::new(), |v| format!(" and valkey-server {v}"));
+
     let mut text = Vec::new();
     let mut rows = Vec::new();
-    let mut sound = true;
+    let mut is_valid = true;
     for mix in &args.mix {
         for pipeline in &args.pipeline {
             let shape = Shape {
@@ -189,12 +194,13 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
                 duration: Duration::from_secs(args.duration),
                 rate: None,
             };
-            let (lines, doc, row_sound) = row(args, &mut sides, shape).await?;
+            let (lines, doc, row_is_valid) = measure_row(args, &mut sides, shape).await?;
             text.push(lines);
             rows.push(doc);
-            sound &= row_sound;
+            is_valid &= row_is_valid;
         }
     }
+
     print(
         args.output,
         || {
@@ -214,11 +220,11 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
                 "redis_version": version, "valkey_version": valkey_version,
                 "peer": peer_text(args.peer), "cipher": CIPHER,
                 "connections": args.connections, "value_size": args.data.value_size, "keys": args.data.keys,
-                "duration_s": args.duration, "warm_up_s": args.warm_up, "rows": rows, "sound": sound,
+                "duration_s": args.duration, "warm_up_s": args.warm_up, "rows": rows, "sound": is_valid,
             })
         },
     );
-    Ok(if sound {
+    Ok(if is_valid {
         ExitStatus::Yes
     } else {
         ExitStatus::No
@@ -235,7 +241,7 @@ fn peer_text(peer: Peer) -> &'static str {
 }
 
 /// The target for a row's rate, as a ratio to the better peer's, if the row has one.
-fn goal(args: &Args, shape: Shape) -> Option<Goal> {
+fn goal(args: &CompareArgs, shape: Shape) -> Option<Goal> {
     let ratio = match (args.plan, args.peer, shape.mix, shape.pipeline) {
         (Plan::Hobbyist, Peer::Redis, Workload::Set, 1) => 1.1,
         (Plan::Hobbyist, Peer::Redis, Workload::Get, 1) => 1.0,
@@ -246,9 +252,10 @@ fn goal(args: &Args, shape: Shape) -> Option<Goal> {
     Some(Goal::AtLeast(ratio))
 }
 
-/// Measures one row: its lines, its document, and whether it counts.
-async fn row(
-    args: &Args,
+/// Measures one workload on every side. Returns the report as text and as JSON, and whether the
+/// result is valid.
+async fn measure_row(
+    args: &CompareArgs,
     sides: &mut Sides,
     shape: Shape,
 ) -> anyhow::Result<(String, Value, bool)> {
@@ -256,7 +263,8 @@ async fn row(
     let mut series: Vec<(Side, Vec<Run>)> = vec![(Side::Peer(0), Vec::new())];
     series.extend(args.via.iter().map(|v| (Side::Pontoon(*v), Vec::new())));
     series.extend((1..sides.peers.len()).map(|peer| (Side::Peer(peer), Vec::new())));
-    // In each pair, as all that is compared here: the machine is not as fast in one minute as in another.
+
+    // The generator's limit is measured again for each pair, because the machine's speed drifts.
     let mut limits = Vec::new();
     for pair in 0..args.pairs {
         let limit = noop_server::generator_limit(shape).await?.rate();
@@ -265,12 +273,13 @@ async fn row(
             rate(limit)
         );
         limits.push(limit);
+
         let mut order: Vec<usize> = (0..series.len()).collect();
         if pair % 2 == 1 {
             order.reverse();
         }
-        for at in order {
-            let (side, runs) = &mut series[at];
+        for index in order {
+            let (side, runs) = &mut series[index];
             let run = measure(sides, *side, shape, u64::from(pair) + 1)
                 .await
                 .with_context(|| format!("{title}, {}", side_name(*side)))?;
@@ -285,6 +294,7 @@ async fn row(
             runs.push(run);
         }
     }
+
     let fastest = (0..limits.len()).map(|pair| {
         let rates = series.iter().map(|(_, runs)| runs[pair].rate);
         rates.fold(1.0, f64::max)
@@ -292,19 +302,24 @@ async fn row(
     let headroom = Spread::of_ratios(limits.iter().copied().zip(fastest));
     let headroom = headroom.map_or(0.0, |s| s.median);
     let limit = Spread::of(limits).map_or(0.0, |s| s.median);
-    let mut wrong = Vec::new();
+
+    let mut problems = Vec::new();
     if headroom < HEADROOM {
-        wrong.push(format!(
+        problems.push(format!(
             "the load generator's headroom is {headroom:.2}, below {HEADROOM}"
         ));
     }
-    let grew = series
+    let backlogs = series
         .iter()
         .flat_map(|(_, runs)| runs)
         .filter_map(|r| r.backlog);
-    if grew.clone().any(|(a, b)| b > a + STORE_WINDOW_BYTES as u64) {
-        wrong.push("the store's backlog grew by more than one write buffer".to_string());
+    if backlogs
+        .clone()
+        .any(|(a, b)| b > a + STORE_WINDOW_BYTES as u64)
+    {
+        problems.push("the store's backlog grew by more than one write buffer".to_string());
     }
+
     let mut cells = vec![
         [
             "",
@@ -323,6 +338,7 @@ async fn row(
     let redis = &series[0].1;
     let (better_name, better) = better_peer(&series);
     let mut verdicts = String::new();
+
     for (side, runs) in &series {
         let is_compared = !matches!(side, Side::Peer(0));
         let ratio =
@@ -330,11 +346,12 @@ async fn row(
         let median =
             |of: fn(&Run) -> f64| Spread::of(runs.iter().map(of)).map_or(0.0, |s| s.median);
         let ratios = ratio(|r| r.rate);
-        let tail = ratio(|r| r.p99);
+        let p99_ratios = ratio(|r| r.p99);
         let syncs = Spread::of(
             runs.iter()
                 .filter_map(|r| Some(per_thousand(*r.kernel_syncs.as_ref().ok()?, r.replies))),
         );
+
         let shown = |s: Option<Spread>| s.map_or("-".to_string(), |s| s.text());
         cells.push(vec![
             side_name(*side).to_string(),
@@ -342,10 +359,11 @@ async fn row(
             shown(ratios.filter(|_| is_compared)),
             ms(median(|r| r.p50)),
             ms(median(|r| r.p99)),
-            shown(tail.filter(|_| is_compared)),
+            shown(p99_ratios.filter(|_| is_compared)),
             syncs.map_or("-".to_string(), |s| format!("{:.1}", s.median)),
             format!("{:.1}", median(|r| r.cpu_us)),
         ]);
+
         let figures: [fn(&Run) -> f64; 3] = [|r| r.rate, |r| r.p99, |r| r.p999];
         let to_better =
             figures.map(|of| Spread::of_ratios(runs.iter().map(of).zip(better.iter().map(of))));
@@ -360,16 +378,18 @@ async fn row(
                 target = goal.json(ratio.median);
             }
         }
+
         let [to_rate, to_p99, to_p999] = to_better.map(|s| s.map(|s| s.json()));
         docs.push(json!({
             "to_better_peer": { "peer": better_name, "rate": to_rate, "p99": to_p99, "p999": to_p999 },
             "side": side_name(*side), "rate": rounded(median(|r| r.rate)), "ratio": ratios.map(|s| s.json()),
-            "p50_us": median(|r| r.p50), "p99_us": median(|r| r.p99), "p99_ratio": tail.map(|s| s.json()),
+            "p50_us": median(|r| r.p50), "p99_us": median(|r| r.p99), "p99_ratio": p99_ratios.map(|s| s.json()),
             "target": target,
             "runs": runs.iter().map(run_json).collect::<Vec<_>>(),
         }));
     }
-    let not_counted = series
+
+    let sync_count_error = series
         .iter()
         .flat_map(|(_, runs)| runs)
         .find_map(|r| r.kernel_syncs.as_ref().err());
@@ -378,17 +398,18 @@ async fn row(
         table(&cells),
         rate(limit)
     );
-    if let Some(why) = not_counted {
+    if let Some(why) = sync_count_error {
         lines.push_str(&format!("\n  syncs were not counted: {why}"));
     }
-    for why in &wrong {
+    for why in &problems {
         lines.push_str(&format!("\n  INVALID: {why}"));
     }
+
     let doc = json!({
         "mix": shape.mix.name(), "pipeline": shape.pipeline, "sides": docs, "generator_rate": rounded(limit),
-        "headroom": rounded(headroom), "wrong": wrong,
+        "headroom": rounded(headroom), "wrong": problems,
     });
-    Ok((lines, doc, wrong.is_empty()))
+    Ok((lines, doc, problems.is_empty()))
 }
 
 /// The peer with the highest median rate, and its runs.
@@ -424,39 +445,44 @@ fn run_json(r: &Run) -> Value {
     })
 }
 
-/// One run against one side, when neither side has anything left to do.
+/// Waits until no server has background work, and then measures one run against `side`.
 async fn measure(sides: &mut Sides, side: Side, shape: Shape, seed: u64) -> anyhow::Result<Run> {
     for peer in &mut sides.peers {
-        peer.settled().await?;
+        peer.wait_settled().await?;
     }
-    sides.pontoon.settled().await?;
+    sides.pontoon.wait_settled().await?;
+
     let (target, pids): (Target, Vec<u32>) = match side {
         Side::Peer(peer) => (sides.peers[peer].target().clone(), sides.peers[peer].pids()),
         Side::Pontoon(Via::Leader) => (sides.pontoon.leader()?.1, sides.pontoon.pids(false)?),
         Side::Pontoon(Via::Gateway) => (sides.pontoon.gateway()?, sides.pontoon.pids(true)?),
     };
     let is_pontoon = matches!(side, Side::Pontoon(_));
-    let mut load = Load::begin(target, shape, seed)?;
-    let from = load.began().await? + shape.warm_up;
+
+    let mut load = Load::start(target, shape, seed)?;
+    let from = load.wait_started().await? + shape.warm_up;
     tokio::time::sleep_until(from.into()).await;
-    let counting = Counting::begin(&pids, &sides.scratch.path);
+
+    let sync_counter = SyncCounter::start(&pids, &sides.scratch.path);
     let cpu = process::cpu_seconds(&pids);
     let before = if is_pontoon {
-        Some(sides.pontoon.counts().await?)
+        Some(sides.pontoon.log_stats().await?)
     } else {
         None
     };
+
     tokio::time::sleep_until((from + shape.duration).into()).await;
     let cpu = process::cpu_seconds(&pids) - cpu;
     let after = if is_pontoon {
-        Some(sides.pontoon.counts().await?)
+        Some(sides.pontoon.log_stats().await?)
     } else {
         None
     };
-    let kernel_syncs = counting
-        .and_then(Counting::end)
+    let kernel_syncs = sync_counter
+        .and_then(SyncCounter::stop)
         .map_err(|e| format!("{e:#}"));
-    let measured = load.done().await?;
+
+    let measured = load.wait().await?;
     let both = before.zip(after);
     Ok(Run {
         rate: measured.rate(),

@@ -19,8 +19,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Bytes read at once, and such chunks in transit in one direction. Beyond: the sender waits.
+/// The size of one read, in bytes.
 const CHUNK_LEN: usize = 256 * 1024;
+/// The most chunks in transit in one direction. At the limit, the proxy stops reading.
 const CHUNKS_MAX: usize = 256;
 
 /// Stops accepting when dropped. A connection lasts until its ends close.

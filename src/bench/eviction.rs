@@ -42,7 +42,7 @@ Examples:
   pontoon bench eviction --policy allkeys-lfu --memory 1024 --output json")]
 pub struct Args {
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     /// Eviction policies to measure; Valkey uses LRU in place of S3-FIFO
     #[arg(long, value_delimiter = ',', default_values = ["allkeys-lru", "volatile-lru"], value_parser = POLICIES)]
     policy: Vec<String>,
@@ -63,17 +63,21 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut rows = Vec::new();
     let mut version = String::new();
     for policy in &args.policy {
-        let scratch = args.common.place.scratch()?;
-        let mut peer =
-            Redis::start(&args.common.valkey_server, &scratch.folder("peer")?, None).await?;
+        let scratch = args.common.work_dir.scratch()?;
+        let mut peer = Redis::start(
+            &args.common.valkey_server,
+            &scratch.create_dir("peer")?,
+            None,
+        )
+        .await?;
         version = peer.version().await?;
 
-        let mut wanted = args.pontoon.clone();
-        wanted
+        let mut options = args.pontoon.clone();
+        options
             .settings
             .push(("maxmemory_policy".into(), policy.clone()));
         let pontoon =
-            Pontoon::start(&scratch.path.join("pontoon"), Plan::Hobbyist, &wanted).await?;
+            Pontoon::start(&scratch.path.join("pontoon"), Plan::Hobbyist, &options).await?;
         rows.push(measure(args, policy, &pontoon, &mut peer).await?);
     }
 
@@ -140,8 +144,8 @@ async fn fill(target: &Target, shape: Shape) -> anyhow::Result<()> {
             started.elapsed() < FILL_TIMEOUT,
             "the server is not full after {FILL_TIMEOUT:?}; lower --memory"
         );
-        Load::begin(target.clone(), burst, rand::random())?
-            .done()
+        Load::start(target.clone(), burst, rand::random())?
+            .wait()
             .await?;
     }
     Ok(())

@@ -31,39 +31,42 @@ pub struct Args {
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
     #[command(flatten)]
-    half: impact::Args,
+    impact: impact::ImpactArgs,
 }
 
-/// How many times as long as before a write may take at the 99th percentile.
-const SLOWER_MAX: f64 = 2.0;
-/// How often the primary is asked about its replica.
+/// The highest acceptable ratio of the p99 write latency to its baseline.
+const P99_RATIO_MAX: f64 = 2.0;
+/// How often the replica's state is polled at the primary.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Carries it out.
+/// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let half = HalfLoad::measure(args.plan, &args.half).await?;
-    let (_, primary) = half.pontoon.leader()?;
+    let half_load = HalfLoad::measure(args.plan, &args.impact).await?;
+    let (_, primary) = half_load.pontoon.leader()?;
+
     let mut pairs = Vec::new();
     let mut seconds = Vec::new();
     let mut copied = 0;
-    let keys = count(&primary).await?;
-    for number in 0..args.half.pairs {
-        let dir = half.scratch.path.join(format!("replica-{number}"));
+    let keys = count_keys(&primary).await?;
+    for number in 0..args.impact.pairs {
+        let dir = half_load.scratch.path.join(format!("replica-{number}"));
         let replica = Redis::start(&args.redis_server, &dir, None).await?;
-        let sync = sync(&half, &primary, replica.target());
-        let (pair, took) = half.pair("during the full sync", sync).await?;
+        let sync = sync(&half_load, &primary, replica.target());
+        let (pair, took) = half_load.pair("during the full sync", sync).await?;
         pairs.push(pair);
         seconds.push(took.as_secs_f64());
-        copied = count(replica.target()).await?;
+
+        copied = count_keys(replica.target()).await?;
         ensure!(
             copied == keys,
             "the replica has {copied} keys, but the primary has {keys}"
         );
     }
-    let slower = impact::slower(&pairs)?;
-    let leads = half.pontoon.leader()?.0;
+
+    let p99_ratio = impact::p99_ratio(&pairs)?;
+    let leader_after = half_load.pontoon.leader()?.0;
     print(
-        args.half.output,
+        args.impact.output,
         || {
             format!(
                 "Full sync to a replica at half of the peak write rate: {keys} keys, plan {}\n\
@@ -71,34 +74,41 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
                  {}\n\
                  p99 ratio (during / before): {}; keys at the replica: {copied}",
                 args.plan.name(),
-                half.table("during the sync", &pairs),
-                slower.text()
+                half_load.table("during the sync", &pairs),
+                p99_ratio.text()
             )
         },
         || {
-            let mut all = half.json(&pairs, slower);
-            all["keys"] = keys.into();
-            all["plan"] = args.plan.name().into();
-            all["replica_keys"] = copied.into();
-            all["sync_seconds"] = seconds.clone().into();
-            all
+            let mut report = half_load.json(&pairs, p99_ratio);
+            report["keys"] = keys.into();
+            report["plan"] = args.plan.name().into();
+            report["replica_keys"] = copied.into();
+            report["sync_seconds"] = seconds.clone().into();
+            report
         },
     );
-    Ok(if slower.median <= SLOWER_MAX && half.leader == leads {
-        ExitStatus::Yes
-    } else {
-        ExitStatus::No
-    })
+
+    Ok(
+        if p99_ratio.median <= P99_RATIO_MAX && half_load.leader == leader_after {
+            ExitStatus::Yes
+        } else {
+            ExitStatus::No
+        },
+    )
 }
 
-async fn count(server: &Target) -> anyhow::Result<i64> {
+async fn count_keys(server: &Target) -> anyhow::Result<i64> {
     let reply = Client::connect(server).await?.ask(&[b"DBSIZE"]).await?;
     reply.as_int().context("unexpected reply to DBSIZE")
 }
 
 /// Makes the server a replica, and returns how long it took to catch up.
-async fn sync(half: &HalfLoad, primary: &Target, replica: &Target) -> anyhow::Result<Duration> {
-    let ca = half.dir.join("ca.pem").display().to_string();
+async fn sync(
+    half_load: &HalfLoad,
+    primary: &Target,
+    replica: &Target,
+) -> anyhow::Result<Duration> {
+    let ca = half_load.dir.join("ca.pem").display().to_string();
     let mut client = Client::connect(replica).await?;
     // The copy is loaded from the socket, so that the replica does not use the primary's disk.
     for (name, value) in [
@@ -111,12 +121,14 @@ async fn sync(half: &HalfLoad, primary: &Target, replica: &Target) -> anyhow::Re
         let value = value.as_bytes();
         client.ask(&[b"CONFIG", b"SET", name, value]).await?;
     }
+
     let host = primary.addr.ip().to_string();
     let port = primary.addr.port().to_string();
-    let began = Instant::now();
+    let started = Instant::now();
     client
         .ask(&[b"REPLICAOF", host.as_bytes(), port.as_bytes()])
         .await?;
+
     let port = format!(",port={},", replica.addr.port());
     let mut primary = Client::connect(primary).await?;
     loop {
@@ -125,10 +137,11 @@ async fn sync(half: &HalfLoad, primary: &Target, replica: &Target) -> anyhow::Re
         let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
         let line = info.lines().find(|line| line.contains(&port));
         if line.is_some_and(|line| !line.contains("backlog_bytes")) {
-            return Ok(began.elapsed());
+            return Ok(started.elapsed());
         }
+
         ensure!(
-            began.elapsed() < impact::OPERATION_TIMEOUT,
+            started.elapsed() < impact::OPERATION_TIMEOUT,
             "the replica did not catch up within {} s: {}",
             impact::OPERATION_TIMEOUT.as_secs(),
             line.unwrap_or("it is not connected; it must be Redis 7.2 or later")

@@ -21,7 +21,7 @@ use super::client::{Client, Target};
 use super::cluster::{self, Pontoon};
 use super::stats::Spread;
 use super::workdir::WorkDir;
-use super::{process, until};
+use super::{poll_until, process};
 
 /// Measure how long writes are unavailable after the primary of three nodes is killed
 #[derive(Debug, clap::Args)]
@@ -31,7 +31,7 @@ Examples:
   pontoon bench failover --count 20 --output json")]
 pub struct Args {
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     /// Number of times to kill the primary
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     count: u32,
@@ -39,104 +39,112 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     writers: u32,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// How long writes may be missing.
+/// How long writes may be unavailable before the benchmark fails.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_DELAY: Duration = Duration::from_millis(2);
-/// Writes that must be acknowledged between two kills.
-const BETWEEN: u64 = 200;
+/// The number of writes that must be acknowledged between two kills.
+const WRITES_BETWEEN_KILLS: u64 = 200;
 
-/// What the writers tell.
+/// The state that the writers share with the task that kills primaries.
 #[derive(Default)]
-struct Told {
+struct WriteTracker {
     acknowledged: AtomicU64,
-    /// The kill that is waited for, and the first acknowledgement of a write that was sent after it.
+    /// The time of the latest kill, and of the first acknowledgement of a write sent after it.
     kill: Mutex<(Option<Instant>, Option<Instant>)>,
-    over: AtomicBool,
+    stopping: AtomicBool,
 }
 
-impl Told {
-    fn note(&self, sent: Instant) {
+impl WriteTracker {
+    fn record_ack(&self, sent: Instant) {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
         let mut kill = self.kill.lock().expect("no writer panics");
-        if kill.1.is_none() && kill.0.is_some_and(|at| sent >= at) {
+        if kill.1.is_none() && kill.0.is_some_and(|killed_at| sent >= killed_at) {
             kill.1 = Some(Instant::now());
         }
     }
 
-    fn struck(&self, at: Instant) {
-        *self.kill.lock().expect("no writer panics") = (Some(at), None);
+    fn record_kill(&self, killed_at: Instant) {
+        *self.kill.lock().expect("no writer panics") = (Some(killed_at), None);
     }
 
-    fn next(&self) -> Option<Instant> {
+    fn resumed_at(&self) -> Option<Instant> {
         self.kill.lock().expect("no writer panics").1
     }
 }
 
-/// Carries it out.
+/// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeouts = timeouts(&args.pontoon.settings)?;
-    let scratch = args.place.scratch()?;
+    let scratch = args.work_dir.scratch()?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, Plan::Premium, &args.pontoon).await?;
     let target = pontoon.gateway()?;
-    let told = Arc::new(Told::default());
+
+    let tracker = Arc::new(WriteTracker::default());
     let writers: Vec<_> = (0..args.writers)
-        .map(|w| tokio::spawn(write(target.clone(), w, told.clone())))
+        .map(|writer_id| tokio::spawn(run_writer(target.clone(), writer_id, tracker.clone())))
         .collect();
 
     let mut gaps = Vec::new();
-    let mut others = 0;
+    let mut primary_changes = 0;
     for n in 1..=args.count {
-        pontoon.whole().await?;
-        let enough = told.acknowledged.load(Ordering::Relaxed) + BETWEEN;
-        until("writes between two kills", WRITE_TIMEOUT, || async {
-            Ok((told.acknowledged.load(Ordering::Relaxed) >= enough).then_some(()))
+        pontoon.wait_healthy().await?;
+        let enough = tracker.acknowledged.load(Ordering::Relaxed) + WRITES_BETWEEN_KILLS;
+        poll_until("writes between two kills", WRITE_TIMEOUT, || async {
+            Ok((tracker.acknowledged.load(Ordering::Relaxed) >= enough).then_some(()))
         })
         .await?;
-        let service = pontoon.service()?;
+
+        let service = pontoon.status()?;
         let primary = service.nodes.iter().find(|n| n.role == "primary");
         let primary = primary.context("the cluster has no primary")?;
         let pid = primary.pid.context("the primary is not running")?;
-        let at = Instant::now();
+        let killed_at = Instant::now();
         process::signal_pid(pid, Signal::KILL);
-        told.struck(at);
-        let next = until("a write after the kill", WRITE_TIMEOUT, || async {
-            Ok(told.next())
+        tracker.record_kill(killed_at);
+
+        let resumed_at = poll_until("a write after the kill", WRITE_TIMEOUT, || async {
+            Ok(tracker.resumed_at())
         })
         .await?;
-        let gap = (next - at).as_secs_f64() * 1000.0;
-        pontoon.whole().await?;
-        let now = pontoon.leader()?.0;
-        others += u32::from(now != primary.id);
+        let gap = (resumed_at - killed_at).as_secs_f64() * 1000.0;
+
+        pontoon.wait_healthy().await?;
+        let new_primary = pontoon.leader()?.0;
+        primary_changes += u32::from(new_primary != primary.id);
         progress!(
-            "kill {n} of {}: killed node {}, writes resumed after {gap:.0} ms, node {now} is the \
+            "kill {n} of {}: killed node {}, writes resumed after {gap:.0} ms, node {new_primary} is the \
              primary",
             args.count,
             primary.id
         );
         gaps.push(gap);
     }
-    told.over.store(true, Ordering::Relaxed);
+
+    tracker.stopping.store(true, Ordering::Relaxed);
     let mut lost = 0;
     let mut client = Client::connect(&target).await?;
-    for (w, writer) in writers.into_iter().enumerate() {
+    for (writer_id, writer) in writers.into_iter().enumerate() {
         let last = writer.await?;
-        let held = client.ask(&[b"GET", key(w).as_bytes()]).await?;
-        let held = held
+        let stored = client.ask(&[b"GET", key(writer_id).as_bytes()]).await?;
+        let stored = stored
             .as_bytes()
             .and_then(|b| std::str::from_utf8(b).ok()?.parse::<u64>().ok());
-        if held.unwrap_or(0) < last {
+        if stored.unwrap_or(0) < last {
             lost += 1;
-            progress!("LOST WRITE: writer {w} had {last} acknowledged, but its key holds {held:?}");
+            progress!(
+                "LOST WRITE: writer {writer_id} had {last} acknowledged, but its key holds {stored:?}"
+            );
         }
     }
-    let acknowledged = told.acknowledged.load(Ordering::Relaxed);
+
+    let acknowledged = tracker.acknowledged.load(Ordering::Relaxed);
     let spread = Spread::of(gaps.iter().copied()).context("nothing was measured")?;
     print(
         args.output,
@@ -144,15 +152,15 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             format!(
                 "Time from killing the primary of three nodes to the next acknowledged write: {} \
                  kills, {} writers\n\
-                 median {:.0} ms, worst {:.0} ms, best {:.0} ms; the primary changed {others} \
+                 median {:.0} ms, worst {:.0} ms, best {:.0} ms; the primary changed {primary_changes} \
                  times\n\
                  {acknowledged} writes acknowledged, {lost} writers lost a write\n\
                  heartbeat {} ms, election timeout {} to {} ms; {} cores",
                 args.count,
                 args.writers,
                 spread.median,
-                spread.most,
-                spread.least,
+                spread.max,
+                spread.min,
                 timeouts[0],
                 timeouts[1],
                 timeouts[2],
@@ -161,8 +169,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         },
         || {
             json!({
-                "count": args.count, "writers": args.writers, "median_ms": spread.median, "worst_ms": spread.most,
-                "best_ms": spread.least, "gaps_ms": gaps, "another_led": others, "acknowledged": acknowledged,
+                "count": args.count, "writers": args.writers, "median_ms": spread.median, "worst_ms": spread.max,
+                "best_ms": spread.min, "gaps_ms": gaps, "another_led": primary_changes, "acknowledged": acknowledged,
                 "writers_with_loss": lost, "heartbeat_ms": timeouts[0], "election_timeout_min_ms": timeouts[1],
                 "election_timeout_max_ms": timeouts[2], "cores": cores(),
             })
@@ -183,13 +191,14 @@ fn key(writer: usize) -> String {
     format!("failover:{writer}")
 }
 
-/// Counts upwards in its key; the last count that was acknowledged.
-async fn write(target: Target, writer: u32, told: Arc<Told>) -> u64 {
+/// Writes increasing numbers to one key until stopped. Returns the last acknowledged number.
+async fn run_writer(target: Target, writer: u32, tracker: Arc<WriteTracker>) -> u64 {
     let key = key(writer as usize);
     let mut client = None;
     let mut count = 0u64;
     let mut last = 0;
-    while !told.over.load(Ordering::Relaxed) {
+
+    while !tracker.stopping.load(Ordering::Relaxed) {
         let mut connected = match client.take() {
             Some(client) => client,
             None => match Client::connect(&target).await {
@@ -200,24 +209,26 @@ async fn write(target: Target, writer: u32, told: Arc<Told>) -> u64 {
                 }
             },
         };
+
         count += 1;
         let sent = Instant::now();
         let text = count.to_string();
-        // What fails may have happened: nothing is claimed of it, and the connection is made anew.
+        // A failed write may or may not have taken effect, so it is not recorded. The writer then
+        // reconnects.
         if connected
             .ask(&[b"SET", key.as_bytes(), text.as_bytes()])
             .await
             .is_ok()
         {
             last = count;
-            told.note(sent);
+            tracker.record_ack(sent);
             client = Some(connected);
         }
     }
     last
 }
 
-/// Heartbeat, and the election timeout's ends, as the nodes have them, milliseconds.
+/// The nodes' heartbeat interval and minimum and maximum election timeouts, in milliseconds.
 fn timeouts(settings: &[(String, String)]) -> anyhow::Result<[u64; 3]> {
     let default = config::Node::default();
     let of = |name: &str, default: u64| match settings.iter().rev().find(|(key, _)| key == name) {
@@ -239,18 +250,20 @@ mod tests {
 
     #[test]
     fn only_a_write_sent_after_the_kill_ends_the_gap() {
-        let told = Told::default();
+        let tracker = WriteTracker::default();
         let before = Instant::now();
-        told.note(before);
-        assert_eq!(told.next(), None);
+        tracker.record_ack(before);
+        assert_eq!(tracker.resumed_at(), None);
+
         let kill = Instant::now().max(before + Duration::from_nanos(1));
-        told.struck(kill);
-        told.note(before);
-        assert_eq!(told.next(), None, "it was in flight at the kill");
-        told.note(kill);
-        let first = told.next().expect("sent after it");
-        told.note(kill + Duration::from_millis(1));
-        assert_eq!(told.next(), Some(first));
+        tracker.record_kill(kill);
+        tracker.record_ack(before);
+        assert_eq!(tracker.resumed_at(), None, "it was in flight at the kill");
+
+        tracker.record_ack(kill);
+        let first = tracker.resumed_at().expect("sent after it");
+        tracker.record_ack(kill + Duration::from_millis(1));
+        assert_eq!(tracker.resumed_at(), Some(first));
     }
 
     #[test]

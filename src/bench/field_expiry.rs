@@ -23,7 +23,7 @@ use super::stats::rounded;
 use super::workdir::WorkDir;
 use super::workload::{key, value_of};
 
-/// Requests sent at once while loading.
+/// The pipeline depth while loading.
 const BATCH: u64 = 1000;
 /// The expiry time of the fields while memory is measured, in the year 2100.
 const DISTANT_MS: u64 = 4_102_444_800_000;
@@ -47,7 +47,7 @@ pub struct Args {
     #[arg(long, value_enum, default_value = "hobbyist")]
     plan: Plan,
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     /// Number of expiring 16-byte fields
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     fields: u64,
@@ -64,7 +64,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Path of the server to compare with: Valkey 9, Redis 8 or later
     #[arg(
         long,
@@ -90,22 +90,23 @@ struct Side {
     resident_bytes: u64,
     before: Waits,
     during: Waits,
-    /// From the first expiry time until the last field was deleted.
+    /// The time from the first expiry until the last field was deleted.
     expiry_s: f64,
 }
 
 /// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.place.scratch()?;
-    let mut peer = Redis::start(&args.redis_server, &scratch.folder("peer")?, None).await?;
+    let scratch = args.work_dir.scratch()?;
+    let mut peer = Redis::start(&args.redis_server, &scratch.create_dir("peer")?, None).await?;
     let pontoon = Pontoon::start(&scratch.path.join("pontoon"), args.plan, &args.pontoon).await?;
     let (leader, primary) = pontoon.leader()?;
-    let nodes = pontoon.service()?.nodes;
+    let nodes = pontoon.status()?.nodes;
     let pid = nodes.iter().find(|n| n.id == leader).and_then(|n| n.pid);
     let servers = [
         ("peer", peer.target().clone(), peer.pid()),
         ("pontoon", primary, pid.context("the primary has stopped")?),
     ];
+
     let mut load_times = Vec::new();
     for (name, target, _) in &servers {
         progress!("{name}: loading {} fields", args.fields);
@@ -113,8 +114,9 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         load(args, target).await?;
         load_times.push(started.elapsed());
     }
-    peer.settled().await?;
-    pontoon.settled().await?;
+
+    peer.wait_settled().await?;
+    pontoon.wait_settled().await?;
     progress!("idling for {} s", args.settle);
     tokio::time::sleep(Duration::from_secs(args.settle)).await;
     let memory = [resident(servers[0].2)?.0, resident(servers[1].2)?.0];
@@ -122,23 +124,24 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut sides = Vec::new();
     for (n, (side, target, _)) in servers.iter().enumerate() {
         progress!("{side}: expiring the fields");
-        // Enough to set every expiry time and then measure the baseline.
+        // The lead time must suffice to set every expiry time and then measure the baseline.
         let lead = 2 * (load_times[n] + BASELINE);
         let start = Instant::now() + lead;
         let start_ms = Clock::system().wall_ms();
-        schedule(args, target, start_ms + lead.as_millis() as u64).await?;
+        schedule_expiry(args, target, start_ms + lead.as_millis() as u64).await?;
         ensure!(
             Instant::now() + BASELINE < start,
             "setting the expiry times took too long; run again on an idle machine"
         );
+
         tokio::time::sleep_until((start - BASELINE).into()).await;
         // The baseline ends early, because cluster time can be slightly ahead of this clock.
-        let before = waits(target, async {
+        let before = measure_waits(target, async {
             tokio::time::sleep(BASELINE - PROGRESS_INTERVAL).await;
             Ok(())
         });
         let before = before.await?;
-        let during = waits(target, all_expired(target, args.fields)).await?;
+        let during = measure_waits(target, wait_all_expired(target, args.fields)).await?;
         sides.push(Side {
             side,
             resident_bytes: memory[n],
@@ -147,6 +150,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             expiry_s: rounded(start.elapsed().as_secs_f64()),
         });
     }
+
     report(args, &sides);
     Ok(ExitStatus::Yes)
 }
@@ -180,6 +184,7 @@ async fn load(args: &Args, target: &Target) -> anyhow::Result<()> {
             .ask(&[b"HSET", &args.hash_of(0), b"kept", b"1"])
             .await?;
     }
+
     let at = DISTANT_MS.to_string();
     let hsetex = |n| {
         let hash = args.hash_of(n);
@@ -199,7 +204,7 @@ async fn load(args: &Args, target: &Target) -> anyhow::Result<()> {
 }
 
 /// Makes the fields expire from `start_ms` on.
-async fn schedule(args: &Args, target: &Target, start_ms: u64) -> anyhow::Result<()> {
+async fn schedule_expiry(args: &Args, target: &Target, start_ms: u64) -> anyhow::Result<()> {
     let hpexpireat = |n: u64| {
         // The factor is prime, so the times of one hash's fields are far apart.
         let delay_ms = (n * 7919).checked_rem(args.spread * 1000).unwrap_or(0);
@@ -218,7 +223,7 @@ async fn schedule(args: &Args, target: &Target, start_ms: u64) -> anyhow::Result
 }
 
 /// Returns when the server has deleted `fields` expired fields.
-async fn all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
+async fn wait_all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
     let mut client = Client::connect(target).await?;
     let started = Instant::now();
     // Redis has another name for the counter.
@@ -226,6 +231,7 @@ async fn all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
         Some(_) => "expired_fields",
         None => "expired_subkeys",
     };
+
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let expired = client.info(counter).await?;
@@ -241,13 +247,14 @@ async fn all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
 }
 
 /// Measures a reading and a writing client until `end` completes.
-async fn waits(
+async fn measure_waits(
     target: &Target,
     end: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Waits> {
     let done = Cell::new(false);
     let reader = Client::connect(target).await?;
     let writer = Client::connect(target).await?;
+
     let (get_ms, set_ms, ()) = tokio::try_join!(
         longest_wait(reader, &[b"GET", b"read"], &done),
         longest_wait(writer, &[b"SET", b"written", b"1"], &done),
@@ -300,6 +307,7 @@ fn report(args: &Args, sides: &[Side]) {
             format!("{:.1}", side.expiry_s),
         ]);
     }
+
     let hashes = match args.hash_size {
         0 => 1,
         size => args.fields.div_ceil(size),
@@ -316,6 +324,7 @@ fn report(args: &Args, sides: &[Side]) {
             table(&cells)
         )
     };
+
     let document = || {
         let waits = |w: &Waits| json!({ "get_ms": w.get_ms, "set_ms": w.set_ms });
         let side = |s: &Side| {

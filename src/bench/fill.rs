@@ -7,18 +7,18 @@ use clap::ValueEnum;
 use super::client::{Client, Target, request};
 use super::workload::{key, value_of};
 
-/// Keys sent at once on a connection.
+/// The pipeline depth of each connection.
 const BATCH: u64 = 128;
-/// Connections that fill.
 const CONNECTIONS: u64 = 8;
-/// Coprime to every number of keys up to its own size: multiplied by it, the keys come in no order.
+/// A prime. Multiplying by it modulo the number of keys visits every key exactly once, in a
+/// scattered order.
 const STRIDE: u64 = 1_000_000_007;
-/// The most keys, so that `STRIDE` is coprime to every number of them.
+/// The maximum number of keys. It is less than `STRIDE`, so that the two are always coprime.
 pub const KEYS_MAX: u64 = 100_000_000;
 
-/// What a server is filled with.
+/// The options for the data that is loaded before a benchmark.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub struct Wanted {
+pub struct DataArgs {
     /// Number of 16-byte keys to load beforehand
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     pub keys: u64,
@@ -27,7 +27,7 @@ pub struct Wanted {
     pub value_size: u32,
 }
 
-/// As what the keys and values are stored.
+/// The data type in which the keys and values are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// One string per key
@@ -42,7 +42,7 @@ pub enum Kind {
     Hashes,
 }
 
-/// Fields of a small hash.
+/// The number of fields in each hash of [`Kind::Hashes`].
 const FIELDS: usize = 5;
 
 impl Kind {
@@ -65,73 +65,69 @@ impl Kind {
         }
     }
 
-    /// How many keys the server has then.
-    pub fn keys(self, wanted: Wanted) -> u64 {
+    /// The number of top-level keys after `data` has been loaded.
+    pub fn keys(self, data: DataArgs) -> u64 {
         match self {
-            Kind::Strings | Kind::Hashes => wanted.keys,
+            Kind::Strings | Kind::Hashes => data.keys,
             Kind::Hash | Kind::Set | Kind::Zset => 1,
         }
     }
 }
 
-/// SETs keys 0 to `keys` - 1, each once, in no order.
-///
-/// # Errors
-/// When one is refused.
-pub async fn fill(target: &Target, name: &str, wanted: Wanted) -> anyhow::Result<()> {
-    fill_as(Kind::Strings, target, name, wanted).await
+/// Sets each key once, as a string, in a scattered order.
+pub async fn fill(target: &Target, name: &str, data: DataArgs) -> anyhow::Result<()> {
+    fill_as(Kind::Strings, target, name, data).await
 }
 
-/// The same with keys and values as another kind of data.
-///
-/// # Errors
-/// The same.
+/// Like [`fill`], for any data type.
 pub async fn fill_as(
     kind: Kind,
     target: &Target,
     name: &str,
-    wanted: Wanted,
+    data: DataArgs,
 ) -> anyhow::Result<()> {
-    let request = |number| kind.request(number, wanted.value_size as usize);
-    fill_with(target, name, wanted.keys, &request).await
+    let request = |number| kind.request(number, data.value_size as usize);
+    fill_with(target, name, data.keys, &request).await
 }
 
-/// Sends one request for each number below `keys`, in no order.
+/// Sends one request for each number below `keys`, in a scattered order.
 pub async fn fill_with(
     target: &Target,
     name: &str,
     keys: u64,
     request: &impl Fn(u64) -> Vec<u8>,
 ) -> anyhow::Result<()> {
-    let began = Instant::now();
+    let started = Instant::now();
     let done = std::sync::atomic::AtomicU64::new(0);
-    let one = |part: u64| {
+    let run_connection = |part: u64| {
         let done = &done;
         async move {
             let mut client = Client::connect(target).await?;
-            let mut at = part * BATCH;
-            while at < keys {
-                let until = (at + BATCH).min(keys);
+            let mut start = part * BATCH;
+            while start < keys {
+                let end = (start + BATCH).min(keys);
                 let mut batch = Vec::new();
-                for n in at..until {
+                for n in start..end {
                     batch.extend_from_slice(&request(n * STRIDE % keys));
                 }
-                client.ask_many(&batch, until - at).await?;
-                done.fetch_add(until - at, std::sync::atomic::Ordering::Relaxed);
-                at += BATCH * CONNECTIONS;
+                client.ask_many(&batch, end - start).await?;
+                done.fetch_add(end - start, std::sync::atomic::Ordering::Relaxed);
+                start += BATCH * CONNECTIONS;
             }
             anyhow::Ok(())
         }
     };
-    let all = futures_util::future::try_join_all((0..CONNECTIONS).map(one));
+
+    let all = futures_util::future::try_join_all((0..CONNECTIONS).map(run_connection));
     tokio::pin!(all);
     let mut ticks = tokio::time::interval(Duration::from_secs(2));
     ticks.tick().await;
+
     loop {
         tokio::select! {
-            ended = &mut all => {
-                ended?;
-                progress!("{name}: {keys} keys set in {:.1} s", began.elapsed().as_secs_f64());
+            result = &mut all => {
+                result?;
+                progress!("{name}: {keys} keys set in {:.1} s", started.elapsed().as_secs_f64());
                 return Ok(());
             }
             _ = ticks.tick() => {

@@ -1,10 +1,10 @@
-//! The targets of docs/performance.md, as the reports print them.
+//! The performance targets that the reports print.
 //!
 //! A missed target does not change the exit code: the measurement is still valid.
 
 use serde_json::{Value, json};
 
-/// A timing meets its target within this share, because machines vary by more.
+/// A result may miss its target by this fraction, which is less than machines vary.
 const TOLERANCE: f64 = 0.05;
 
 /// The target for the median of a ratio of rates or times.
@@ -22,7 +22,7 @@ impl Goal {
         }
     }
 
-    /// `at least 0.90: met`.
+    /// Formats the target and the verdict, such as `at least 0.90: met`.
     pub fn text(self, median: f64) -> String {
         let verdict = if self.is_met(median) { "met" } else { "missed" };
         match self {

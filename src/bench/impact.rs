@@ -17,24 +17,24 @@ use pontoon_term::table;
 use super::client::Target;
 use super::cluster::{self, Pontoon};
 use super::fill;
-use super::load::{Load, Measured, Shape};
+use super::load::{Load, Measurement, Shape};
 use super::stats::{Spread, ms, rounded};
 use super::workdir::{Scratch, WorkDir};
 use super::workload::Workload;
 
-/// Of the peak.
-const SHARE: f64 = 0.5;
+/// The measured load's rate, as a fraction of the peak rate.
+const LOAD_FRACTION: f64 = 0.5;
 const WARM_UP: Duration = Duration::from_secs(3);
-/// How long what is measured may take.
+/// How long the measured operation may take.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The cluster, its data and the load.
+/// The options for the cluster, its data and the load.
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct ImpactArgs {
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     #[command(flatten)]
-    pub data: fill::Wanted,
+    pub data: fill::DataArgs,
     /// Number of writing connections
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
@@ -45,61 +45,54 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub pairs: u64,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub output: Output,
 }
 
-/// A cluster's peak, and its latency at half of it.
+/// A cluster with its data loaded, and a write load at half of its measured peak rate.
 pub struct HalfLoad {
-    /// The cluster.
     pub pontoon: Pontoon,
-    /// The node that was its primary when it was filled.
+    /// The ID of the primary at the time the data was loaded.
     pub leader: u64,
-    /// Its folder.
+    /// The cluster's directory, inside `scratch`.
     pub dir: PathBuf,
-    /// Where all of that is.
     pub scratch: Scratch,
     target: Target,
     shape: Shape,
-    peak: Measured,
+    peak: Measurement,
 }
 
-/// The same load before something and while it goes on.
+/// Two measurements of the same load: before an operation and during it.
 pub struct Pair {
-    before: Measured,
-    during: Measured,
+    before: Measurement,
+    during: Measurement,
 }
 
 impl Pair {
-    /// The 99th percentiles during and before, microseconds.
+    /// The p99 latencies during and before the operation, in microseconds.
     fn p99(&self) -> (f64, f64) {
         (self.during.percentile(99.0), self.before.percentile(99.0))
     }
 }
 
-/// How many times as long as before a write takes at the 99th percentile.
-///
-/// # Errors
-/// Where nothing was answered before.
-pub fn slower(pairs: &[Pair]) -> anyhow::Result<Spread> {
+/// The ratios of the p99 latency during the operation to that before it.
+pub fn p99_ratio(pairs: &[Pair]) -> anyhow::Result<Spread> {
     Spread::of_ratios(pairs.iter().map(Pair::p99)).context("no write was acknowledged")
 }
 
 impl HalfLoad {
-    /// Begins a cluster, fills it, and measures its peak.
-    ///
-    /// # Errors
-    /// When it does not begin, or does not take the load.
-    pub async fn measure(plan: Plan, args: &Args) -> anyhow::Result<HalfLoad> {
-        let scratch = args.place.scratch()?;
+    /// Starts a cluster, loads the data, and measures the peak write rate.
+    pub async fn measure(plan: Plan, args: &ImpactArgs) -> anyhow::Result<HalfLoad> {
+        let scratch = args.work_dir.scratch()?;
         let dir = scratch.path.join("pontoon");
         let pontoon = Pontoon::start(&dir, plan, &args.pontoon).await?;
         let (leader, target) = pontoon.leader()?;
         let data = args.data;
         fill::fill(&target, "pontoon", data).await?;
-        pontoon.settled().await?;
+        pontoon.wait_settled().await?;
+
         let shape = Shape {
             mix: Workload::Set,
             connections: args.connections as usize,
@@ -110,10 +103,11 @@ impl HalfLoad {
             duration: Duration::from_secs(args.before),
             rate: None,
         };
-        let peak = Load::begin(target.clone(), shape, 1)?.done().await?;
-        progress!("peak: {}", told(&peak));
+        let peak = Load::start(target.clone(), shape, 1)?.wait().await?;
+        progress!("peak: {}", summarize(&peak));
+
         let shape = Shape {
-            rate: Some(peak.rate() * SHARE),
+            rate: Some(peak.rate() * LOAD_FRACTION),
             ..shape
         };
         Ok(HalfLoad {
@@ -127,85 +121,81 @@ impl HalfLoad {
         })
     }
 
-    /// Measures the load by itself, then while `work` goes on; what that answers.
-    ///
-    /// # Errors
-    /// When either fails.
+    /// Measures the load alone and then during `work`. Also returns the result of `work`.
     pub async fn pair<T>(
         &self,
-        what: &str,
+        label: &str,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<(Pair, T)> {
-        let before = Load::begin(self.target.clone(), self.shape, rand::random())?;
-        let before = before.done().await?;
-        progress!("before, {}", told(&before));
-        let (during, answer) = self.during(what, work).await?;
-        Ok((Pair { before, during }, answer))
+        let before = Load::start(self.target.clone(), self.shape, rand::random())?;
+        let before = before.wait().await?;
+        progress!("before, {}", summarize(&before));
+        let (during, result) = self.during(label, work).await?;
+        Ok((Pair { before, during }, result))
     }
 
-    /// Measures the load while `work` goes on; what that answers.
-    ///
-    /// # Errors
-    /// When either fails.
+    /// Measures the load while `work` runs. Also returns the result of `work`.
     pub async fn during<T>(
         &self,
-        what: &str,
+        label: &str,
         work: impl Future<Output = anyhow::Result<T>>,
-    ) -> anyhow::Result<(Measured, T)> {
+    ) -> anyhow::Result<(Measurement, T)> {
         let shape = Shape {
             duration: OPERATION_TIMEOUT,
             ..self.shape
         };
-        let mut load = Load::begin(self.target.clone(), shape, rand::random())?;
-        let began = load.began().await?;
-        tokio::time::sleep_until((began + WARM_UP).into()).await;
-        let answer = work.await?;
+        let mut load = Load::start(self.target.clone(), shape, rand::random())?;
+        let started = load.wait_started().await?;
+        tokio::time::sleep_until((started + WARM_UP).into()).await;
+
+        let result = work.await?;
         load.finish();
-        let load = load.done().await?;
-        progress!("{what}, {}", told(&load));
-        Ok((load, answer))
+        let load = load.wait().await?;
+        progress!("{label}, {}", summarize(&load));
+        Ok((load, result))
     }
 
-    /// For people.
-    pub fn table(&self, what: &str, pairs: &[Pair]) -> String {
-        let row = |name: &str, m: &Measured| {
-            let mut row = vec![name.to_string(), format!("{:.1}", m.seconds)];
-            row.push(format!("{:.0}", m.rate()));
-            row.extend([50.0, 99.0, 100.0].map(|percent| ms(m.percentile(percent))));
-            row.push(format!("{:.0} %", m.stolen * 100.0));
+    /// Formats the results as a table. `label` names the rows that were measured during the
+    /// operation.
+    pub fn table(&self, label: &str, pairs: &[Pair]) -> String {
+        let row = |name: &str, measurement: &Measurement| {
+            let mut row = vec![name.to_string(), format!("{:.1}", measurement.seconds)];
+            row.push(format!("{:.0}", measurement.rate()));
+            row.extend([50.0, 99.0, 100.0].map(|percent| ms(measurement.percentile(percent))));
+            row.push(format!("{:.0} %", measurement.stolen * 100.0));
             row
         };
+
         let head = ["", "s", "writes/s", "p50 ms", "p99 ms", "max ms", "stolen"];
         let mut rows = vec![head.map(String::from).to_vec(), row("peak", &self.peak)];
         for pair in pairs {
-            rows.extend([row("before", &pair.before), row(what, &pair.during)]);
+            rows.extend([row("before", &pair.before), row(label, &pair.during)]);
         }
         table(&rows)
     }
 
-    /// For programs.
-    pub fn json(&self, pairs: &[Pair], slower: Spread) -> Json {
+    pub fn json(&self, pairs: &[Pair], p99_ratio: Spread) -> Json {
         let pair = |p: &Pair| json!({ "before": json_of(&p.before), "during": json_of(&p.during) });
         let pairs: Vec<Json> = pairs.iter().map(pair).collect();
-        json!({ "peak": json_of(&self.peak), "pairs": pairs, "p99_ratio": slower.json() })
+        json!({ "peak": json_of(&self.peak), "pairs": pairs, "p99_ratio": p99_ratio.json() })
     }
 }
 
-fn told(m: &Measured) -> String {
+fn summarize(measurement: &Measurement) -> String {
     format!(
         "{:.1} s: {:.0} writes/s, p50 {} ms, p99 {} ms, {:.0} % stolen",
-        m.seconds,
-        m.rate(),
-        ms(m.percentile(50.0)),
-        ms(m.percentile(99.0)),
-        m.stolen * 100.0
+        measurement.seconds,
+        measurement.rate(),
+        ms(measurement.percentile(50.0)),
+        ms(measurement.percentile(99.0)),
+        measurement.stolen * 100.0
     )
 }
 
-fn json_of(m: &Measured) -> Json {
+fn json_of(measurement: &Measurement) -> Json {
     json!({
-        "rate": m.rate(), "seconds": m.seconds, "p50_ms": m.percentile(50.0) / 1000.0,
-        "p99_ms": m.percentile(99.0) / 1000.0, "max_ms": m.percentile(100.0) / 1000.0,
-        "stolen": rounded(m.stolen),
+        "rate": measurement.rate(), "seconds": measurement.seconds, "p50_ms": measurement.percentile(50.0) / 1000.0,
+        "p99_ms": measurement.percentile(99.0) / 1000.0, "max_ms": measurement.percentile(100.0) / 1000.0,
+        "stolen": rounded(measurement.stolen),
     })
 }

@@ -14,7 +14,7 @@
 //! `cloud`, `traces`, `per_key` and `eviction` compare a cache with Valkey, and `against` compares
 //! two Pontoon builds. `nodes` runs Pontoon without a supervisor, for delayed links and slow disks.
 
-/// Tells whoever waits what goes on, on standard error.
+/// Prints a progress message to standard error.
 macro_rules! progress {
     ($($text:tt)*) => { eprintln!("bench: {}", format_args!($($text)*)) };
 }
@@ -99,14 +99,14 @@ Examples:
 )]
 pub struct Args {
     #[command(flatten)]
-    versus: compare::Args,
+    compare: compare::CompareArgs,
     #[command(subcommand)]
-    what: Option<What>,
+    benchmark: Option<Benchmark>,
 }
 
-/// What else is measured.
+/// The benchmarks other than the default throughput comparison.
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum Benchmark {
     Cloud(cloud::Args),
     Traces(traces::Args),
     Memory(memory::Args),
@@ -125,56 +125,56 @@ enum What {
     Commands(commands::Args),
 }
 
-/// Carries it out.
+/// Runs the benchmark that `args` selects.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(1)?.block_on(async {
         let measured = async {
-            match &args.what {
-                None => compare::run(&args.versus).await,
-                Some(What::Cloud(args)) => cloud::run(args).await,
-                Some(What::Traces(args)) => traces::run(args).await,
-                Some(What::Memory(args)) => memory::run(args).await,
-                Some(What::PerKey(args)) => per_key::run(args).await,
-                Some(What::Eviction(args)) => eviction::run(args).await,
-                Some(What::Against(args)) => against::run(args).await,
-                Some(What::Restart(args)) => restart::run(args).await,
-                Some(What::Failover(args)) => failover::run(args).await,
-                Some(What::Join(args)) => join::run(args).await,
-                Some(What::Backup(args)) => backup::run(args).await,
-                Some(What::Export(args)) => export::run(args).await,
-                Some(What::FieldExpiry(args)) => field_expiry::run(args).await,
-                Some(What::Scripts(args)) => scripts::run(args).await,
-                Some(What::Zones(args)) => zones::run(args).await,
-                Some(What::CatchUp(args)) => catch_up::run(args).await,
-                Some(What::Commands(args)) => commands::run(args).await,
+            match &args.benchmark {
+                None => compare::run(&args.compare).await,
+                Some(Benchmark::Cloud(args)) => cloud::run(args).await,
+                Some(Benchmark::Traces(args)) => traces::run(args).await,
+                Some(Benchmark::Memory(args)) => memory::run(args).await,
+                Some(Benchmark::PerKey(args)) => per_key::run(args).await,
+                Some(Benchmark::Eviction(args)) => eviction::run(args).await,
+                Some(Benchmark::Against(args)) => against::run(args).await,
+                Some(Benchmark::Restart(args)) => restart::run(args).await,
+                Some(Benchmark::Failover(args)) => failover::run(args).await,
+                Some(Benchmark::Join(args)) => join::run(args).await,
+                Some(Benchmark::Backup(args)) => backup::run(args).await,
+                Some(Benchmark::Export(args)) => export::run(args).await,
+                Some(Benchmark::FieldExpiry(args)) => field_expiry::run(args).await,
+                Some(Benchmark::Scripts(args)) => scripts::run(args).await,
+                Some(Benchmark::Zones(args)) => zones::run(args).await,
+                Some(Benchmark::CatchUp(args)) => catch_up::run(args).await,
+                Some(Benchmark::Commands(args)) => commands::run(args).await,
             }
         };
+
         tokio::select! {
             done = measured => done,
             // Dropping the benchmark stops the processes that it started.
-            told = shutdown_signal() => { told?; bail!("interrupted") }
+            signal = shutdown_signal() => { signal?; bail!("interrupted") }
         }
     })
 }
 
-/// How often `until` asks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Asks until there is an answer.
-async fn until<T, F: Future<Output = anyhow::Result<Option<T>>>>(
+/// Calls `poll` until it returns a value or an error, or until `timeout` has passed.
+async fn poll_until<T, F: Future<Output = anyhow::Result<Option<T>>>>(
     what: &str,
-    patience: Duration,
-    mut ask: impl FnMut() -> F,
+    timeout: Duration,
+    mut poll: impl FnMut() -> F,
 ) -> anyhow::Result<T> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        if let Some(found) = ask().await? {
+        if let Some(found) = poll().await? {
             return Ok(found);
         }
         ensure!(
-            began.elapsed() < patience,
+            started.elapsed() < timeout,
             "timed out waiting for {what} after {} s",
-            patience.as_secs()
+            timeout.as_secs()
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -21,93 +21,88 @@ use tokio::sync::oneshot;
 use super::client::{Client, Target};
 use super::process::stolen_seconds;
 use super::replies::Counter;
-use super::tls_stream::Pipe;
+use super::tls_stream::DirectTlsStream;
 use super::workload::{CHANNEL, Random, Requests, Workload};
 
-/// What is sent, by how many, for how long.
+/// The parameters of a load.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Shape {
-    /// What is asked.
     pub mix: Workload,
-    /// Connections.
     pub connections: usize,
-    /// Requests of a batch.
+    /// The number of requests in a batch.
     pub pipeline: u64,
-    /// Bytes of a value.
+    /// The size of each value, in bytes.
     pub value_size: usize,
-    /// Keys to choose from.
+    /// The number of keys to choose from.
     pub keys: u64,
-    /// Not counted, at the beginning.
+    /// The time before the measured window starts.
     pub warm_up: Duration,
-    /// Counted, at most.
+    /// The length of the measured window, unless [`Load::finish`] shortens it.
     pub duration: Duration,
-    /// Requests a second of all connections together; as many as go without.
+    /// Requests per second over all connections. `None` sends as fast as possible.
     pub rate: Option<f64>,
 }
 
-/// What was seen in the window.
+/// The results of a load's measured window.
 #[derive(Debug, Clone)]
-pub struct Measured {
-    /// Answers.
+pub struct Measurement {
     pub replies: u64,
-    /// The window, seconds.
+    /// The length of the window.
     pub seconds: f64,
-    /// Latencies, microseconds.
+    /// Latencies in microseconds.
     pub latency: Histogram<u64>,
-    /// The same from the actual send. At a fixed rate, this leaves out the lateness of the
+    /// Latencies from the actual send time. At a fixed rate, this excludes the lateness of the
     /// generator's timer, which is about a millisecond.
     pub from_send: Histogram<u64>,
     /// The share of one core that the generator used.
     pub generator_cpu: f64,
-    /// The share of this machine's processor time that its host gave to others.
+    /// The fraction of CPU time that the hypervisor took from this machine (steal time).
     pub stolen: f64,
 }
 
-impl Measured {
-    /// Answers a second.
+impl Measurement {
+    /// Replies per second.
     pub fn rate(&self) -> f64 {
         self.replies as f64 / self.seconds
     }
 
-    /// A percentile of the latency, microseconds.
+    /// A percentile of the latency, in microseconds.
     pub fn percentile(&self, percent: f64) -> f64 {
         self.latency.value_at_quantile(percent / 100.0) as f64
     }
 }
 
-/// Latencies up to a minute, to three digits.
-pub fn latencies() -> Histogram<u64> {
+/// A histogram for up to a minute in microseconds, with three significant digits.
+pub fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 60_000_000, 3).expect("sound bounds")
 }
 
-/// A load that runs in a thread of its own. Dropped, it ends.
+/// A load that runs on its own thread. Dropping it stops the load.
 pub struct Load {
-    /// When its connections were there and the warm-up began.
-    began: Option<oneshot::Receiver<Instant>>,
-    done: oneshot::Receiver<anyhow::Result<Measured>>,
+    /// Receives the start time of the warm-up, once all clients have connected.
+    started: Option<oneshot::Receiver<Instant>>,
+    done: oneshot::Receiver<anyhow::Result<Measurement>>,
     stop: Arc<AtomicBool>,
     finish: Arc<AtomicBool>,
 }
 
-/// How often the thread looks whether it is to stop.
+/// How often the thread checks the `stop` and `finish` flags.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long answers may be missing after the window.
-const GRACE: Duration = Duration::from_secs(15);
-/// Connections are made this many at a time: a TLS handshake costs the server most.
+/// How long to wait for outstanding replies after the window.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The limit on concurrent connection attempts, because TLS handshakes are expensive for the
+/// server.
 const CONNECT_AT_ONCE: usize = 50;
 
 impl Load {
-    /// Begins.
-    ///
-    /// # Errors
-    /// When no thread can be made.
-    pub fn begin(target: Target, shape: Shape, seed: u64) -> anyhow::Result<Load> {
-        let (tell_began, began) = oneshot::channel();
-        let (tell_done, done) = oneshot::channel();
+    pub fn start(target: Target, shape: Shape, seed: u64) -> anyhow::Result<Load> {
+        let (started_sender, started) = oneshot::channel();
+        let (result_sender, done) = oneshot::channel();
         let stop = Arc::new(AtomicBool::new(false));
         let stopping = stop.clone();
         let finish = Arc::new(AtomicBool::new(false));
         let finishing = finish.clone();
+
         std::thread::Builder::new()
             .name("load".into())
             .spawn(move || {
@@ -118,36 +113,34 @@ impl Load {
                     .and_then(|rt| {
                         rt.block_on(tokio::task::LocalSet::new().run_until(async {
                             tokio::select! {
-                                measured = drive(&target, shape, seed, tell_began, &finishing) => measured,
-                                () = told(&stopping) => Err(anyhow!("the load was stopped")),
+                                measured = run_load(&target, shape, seed, started_sender, &finishing) => measured,
+                                () = wait_for_flag(&stopping) => Err(anyhow!("the load was stopped")),
                             }
                         }))
                     });
-                let _ = tell_done.send(measured);
+                let _ = result_sender.send(measured);
             })?;
+
         Ok(Load {
-            began: Some(began),
+            started: Some(started),
             done,
             stop,
             finish,
         })
     }
 
-    /// Ends the window now; [`Load::done`] tells what was seen in it.
+    /// Closes the measured window early. [`Load::wait`] returns the results.
     pub fn finish(&self) {
         self.finish.store(true, Ordering::Relaxed);
     }
 
-    /// When the warm-up began.
-    ///
-    /// # Errors
-    /// When the connections could not be made.
-    pub async fn began(&mut self) -> anyhow::Result<Instant> {
-        let began = self
-            .began
+    /// Waits until all clients have connected, and returns the start time of the warm-up.
+    pub async fn wait_started(&mut self) -> anyhow::Result<Instant> {
+        let started = self
+            .started
             .take()
             .context("the load's start time was already read")?;
-        match began.await {
+        match started.await {
             Ok(at) => Ok(at),
             Err(_) => match (&mut self.done).await? {
                 Err(why) => Err(why),
@@ -156,11 +149,8 @@ impl Load {
         }
     }
 
-    /// What was measured, when it is over.
-    ///
-    /// # Errors
-    /// When a connection failed, or requests were refused.
-    pub async fn done(mut self) -> anyhow::Result<Measured> {
+    /// Waits for the results. Fails if a connection or a request failed.
+    pub async fn wait(mut self) -> anyhow::Result<Measurement> {
         (&mut self.done)
             .await
             .context("the load generator's thread exited")?
@@ -173,14 +163,14 @@ impl Drop for Load {
     }
 }
 
-async fn told(stop: &AtomicBool) {
+async fn wait_for_flag(stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
         tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
 }
 
-/// What all connections of the thread count together.
-struct Tally {
+/// The measured window and the totals of all connections.
+struct Totals {
     from: Instant,
     until: Instant,
     replies: u64,
@@ -189,100 +179,108 @@ struct Tally {
     from_send: Histogram<u64>,
 }
 
-/// Connects, sends, and counts.
-async fn drive(
+/// Connects the clients, runs the load and collects the results.
+async fn run_load(
     target: &Target,
     shape: Shape,
     seed: u64,
-    tell_began: oneshot::Sender<Instant>,
+    started_sender: oneshot::Sender<Instant>,
     finish: &Arc<AtomicBool>,
-) -> anyhow::Result<Measured> {
+) -> anyhow::Result<Measurement> {
     let mut clients = Vec::with_capacity(shape.connections);
     while clients.len() < shape.connections {
         let n = CONNECT_AT_ONCE.min(shape.connections - clients.len());
         clients.extend(try_join_all((0..n).map(|_| Client::connect(target))).await?);
     }
-    // Dropped at the end, with those who listen.
-    let mut listening = tokio::task::JoinSet::new();
+
+    // The subscribers discard messages until this set is dropped.
+    let mut subscribers = tokio::task::JoinSet::new();
     for _ in 0..shape.mix.subscribers() {
         let mut client = Client::connect(target).await?;
         client.ask(&[b"SUBSCRIBE", CHANNEL]).await?;
         let (tcp, tls) = client.into_parts();
-        listening.spawn_local(async move {
-            let mut pipe = Pipe::new(tcp, tls);
+        subscribers.spawn_local(async move {
+            let mut stream = DirectTlsStream::new(tcp, tls);
             let mut counter = Counter::default();
-            while pipe.receive(&mut counter).await.is_ok() {}
+            while stream.receive(&mut counter).await.is_ok() {}
         });
     }
-    let began = Instant::now();
-    let from = began + shape.warm_up;
+
+    let started = Instant::now();
+    let from = started + shape.warm_up;
     let until = from + shape.duration;
-    let tally = Rc::new(RefCell::new(Tally {
+    let totals = Rc::new(RefCell::new(Totals {
         from,
         until,
         replies: 0,
-        latency: latencies(),
-        from_send: latencies(),
+        latency: latency_histogram(),
+        from_send: latency_histogram(),
     }));
     let requests = Rc::new(Requests::new(shape.mix, shape.value_size, shape.keys));
-    let _ = tell_began.send(began);
+    let _ = started_sender.send(started);
+
     let mut seeds = Random::new(seed);
     let mut tasks = tokio::task::JoinSet::new();
-    let every = shape.rate.map(|rate| {
+    let interval = shape.rate.map(|rate| {
         Duration::from_secs_f64((shape.connections as u64 * shape.pipeline) as f64 / rate)
     });
     for (i, client) in clients.into_iter().enumerate() {
         let (tcp, tls) = client.into_parts();
-        // Evenly spread over the time between two batches of one.
-        let due = every.map(|every| {
+        // Stagger the connections evenly over one interval.
+        let due = interval.map(|interval| {
             (
-                began + every.mul_f64(i as f64 / shape.connections as f64),
-                every,
+                started + interval.mul_f64(i as f64 / shape.connections as f64),
+                interval,
             )
         });
         let session = Session {
-            pipe: Pipe::new(tcp, tls),
+            stream: DirectTlsStream::new(tcp, tls),
             requests: requests.clone(),
             random: Random::new(seeds.next()),
             pipeline: shape.pipeline,
-            tally: tally.clone(),
+            totals: totals.clone(),
             due,
         };
         tasks.spawn_local(session.run());
     }
-    let ended = tally.clone();
+
+    let window = totals.clone();
     let finish = finish.clone();
     let cpu = tokio::task::spawn_local(async move {
         tokio::time::sleep_until(from.into()).await;
         let before = (thread_cpu(), stolen_seconds());
         tokio::select! {
             () = tokio::time::sleep_until(until.into()) => {}
-            () = told(&finish) => ended.borrow_mut().until = Instant::now(),
+            () = wait_for_flag(&finish) => window.borrow_mut().until = Instant::now(),
         }
         let used = thread_cpu().saturating_sub(before.0);
         (used, stolen_seconds() - before.1)
     });
+
     let all = async {
-        while let Some(ended) = tasks.join_next().await {
-            ended??;
+        while let Some(result) = tasks.join_next().await {
+            result??;
         }
         anyhow::Ok(())
     };
-    match tokio::time::timeout_at((until + GRACE).into(), all).await {
-        Ok(ended) => ended?,
+    match tokio::time::timeout_at((until + DRAIN_TIMEOUT).into(), all).await {
+        Ok(result) => result?,
         Err(_) => bail!(
             "replies were still missing {} s after the run",
-            GRACE.as_secs()
+            DRAIN_TIMEOUT.as_secs()
         ),
     }
+
     let (cpu, stolen) = cpu.await?;
-    let tally = tally.borrow();
-    let seconds = (tally.until - from).as_secs_f64();
-    Ok(Measured {
-        replies: tally.replies,
+    let totals = totals.borrow();
+    let seconds = (totals.until - from).as_secs_f64();
+    Ok(Measurement {
+        replies: totals.replies,
         seconds,
-        latency: tally.latency.clone(),
-        from_send: every.map_or(&tally.latency, |_| &tally.from_send).clone(),
+        latency: totals.latency.clone(),
+        from_send: interval
+            .map_or(&totals.latency, |_| &totals.from_send)
+            .clone(),
         generator_cpu: cpu.as_secs_f64() / seconds,
         stolen: stolen / seconds,
     })
@@ -297,14 +295,14 @@ fn thread_cpu() -> Duration {
     )
 }
 
-/// One connection.
+/// One connection of the load.
 struct Session {
-    pipe: Pipe<rustls::ClientConnection>,
+    stream: DirectTlsStream<rustls::ClientConnection>,
     requests: Rc<Requests>,
     random: Random,
     pipeline: u64,
-    tally: Rc<RefCell<Tally>>,
-    /// When the next batch is due, and how long after it the one that follows.
+    totals: Rc<RefCell<Totals>>,
+    /// At a fixed rate, the time at which the next batch is due and the interval between batches.
     due: Option<(Instant, Duration)>,
 }
 
@@ -317,42 +315,46 @@ impl Session {
             for _ in 0..self.pipeline {
                 self.requests.write(&mut batch, &mut self.random);
             }
+
             let sent = match &mut self.due {
                 None => Instant::now(),
-                Some((due, every)) => {
+                Some((due, interval)) => {
                     let at = *due;
-                    *due += *every;
+                    *due += *interval;
                     tokio::time::sleep_until(at.into()).await;
                     at
                 }
             };
             let actually_sent = self.due.map(|_| Instant::now());
-            self.pipe.send(&batch).await?;
+            self.stream.send(&batch).await?;
+
             let mut left = self.pipeline;
             while left > 0 {
-                let came = self.pipe.receive(&mut counter).await?;
-                if came == 0 {
+                let received = self.stream.receive(&mut counter).await?;
+                if received == 0 {
                     continue;
                 }
                 left = left
-                    .checked_sub(came)
+                    .checked_sub(received)
                     .context("received more replies than requests")?;
+
                 let now = Instant::now();
-                let tally = &mut *self.tally.borrow_mut();
-                if now >= tally.until {
+                let totals = &mut *self.totals.borrow_mut();
+                if now >= totals.until {
                     return Ok(());
                 }
-                if now >= tally.from {
-                    tally.replies += came;
+                if now >= totals.from {
+                    totals.replies += received;
                     let us = (now - sent).as_micros() as u64;
-                    tally.latency.saturating_record_n(us.max(1), came);
+                    totals.latency.saturating_record_n(us.max(1), received);
                     if let Some(sent) = actually_sent {
-                        tally
+                        totals
                             .from_send
-                            .saturating_record_n((now - sent).as_micros() as u64, came);
+                            .saturating_record_n((now - sent).as_micros() as u64, received);
                     }
                 }
             }
+
             if let Some(error) = counter.first_error() {
                 bail!("a request failed: {error}");
             }
@@ -379,39 +381,41 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_those_of_what_was_recorded() {
-        let mut latency = latencies();
+    fn percentiles_match_the_recorded_latencies() {
+        let mut latency = latency_histogram();
         latency.saturating_record_n(100, 980);
         latency.saturating_record_n(5_000, 19);
         latency.saturating_record_n(900_000_000, 1);
-        let measured = Measured {
-            from_send: latencies(),
+        let measured = Measurement {
+            from_send: latency_histogram(),
             replies: 1000,
             seconds: 2.0,
             latency,
             generator_cpu: 0.5,
             stolen: 0.0,
         };
+
         assert_eq!(measured.rate(), 500.0);
         assert_eq!(measured.percentile(50.0), 100.0);
         let p99 = measured.percentile(99.0);
         assert!((4_990.0..5_010.0).contains(&p99), "{p99}");
-        // What took longer than a minute counts as a minute.
+        // Latencies above a minute are recorded as a minute.
         assert!(measured.percentile(100.0) >= 59_000_000.0);
     }
 
     #[tokio::test]
-    async fn a_load_counts_what_was_answered() {
+    async fn a_load_counts_replies() {
         for (mix, pipeline) in [
             (Workload::Set, 1),
             (Workload::Get90, 16),
             (Workload::Mget, 3),
             (Workload::Publish, 2),
         ] {
-            let null = NoopServer::start(mix, 100).unwrap();
-            let mut load = Load::begin(null.target.clone(), shape(mix, 4, pipeline), 1).unwrap();
-            load.began().await.unwrap();
-            let measured = load.done().await.unwrap();
+            let server = NoopServer::start(mix, 100).unwrap();
+            let mut load = Load::start(server.target.clone(), shape(mix, 4, pipeline), 1).unwrap();
+            load.wait_started().await.unwrap();
+            let measured = load.wait().await.unwrap();
+
             assert!(measured.replies > 100, "{mix:?}: {}", measured.replies);
             assert_eq!(measured.replies, measured.latency.len());
             assert!(measured.percentile(50.0) <= measured.percentile(99.0));
@@ -420,18 +424,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_load_keeps_to_its_rate_and_ends_early_when_told() {
-        let null = NoopServer::start(Workload::Set, 100).unwrap();
+    async fn a_load_respects_its_rate_and_can_finish_early() {
+        let server = NoopServer::start(Workload::Set, 100).unwrap();
         let shape = Shape {
             rate: Some(1000.0),
             duration: Duration::from_secs(600),
             ..shape(Workload::Set, 4, 1)
         };
-        let mut load = Load::begin(null.target.clone(), shape, 1).unwrap();
-        load.began().await.unwrap();
+
+        let mut load = Load::start(server.target.clone(), shape, 1).unwrap();
+        load.wait_started().await.unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
         load.finish();
-        let measured = load.done().await.unwrap();
+        let measured = load.wait().await.unwrap();
+
         assert!(measured.seconds < 60.0, "{}", measured.seconds);
         // A slow machine may fall behind, and never goes faster.
         assert!(
@@ -442,13 +448,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_is_not_there_is_named() {
-        let null = NoopServer::start(Workload::Set, 100).unwrap();
-        let mut target = null.target.clone();
-        // Port 1 of this machine: nobody listens there.
+    async fn a_connection_error_names_the_address() {
+        let server = NoopServer::start(Workload::Set, 100).unwrap();
+        let mut target = server.target.clone();
+        // Nothing listens on port 1.
         target.addr.set_port(1);
-        let mut load = Load::begin(target, shape(Workload::Set, 2, 1), 1).unwrap();
-        let error = format!("{:#}", load.began().await.unwrap_err());
+        let mut load = Load::start(target, shape(Workload::Set, 2, 1), 1).unwrap();
+        let error = format!("{:#}", load.wait_started().await.unwrap_err());
         assert!(error.contains("127.0.0.1:1"), "{error}");
     }
 }

@@ -33,9 +33,9 @@ pub struct Args {
     #[arg(long, value_enum, default_value = "premium")]
     plan: Plan,
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     #[command(flatten)]
-    data: fill::Wanted,
+    data: fill::DataArgs,
     /// Data type in which to store the keys and values
     #[arg(long, value_enum, default_value = "strings")]
     kind: fill::Kind,
@@ -43,7 +43,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
@@ -52,7 +52,7 @@ pub struct Args {
     output: Output,
 }
 
-/// One process.
+/// The memory use of one process, in bytes.
 struct Side {
     name: String,
     empty: u64,
@@ -61,24 +61,26 @@ struct Side {
     private: u64,
 }
 
-/// Carries it out.
+/// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.place.scratch()?;
-    let mut redis = Redis::start(&args.redis_server, &scratch.folder("redis")?, None).await?;
+    let scratch = args.work_dir.scratch()?;
+    let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, args.plan, &args.pontoon).await?;
+
     let mut processes = vec![("redis".to_string(), redis.pid())];
-    for node in pontoon.service()?.nodes {
+    for node in pontoon.status()?.nodes {
         let name = format!("pontoon, {} (node {})", node.role, node.id);
         processes.extend(node.pid.map(|pid| (name, pid)));
     }
     let empty = processes.iter().map(|(_, pid)| resident(*pid));
     let empty = empty.collect::<anyhow::Result<Vec<_>>>()?;
+
     for (target, name) in [(redis.target(), "redis"), (&pontoon.leader()?.1, "pontoon")] {
         fill::fill_as(args.kind, target, name, args.data).await?;
     }
-    redis.settled().await?;
-    pontoon.settled().await?;
+    redis.wait_settled().await?;
+    pontoon.wait_settled().await?;
     progress!("idling for {} s", args.settle);
     tokio::time::sleep(Duration::from_secs(args.settle)).await;
 
@@ -93,6 +95,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             private: private(pid)?,
         });
     }
+
     let keys = Client::connect(&pontoon.gateway()?)
         .await?
         .ask(&[b"DBSIZE"])
@@ -102,6 +105,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         "Pontoon holds {keys:?} instead of {} keys",
         args.kind.keys(args.data)
     );
+
     let version = redis.version().await?;
     let reference = (sides[0].settled, sides[0].peak);
     let ratio = |a: u64, b: u64| a as f64 / b as f64;
@@ -121,6 +125,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         .map(String::from)
         .to_vec(),
     ];
+
     let mut docs = Vec::new();
     for side in &sides {
         let settled = ratio(side.settled, reference.0);
@@ -144,6 +149,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             "private_bytes": side.private, "private_ratio": rounded(private),
         }));
     }
+
     print(
         args.output,
         || {

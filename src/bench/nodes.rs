@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a new cluster may refuse a setting, until its members have agreed on their version.
 const SETTING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The size and surroundings of a cluster.
+/// The size, simulated delays and settings of a cluster.
 pub struct Layout {
     pub nodes: u64,
     pub memory_mib: u64,
@@ -116,7 +116,7 @@ impl Member {
 
 /// A running cluster.
 pub struct Nodes {
-    /// The node that was last found to be the primary is the first.
+    /// The first element is the most recently observed primary.
     running: Vec<(Member, Process)>,
     credentials: Arc<Credentials>,
 }

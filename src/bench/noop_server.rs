@@ -18,23 +18,19 @@ use pontoon_net::tls::files::Pair;
 use pontoon_supervisor::certs;
 
 use super::client::{Target, tls_config};
-use super::load::{Load, Measured, Shape};
+use super::load::{Load, Measurement, Shape};
 use super::replies::Counter;
-use super::tls_stream::Pipe;
+use super::tls_stream::DirectTlsStream;
 use super::workload::Workload;
 
-/// The server. Dropped, it ends.
+/// A running no-op server. Dropping it stops the server.
 pub struct NoopServer {
-    /// How to reach it.
     pub target: Target,
     _stop: oneshot::Sender<()>,
 }
 
 impl NoopServer {
-    /// Begins to answer every request with what suits `mix`.
-    ///
-    /// # Errors
-    /// When it cannot listen, or certificates cannot be made.
+    /// Starts a server that answers every request with a typical reply for `mix`.
     pub fn start(mix: Workload, value_size: usize) -> anyhow::Result<NoopServer> {
         let dir = super::workdir::Scratch::temporary()?;
         certs::complete(&dir.path, "bench", &[], &[], certs::Renew::Ending)?;
@@ -43,6 +39,7 @@ impl NoopServer {
             key: dir.path.join("server.key"),
         })?;
         let acceptor = TlsAcceptor::from(certificate.server_config()?);
+
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
         let addr: SocketAddr = listener.local_addr()?;
@@ -51,6 +48,7 @@ impl NoopServer {
             tls: tls_config(&dir.path.join("ca.pem"))?,
             password: String::new(),
         };
+
         let (stop, stopped) = oneshot::channel();
         let reply: Arc<[u8]> = mix.reply(value_size).into();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -61,8 +59,8 @@ impl NoopServer {
             .spawn(move || {
                 runtime.block_on(tokio::task::LocalSet::new().run_until(async {
                     tokio::select! {
-                        ended = serve(listener, acceptor, reply) => {
-                            if let Err(error) = ended {
+                        result = serve(listener, acceptor, reply) => {
+                            if let Err(error) = result {
                                 tracing::warn!("no-op server failed: {error:#}");
                             }
                         }
@@ -70,6 +68,7 @@ impl NoopServer {
                     }
                 }));
             })?;
+
         Ok(NoopServer {
             target,
             _stop: stop,
@@ -89,24 +88,25 @@ async fn serve(
         let acceptor = acceptor.clone();
         let reply = reply.clone();
         tokio::task::spawn_local(async move {
-            // A client that leaves is no event here.
-            let _ = answer(tcp, acceptor, &reply).await;
+            // Every connection ends with an error when the client disconnects.
+            let _ = serve_client(tcp, acceptor, &reply).await;
         });
     }
 }
 
-async fn answer(tcp: TcpStream, acceptor: TlsAcceptor, reply: &[u8]) -> anyhow::Result<()> {
+async fn serve_client(tcp: TcpStream, acceptor: TlsAcceptor, reply: &[u8]) -> anyhow::Result<()> {
     tcp.set_nodelay(true)?;
     let (tcp, tls) = acceptor.accept(tcp).await?.into_inner();
-    let mut pipe = Pipe::new(tcp, tls);
+    let mut stream = DirectTlsStream::new(tcp, tls);
+
     let mut counter = Counter::default();
     let mut out = Vec::new();
     loop {
-        let came = pipe.receive(&mut counter).await?;
-        if came > 0 {
+        let requests = stream.receive(&mut counter).await?;
+        if requests > 0 {
             out.clear();
-            (0..came).for_each(|_| out.extend_from_slice(reply));
-            pipe.send(&out).await?;
+            (0..requests).for_each(|_| out.extend_from_slice(reply));
+            stream.send(&out).await?;
         }
     }
 }
@@ -115,23 +115,21 @@ async fn answer(tcp: TcpStream, acceptor: TlsAcceptor, reply: &[u8]) -> anyhow::
 const WARM_UP: Duration = Duration::from_millis(500);
 const DURATION: Duration = Duration::from_secs(2);
 
-/// What the generator can drive in `shape`, with nothing on the other side but TLS.
-///
-/// # Errors
-/// When it cannot be measured.
-pub async fn generator_limit(shape: Shape) -> anyhow::Result<Measured> {
-    let null = NoopServer::start(shape.mix, shape.value_size)?;
+/// Measures the highest rate that the generator reaches for `shape`, against a no-op server.
+pub async fn generator_limit(shape: Shape) -> anyhow::Result<Measurement> {
+    let server = NoopServer::start(shape.mix, shape.value_size)?;
     let shape = Shape {
         warm_up: WARM_UP,
         duration: DURATION.min(shape.duration),
         rate: None,
         ..shape
     };
-    let mut load = Load::begin(null.target.clone(), shape, 1)?;
-    load.began()
+
+    let mut load = Load::start(server.target.clone(), shape, 1)?;
+    load.wait_started()
         .await
         .context("cannot measure the load generator's limit")?;
-    load.done()
+    load.wait()
         .await
         .context("cannot measure the load generator's limit")
 }

@@ -73,11 +73,11 @@ impl Server<'_> {
     }
 
     /// Waits until the server has written its backlog or rewritten its log.
-    pub async fn settled(&mut self) -> anyhow::Result<()> {
+    pub async fn wait_settled(&mut self) -> anyhow::Result<()> {
         match self {
-            Server::Pontoon(pontoon) => pontoon.settled().await,
+            Server::Pontoon(pontoon) => pontoon.wait_settled().await,
             Server::Nodes(nodes) => wait_settled(async || nodes.backlog_bytes().await).await,
-            Server::Peer(peer) => peer.settled().await,
+            Server::Peer(peer) => peer.wait_settled().await,
         }
     }
 }
@@ -141,7 +141,7 @@ pub async fn measure(
         progress!("{load}: pair {} of {pairs}", pair + 1);
         for side in order(pair) {
             for server in servers.iter_mut() {
-                server.settled().await?;
+                server.wait_settled().await?;
             }
             runs[side].push(run(&servers[side], shape, pair.into()).await?);
         }
@@ -174,12 +174,12 @@ pub async fn measure(
 
 async fn run(server: &Server<'_>, shape: Shape, seed: u64) -> anyhow::Result<Run> {
     let pids = server.pids()?;
-    let mut load = Load::begin(server.target()?, shape, seed)?;
-    let warm = load.began().await? + shape.warm_up;
+    let mut load = Load::start(server.target()?, shape, seed)?;
+    let warm = load.wait_started().await? + shape.warm_up;
     tokio::time::sleep_until(warm.into()).await;
 
     let cpu_before = cpu_seconds(&pids);
-    let measured = load.done().await?;
+    let measured = load.wait().await?;
     Ok(Run {
         rate: measured.rate(),
         p50_us: measured.percentile(50.0),
@@ -188,7 +188,7 @@ async fn run(server: &Server<'_>, shape: Shape, seed: u64) -> anyhow::Result<Run
     })
 }
 
-/// Each of this binary's figures is followed by that of the server called `other`.
+/// Formats the rows as a table, with each of this binary's figures beside that of `other`.
 pub fn table(rows: &[Row], other: &str) -> String {
     let header = [
         "", "rate/s", other, "ratio", "p50 ms", other, "p99 ms", other, "CPU us", other,

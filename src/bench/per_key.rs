@@ -39,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 15, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     #[command(flatten)]
     common: ValkeyArgs,
 }
@@ -136,9 +136,13 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     for &shape in shapes {
         let name = format!("{shape:?}").to_lowercase();
-        let scratch = args.common.place.scratch()?;
-        let mut peer =
-            Redis::start(&args.common.valkey_server, &scratch.folder("peer")?, None).await?;
+        let scratch = args.common.work_dir.scratch()?;
+        let mut peer = Redis::start(
+            &args.common.valkey_server,
+            &scratch.create_dir("peer")?,
+            None,
+        )
+        .await?;
         let pontoon =
             Pontoon::start(&scratch.path.join("pontoon"), Plan::Hobbyist, &args.pontoon).await?;
         version = peer.version().await?;
@@ -187,7 +191,7 @@ async fn measure(
     let target = server.target()?;
     let empty = Usage::of(&server).await?;
     fill::fill_with(&target, name, args.keys, &|number| shape.request(number)).await?;
-    server.settled().await?;
+    server.wait_settled().await?;
     tokio::time::sleep(Duration::from_secs(args.settle)).await;
     let loaded = Usage::of(&server).await?;
 

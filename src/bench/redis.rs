@@ -11,14 +11,14 @@ use pontoon_supervisor::{self as supervisor, certs};
 use super::client::{Client, Target, tls_config};
 use super::process::{Process, unused_addr};
 
-/// The program, unless another is named.
+/// The default name of the server binary.
 pub const PROGRAM: &str = "redis-server";
 
-/// How long it may take to answer, or to finish rewriting its log.
+/// How long the server may take to start, or to finish rewriting its append-only file.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// One server that runs.
+/// A running Redis or Valkey server.
 pub struct Redis {
     dir: PathBuf,
     port: u16,
@@ -28,11 +28,9 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts one in `dir`, which gets certificates of the kind that Pontoon has, and waits until it answers. With
-    /// `primary`, it is an asynchronous replica of that one and keeps no log itself, which costs the primary least.
-    ///
-    /// # Errors
-    /// When it does not.
+    /// Starts a server in `dir`, with the same kind of certificate as Pontoon, and waits until it
+    /// is ready. If `primary` is given, the server is its asynchronous replica. A replica has no
+    /// append-only file, so that it does not compete with the primary for the disk.
     pub async fn start(
         program: &Path,
         dir: &Path,
@@ -42,16 +40,18 @@ impl Redis {
         let tls_dir = primary.map_or(dir, |p| p.dir.as_path());
         certs::complete(tls_dir, "bench", &[], &[], certs::Renew::Ending)?;
         let password = certs::password(tls_dir)?;
+
         let addr = unused_addr()?;
         let port = addr.port();
-        let text = settings(dir, tls_dir, port, &password, primary.map(|p| p.port));
+        let text = config_text(dir, tls_dir, port, &password, primary.map(|p| p.port));
         supervisor::replace(&dir.join("redis.conf"), text.as_bytes(), false)?;
         let target = Target {
             addr,
             tls: tls_config(&tls_dir.join("ca.pem"))?,
             password,
         };
-        let process = begin(program, dir)?;
+
+        let process = spawn_server(program, dir)?;
         let mut redis = Redis {
             dir: dir.to_path_buf(),
             port,
@@ -59,10 +59,11 @@ impl Redis {
             process,
             replicas: Vec::new(),
         };
-        redis.answers().await?;
+
+        redis.wait_ready().await?;
         if primary.is_some() {
             redis
-                .until("the initial replication", |field| {
+                .wait_for_info("the initial replication", |field| {
                     (field == "master_link_status").then_some("up")
                 })
                 .await?;
@@ -92,30 +93,21 @@ impl Redis {
         self.replicas.iter().chain([self]).map(Redis::pid).collect()
     }
 
-    /// How to reach it.
     pub fn target(&self) -> &Target {
         &self.target
     }
 
-    /// kill -9, and the same server again on the same folder. Does not wait until it answers.
-    ///
-    /// # Errors
-    /// When it cannot be begun.
+    /// Kills the server and restarts it in the same directory, without waiting until it is ready.
     pub fn restart(&mut self, program: &Path) -> anyhow::Result<()> {
         self.process.kill();
-        self.process = begin(program, &self.dir)?;
+        self.process = spawn_server(program, &self.dir)?;
         Ok(())
     }
 
-    /// Its process.
     pub fn pid(&self) -> u32 {
         self.process.pid()
     }
 
-    /// Its version.
-    ///
-    /// # Errors
-    /// When it does not answer.
     pub async fn version(&self) -> anyhow::Result<String> {
         let mut client = Client::connect(&self.target).await?;
         // Valkey also reports the Redis version that it is compatible with.
@@ -124,12 +116,9 @@ impl Redis {
         Ok(version.unwrap_or_else(|| "unknown".into()))
     }
 
-    /// Waits until nothing goes on in the background.
-    ///
-    /// # Errors
-    /// When that takes too long.
-    pub async fn settled(&mut self) -> anyhow::Result<()> {
-        self.until("the append-only file rewrite", |field| {
+    /// Waits until no rewrite of the append-only file is running or scheduled.
+    pub async fn wait_settled(&mut self) -> anyhow::Result<()> {
+        self.wait_for_info("the append-only file rewrite", |field| {
             ["aof_rewrite_in_progress", "aof_rewrite_scheduled"]
                 .contains(&field)
                 .then_some("0")
@@ -137,14 +126,14 @@ impl Redis {
         .await
     }
 
-    async fn answers(&mut self) -> anyhow::Result<()> {
-        let began = Instant::now();
+    async fn wait_ready(&mut self) -> anyhow::Result<()> {
+        let started = Instant::now();
         loop {
             self.process.check()?;
-            let answered = async { Client::connect(&self.target).await?.ask(&[b"PING"]).await };
-            match answered.await {
+            let ping = async { Client::connect(&self.target).await?.ask(&[b"PING"]).await };
+            match ping.await {
                 Ok(_) => return Ok(()),
-                Err(why) if began.elapsed() > READY_TIMEOUT => {
+                Err(why) if started.elapsed() > READY_TIMEOUT => {
                     return Err(why.context("redis-server is not responding"));
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -152,31 +141,32 @@ impl Redis {
         }
     }
 
-    /// Waits until every field of INFO for which `wanted` has a value has that value.
-    async fn until(
+    /// Waits until every field of INFO for which `expected` has a value has that value.
+    async fn wait_for_info(
         &mut self,
         what: &str,
-        wanted: impl Fn(&str) -> Option<&'static str>,
+        expected: impl Fn(&str) -> Option<&'static str>,
     ) -> anyhow::Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut client = Client::connect(&self.target).await?;
         loop {
             self.process.check()?;
-            let answer = client.ask(&[b"INFO"]).await?;
-            let text = String::from_utf8_lossy(answer.as_bytes().unwrap_or_default()).into_owned();
-            let fits = text
+            let reply = client.ask(&[b"INFO"]).await?;
+            let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned();
+            let matches = text
                 .lines()
                 .filter_map(|l| l.trim().split_once(':'))
-                .filter_map(|(field, value)| Some(wanted(field)? == value))
+                .filter_map(|(field, value)| Some(expected(field)? == value))
                 .collect::<Vec<bool>>();
+
             ensure!(
-                !fits.is_empty(),
+                !matches.is_empty(),
                 "redis-server's INFO does not report on {what}"
             );
-            if fits.iter().all(|f| *f) {
+            if matches.iter().all(|f| *f) {
                 return Ok(());
             }
-            if began.elapsed() > READY_TIMEOUT {
+            if started.elapsed() > READY_TIMEOUT {
                 bail!(
                     "redis-server: timed out after {} s waiting for {what}",
                     READY_TIMEOUT.as_secs()
@@ -187,19 +177,26 @@ impl Redis {
     }
 }
 
-fn begin(program: &Path, dir: &Path) -> anyhow::Result<Process> {
+fn spawn_server(program: &Path, dir: &Path) -> anyhow::Result<Process> {
     let args = [dir.join("redis.conf").display().to_string()];
     let is_valkey = program.ends_with("valkey-server");
     let name = if is_valkey { "valkey-server" } else { PROGRAM };
-    Process::begin(name, program, &args, &dir.join("printed")).with_context(|| {
+    Process::start(name, program, &args, &dir.join("printed")).with_context(|| {
         format!(
             "the comparison needs {name}; install it (apt install {name}) or pass --{name} PATH"
         )
     })
 }
 
-/// The configuration. What is not in it is as Redis has it: io-threads and the rewriting of the log among them.
-fn settings(dir: &Path, tls_dir: &Path, port: u16, password: &str, primary: Option<u16>) -> String {
+/// The text of `redis.conf`. Other settings, such as `io-threads` and the rewrite thresholds, keep
+/// their defaults.
+fn config_text(
+    dir: &Path,
+    tls_dir: &Path,
+    port: u16,
+    password: &str,
+    primary: Option<u16>,
+) -> String {
     let dir = dir.display();
     let tls = tls_dir.display();
     let mut text = format!(
@@ -224,10 +221,10 @@ mod tests {
     #[test]
     fn a_primary_syncs_always_and_a_replica_keeps_no_log() {
         let dir = Path::new("/d");
-        let primary = settings(dir, dir, 1234, "pw", None);
+        let primary = config_text(dir, dir, 1234, "pw", None);
         assert!(primary.contains("appendonly yes\nappendfsync always\n"));
         assert!(primary.contains("\nport 0\ntls-port 1234\n"));
-        let replica = settings(dir, dir, 1235, "pw", Some(1234));
+        let replica = config_text(dir, dir, 1235, "pw", Some(1234));
         assert!(replica.contains("replicaof 127.0.0.1 1234\n"));
         assert!(!replica.contains("appendfsync"));
     }

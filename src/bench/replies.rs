@@ -3,24 +3,24 @@
 //! - It reads the five RESP2 types, with arrays nested to any depth, in constant memory.
 //! - It also counts requests, which are arrays of bulk strings.
 
-/// The longest line that is looked at: a length or a number; an error's text is kept up to this.
+/// The number of bytes that are kept of each line. Longer error messages are truncated.
 const LINE_MAX: usize = 128;
 
-/// What is not RESP2.
+/// A line that is not valid RESP2.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid RESP2 in a reply: {0:?}")]
 pub struct NotResp(String);
 
-/// The state between two pieces.
+/// An incremental parser that counts complete replies.
 #[derive(Debug)]
 pub struct Counter {
-    /// Payload of a bulk string still to come, with its line end.
+    /// The remaining bytes of the current bulk string, including its CRLF.
     skip: u64,
-    /// Values still to come until the reply is whole.
-    open: u64,
-    /// The line so far: its kind first.
+    /// The number of values that the current reply still needs.
+    values_left: u64,
+    /// The part of the current line that has arrived, starting with its type byte.
     line: [u8; LINE_MAX],
-    /// Bytes of the line so far; those beyond `LINE_MAX` are counted and not kept.
+    /// The length of the current line, including discarded bytes beyond `LINE_MAX`.
     line_len: usize,
     errors: u64,
     first_error: Option<String>,
@@ -30,7 +30,7 @@ impl Default for Counter {
     fn default() -> Self {
         Counter {
             skip: 0,
-            open: 1,
+            values_left: 1,
             line: [0; LINE_MAX],
             line_len: 0,
             errors: 0,
@@ -40,12 +40,12 @@ impl Default for Counter {
 }
 
 impl Counter {
-    /// Takes the next bytes and answers how many replies became whole.
+    /// Consumes the next bytes and returns the number of replies that they complete.
     ///
     /// # Errors
-    /// When the bytes are no RESP2; the connection is of no use any more.
+    /// When the bytes are not valid RESP2. The connection is then unusable.
     pub fn feed(&mut self, mut bytes: &[u8]) -> Result<u64, NotResp> {
-        let mut whole = 0;
+        let mut completed = 0;
         while !bytes.is_empty() {
             if self.skip > 0 {
                 let n = usize::try_from(self.skip)
@@ -54,10 +54,11 @@ impl Counter {
                 bytes = &bytes[n..];
                 self.skip -= n as u64;
                 if self.skip == 0 {
-                    whole += self.value_ended(0);
+                    completed += self.finish_value(0);
                 }
                 continue;
             }
+
             let end = bytes.iter().position(|b| *b == b'\n');
             let part = &bytes[..end.map_or(bytes.len(), |e| e + 1)];
             bytes = &bytes[part.len()..];
@@ -66,25 +67,26 @@ impl Counter {
                 self.line[self.line_len..self.line_len + room].copy_from_slice(&part[..room]);
             }
             self.line_len += part.len();
+
             if end.is_some() {
-                whole += self.line_ended()?;
+                completed += self.finish_line()?;
                 self.line_len = 0;
             }
         }
-        Ok(whole)
+        Ok(completed)
     }
 
-    /// Error replies so far, those within arrays included.
+    /// The number of error replies so far, including those inside arrays.
     pub fn errors(&self) -> u64 {
         self.errors
     }
 
-    /// The first of them.
+    /// The message of the first error reply.
     pub fn first_error(&self) -> Option<&str> {
         self.first_error.as_deref()
     }
 
-    fn line_ended(&mut self) -> Result<u64, NotResp> {
+    fn finish_line(&mut self) -> Result<u64, NotResp> {
         let kept = &self.line[..self.line_len.min(LINE_MAX)];
         let text = kept.strip_suffix(b"\r\n").unwrap_or(kept);
         let not_resp = || NotResp(String::from_utf8_lossy(text).into_owned());
@@ -93,17 +95,18 @@ impl Counter {
             let text = std::str::from_utf8(rest).map_err(|_| not_resp())?;
             text.parse().map_err(|_| not_resp())
         };
+
         match kind {
-            b'+' | b':' => Ok(self.value_ended(0)),
+            b'+' | b':' => Ok(self.finish_value(0)),
             b'-' => {
                 self.errors += 1;
                 if self.first_error.is_none() {
                     self.first_error = Some(String::from_utf8_lossy(rest).into_owned());
                 }
-                Ok(self.value_ended(0))
+                Ok(self.finish_value(0))
             }
             b'$' => match length()? {
-                n if n < 0 => Ok(self.value_ended(0)),
+                n if n < 0 => Ok(self.finish_value(0)),
                 n => {
                     self.skip = n.unsigned_abs() + 2;
                     Ok(0)
@@ -111,17 +114,18 @@ impl Counter {
             },
             b'*' => {
                 let n = length()?.max(0).unsigned_abs();
-                Ok(self.value_ended(n))
+                Ok(self.finish_value(n))
             }
             _ => Err(not_resp()),
         }
     }
 
-    /// One value ended, and `more` begin within it. Answers 1 where the reply is whole.
-    fn value_ended(&mut self, more: u64) -> u64 {
-        self.open = (self.open - 1).saturating_add(more);
-        if self.open == 0 {
-            self.open = 1;
+    /// Records a value, or the header of an array of `elements` values. Returns 1 if that completes
+    /// the reply, and 0 otherwise.
+    fn finish_value(&mut self, elements: u64) -> u64 {
+        self.values_left = (self.values_left - 1).saturating_add(elements);
+        if self.values_left == 0 {
+            self.values_left = 1;
             1
         } else {
             0
@@ -141,8 +145,12 @@ mod tests {
     fn every_kind_of_reply_counts_once_however_it_is_cut() {
         for size in 1..=STREAM.len() {
             let mut counter = Counter::default();
-            let whole: u64 = STREAM.chunks(size).map(|c| counter.feed(c).unwrap()).sum();
-            assert_eq!((whole, counter.errors()), (REPLIES, 2), "pieces of {size}");
+            let completed: u64 = STREAM.chunks(size).map(|c| counter.feed(c).unwrap()).sum();
+            assert_eq!(
+                (completed, counter.errors()),
+                (REPLIES, 2),
+                "pieces of {size}"
+            );
             assert_eq!(counter.first_error(), Some("ERR no"));
         }
     }
@@ -164,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_passed_over_and_other_bytes_are_refused() {
+    fn long_lines_are_truncated_and_invalid_bytes_are_rejected() {
         let mut counter = Counter::default();
         let line = [b"-ERR ".as_slice(), &[b'x'; 4000], b"\r\n+OK\r\n"].concat();
         assert_eq!(counter.feed(&line).unwrap(), 2);

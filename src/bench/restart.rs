@@ -32,9 +32,9 @@ Examples:
   pontoon bench restart --keys 100000 --output json")]
 pub struct Args {
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     #[command(flatten)]
-    data: fill::Wanted,
+    data: fill::DataArgs,
     /// Number of random keys that must return their values
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     gets: u32,
@@ -46,7 +46,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 31, value_parser = clap::value_parser!(u64).range(0..=600))]
     pause: u64,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
@@ -55,14 +55,14 @@ pub struct Args {
     output: Output,
 }
 
-/// How long a server may take.
+/// How long a server may take to recover.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Carries it out.
+/// Runs the benchmark.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.place.scratch()?;
-    let mut redis = Redis::start(&args.redis_server, &scratch.folder("redis")?, None).await?;
+    let scratch = args.work_dir.scratch()?;
+    let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, Plan::Hobbyist, &args.pontoon).await?;
     fill::fill(redis.target(), "redis", args.data).await?;
@@ -73,17 +73,20 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
     for run in 0..args.runs {
-        let wanted = Wanted::draw(args.data, args.gets, u64::from(run));
-        redis.settled().await?;
-        pontoon.settled().await?;
-        let s = restart_redis(&mut redis, &args.redis_server, &wanted).await?;
-        progress!("run {} of {}: redis {s:.2} s", run + 1, args.runs);
-        theirs.push(s);
+        let expected = ExpectedValues::sample(args.data, args.gets, u64::from(run));
+        redis.wait_settled().await?;
+        pontoon.wait_settled().await?;
+
+        let seconds = restart_redis(&mut redis, &args.redis_server, &expected).await?;
+        progress!("run {} of {}: redis {seconds:.2} s", run + 1, args.runs);
+        theirs.push(seconds);
+
         tokio::time::sleep(Duration::from_secs(args.pause)).await;
-        let s = restart_pontoon(&pontoon, &target, &wanted).await?;
-        progress!("run {} of {}: pontoon {s:.2} s", run + 1, args.runs);
-        ours.push(s);
+        let seconds = restart_pontoon(&pontoon, &target, &expected).await?;
+        progress!("run {} of {}: pontoon {seconds:.2} s", run + 1, args.runs);
+        ours.push(seconds);
     }
+
     let ratio = Spread::of_ratios(ours.iter().copied().zip(theirs.iter().copied()));
     let ratio = ratio.context("nothing was measured")?;
     let rows = [("redis", &theirs), ("pontoon", &ours)].map(|(name, seconds)| {
@@ -93,6 +96,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let cells: Vec<Vec<String>> = std::iter::once(vec![String::new(), "seconds".into()])
         .chain(rows)
         .collect();
+
     print(
         args.output,
         || {
@@ -121,14 +125,14 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
-/// What must be there again.
-pub struct Wanted {
+/// GET requests for random keys, and the values that they must return after a restart.
+pub struct ExpectedValues {
     requests: Vec<u8>,
     values: Vec<Vec<u8>>,
 }
 
-impl Wanted {
-    pub fn draw(data: fill::Wanted, gets: u32, seed: u64) -> Wanted {
+impl ExpectedValues {
+    pub fn sample(data: fill::DataArgs, gets: u32, seed: u64) -> ExpectedValues {
         let mut random = Random::new(seed);
         let mut requests = Vec::new();
         let mut values = Vec::new();
@@ -137,34 +141,36 @@ impl Wanted {
             requests.extend_from_slice(&request(&[b"GET", &key(number)]));
             values.push(value_of(number, data.value_size as usize));
         }
-        Wanted { requests, values }
+        ExpectedValues { requests, values }
     }
 
-    /// Asks until all are right. An answer that is no error must be right: data that comes back bit by bit would be wrong.
-    async fn right(&self, target: &Target, began: Instant) -> anyhow::Result<f64> {
+    /// Retries until no request fails, and returns the seconds since `started`. All values must
+    /// then be correct, because a server must not serve partially loaded data.
+    async fn wait_until_served(&self, target: &Target, started: Instant) -> anyhow::Result<f64> {
         loop {
-            let asked = async {
+            let attempt = async {
                 let mut client = Client::connect(target).await?;
                 client.answers(&self.requests, self.values.len()).await
             };
-            if let Ok(answers) = asked.await
-                && !answers.iter().any(|a| matches!(a, Value::Error(_)))
+            if let Ok(replies) = attempt.await
+                && !replies.iter().any(|a| matches!(a, Value::Error(_)))
             {
                 let same = |(a, v): (&Value, &Vec<u8>)| a.as_bytes() == Some(v.as_slice());
-                let right = answers
+                let correct = replies
                     .iter()
                     .zip(&self.values)
                     .filter(|p| same(*p))
                     .count();
                 ensure!(
-                    right == self.values.len(),
-                    "only {right} of {} values are correct",
+                    correct == self.values.len(),
+                    "only {correct} of {} values are correct",
                     self.values.len()
                 );
-                return Ok(began.elapsed().as_secs_f64());
+                return Ok(started.elapsed().as_secs_f64());
             }
+
             ensure!(
-                began.elapsed() < RESTART_TIMEOUT,
+                started.elapsed() < RESTART_TIMEOUT,
                 "the server returned no values within {} s",
                 RESTART_TIMEOUT.as_secs()
             );
@@ -173,25 +179,30 @@ impl Wanted {
     }
 }
 
-async fn restart_redis(redis: &mut Redis, program: &Path, wanted: &Wanted) -> anyhow::Result<f64> {
-    let began = Instant::now();
+async fn restart_redis(
+    redis: &mut Redis,
+    program: &Path,
+    expected: &ExpectedValues,
+) -> anyhow::Result<f64> {
+    let started = Instant::now();
     redis.restart(program)?;
-    wanted.right(redis.target(), began).await
+    expected.wait_until_served(redis.target(), started).await
 }
 
-/// Kills the nodes, and returns the seconds until they serve the `wanted` values again.
+/// Kills the nodes, and returns the seconds until they serve the `expected` values again.
 pub async fn restart_pontoon(
     pontoon: &Pontoon,
     target: &Target,
-    wanted: &Wanted,
+    expected: &ExpectedValues,
 ) -> anyhow::Result<f64> {
     let pids = pontoon.pids(false)?;
-    let began = Instant::now();
+    let started = Instant::now();
     for pid in &pids {
         process::signal_pid(*pid, Signal::KILL);
     }
-    let seconds = wanted.right(target, began).await?;
-    pontoon.whole().await?;
+
+    let seconds = expected.wait_until_served(target, started).await?;
+    pontoon.wait_healthy().await?;
     ensure!(
         pontoon.pids(false)? != pids,
         "the killed node was not restarted, so the measurement is invalid"

@@ -26,7 +26,7 @@ Examples:
   pontoon bench scripts --iterations 100000 --duration 3 --output json")]
 pub struct Args {
     #[command(flatten)]
-    pontoon: cluster::Wanted,
+    pontoon: cluster::ClusterArgs,
     /// Iterations of the loop in each EVAL
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u32).range(1..=500_000))]
     iterations: u32,
@@ -37,7 +37,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=101))]
     pairs: u32,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
@@ -70,11 +70,12 @@ const LOOPS: [(&str, &str); 4] = [
 ];
 
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.place.scratch()?;
-    let mut redis = Redis::start(&args.redis_server, &scratch.folder("redis")?, None).await?;
+    let scratch = args.work_dir.scratch()?;
+    let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
     let pontoon = Pontoon::start(&dir, Plan::Hobbyist, &args.pontoon).await?;
     let targets = [pontoon.gateway()?, redis.target().clone()];
+
     let header = ["", "pontoon us", "redis us", "ratio"];
     let mut cells = vec![header.map(String::from).to_vec()];
     let mut rows = Vec::new();
@@ -83,13 +84,15 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             "{SETUP} for i = 1, {} do {body} end return n",
             args.iterations
         );
+
         let mut times = Vec::new();
         for pair in 0..args.pairs as usize {
             let mut runs = [(0.0, Value::Null), (0.0, Value::Null)];
             for side in [pair % 2, 1 - pair % 2] {
-                redis.settled().await?;
+                redis.wait_settled().await?;
                 runs[side] = measure(args, &targets[side], &script).await?;
             }
+
             let [(ours, our_sum), (theirs, their_sum)] = runs;
             ensure!(
                 our_sum == their_sum,
@@ -98,6 +101,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             progress!("{name}: pontoon {ours:.2} us, redis {theirs:.2} us");
             times.push((ours, theirs));
         }
+
         let spread = |of: fn(&(f64, f64)) -> f64| {
             Spread::of(times.iter().map(of)).context("nothing was measured")
         };
@@ -109,6 +113,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             "loop": name, "pontoon_us": ours.json(), "redis_us": theirs.json(), "ratio": ratio.json(),
         }));
     }
+
     let version = redis.version().await?;
     let iterations = args.iterations;
     let title = format!("Time per iteration, {iterations} in each EVAL, against Redis {version}");
@@ -125,6 +130,7 @@ async fn measure(args: &Args, target: &Target, script: &str) -> anyhow::Result<(
     let mut client = Client::connect(target).await?;
     let eval = [b"EVAL", script.as_bytes(), b"1", b"key"];
     let result = client.ask(&eval).await?;
+
     let started = Instant::now();
     let mut iterations = 0.0;
     while started.elapsed() < Duration::from_secs(args.duration) {

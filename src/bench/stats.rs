@@ -2,24 +2,23 @@
 
 use serde_json::{Value, json};
 
-/// Some measurements of one thing: the median, and the two ends.
+/// The median and range of repeated measurements.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Spread {
-    /// The one in the middle, or the mean of the two there.
+    /// The middle value, or the mean of the two middle values.
     pub median: f64,
-    /// The least.
-    pub least: f64,
-    /// The greatest.
-    pub most: f64,
+    pub min: f64,
+    pub max: f64,
 }
 
 impl Spread {
-    /// Of `values`; `None` where there is none, or one is no number.
+    /// Returns `None` if there are no values or any value is not finite.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
         let mut values: Vec<f64> = values.into_iter().collect();
         if values.is_empty() || values.iter().any(|v| !v.is_finite()) {
             return None;
         }
+
         values.sort_by(f64::total_cmp);
         let middle = values.len() / 2;
         let median = if values.len() % 2 == 1 {
@@ -29,33 +28,33 @@ impl Spread {
         };
         Some(Spread {
             median,
-            least: values[0],
-            most: values[values.len() - 1],
+            min: values[0],
+            max: values[values.len() - 1],
         })
     }
 
-    /// Of the ratios of each pair: what was measured next to each other is compared, and nothing else.
+    /// The spread of the ratios within each pair. Comparing only adjacent runs cancels drift in the
+    /// machine's speed.
     pub fn of_ratios(pairs: impl IntoIterator<Item = (f64, f64)>) -> Option<Spread> {
         Spread::of(pairs.into_iter().map(|(ours, theirs)| ours / theirs))
     }
 
-    /// `1.23 (1.10 to 1.31)`.
+    /// Formats the spread like `1.23 (1.10 to 1.31)`.
     pub fn text(&self) -> String {
-        format!("{:.2} ({:.2} to {:.2})", self.median, self.least, self.most)
+        format!("{:.2} ({:.2} to {:.2})", self.median, self.min, self.max)
     }
 
-    /// For documents.
     pub fn json(&self) -> Value {
-        json!({ "median": rounded(self.median), "least": rounded(self.least), "most": rounded(self.most) })
+        json!({ "median": rounded(self.median), "least": rounded(self.min), "most": rounded(self.max) })
     }
 }
 
-/// To three decimals, so that documents can be read.
+/// Rounds to three decimals, to keep JSON reports readable.
 pub fn rounded(x: f64) -> f64 {
     (x * 1000.0).round() / 1000.0
 }
 
-/// `12.3k`, `431k`, `87`.
+/// Formats a rate like `87`, `12.3k` or `431k`.
 pub fn rate(per_second: f64) -> String {
     match per_second {
         r if r >= 99_950.0 => format!("{:.0}k", r / 1000.0),
@@ -64,7 +63,7 @@ pub fn rate(per_second: f64) -> String {
     }
 }
 
-/// Microseconds as milliseconds.
+/// Formats microseconds as milliseconds.
 pub fn ms(us: f64) -> String {
     format!("{:.2}", us / 1000.0)
 }
@@ -76,7 +75,7 @@ mod tests {
     #[test]
     fn the_median_is_of_the_sorted_values() {
         let s = Spread::of([9.0, 1.0, 5.0]).unwrap();
-        assert_eq!((s.median, s.least, s.most), (5.0, 1.0, 9.0));
+        assert_eq!((s.median, s.min, s.max), (5.0, 1.0, 9.0));
         assert_eq!(Spread::of([4.0, 1.0, 2.0, 9.0]).unwrap().median, 3.0);
         assert_eq!(Spread::of([7.0]).unwrap().median, 7.0);
         assert_eq!(Spread::of([]), None);
@@ -85,9 +84,9 @@ mod tests {
 
     #[test]
     fn a_ratio_is_taken_within_each_pair() {
-        // The machine was twice as fast in the second pair: the ratio does not see it.
+        // The machine was twice as fast in the second pair, which does not affect the ratio.
         let s = Spread::of_ratios([(10.0, 20.0), (20.0, 40.0), (30.0, 20.0)]).unwrap();
-        assert_eq!((s.median, s.least, s.most), (0.5, 0.5, 1.5));
+        assert_eq!((s.median, s.min, s.max), (0.5, 0.5, 1.5));
         assert_eq!(s.text(), "0.50 (0.50 to 1.50)");
         assert_eq!(Spread::of_ratios([(1.0, 0.0)]), None);
     }

@@ -11,20 +11,20 @@ use tokio::net::TcpStream;
 
 use super::replies::{Counter, NotResp};
 
-/// Bytes taken from the socket at once.
+/// The size of one read from the socket, in bytes.
 const CHUNK: usize = 32 * 1024;
 
 /// One established connection.
-pub struct Pipe<T> {
+pub struct DirectTlsStream<T> {
     tcp: TcpStream,
     tls: T,
-    cipher: Box<[u8]>,
+    ciphertext: Box<[u8]>,
 }
 
-/// Writes to a socket as far as it takes it now.
-struct Now<'a>(&'a TcpStream);
+/// Adapts a socket to `Write`. A write fails with `WouldBlock` instead of waiting.
+struct NonblockingWriter<'a>(&'a TcpStream);
 
-impl Write for Now<'_> {
+impl Write for NonblockingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }
@@ -38,29 +38,26 @@ impl Write for Now<'_> {
     }
 }
 
-impl<T, D> Pipe<T>
+impl<T, D> DirectTlsStream<T>
 where
     T: DerefMut<Target = ConnectionCommon<D>>,
 {
     /// Takes over a connection whose handshake is done.
     pub fn new(tcp: TcpStream, mut tls: T) -> Self {
-        // What is sent is one batch, whose size its maker bounds.
+        // Only one batch is buffered at a time, and the caller limits its size.
         tls.set_buffer_limit(None);
-        Pipe {
+        DirectTlsStream {
             tcp,
             tls,
-            cipher: vec![0; CHUNK].into(),
+            ciphertext: vec![0; CHUNK].into(),
         }
     }
 
-    /// Sends all of `bytes`.
-    ///
-    /// # Errors
-    /// When the connection is gone.
+    /// Encrypts and sends all of `bytes`.
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tls.writer().write_all(bytes)?;
         while self.tls.wants_write() {
-            match self.tls.write_tls(&mut Now(&self.tcp)) {
+            match self.tls.write_tls(&mut NonblockingWriter(&self.tcp)) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(_) => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => self.tcp.writable().await?,
@@ -70,48 +67,48 @@ where
         Ok(())
     }
 
-    /// Waits for bytes and answers how many replies they completed: perhaps none.
-    ///
-    /// # Errors
-    /// When the connection ended, or what came is no RESP.
+    /// Waits for data and returns the number of replies that it completed, which may be 0.
     pub async fn receive(&mut self, counter: &mut Counter) -> io::Result<u64> {
-        // What came together with the end of the handshake lies in the TLS session already.
-        let whole = self.decrypted(counter)?;
-        if whole > 0 {
-            return Ok(whole);
+        // Data that arrived with the end of the handshake is already buffered in the TLS session.
+        let completed = self.drain_plaintext(counter)?;
+        if completed > 0 {
+            return Ok(completed);
         }
-        let n = self.tcp.read(&mut self.cipher).await?;
+
+        let n = self.tcp.read(&mut self.ciphertext).await?;
         if n == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
                 "the server closed the connection",
             ));
         }
+
         let mut from = 0;
-        let mut whole = 0;
+        let mut completed = 0;
         while from < n {
-            let mut came = &self.cipher[from..n];
-            from += self.tls.read_tls(&mut came)?;
+            let mut received = &self.ciphertext[from..n];
+            from += self.tls.read_tls(&mut received)?;
             self.tls.process_new_packets().map_err(io::Error::other)?;
-            whole += self.decrypted(counter)?;
+            completed += self.drain_plaintext(counter)?;
         }
-        Ok(whole)
+        Ok(completed)
     }
 
-    /// Counts what the TLS session holds decrypted.
-    fn decrypted(&mut self, counter: &mut Counter) -> io::Result<u64> {
-        let mut whole = 0;
+    /// Feeds the session's buffered plaintext to `counter`. Returns the number of completed
+    /// replies.
+    fn drain_plaintext(&mut self, counter: &mut Counter) -> io::Result<u64> {
+        let mut completed = 0;
         let mut reader = self.tls.reader();
         loop {
             match reader.fill_buf() {
-                Ok([]) => return Ok(whole),
+                Ok([]) => return Ok(completed),
                 Ok(plain) => {
-                    let wrong = |e: NotResp| io::Error::new(io::ErrorKind::InvalidData, e);
-                    whole += counter.feed(plain).map_err(wrong)?;
+                    let invalid = |e: NotResp| io::Error::new(io::ErrorKind::InvalidData, e);
+                    completed += counter.feed(plain).map_err(invalid)?;
                     let len = plain.len();
                     reader.consume(len);
                 }
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(whole),
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(completed),
                 Err(e) => return Err(e),
             }
         }

@@ -51,8 +51,8 @@ const NODE_SETTINGS: [(&str, &str); 4] = [
 /// is killed halfway. A repetition needs six Pontoon nodes and two Valkey servers; all repetitions
 /// run at once.
 ///
-/// A result is invalid, and the exit code is 3, if the numbers of keys that the compared caches held
-/// differ by more than 2 %.
+/// A result is invalid, and the exit code is 3, if the numbers of keys that the compared caches
+/// held differ by more than 2 %.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -131,7 +131,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     let version = {
-        let scratch = args.common.place.scratch()?;
+        let scratch = args.common.work_dir.scratch()?;
         let valkey = Redis::start_without_log(&args.common.valkey_server, &scratch.path).await?;
         valkey.version().await?
     };
@@ -157,7 +157,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             "traces": reports.iter().map(Report::json).collect::<Vec<_>>(),
         })
     });
-    Ok(if reports.iter().all(Report::is_sound) {
+    Ok(if reports.iter().all(Report::is_valid) {
         ExitStatus::Yes
     } else {
         ExitStatus::No
@@ -181,12 +181,12 @@ fn capacity(chosen: Option<u64>, distinct: u64) -> anyhow::Result<u64> {
 
 async fn measure<'a>(args: &Args, trace: &'a Trace, sizes: Sizes) -> anyhow::Result<Report<'a>> {
     let name = &trace.name;
-    let scratch = args.common.place.scratch()?;
+    let scratch = args.common.work_dir.scratch()?;
 
     // The calibration has its own node, so that the measured ones start without any history.
     progress!("{name}: finding the memory for {} keys", sizes.capacity);
     let maxmemory = {
-        let node = start_pontoon(args, &scratch.folder("calibration")?, 1, sizes).await?;
+        let node = start_pontoon(args, &scratch.create_dir("calibration")?, 1, sizes).await?;
         replay::calibrate(node.primary(), sizes).await?
     };
 

@@ -9,7 +9,7 @@ use super::workdir::WorkDir;
 #[derive(Debug, clap::Args)]
 pub struct ValkeyArgs {
     #[command(flatten)]
-    pub place: WorkDir,
+    pub work_dir: WorkDir,
     /// Path of the server to compare with: Valkey or Redis
     #[arg(
         long,

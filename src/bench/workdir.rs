@@ -6,17 +6,16 @@ use anyhow::{Context, bail};
 use rand::Rng;
 use rustix::fs::{statfs, syncfs};
 
-/// `f_type` of file systems that are memory (statfs(2)): tmpfs and ramfs.
+/// The `f_type` values of tmpfs and ramfs (statfs(2)).
 const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// A folder with a name of its own. Dropped, it is removed with all that is in it.
+/// A directory with a unique name. Dropping it removes the directory and its contents.
 #[derive(Debug)]
 pub struct Scratch {
-    /// Its absolute path.
     pub path: PathBuf,
 }
 
-/// Where that is.
+/// The option for the location of temporary data.
 #[derive(Debug, clap::Args)]
 pub struct WorkDir {
     /// Directory for temporary data; it must not be on tmpfs
@@ -25,20 +24,17 @@ pub struct WorkDir {
 }
 
 impl WorkDir {
-    /// See [`Scratch::on_disk`].
-    ///
-    /// # Errors
-    /// The same.
+    /// Creates a scratch directory in `--dir`. See [`Scratch::on_disk`].
     pub fn scratch(&self) -> anyhow::Result<Scratch> {
         Scratch::on_disk(&self.dir)
     }
 }
 
 impl Scratch {
-    /// Makes one within `parent`, and waits until its disk has all that was written to it before.
+    /// Syncs the file system of `parent` and creates a scratch directory there.
     ///
     /// # Errors
-    /// When `parent` is on tmpfs, where syncing costs nothing, or the folder cannot be made.
+    /// When `parent` is on tmpfs, where syncing costs nothing, or the directory cannot be created.
     pub fn on_disk(parent: &Path) -> anyhow::Result<Scratch> {
         std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
         let kind = statfs(parent)
@@ -51,23 +47,19 @@ impl Scratch {
                 parent.display()
             );
         }
-        // A build leaves a gigabyte that the kernel writes minutes later: what is measured then would wait behind it.
+
+        // A recent build can leave a gigabyte of dirty pages, whose writeback would otherwise delay
+        // the measured syncs.
         syncfs(std::fs::File::open(parent)?).with_context(|| parent.display().to_string())?;
         Scratch::within(&parent.canonicalize()?)
     }
 
-    /// Makes one for small files that need no disk.
-    ///
-    /// # Errors
-    /// When it cannot be made.
+    /// Creates a scratch directory in the system's temporary directory, which may be in memory.
     pub fn temporary() -> anyhow::Result<Scratch> {
         Scratch::within(&std::env::temp_dir())
     }
 
-    /// Makes one within `parent`, whatever that is on.
-    ///
-    /// # Errors
-    /// When it cannot be made.
+    /// Creates a scratch directory in `parent`, on any file system.
     pub fn within(parent: &Path) -> anyhow::Result<Scratch> {
         use std::os::unix::fs::DirBuilderExt;
         let name = format!("pontoon-bench-{:016x}", rand::rng().random::<u64>());
@@ -79,11 +71,8 @@ impl Scratch {
         Ok(Scratch { path })
     }
 
-    /// A folder in it.
-    ///
-    /// # Errors
-    /// When it cannot be made.
-    pub fn folder(&self, name: &str) -> anyhow::Result<PathBuf> {
+    /// Creates a subdirectory and returns its path.
+    pub fn create_dir(&self, name: &str) -> anyhow::Result<PathBuf> {
         let path = self.path.join(name);
         std::fs::create_dir_all(&path).with_context(|| path.display().to_string())?;
         Ok(path)
@@ -103,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_refused_and_folders_are_removed() {
+    fn tmpfs_is_refused_and_directories_are_removed() {
         let shm = Path::new("/dev/shm");
         if shm.exists() {
             let error = Scratch::on_disk(shm).unwrap_err().to_string();
@@ -111,9 +100,10 @@ mod tests {
             let allowed = Scratch::within(shm).unwrap();
             assert!(allowed.path.is_dir() && allowed.path.starts_with(shm));
         }
+
         let scratch = Scratch::temporary().unwrap();
         let path = scratch.path.clone();
-        std::fs::write(scratch.folder("a").unwrap().join("b"), "c").unwrap();
+        std::fs::write(scratch.create_dir("a").unwrap().join("b"), "c").unwrap();
         drop(scratch);
         assert!(!path.exists());
     }

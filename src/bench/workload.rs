@@ -7,17 +7,15 @@
 
 use clap::ValueEnum;
 
-/// A fast generator of numbers for load, never for secrets (SplitMix64).
+/// A fast pseudorandom number generator (SplitMix64). It must not be used for secrets.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
-    /// The sequence that belongs to `seed`.
     pub fn new(seed: u64) -> Self {
         Random(seed)
     }
 
-    /// The next number.
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -26,12 +24,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// One of 0 to `n` - 1, by multiplication: the bias is below n / 2^64.
+    /// Returns a number in `0..n`, with a bias of less than n / 2^64.
     pub fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
     }
 
-    /// Overwrites `bytes`.
+    /// Overwrites `bytes` with random data.
     pub fn fill(&mut self, bytes: &mut [u8]) {
         // A copy of a variable length would call memcpy for every word.
         let (words, rest) = bytes.as_chunks_mut::<8>();
@@ -44,7 +42,7 @@ impl Random {
     }
 }
 
-/// What clients ask.
+/// The mix of requests that clients send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
     /// SET of a random key
@@ -89,7 +87,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// As on the command line.
+    /// The workload's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Workload::Set => "set",
@@ -114,7 +112,7 @@ impl Workload {
         }
     }
 
-    /// How many connections listen to what is published.
+    /// The number of additional connections that subscribe to [`CHANNEL`].
     pub fn subscribers(self) -> usize {
         match self {
             Workload::Publish => 100,
@@ -122,8 +120,8 @@ impl Workload {
         }
     }
 
-    /// What a server without data would answer to it, of about the real size; where a mix asks two things, to the one with the
-    /// longer answer.
+    /// A canned reply of realistic size, for the no-op server. A workload with two commands uses
+    /// the same reply for both.
     pub fn reply(self, value_size: usize) -> Vec<u8> {
         let text = |size: usize| {
             let head = format!("${size}\r\n");
@@ -133,6 +131,7 @@ impl Workload {
             let head = format!("*{n}\r\n");
             [head.as_bytes(), &of].concat()
         };
+
         let value = text(value_size);
         match self {
             Workload::Set | Workload::SetTtl | Workload::Mset | Workload::Eval => {
@@ -146,28 +145,31 @@ impl Workload {
             | Workload::Zadd
             | Workload::Hset
             | Workload::Publish => b":123456\r\n".to_vec(),
-            Workload::Mget => array(MANY, value.repeat(MANY)),
+            Workload::Mget => array(MULTI_LEN, value.repeat(MULTI_LEN)),
             Workload::Sadd => text(KEY_LEN),
-            Workload::Zrange => array(MANY, text(KEY_LEN).repeat(MANY)),
-            Workload::Hgetall => array(2 * MANY, [text(KEY_LEN), value].concat().repeat(MANY)),
+            Workload::Zrange => array(MULTI_LEN, text(KEY_LEN).repeat(MULTI_LEN)),
+            Workload::Hgetall => array(
+                2 * MULTI_LEN,
+                [text(KEY_LEN), value].concat().repeat(MULTI_LEN),
+            ),
             Workload::Xadd => {
                 let entry = array(2, [text(15), array(2, [text(1), value].concat())].concat());
-                let entries = array(MANY, entry.repeat(MANY));
+                let entries = array(MULTI_LEN, entry.repeat(MULTI_LEN));
                 array(1, array(2, [text(KEY_LEN), entries].concat()))
             }
         }
     }
 }
 
-/// Keys of one MSET or MGET, and whatever else is asked for ten at a time.
-const MANY: usize = 10;
-/// Lists, sets and others that a mix uses.
-const OBJECTS: u64 = 1000;
-/// The channel that is published to.
+/// The number of keys in an MSET or MGET, and of elements in a range reply.
+const MULTI_LEN: usize = 10;
+/// The number of collections over which a workload is spread.
+const COLLECTIONS: u64 = 1000;
+/// The channel of [`Workload::Publish`].
 pub const CHANNEL: &[u8] = b"news";
 /// A TTL that outlasts every benchmark.
 pub const TTL_SECONDS: &[u8] = b"86400";
-/// The bytes of a key.
+/// The length of a key, in bytes.
 pub const KEY_LEN: usize = 16;
 const LONG_KEY_LEN: usize = 36;
 
@@ -179,7 +181,7 @@ fn number_key(bytes: &mut [u8], mut number: u64) {
     }
 }
 
-/// Key number `number`.
+/// The name of the key with this number.
 pub fn key(number: u64) -> [u8; KEY_LEN] {
     let mut key = *b"key:000000000000";
     number_key(&mut key, number);
@@ -193,19 +195,19 @@ pub fn long_key(number: u64) -> [u8; LONG_KEY_LEN] {
     key
 }
 
-/// A request with holes.
+/// An encoded request with placeholders for keys and values.
 #[derive(Debug, Default)]
 struct Template {
     bytes: Vec<u8>,
-    /// Where keys begin, and how many there are to choose from.
+    /// The offset of each key in `bytes`, and the number of keys to choose from.
     keys: Vec<(usize, u64)>,
-    /// Where values begin.
+    /// The offset of each value in `bytes`.
     values: Vec<usize>,
     value_size: usize,
 }
 
 impl Template {
-    fn begin(parts: usize) -> Self {
+    fn new(parts: usize) -> Self {
         Template {
             bytes: format!("*{parts}\r\n").into_bytes(),
             ..Template::default()
@@ -226,23 +228,25 @@ impl Template {
         self.numbered(&name, range)
     }
 
-    /// A word whose last twelve bytes are replaced by a number below `range`.
+    /// Appends an argument whose last twelve bytes are replaced by a random number below `range`.
     fn numbered(self, word: &[u8], range: u64) -> Self {
-        let mut it = self.word(word);
-        it.keys.push((it.bytes.len() - 2 - KEY_LEN, range));
-        it
+        let mut template = self.word(word);
+        template
+            .keys
+            .push((template.bytes.len() - 2 - KEY_LEN, range));
+        template
     }
 
-    /// A number of twelve digits below `range`.
+    /// Appends a random twelve-digit number below `range`.
     fn number(self, range: u64) -> Self {
         self.numbered(&key(0)[4..], range)
     }
 
     fn value(self, size: usize) -> Self {
-        let mut it = self.word(&vec![b'v'; size]);
-        it.values.push(it.bytes.len() - 2 - size);
-        it.value_size = size;
-        it
+        let mut template = self.word(&vec![b'v'; size]);
+        template.values.push(template.bytes.len() - 2 - size);
+        template.value_size = size;
+        template
     }
 
     fn write(&self, out: &mut Vec<u8>, random: &mut Random) {
@@ -257,97 +261,98 @@ impl Template {
     }
 }
 
-/// Makes the requests of one mix.
+/// Generates the requests of one workload.
 #[derive(Debug)]
 pub struct Requests {
-    /// Each with its share, in percent.
+    /// The templates, each with its percentage of the requests.
     templates: Vec<(u64, Template)>,
 }
 
 impl Requests {
-    /// For values of `value_size` bytes and `keys` keys.
     pub fn new(mix: Workload, value_size: usize, keys: u64) -> Self {
-        let get = || Template::begin(2).word(b"GET").key(b"key:", keys);
+        let get = || Template::new(2).word(b"GET").key(b"key:", keys);
         let set = || {
-            Template::begin(3)
+            Template::new(3)
                 .word(b"SET")
                 .key(b"key:", keys)
                 .value(value_size)
         };
+
         let templates = match mix {
             Workload::Set => vec![(100, set())],
             Workload::SetTtl => {
-                let set = Template::begin(5).word(b"SET").numbered(&long_key(0), keys);
+                let set = Template::new(5).word(b"SET").numbered(&long_key(0), keys);
                 vec![(100, set.value(value_size).word(b"EX").word(TTL_SECONDS))]
             }
             Workload::Get => vec![(100, get())],
             Workload::Get90 => vec![(90, get()), (10, set())],
             Workload::Get80 => {
-                let set = Template::begin(5).word(b"SET").key(b"key:", keys);
+                let set = Template::new(5).word(b"SET").key(b"key:", keys);
                 let set = set.value(value_size).word(b"EX").word(TTL_SECONDS);
                 vec![(80, get()), (20, set)]
             }
-            Workload::Incr => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", keys))],
-            Workload::Incr1 => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", 1))],
-            Workload::Incr10 => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", 10))],
+            Workload::Incr => vec![(100, Template::new(2).word(b"INCR").key(b"num:", keys))],
+            Workload::Incr1 => vec![(100, Template::new(2).word(b"INCR").key(b"num:", 1))],
+            Workload::Incr10 => vec![(100, Template::new(2).word(b"INCR").key(b"num:", 10))],
             Workload::Lpush => {
-                let push = Template::begin(3).word(b"LPUSH").key(b"lst:", OBJECTS);
-                let pop = Template::begin(2).word(b"LPOP").key(b"lst:", OBJECTS);
+                let push = Template::new(3).word(b"LPUSH").key(b"lst:", COLLECTIONS);
+                let pop = Template::new(2).word(b"LPOP").key(b"lst:", COLLECTIONS);
                 vec![(50, push.value(value_size)), (50, pop)]
             }
             Workload::Zadd => {
-                let add = Template::begin(4).word(b"ZADD").word(b"zset").word(b"1");
+                let add = Template::new(4).word(b"ZADD").word(b"zset").word(b"1");
                 vec![(100, add.key(b"mem:", keys))]
             }
             Workload::Hset => {
-                let set = Template::begin(4).word(b"HSET").word(b"hash");
+                let set = Template::new(4).word(b"HSET").word(b"hash");
                 vec![(100, set.key(b"fld:", keys).value(value_size))]
             }
             Workload::Mset => {
-                let begin = Template::begin(1 + 2 * MANY).word(b"MSET");
-                let many = (0..MANY).fold(begin, |t, _| t.key(b"key:", keys).value(value_size));
+                let command = Template::new(1 + 2 * MULTI_LEN).word(b"MSET");
+                let many =
+                    (0..MULTI_LEN).fold(command, |t, _| t.key(b"key:", keys).value(value_size));
                 vec![(100, many)]
             }
             Workload::Mget => {
-                let begin = Template::begin(1 + MANY).word(b"MGET");
-                let many = (0..MANY).fold(begin, |t, _| t.key(b"key:", keys));
+                let command = Template::new(1 + MULTI_LEN).word(b"MGET");
+                let many = (0..MULTI_LEN).fold(command, |t, _| t.key(b"key:", keys));
                 vec![(100, many)]
             }
             Workload::Sadd => {
-                let add = Template::begin(3).word(b"SADD").key(b"set:", OBJECTS);
-                let pop = Template::begin(2).word(b"SPOP").key(b"set:", OBJECTS);
+                let add = Template::new(3).word(b"SADD").key(b"set:", COLLECTIONS);
+                let pop = Template::new(2).word(b"SPOP").key(b"set:", COLLECTIONS);
                 vec![(50, add.key(b"mem:", keys)), (50, pop)]
             }
             Workload::Zrange => {
-                let add = Template::begin(4).word(b"ZADD").key(b"zst:", OBJECTS);
+                let add = Template::new(4).word(b"ZADD").key(b"zst:", COLLECTIONS);
                 let add = add.number(1_000_000).key(b"mem:", 100);
-                let range = Template::begin(4).word(b"ZRANGE").key(b"zst:", OBJECTS);
+                let range = Template::new(4).word(b"ZRANGE").key(b"zst:", COLLECTIONS);
                 vec![(50, add), (50, range.word(b"0").word(b"9"))]
             }
             Workload::Hgetall => {
-                let set = Template::begin(4).word(b"HSET").key(b"hsh:", OBJECTS);
-                let all = Template::begin(2).word(b"HGETALL").key(b"hsh:", OBJECTS);
-                let set = set.key(b"fld:", MANY as u64).value(value_size);
+                let set = Template::new(4).word(b"HSET").key(b"hsh:", COLLECTIONS);
+                let all = Template::new(2).word(b"HGETALL").key(b"hsh:", COLLECTIONS);
+                let set = set.key(b"fld:", MULTI_LEN as u64).value(value_size);
                 vec![(50, set), (50, all)]
             }
             Workload::Xadd => {
-                let add = Template::begin(8).word(b"XADD").key(b"stm:", OBJECTS);
+                let add = Template::new(8).word(b"XADD").key(b"stm:", COLLECTIONS);
                 let add = [b"MAXLEN".as_slice(), b"~", b"100", b"*", b"f"]
                     .iter()
                     .fold(add, |t, word| t.word(word));
                 let read = [b"XREAD".as_slice(), b"COUNT", b"10", b"STREAMS"]
                     .iter()
-                    .fold(Template::begin(6), |t, word| t.word(word));
-                let read = read.key(b"stm:", OBJECTS).word(b"0");
+                    .fold(Template::new(6), |t, word| t.word(word));
+                let read = read.key(b"stm:", COLLECTIONS).word(b"0");
                 vec![(50, add.value(value_size)), (50, read)]
             }
             Workload::Eval => {
                 let script = b"return redis.call('SET', KEYS[1], ARGV[1])";
-                let eval = Template::begin(5).word(b"EVAL").word(script).word(b"1");
+                let eval = Template::new(5).word(b"EVAL").word(script).word(b"1");
                 vec![(100, eval.key(b"key:", keys).value(value_size))]
             }
             Workload::Publish => {
-                let publish = Template::begin(3).word(b"PUBLISH").word(CHANNEL);
+                let publish = Template::new(3).word(b"PUBLISH").word(CHANNEL);
                 vec![(100, publish.value(value_size))]
             }
         };
@@ -369,7 +374,8 @@ impl Requests {
     }
 }
 
-/// The value that key `number` is filled with: it can be told later without having been kept.
+/// The value of the key with this number. It is deterministic, so it can be verified later without
+/// being stored.
 pub fn value_of(number: u64, size: usize) -> Vec<u8> {
     let mut value = vec![0; size];
     Random::new(number.wrapping_mul(0xd134_2543_de82_ef95) ^ 0x5eed).fill(&mut value);
@@ -383,13 +389,14 @@ mod tests {
     use super::super::replies::Counter;
     use super::*;
 
-    /// `n` requests of a mix, as lists of words.
+    /// Generates `n` requests and parses each into its arguments.
     fn requests(mix: Workload, n: usize) -> Vec<Vec<Vec<u8>>> {
         let requests = Requests::new(mix, 100, 50);
         let mut random = Random::new(7);
         let mut bytes = Vec::new();
         (0..n).for_each(|_| requests.write(&mut bytes, &mut random));
         assert_eq!(Counter::default().feed(&bytes).unwrap(), n as u64);
+
         let mut found = Vec::new();
         while !bytes.is_empty() {
             let (value, taken) = parse_value(&bytes).unwrap().unwrap();
@@ -428,9 +435,10 @@ mod tests {
             assert_eq!((words[1].len(), words[2].len()), (KEY_LEN, 100));
             *seen.entry(words[1].clone()).or_default() += 1;
         }
+
         assert_eq!(seen.len(), 50);
         assert_eq!(seen.keys().next_back().unwrap(), &key(49).to_vec());
-        // 100 expected of each; six standard deviations.
+        // Each key is expected 100 times. The range allows six standard deviations.
         assert!(seen.values().all(|n| (40..160).contains(n)), "{seen:?}");
         let values: std::collections::BTreeSet<_> = sets.iter().map(|w| &w[2]).collect();
         assert_eq!(values.len(), 5000);
@@ -454,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filled_value_can_be_told_again() {
+    fn values_are_deterministic() {
         assert_eq!(value_of(5, 100), value_of(5, 100));
         assert_ne!(value_of(5, 100), value_of(6, 100));
         assert_eq!(value_of(5, 3).len(), 3);

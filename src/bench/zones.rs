@@ -31,7 +31,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u32).range(50..=1_000_000))]
     rate: u32,
     #[command(flatten)]
-    data: fill::Wanted,
+    data: fill::DataArgs,
     /// Measured time of each run, in seconds
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     duration: u64,
@@ -39,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=101))]
     pairs: u64,
     #[command(flatten)]
-    place: WorkDir,
+    work_dir: WorkDir,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -50,7 +50,7 @@ const CONNECTIONS: usize = 50;
 const GOALS: [Option<Goal>; 3] = [None, Some(Goal::AtMost(1.2)), Some(Goal::AtMost(2.0))];
 
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let scratch = args.place.scratch()?;
+    let scratch = args.work_dir.scratch()?;
     let layout = Layout {
         round_trip: Some(Duration::from_millis(args.round_trip)),
         ..Layout::default()
@@ -79,8 +79,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     for seed in 0..args.pairs {
         for (name, shape, runs) in &mut loads {
-            let run = Load::begin(nodes.primary().clone(), *shape, seed)?
-                .done()
+            let run = Load::start(nodes.primary().clone(), *shape, seed)?
+                .wait()
                 .await?;
             let p50 = run.from_send.value_at_quantile(0.5) as f64;
             progress!("{name}: {}/s, p50 {} ms", rate(run.rate()), ms(p50));

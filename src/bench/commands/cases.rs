@@ -8,7 +8,7 @@ const BLOB_LEN: usize = 1_000_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Case {
-    /// The name of the value that it runs on.
+    /// The name of the fixture on which the command runs.
     pub value: &'static str,
     pub calls: usize,
     pub line: &'static str,
@@ -38,7 +38,7 @@ impl Case {
         self.line.split(' ').any(|word| word == argument)
     }
 
-    /// The requests that build its values in an empty server.
+    /// The requests that build this case's values in an empty server.
     pub fn setup(&self, elements: usize) -> anyhow::Result<Vec<String>> {
         let mut requests = fixtures::requests(self.value, "k", 0..elements)?;
         if self.has_argument("o") {

@@ -29,7 +29,7 @@ const CALIBRATION_TURNOVERS: u32 = 4;
 /// The sizes that all caches of a trace share.
 #[derive(Debug, Clone, Copy)]
 pub struct Sizes {
-    /// The keys that a cache has room for.
+    /// The number of keys that a cache has room for.
     pub capacity: u64,
     pub value_len: u64,
     batch_len: usize,
@@ -61,7 +61,7 @@ pub enum Cache {
 pub struct Batch {
     pub requests: u32,
     pub misses: u32,
-    /// The keys in the cache afterwards.
+    /// The number of keys in the cache after the batch.
     pub held: u32,
 }
 
@@ -90,23 +90,24 @@ impl Estimate {
 pub struct Outcome {
     pub side: Side,
     pub batches: Vec<Batch>,
-    /// Over the second half of the batches, for `Side::Pontoon`.
+    /// The counters' growth over the second half of the trace. Only set for `Side::Pontoon`.
     pub estimate: Estimate,
     pub seconds: f64,
     pub retries: u32,
 }
 
-/// What all runs of a trace share.
+/// The state that all runs of a trace share.
 pub struct Replay<'a> {
     pub keys: &'a [u32],
     pub sizes: Sizes,
     pub rate: u32,
-    /// The requests of all runs so far.
+    /// The number of requests that all runs have sent so far.
     pub sent: Cell<usize>,
 }
 
 impl Replay<'_> {
-    /// Replays the trace against one cache. The failover and the estimate start at the middle batch.
+    /// Replays the trace against one cache. The failover and the estimate start at the middle
+    /// batch.
     pub async fn run(
         &self,
         cache: &mut Cache,

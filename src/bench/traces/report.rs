@@ -23,9 +23,9 @@ const POINTS_TARGET: f64 = 3.0;
 pub struct Report<'a> {
     pub trace: &'a Trace,
     pub sizes: Sizes,
-    /// That of `Side::Pontoon`.
+    /// The `maxmemory` of `Side::Pontoon`.
     pub maxmemory: u64,
-    /// In the order of the repetitions.
+    /// The results of all caches, ordered by repetition.
     pub outcomes: Vec<Outcome>,
 }
 
@@ -130,7 +130,7 @@ impl Report<'_> {
     }
 
     /// Whether the compared caches held the same number of keys.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let held = |side| self.median(side, Outcome::keys_held);
         let percent_more = |side| 100.0 * (held(side) / held(Side::Pontoon) - 1.0);
         [Side::ValkeyLru, Side::ValkeyLfu, Side::Failover]
@@ -212,7 +212,7 @@ impl Report<'_> {
             table(&figures)
         );
 
-        if !self.is_sound() {
+        if !self.is_valid() {
             text +=
                 &format!("\nINVALID: the keys held differ by more than {HELD_TOLERANCE_PERCENT} %");
         }
@@ -242,7 +242,7 @@ impl Report<'_> {
             "maxmemory": self.maxmemory,
             "sides": sides,
             "better_peer": self.better_peer().name(),
-            "sound": self.is_sound(),
+            "sound": self.is_valid(),
         });
         for figure in self.figures() {
             json[figure.field] = json!(shown(figure.spread));
@@ -303,7 +303,7 @@ mod tests {
             .map(|figure| rounded(figure.spread.unwrap().median));
         assert_eq!(medians, [0.9, 2.0, 1.0, 5.0]);
         assert_eq!(report.outcomes[0].keys_held(), 200.0);
-        assert!(report.is_sound());
+        assert!(report.is_valid());
 
         report.outcomes[0].batches[3].held = 170;
         assert!(report.text().contains("INVALID"));

@@ -6,8 +6,8 @@
 use super::replay::{Batch, Sizes};
 use crate::client::Client;
 
-/// Adjustments while as many keys are inserted as the cache holds. Counting insertions instead of
-/// time lets the cache grow into one adjustment before the next.
+/// The number of adjustments per turnover, in which as many keys are inserted as the cache holds.
+/// Counting insertions instead of time lets the cache grow into one adjustment before the next.
 const STEPS_PER_TURNOVER: u64 = 20;
 
 pub struct Sizer {
@@ -50,7 +50,8 @@ impl Sizer {
         Ok(())
     }
 
-    /// The bytes to add: half of those that seem to be missing, so that the size does not oscillate.
+    /// The bytes to add: half of those that seem to be missing, so that the size does not
+    /// oscillate.
     fn correction(&mut self, batch: Batch) -> i64 {
         self.batches += 1;
         self.inserted += u64::from(batch.misses);
