@@ -1,5 +1,6 @@
-//! What must hold once the load has ended: nothing acknowledged is missing, the nodes agree, every history is
-//! linearizable. Checked at the leader there is, and again after all nodes were killed and read their disks.
+//! The checks after the load has stopped: no acknowledged write is missing, the nodes agree, and
+//! every history is linearizable. The data is read at the current leader, and again after all nodes
+//! were killed and have recovered from their disks.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -17,36 +18,43 @@ use crate::load::{Shared, value_of};
 use crate::model::{Op, Reply};
 use crate::order;
 
-/// What a check found and counted.
+/// The results and statistics of the checks.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// What must not be. Empty: the run is clean.
-    pub wrong: Vec<String>,
+    /// Empty if the run passed.
+    pub violations: Vec<String>,
     pub keys: usize,
-    /// Of them, those that enough clients of the load shared.
+    /// The number of keys that were used by at least [`CONTENDED_CLIENTS_MIN`] clients.
     pub contended: usize,
     pub operations: usize,
     pub acknowledged: usize,
     pub lost: usize,
-    /// The longest time that a key's history took to be decided.
+    /// The longest time that checking one key's history took.
     pub slowest: Duration,
 }
 
-/// Clients of a contended key, at least.
-const CONTEND: usize = 4;
+/// The number of clients from which a key counts as contended.
+const CONTENDED_CLIENTS_MIN: usize = 4;
 /// Requests in one pipeline.
 const PIPELINE: usize = 100;
-/// How long all histories may take, and more for each operation.
-const DECIDE: Duration = Duration::from_secs(60);
-const DECIDE_EACH: Duration = Duration::from_micros(200);
+/// The time limit for checking all histories, which grows by `CHECK_TIME_PER_OPERATION` for each
+/// operation.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECK_TIME_PER_OPERATION: Duration = Duration::from_micros(200);
 
-/// Every check on a cluster whose load has stopped.
+/// Runs every check on a cluster whose load has stopped.
 ///
 /// # Errors
-/// When the cluster cannot be asked: nothing is known of the data then.
-pub fn all(cluster: &Cluster, load: &Shared) -> anyhow::Result<Findings> {
-    let mut found = Findings::default();
-    look(cluster, load, "at the leader after the faults", &mut found)?;
+/// When the data cannot be read. Violations are returned in the findings instead.
+pub fn run_all(cluster: &Cluster, load: &Shared) -> anyhow::Result<Findings> {
+    let mut findings = Findings::default();
+    check_data_with_retry(
+        cluster,
+        load,
+        "at the leader after the faults",
+        &mut findings,
+    )?;
+
     let nodes = cluster.service()?.nodes;
     for pid in nodes.iter().filter_map(|n| n.pid) {
         signal(pid, Signal::KILL);
@@ -57,23 +65,23 @@ pub fn all(cluster: &Cluster, load: &Shared) -> anyhow::Result<Findings> {
             |n: &crate::cluster::Node| n.pid.is_some() && !nodes.iter().any(|o| o.pid == n.pid);
         now.iter().all(fresh).then_some(())
     })?;
-    look(
+
+    check_data_with_retry(
         cluster,
         load,
         "after all nodes were killed and restarted",
-        &mut found,
+        &mut findings,
     )?;
-    histories(load, &mut found);
-    found.acknowledged = load.acknowledged();
-    found.wrong.extend(load.take_wrong());
-    Ok(found)
+
+    check_histories(load, &mut findings);
+    findings.acknowledged = load.acknowledged();
+    findings.violations.extend(load.take_violations());
+    Ok(findings)
 }
 
-/// That everything which is checked was done at least once.
-///
-/// # Errors
-/// When something was not: nothing is known of it then.
-pub fn took_place(load: &Shared) -> anyhow::Result<()> {
+/// Fails unless every kind of operation succeeded at least once, because its checks would otherwise
+/// pass trivially.
+pub fn check_coverage(load: &Shared) -> anyhow::Result<()> {
     let (exchanges, audits) = load.transactions();
     let missing = match (exchanges, audits) {
         (0, _) => Some("exchange took place"),
@@ -86,38 +94,48 @@ pub fn took_place(load: &Shared) -> anyhow::Result<()> {
     }
 }
 
-/// Reads everything once, and compares the nodes; once more where a connection ended, as a busy machine may elect another at any time.
-fn look(cluster: &Cluster, load: &Shared, when: &str, found: &mut Findings) -> anyhow::Result<()> {
-    match compare(cluster, load, when, found) {
+/// Runs [`check_data`], and retries once after an error: on a busy machine, an election can close
+/// the connection at any time.
+fn check_data_with_retry(
+    cluster: &Cluster,
+    load: &Shared,
+    when: &str,
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
+    match check_data(cluster, load, when, findings) {
         Err(error) => {
             println!("  {when}: once more: {error:#}");
-            compare(cluster, load, when, found)
+            check_data(cluster, load, when, findings)
         }
         done => done,
     }
 }
 
-fn compare(
+/// Reads all keys, checks them against the clients' records, and compares the nodes' digests.
+fn check_data(
     cluster: &Cluster,
     load: &Shared,
     when: &str,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) -> anyhow::Result<()> {
-    cluster.wait_whole()?;
-    let mut client = Client::connect(&cluster.stable()?, Duration::from_secs(20))?;
+    cluster.wait_healthy()?;
+    let mut client = Client::connect(&cluster.endpoint()?, Duration::from_secs(20))?;
+
     let entries = load.entries();
     let gets = entries
         .iter()
         .map(|(key, _)| request([b"GET", key]))
         .collect();
     let mut lost = 0;
-    for ((key, acknowledged), (value, _, _)) in entries.iter().zip(read(&mut client, load, gets)?) {
+    for ((key, acknowledged), (value, _, _)) in
+        entries.iter().zip(read_pipelined(&mut client, load, gets)?)
+    {
         let held = value.as_bytes();
-        let right = match acknowledged {
+        let is_valid = match acknowledged {
             true => held == Some(key.as_slice()),
             false => value == Value::Null || held == Some(key.as_slice()),
         };
-        if !right {
+        if !is_valid {
             lost += usize::from(*acknowledged);
             let key = String::from_utf8_lossy(key);
             let text = format!(
@@ -128,44 +146,49 @@ fn compare(
                     "sent"
                 }
             );
-            if found.wrong.len() < 10 {
-                found.wrong.push(text);
+            if findings.violations.len() < 10 {
+                findings.violations.push(text);
             }
         }
     }
-    found.lost = found.lost.max(lost);
+
+    findings.lost = findings.lost.max(lost);
     if lost > 0 {
-        found
-            .wrong
+        findings
+            .violations
             .push(format!("{when}: {lost} acknowledged writes are lost"));
     }
-    let tracks = load.keys.all();
-    let gets = tracks.iter().map(|t| t.get()).collect();
-    for (track, (value, call, end)) in tracks.iter().zip(read(&mut client, load, gets)?) {
+
+    let keys = load.keys.all();
+    let gets = keys.iter().map(|key| key.get()).collect();
+    for (key, (value, call, end)) in keys.iter().zip(read_pipelined(&mut client, load, gets)?) {
         match value_of(value.clone()) {
-            Some(value) => track.note(200, Op::Get, Some(Reply::Read(value)), call, end),
-            None => found.wrong.push(format!(
-                "{when}: a read of {} was told {value:?}",
-                track.name
-            )),
+            Some(value) => key.record(200, Op::Get, Some(Reply::Read(value)), call, end),
+            None => findings
+                .violations
+                .push(format!("{when}: a read of {} was told {value:?}", key.name)),
         }
     }
+
     load.check_audit(&client.call(&load.audit())?);
-    found.wrong.extend(load.check_together(&mut client, when)?);
-    // It says nothing where a node is behind, or does not answer yet.
+    findings
+        .violations
+        .extend(load.check_queue_and_stream(&mut client, when)?);
+
+    // The command fails while a node is lagging or unreachable.
     let digests = wait_for("digests", Duration::from_secs(60), || {
         cluster.admin(&["digest"]).ok()
     })?;
     if digests["same"] != true {
-        found
-            .wrong
+        findings
+            .violations
             .push(format!("{when}: the nodes' digests differ: {digests}"));
     }
     Ok(())
 }
 
-/// Reads in pipelines; each value with when it was asked for and had.
-fn read(
+/// Sends `gets` in pipelines. Returns each reply with its call and end times.
+fn read_pipelined(
     client: &mut Client,
     load: &Shared,
     gets: Vec<Request>,
@@ -180,50 +203,62 @@ fn read(
     Ok(values)
 }
 
-/// Decides the history of every key, on all cores.
-fn histories(load: &Shared, found: &mut Findings) {
-    let tracks = load.keys.all();
-    let operations: usize = tracks.iter().map(|t| t.history().len()).sum();
-    let deadline = Instant::now() + DECIDE + DECIDE_EACH * operations as u32;
+/// Checks the history of every key, using all cores.
+fn check_histories(load: &Shared, findings: &mut Findings) {
+    let keys = load.keys.all();
+    let operations: usize = keys.iter().map(|key| key.history().len()).sum();
+    let deadline = Instant::now() + CHECK_TIMEOUT + CHECK_TIME_PER_OPERATION * operations as u32;
     let next = AtomicUsize::new(0);
-    let wrong = Mutex::new(Vec::new());
+    let violations = Mutex::new(Vec::new());
     let slowest = Mutex::new(Duration::ZERO);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+
     std::thread::scope(|scope| {
         for _ in 0..cores {
             scope.spawn(|| {
-                while let Some(track) = tracks.get(next.fetch_add(1, SeqCst)) {
-                    let history = track.history();
-                    let begin = Instant::now();
+                while let Some(key) = keys.get(next.fetch_add(1, SeqCst)) {
+                    let history = key.history();
+                    let started = Instant::now();
                     let text = match check(&history, deadline) {
                         Verdict::Linearizable => None,
-                        Verdict::Undecided => Some(format!(
-                            "{}: its history was not decided in time",
-                            track.name
-                        )),
-                        Verdict::Violation(v) => Some(tell(&track.name, history.len(), &v)),
+                        Verdict::Undecided => {
+                            Some(format!("{}: its history was not decided in time", key.name))
+                        }
+                        Verdict::Violation(v) => {
+                            Some(describe_violation(&key.name, history.len(), &v))
+                        }
                     };
                     let mut slowest = slowest.lock();
-                    *slowest = begin.elapsed().max(*slowest);
-                    let seen = order::seen(&history, &track.seen(), load.stale);
-                    let seen = seen.into_iter().map(|w| format!("{}: {w}", track.name));
-                    wrong.lock().extend(text.into_iter().chain(seen));
+                    *slowest = started.elapsed().max(*slowest);
+
+                    let stale_reads = order::check_staleness(
+                        &history,
+                        &key.standby_reads(),
+                        load.staleness_limit,
+                    );
+                    let stale_reads = stale_reads
+                        .into_iter()
+                        .map(|w| format!("{}: {w}", key.name));
+                    violations
+                        .lock()
+                        .extend(text.into_iter().chain(stale_reads));
                 }
             });
         }
     });
-    let contended = tracks.iter().filter(|t| {
-        let clients: BTreeSet<usize> = t.history().iter().map(|o| o.client).collect();
-        clients.range(..load.clients).count() >= CONTEND
+
+    let contended = keys.iter().filter(|key| {
+        let clients: BTreeSet<usize> = key.history().iter().map(|o| o.client).collect();
+        clients.range(..load.clients).count() >= CONTENDED_CLIENTS_MIN
     });
-    found.keys = tracks.len();
-    found.contended = contended.count();
-    found.operations = operations;
-    found.slowest = slowest.into_inner();
-    found.wrong.extend(wrong.into_inner());
+    findings.keys = keys.len();
+    findings.contended = contended.count();
+    findings.operations = operations;
+    findings.slowest = slowest.into_inner();
+    findings.violations.extend(violations.into_inner());
 }
 
-fn tell(name: &str, count: usize, v: &crate::linearizability::Violation) -> String {
+fn describe_violation(name: &str, count: usize, v: &crate::linearizability::Violation) -> String {
     let held = v
         .held
         .as_deref()
@@ -236,6 +271,7 @@ fn tell(name: &str, count: usize, v: &crate::linearizability::Violation) -> Stri
         .into_iter()
         .rev()
         .collect();
+
     let mut text = format!(
         "{name} is not linearizable: of {count} operations {} can be ordered, up to the value {tail}; then come (ms):",
         v.explained

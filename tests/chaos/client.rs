@@ -1,6 +1,7 @@
-//! A client as a driver is: TLS with the CA and the name verified, RESP, one request or pipeline at a time.
+//! A blocking RESP client that verifies the server's certificate and name, as a driver does.
 //!
-//! Always: nothing is sent twice. A failure says whether the request may have reached a server.
+//! Invariant: no request is sent twice. An error shows whether the request may have reached a
+//! server.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -15,34 +16,33 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use pontoon_net::tls;
 use pontoon_resp::{Value, parse_value};
 
-/// Where a service is and how to be let in.
+/// The address and credentials of a server.
 #[derive(Clone)]
-pub struct Access {
+pub struct Target {
     pub addr: SocketAddr,
     pub password: String,
     pub tls: Arc<ClientConfig>,
 }
 
-/// How long connecting with its handshake may take.
-const CONNECT: Duration = Duration::from_secs(3);
+/// The timeout for each step of connecting, including the handshake and AUTH.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The client side's TLS, which trusts this CA alone.
-pub fn trust(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
+/// A TLS configuration that trusts only this CA.
+pub fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     Ok(Arc::new(tls::trusting(tls::files::roots(ca)?)?))
 }
 
-/// A connection that is let in.
+/// An authenticated connection.
 pub struct Client {
     stream: StreamOwned<ClientConnection, TcpStream>,
     input: Vec<u8>,
     /// How long one reply may take.
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// A request: a command and its arguments.
 pub type Request = Vec<Vec<u8>>;
 
-/// A request of these words.
 pub fn request<const N: usize>(words: [&[u8]; N]) -> Request {
     words.iter().map(|w| w.to_vec()).collect()
 }
@@ -51,31 +51,33 @@ impl Client {
     /// Connects and authenticates.
     ///
     /// # Errors
-    /// When that fails; no command was sent.
-    pub fn connect(access: &Access, patience: Duration) -> anyhow::Result<Client> {
-        let tcp = TcpStream::connect_timeout(&access.addr, CONNECT)?;
+    /// When either step fails. No other command has been sent.
+    pub fn connect(target: &Target, timeout: Duration) -> anyhow::Result<Client> {
+        let tcp = TcpStream::connect_timeout(&target.addr, CONNECT_TIMEOUT)?;
         tcp.set_nodelay(true)?;
-        tcp.set_read_timeout(Some(CONNECT))?;
-        tcp.set_write_timeout(Some(patience))?;
+        tcp.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        tcp.set_write_timeout(Some(timeout))?;
+
         let name = ServerName::try_from("localhost").context("the server's name")?;
-        let tls = ClientConnection::new(access.tls.clone(), name)?;
+        let tls = ClientConnection::new(target.tls.clone(), name)?;
         let mut client = Client {
             stream: StreamOwned::new(tls, tcp),
             input: Vec::new(),
-            patience: CONNECT,
+            timeout: CONNECT_TIMEOUT,
         };
-        let auth = request([b"AUTH", access.password.as_bytes()]);
+
+        let auth = request([b"AUTH", target.password.as_bytes()]);
         let reply = client.call(&[auth])?;
         ensure!(
             reply == [Value::Simple("OK".into())],
             "not let in: {reply:?}"
         );
-        client.patience = patience;
+        client.timeout = timeout;
         Ok(client)
     }
 
-    /// The certificate that the server showed.
-    pub fn shown(&self) -> Option<Vec<u8>> {
+    /// The certificate that the server presented.
+    pub fn peer_certificate(&self) -> Option<Vec<u8>> {
         let chain = self.stream.conn.peer_certificates()?;
         Some(chain.first()?.to_vec())
     }
@@ -83,7 +85,7 @@ impl Client {
     /// Sends requests without waiting.
     ///
     /// # Errors
-    /// When the connection is gone. They may have been received.
+    /// When the connection fails. The server may still have received the requests.
     pub fn send(&mut self, requests: &[Request]) -> anyhow::Result<()> {
         let mut bytes = Vec::new();
         for request in requests {
@@ -94,24 +96,26 @@ impl Client {
                 bytes.extend_from_slice(b"\r\n");
             }
         }
+
         self.stream.write_all(&bytes)?;
         self.stream.flush()?;
         Ok(())
     }
 
-    /// The next reply.
+    /// Waits for the next reply.
     ///
     /// # Errors
-    /// When the connection is gone, is silent for too long, or sends what is no reply. It is of no use then.
+    /// On a disconnect, a timeout or a protocol error. The connection is then unusable.
     pub fn receive(&mut self) -> anyhow::Result<Value> {
-        let until = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         let mut chunk = [0; 16 * 1024];
         loop {
             if let Some((value, used)) = parse_value(&self.input)? {
                 self.input.drain(..used);
                 return Ok(value);
             }
-            let left = until.saturating_duration_since(Instant::now());
+
+            let left = deadline.saturating_duration_since(Instant::now());
             ensure!(left > Duration::ZERO, "no reply in time");
             self.stream.sock.set_read_timeout(Some(left))?;
             match self.stream.read(&mut chunk) {
@@ -126,31 +130,30 @@ impl Client {
     /// Sends requests as one pipeline and waits for their replies.
     ///
     /// # Errors
-    /// As [`Client::receive`]: the outcome of every request is unknown then.
+    /// See [`Client::receive`]. The outcome of every request is then unknown.
     pub fn call(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Value>> {
         self.send(requests)?;
         requests.iter().map(|_| self.receive()).collect()
     }
 }
 
-/// What an error reply says of its command.
+/// The outcome of a command that returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Meaning {
-    /// It was not executed.
-    NotDone,
-    /// It may have been, or may yet be.
+pub enum ErrorOutcome {
+    /// The command was not executed.
+    NotExecuted,
+    /// The command may have taken effect, or may still do so.
     Unknown,
-    /// Nothing that a server in order says here.
+    /// A correct server does not return this error to the load.
     Unexpected,
 }
 
-/// Reads an error reply.
-pub fn meaning(error: &str) -> Meaning {
+pub fn classify_error(error: &str) -> ErrorOutcome {
     match error.split(' ').next().unwrap_or_default() {
-        "UNKNOWNOUTCOME" => Meaning::Unknown,
+        "UNKNOWNOUTCOME" => ErrorOutcome::Unknown,
         "CLUSTERDOWN" | "LOADING" | "EXECABORT" | "MISCONF" | "STALE" | "UNBLOCKED" => {
-            Meaning::NotDone
+            ErrorOutcome::NotExecuted
         }
-        _ => Meaning::Unexpected,
+        _ => ErrorOutcome::Unexpected,
     }
 }

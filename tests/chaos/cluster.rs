@@ -1,6 +1,7 @@
-//! The cluster under test: `pontoon dev --plan premium` as real processes, its `service.json`, and `pontoon admin`.
+//! The cluster under test: real processes under `pontoon dev`, which are inspected through
+//! `service.json` and `pontoon admin`.
 //!
-//! Always: what was started is stopped, and what was paused is resumed, also where a test fails.
+//! Invariant: all processes are resumed and stopped at the end, even if a test fails.
 
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -12,9 +13,9 @@ use anyhow::{Context, anyhow, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-use crate::client::{Access, Client, request, trust};
+use crate::client::{Client, Target, request, tls_config};
 
-/// `service.json`.
+/// The contents of `service.json`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Service {
     pub host: String,
@@ -23,13 +24,13 @@ pub struct Service {
     pub ca: PathBuf,
     pub cluster_id: String,
     pub plan: String,
-    /// What nodes are begun with from now on; empty: the program itself.
+    /// The binary with which nodes are started. Empty means the supervisor's own binary.
     #[serde(default)]
     pub program: PathBuf,
     pub nodes: Vec<Node>,
 }
 
-/// A node of it.
+/// A node's entry in `service.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Node {
     pub id: u64,
@@ -40,56 +41,47 @@ pub struct Node {
     pub dir: PathBuf,
     #[serde(default)]
     pub witness: bool,
-    /// Its disk lost something, and it is not begun again.
+    /// Whether the node found its data corrupt. The supervisor does not restart such a node.
     #[serde(default)]
     pub damaged: bool,
 }
 
 impl Service {
-    /// What the cluster in a folder says of itself now.
-    ///
-    /// # Errors
-    /// When it says nothing.
+    /// Reads the current status of the cluster in `dir`.
     pub fn read(dir: &Path) -> anyhow::Result<Service> {
         let file = std::fs::read(dir.join("service.json"))?;
         Ok(serde_json::from_slice(&file)?)
     }
 
-    /// The stable address.
-    ///
-    /// # Errors
-    /// When it has none of IPv4, or its CA cannot be read.
-    pub fn stable(&self) -> anyhow::Result<Access> {
+    /// The service endpoint, at its IPv4 address.
+    pub fn endpoint(&self) -> anyhow::Result<Target> {
         let mut addrs = (self.host.as_str(), self.port).to_socket_addrs()?;
         let addr = addrs.find(SocketAddr::is_ipv4);
-        self.at(addr.context("an address of the service")?)
+        self.target_at(addr.context("an address of the service")?)
     }
 
-    /// Another address of it.
-    ///
-    /// # Errors
-    /// When its CA cannot be read.
-    pub fn at(&self, addr: SocketAddr) -> anyhow::Result<Access> {
-        Ok(Access {
+    /// The service's credentials with another address, such as a node's.
+    pub fn target_at(&self, addr: SocketAddr) -> anyhow::Result<Target> {
+        Ok(Target {
             addr,
             password: self.password.clone(),
-            tls: trust(&self.ca)?,
+            tls: tls_config(&self.ca)?,
         })
     }
 }
 
-/// How the nodes are to be run.
+/// The options with which a cluster is started.
 #[derive(Debug, Clone, Default)]
 pub struct Setup {
     /// The plan; `None` is Premium.
     pub plan: Option<&'static str>,
-    /// Keys of every node's configuration, `key=value`.
+    /// Configuration settings for every node, as `key=value`.
     pub settings: Vec<String>,
-    /// What nodes are begun with instead of the program itself.
+    /// Another binary with which to start the nodes.
     pub program: Option<PathBuf>,
-    /// A planted bug, and a staged mishap (feature `planted-bugs`).
+    /// The bug to inject. Like the failpoint, it needs the feature `planted-bugs`.
     pub bug: Option<&'static str>,
-    pub mishap: Option<&'static str>,
+    pub failpoint: Option<&'static str>,
 }
 
 /// A running cluster.
@@ -97,66 +89,63 @@ pub struct Cluster {
     bin: PathBuf,
     pub dir: PathBuf,
     dev: Child,
-    /// The node that was last to be replaced.
+    /// The ID of the node whose replacement was started most recently.
     pub leaving: AtomicU64,
 }
 
-/// The memory of a node, MiB.
+/// The memory of each node.
 pub const MEMORY_MIB: u64 = 256;
-/// How long a cluster may take to serve, or to be whole again.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// How long a cluster may take to become healthy, or to stop.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits until `ready` gives something.
-///
-/// # Errors
-/// When it does not in time.
+/// Polls `ready` until it returns a value. Fails after `timeout`.
 pub fn wait_for<T>(
     what: &str,
-    limit: Duration,
+    timeout: Duration,
     mut ready: impl FnMut() -> Option<T>,
 ) -> anyhow::Result<T> {
-    let until = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(found) = ready() {
             return Ok(found);
         }
         ensure!(
-            Instant::now() < until,
+            Instant::now() < deadline,
             "{what}: not within {} s",
-            limit.as_secs()
+            timeout.as_secs()
         );
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Tries until it comes about.
-///
-/// # Errors
-/// When it does not in time: with why the last attempt failed.
+/// Repeats `attempt` until it succeeds. After `timeout`, fails with the last attempt's error.
 pub fn retry<T>(
     what: &str,
-    limit: Duration,
+    timeout: Duration,
     mut attempt: impl FnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let mut last = String::new();
-    let done = wait_for(what, limit, || {
+    let done = wait_for(what, timeout, || {
         attempt().map_err(|e| last = format!("{e:#}")).ok()
     });
-    done.map_err(|late| anyhow::anyhow!("{late}: {last}"))
+    done.map_err(|timed_out| anyhow::anyhow!("{timed_out}: {last}"))
 }
 
 impl Cluster {
-    /// Starts a cluster in `dir` and waits until it is whole.
+    /// Starts a cluster in `dir` and waits until it is healthy.
     ///
     /// # Errors
-    /// When it does not come up; its log's end is in the text.
+    /// When the cluster does not become healthy. The error includes the end of its logs.
     pub fn start(bin: &Path, dir: &Path, setup: &Setup) -> anyhow::Result<Cluster> {
-        // One that neither the kernel gives to an outgoing connection nor `pontoon dev` to a node before it is used.
-        let mut any = std::iter::repeat_with(|| rand::random_range(3_650..7_000_u16)).take(1_000);
-        let port = any.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+        // Avoid the ephemeral ports and those that `pontoon dev` assigns to nodes, so that the port
+        // stays free until the gateway binds it.
+        let mut candidates =
+            std::iter::repeat_with(|| rand::random_range(3_650..7_000_u16)).take(1_000);
+        let port = candidates.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
         let port = port.context("a free port")?;
-        let printed = std::fs::File::create(dir.join("dev.log"))?;
+
+        let log = std::fs::File::create(dir.join("dev.log"))?;
         let mut command = Command::new(bin);
         command
             .args(["dev", "--plan", setup.plan.unwrap_or("premium")])
@@ -164,10 +153,11 @@ impl Cluster {
             .arg(dir)
             .arg(format!("--port={port}"))
             .stdin(Stdio::null())
-            .stdout(printed.try_clone()?)
-            .stderr(printed)
+            .stdout(log.try_clone()?)
+            .stderr(log)
             .env_remove("PONTOON_PLANTED_BUG")
             .env_remove("PONTOON_STAGED_MISHAP");
+
         for setting in &setup.settings {
             command.arg(format!("--set={setting}"));
         }
@@ -177,9 +167,10 @@ impl Cluster {
         if let Some(bug) = setup.bug {
             command.env("PONTOON_PLANTED_BUG", bug);
         }
-        if let Some(mishap) = setup.mishap {
-            command.env("PONTOON_STAGED_MISHAP", mishap);
+        if let Some(failpoint) = setup.failpoint {
+            command.env("PONTOON_STAGED_MISHAP", failpoint);
         }
+
         let dev = command.spawn().with_context(|| bin.display().to_string())?;
         let cluster = Cluster {
             bin: bin.to_path_buf(),
@@ -187,31 +178,28 @@ impl Cluster {
             dev,
             leaving: AtomicU64::new(0),
         };
-        cluster.wait_whole()?;
+        cluster.wait_healthy()?;
         Ok(cluster)
     }
 
-    /// What `service.json` says now.
-    ///
-    /// # Errors
-    /// When there is none.
+    /// Reads `service.json`.
     pub fn service(&self) -> anyhow::Result<Service> {
         Service::read(&self.dir)
     }
 
-    /// The stable address.
-    pub fn stable(&self) -> anyhow::Result<Access> {
-        self.service()?.stable()
+    /// The service endpoint.
+    pub fn endpoint(&self) -> anyhow::Result<Target> {
+        self.service()?.endpoint()
     }
 
-    /// The nodes' own addresses.
-    pub fn direct(&self) -> anyhow::Result<Vec<(u64, Access)>> {
+    /// The ID and direct address of each node.
+    pub fn direct(&self) -> anyhow::Result<Vec<(u64, Target)>> {
         let service = self.service()?;
-        let access = |n: &Node| Ok((n.id, service.at(n.client_addr)?));
-        service.nodes.iter().map(access).collect()
+        let target = |n: &Node| Ok((n.id, service.target_at(n.client_addr)?));
+        service.nodes.iter().map(target).collect()
     }
 
-    /// The primary, where one serves.
+    /// The running primary, if there is one.
     pub fn primary(&self) -> Option<Node> {
         let nodes = self.service().ok()?.nodes;
         nodes
@@ -219,12 +207,10 @@ impl Cluster {
             .find(|n| n.role == "primary" && n.pid.is_some())
     }
 
-    /// The nodes, once one is the primary and all others are standbys, and the stable address answers.
-    ///
-    /// # Errors
-    /// When that does not come about.
-    pub fn wait_whole(&self) -> anyhow::Result<Vec<Node>> {
-        let whole = || {
+    /// Waits until one node is the primary, all others follow it, and the service endpoint is
+    /// available. Returns the nodes.
+    pub fn wait_healthy(&self) -> anyhow::Result<Vec<Node>> {
+        let healthy_nodes = || {
             let nodes = self.service().ok()?.nodes;
             let count = |role| {
                 nodes
@@ -235,65 +221,53 @@ impl Cluster {
             let others = count("standby") + count("witness");
             (count("primary") == 1 && others + 1 == nodes.len()).then_some(nodes)
         };
-        let nodes = wait_for("a whole cluster", PATIENCE, whole).map_err(|e| {
+
+        let nodes = wait_for("a whole cluster", READY_TIMEOUT, healthy_nodes).map_err(|e| {
             let nodes = self.service().map(|s| s.nodes);
             anyhow!("{e:#}; it is {nodes:?}; {}", self.last_lines())
         })?;
-        wait_for("an answer at the stable address", PATIENCE, || {
-            let access = self.stable().ok()?;
-            let mut client = Client::connect(&access, Duration::from_secs(2)).ok()?;
+
+        wait_for("an answer at the stable address", READY_TIMEOUT, || {
+            let target = self.endpoint().ok()?;
+            let mut client = Client::connect(&target, Duration::from_secs(2)).ok()?;
             let replies = client.call(&[request([b"GET", b"ready"])]).ok()?;
             replies[0].as_error().is_none().then_some(())
         })?;
         Ok(nodes)
     }
 
-    /// Waits for a primary that is not this process.
-    ///
-    /// # Errors
-    /// When there is none in time.
-    pub fn wait_other_primary(&self, than: &Node, limit: Duration) -> anyhow::Result<Node> {
+    /// Waits for a primary other than the process `old`. The same node counts if it has restarted.
+    pub fn wait_other_primary(&self, old: &Node, timeout: Duration) -> anyhow::Result<Node> {
         let other = || {
             self.primary()
-                .filter(|n| (n.id, n.pid) != (than.id, than.pid))
+                .filter(|n| (n.id, n.pid) != (old.id, old.pid))
         };
-        wait_for("another primary", limit, other)
+        wait_for("another primary", timeout, other)
     }
 
-    /// Runs `pontoon admin` and reads what it prints.
-    ///
-    /// # Errors
-    /// When it fails otherwise than by answering no.
+    /// Runs `pontoon admin` and parses its JSON output. Exit code 3, a negative result, is not an
+    /// error.
     pub fn admin(&self, args: &[&str]) -> anyhow::Result<serde_json::Value> {
         self.run("admin", args)
     }
 
-    /// Runs `pontoon dev` about this cluster, likewise.
-    ///
-    /// # Errors
-    /// When it fails.
+    /// Like [`Cluster::admin`], for `pontoon dev`.
     pub fn dev(&self, args: &[&str]) -> anyhow::Result<serde_json::Value> {
         self.run("dev", args)
     }
 
-    /// By how much a node's wall clock is off this process's, seconds, to the nearest minute.
-    ///
-    /// # Errors
-    /// When the node does not say.
-    pub fn clock_off(&self, node: u64) -> anyhow::Result<i64> {
+    /// The offset of a node's wall clock from ours in seconds, rounded to whole minutes.
+    pub fn clock_skew(&self, node: u64) -> anyhow::Result<i64> {
         let status = self.admin(&["status", "--timeout-ms", "1000"])?;
         let nodes = status["nodes"].as_array().context("nodes")?;
-        let told = nodes.iter().find(|n| n["id"] == node);
-        let theirs = told.and_then(|n| n["wall_ms"].as_i64());
+        let entry = nodes.iter().find(|n| n["id"] == node);
+        let theirs = entry.and_then(|n| n["wall_ms"].as_i64());
         let theirs = theirs.context("its time")?;
         let ours = std::time::UNIX_EPOCH.elapsed()?.as_millis() as i64;
         Ok((theirs - ours + 30_000).div_euclid(60_000) * 60)
     }
 
-    /// Issues all certificates of the cluster anew.
-    ///
-    /// # Errors
-    /// When that fails.
+    /// Renews all certificates of the cluster.
     pub fn renew_certificates(&self) -> anyhow::Result<()> {
         let id = self.service()?.cluster_id;
         self.run("certs", &["--cluster-id", &id, "--renew"])
@@ -308,6 +282,7 @@ impl Cluster {
             .arg(&self.dir)
             .args(["--output", "json"])
             .output()?;
+
         let text = String::from_utf8_lossy(&run.stdout);
         match run.status.code() {
             Some(0 | 3) => Ok(serde_json::from_str(&text)?),
@@ -319,18 +294,19 @@ impl Cluster {
         }
     }
 
-    /// The supervisor's process.
+    /// The supervisor's process ID.
     pub fn supervisor(&self) -> u32 {
         self.dev.id()
     }
 
-    /// The end of every log, for people.
+    /// The last lines of the supervisor's and the nodes' logs, for error messages.
     pub fn last_lines(&self) -> String {
         let mut text = String::new();
         let mut files = vec![self.dir.join("dev.log")];
         for id in 1..=3 {
             files.push(self.dir.join(format!("node-{id}/log/node.log")));
         }
+
         for file in files {
             let content = std::fs::read_to_string(&file).unwrap_or_default();
             let lines: Vec<&str> = content.lines().collect();
@@ -340,16 +316,13 @@ impl Cluster {
         text
     }
 
-    /// Stops it in order.
-    ///
-    /// # Errors
-    /// When it does not stop.
+    /// Shuts the cluster down cleanly.
     pub fn stop(mut self) -> anyhow::Result<()> {
         signal(self.dev.id(), Signal::TERM);
-        let ended = wait_for("the end of pontoon dev", PATIENCE, || {
+        let exited = wait_for("the end of pontoon dev", READY_TIMEOUT, || {
             self.dev.try_wait().ok()?
         });
-        ended.map(drop)
+        exited.map(drop)
     }
 }
 
@@ -358,12 +331,14 @@ impl Drop for Cluster {
         if matches!(self.dev.try_wait(), Ok(Some(_))) {
             return;
         }
+
         signal(self.dev.id(), Signal::CONT);
         if let Ok(service) = self.service() {
             for pid in service.nodes.iter().filter_map(|n| n.pid) {
                 signal(pid, Signal::CONT);
             }
         }
+
         signal(self.dev.id(), Signal::TERM);
         if wait_for("the end", Duration::from_secs(30), || {
             self.dev.try_wait().ok()?
@@ -376,32 +351,29 @@ impl Drop for Cluster {
     }
 }
 
-/// Sends a signal to a process of the cluster; one that is gone gets none.
+/// Sends a signal to a process of the cluster, and ignores a process that has exited.
 pub fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Stops a process, and waits until none of its threads runs.
-///
-/// # Errors
-/// When one runs on.
-pub fn halt(pid: u32) -> anyhow::Result<()> {
+/// Suspends a process, and waits until all of its threads have stopped.
+pub fn suspend(pid: u32) -> anyhow::Result<()> {
     signal(pid, Signal::STOP);
-    let still = |task: std::io::Result<std::fs::DirEntry>| {
+    let is_stopped = |task: std::io::Result<std::fs::DirEntry>| {
         let stat = std::fs::read_to_string(task.ok()?.path().join("stat")).ok()?;
         let state = stat.rsplit_once(')')?.1.trim_start().chars().next()?;
         (!"RSD".contains(state)).then_some(())
     };
     wait_for("a standstill", Duration::from_secs(5), || {
         let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?;
-        tasks.map(still).collect::<Option<()>>()
+        tasks.map(is_stopped).collect::<Option<()>>()
     })
 }
 
-/// Whether a process has ended, whether or not its parent knows.
-pub fn ended(pid: u32) -> bool {
+/// Whether a process has exited, even if it has not been reaped yet.
+pub fn has_exited(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     match stat.rsplit_once(')') {
         Some((_, rest)) => rest.trim_start().starts_with('Z'),

@@ -1,7 +1,9 @@
-//! Faults of several kinds at once, for minutes: each kind has a thread of its own that strikes and rests, whatever the others do.
+//! The combined-fault run (`chaos storm`). Each kind of fault has its own thread, which injects and
+//! pauses independently of the others. `nemesis.rs` has the faults, and the testkit's `pace.rs`
+//! their quotas.
 //!
-//! Always: the run fails where a kind of fault struck too seldom, one of its faults never in a long run, or most operations were not
-//! acknowledged: nothing was tested then. What strikes is in `tracks.rs`, and how often in `pace.rs`.
+//! Invariant: a run fails if it tested too little: if a kind of fault missed its quota, a variant
+//! never took effect in a long run, or most operations were not acknowledged.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,26 +18,28 @@ use rand::{Rng, SeedableRng};
 use crate::checks;
 use crate::cluster::{Cluster, Setup, retry};
 use crate::load::{Load, Shared};
-use crate::members::tidy;
-use crate::nemesis::{Track, tracks};
+use crate::members::repair_membership;
+use crate::multi_key;
+use crate::nemesis::{Injector, injectors};
 use crate::net::Net;
-use crate::pace::{self, asked};
-use crate::{Place, multi_key, print};
+use crate::pace::{self, quota};
+use crate::testbed::{Testbed, print_findings};
 
-/// In a run of so many, each fault of each kind strikes.
-const MANY_MINUTES: usize = 10;
-/// Operations whose histories are checked, in a minute, at least.
-const CHECKED: usize = 10_000;
-/// Their clients. Each waits for its reply, and the cluster is often down: it takes many to do that much, and they fill its batches.
+/// From this length on, a run must inject every variant of every kind of fault.
+const LONG_RUN_MINUTES: usize = 10;
+/// The minimum number of operations per minute whose histories are checked.
+const CHECKED_OPS_PER_MINUTE: usize = 10_000;
+/// The number of clients for those operations. Many are needed, because each waits for its reply
+/// and the cluster is often unavailable.
 const CLIENTS: usize = 36;
-/// Where a machine is too slow for that, the storm goes on until it is done, at most for so many times its minutes.
-const LONGER: u32 = 3;
-/// How long the cluster may take to be as it was once the storm is over.
-const CALM: Duration = Duration::from_secs(60);
-/// The log's segments are short, so that there are several, and old ones go.
-const SEGMENT: &str = "log_segment_bytes=4194304";
+/// On a slow machine, a run is extended until it has met its quotas, by at most this factor.
+const EXTENSION_FACTOR: u32 = 3;
+/// How long the cluster may take to recover after the last fault.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Small log segments, so that the run rotates and purges some.
+const SEGMENT_SETTING: &str = "log_segment_bytes=4194304";
 
-/// A storm's plan.
+/// The parameters of a combined-fault run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     pub business: bool,
@@ -44,37 +48,38 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// As `pontoon dev` calls it.
+    /// The name of the service plan, for `pontoon dev`.
     pub fn name(&self) -> &'static str {
         if self.business { "business" } else { "premium" }
     }
 }
 
-/// How often each kind struck, by name.
-type Tally = BTreeMap<&'static str, BTreeMap<&'static str, usize>>;
+/// The number of effective faults, by kind and variant.
+type FaultCounts = BTreeMap<&'static str, BTreeMap<&'static str, usize>>;
 
-/// What all threads act on.
-pub struct Scene<'a> {
+/// The state that all fault threads share.
+pub struct Nemesis<'a> {
     pub cluster: &'a Cluster,
     pub net: &'a Net,
     pub load: &'a Shared,
     pub plan: Plan,
-    begun: Instant,
-    until: Instant,
-    /// When it ends whatever was tested until then.
-    last: Instant,
-    /// Held by who changes the members, and by who has rules for packets.
+    started: Instant,
+    planned_end: Instant,
+    /// The time at which the run stops even if it has not met its quotas.
+    deadline: Instant,
+    /// Held by a fault that changes the membership.
     pub members: Mutex<()>,
-    pub wire: Mutex<()>,
-    tally: Mutex<Tally>,
-    /// What did not come about, for people.
+    /// Held by a fault that has installed packet filter rules.
+    pub firewall: Mutex<()>,
+    fault_counts: Mutex<FaultCounts>,
+    /// For each kind, the number of attempts that failed or had no effect, and the last reason.
     failed: Mutex<BTreeMap<&'static str, (usize, String)>>,
 }
 
-/// One storm on a new cluster, and the checks.
+/// Runs combined faults on a new cluster, and then the checks.
 ///
 /// # Errors
-/// When anything is wrong, or too little was tested.
+/// When a check fails, or too little was tested.
 pub fn run(
     bin: &Path,
     other: Option<&Path>,
@@ -83,80 +88,98 @@ pub fn run(
     keep: bool,
 ) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let net = Net::make(bin, other, dir.path())?;
+    let net = Net::create(bin, other, dir.path())?;
     let mut setup = Setup {
         plan: Some(plan.name()),
         program: Some(net.programs[0].wrapper.clone()),
-        settings: vec![SEGMENT.into()],
+        settings: vec![SEGMENT_SETTING.into()],
         ..Setup::default()
     };
-    let mut stale = multi_key::STALE;
+
+    let mut staleness_limit = multi_key::STALENESS_LIMIT;
     if plan.linearizable {
         setup.settings.push("standby_reads=linearizable".into());
-        stale = Duration::ZERO;
+        staleness_limit = Duration::ZERO;
     }
+
     println!("{plan:?}");
-    let mut place = Place::open(bin, &setup, false)?;
-    let result = storm(&place.cluster, &net, plan, stale, rng);
+    let mut testbed = Testbed::open(bin, &setup, false)?;
+    let result = run_faults(&testbed.cluster, &net, plan, staleness_limit, rng);
     if result.is_err() && keep {
-        place.keep();
+        testbed.keep();
     }
     result?;
-    place.cluster.stop()
+    testbed.cluster.stop()
 }
 
-fn storm(
+fn run_faults(
     cluster: &Cluster,
     net: &Net,
     plan: Plan,
-    stale: Duration,
+    staleness_limit: Duration,
     rng: &mut StdRng,
 ) -> anyhow::Result<()> {
-    let mut load = Load::start(&cluster.dir, "storm", CLIENTS, stale, rng.random())?;
-    let begun = Instant::now();
+    let mut load = Load::start(
+        &cluster.dir,
+        "storm",
+        CLIENTS,
+        staleness_limit,
+        rng.random(),
+    )?;
+    let started = Instant::now();
     let length = Duration::from_secs(60 * plan.minutes);
-    let scene = Scene {
+    let nemesis = Nemesis {
         cluster,
         net,
         load: &load.shared,
         plan,
-        begun,
-        until: begun + length,
-        last: begun + length * LONGER,
+        started,
+        planned_end: started + length,
+        deadline: started + length * EXTENSION_FACTOR,
         members: Mutex::default(),
-        wire: Mutex::default(),
-        tally: Mutex::default(),
+        firewall: Mutex::default(),
+        fault_counts: Mutex::default(),
         failed: Mutex::default(),
     };
+
     std::thread::scope(|scope| {
-        for track in tracks(plan) {
+        for injector in injectors(plan) {
             let mut rng = StdRng::seed_from_u64(rng.random());
-            let scene = &scene;
-            scope.spawn(move || scene.repeat(&track, &mut rng));
+            let nemesis = &nemesis;
+            scope.spawn(move || nemesis.run_injector(&injector, &mut rng));
         }
-        scope.spawn(|| scene.tell());
+        scope.spawn(|| nemesis.report_progress());
     });
-    let lasted = begun.elapsed();
+    let lasted = started.elapsed();
     net.set(&[], &[])?;
-    let tally = scene.tally.into_inner();
-    let failed = scene.failed.into_inner();
-    for (kind, strikes) in &tally {
-        let total: usize = strikes.values().sum();
-        println!("  {kind}: {total} strikes: {strikes:?}");
+
+    let fault_counts = nemesis.fault_counts.into_inner();
+    let failed = nemesis.failed.into_inner();
+    for (kind, counts) in &fault_counts {
+        let total: usize = counts.values().sum();
+        println!("  {kind}: {total} strikes: {counts:?}");
     }
-    for (what, (count, last)) in failed {
-        println!("  {count} times no {what}, at last: {last}");
+    for (what, (count, last_reason)) in failed {
+        println!("  {count} times no {what}, at last: {last_reason}");
     }
-    let rarest = tracks(plan).iter().map(|t| struck(&tally, t.kind)).min();
+    let rarest = injectors(plan)
+        .iter()
+        .map(|t| total_injected(&fault_counts, t.kind))
+        .min();
     let (operations, answered) = load.shared.operations();
-    let over = Instant::now();
-    calm(cluster)?;
-    println!("  whole again after {} ms", over.elapsed().as_millis());
+
+    let recovery_started = Instant::now();
+    wait_recovered(cluster)?;
+    println!(
+        "  whole again after {} ms",
+        recovery_started.elapsed().as_millis()
+    );
     let now = load.shared.clock.now();
-    load.shared.wait_ack_after(now, CALM)?;
+    load.shared.wait_ack_after(now, RECOVERY_TIMEOUT)?;
     load.stop();
-    let found = checks::all(cluster, &load.shared)?;
-    print(&found);
+
+    let findings = checks::run_all(cluster, &load.shared)?;
+    print_findings(&findings);
     let counts = load.shared.counts();
     println!(
         "storm of {} minutes that lasted {} s, {}, standby reads {}: each fault {} times or more; \
@@ -176,124 +199,145 @@ fn storm(
         },
         rarest.unwrap_or(0),
         answered * 100 / operations.max(1),
-        found.operations,
-        found.acknowledged,
-        found.lost,
-        load.shared.silence(0) / 1_000_000,
-        found.wrong.len()
+        findings.operations,
+        findings.acknowledged,
+        findings.lost,
+        load.shared.longest_outage(0) / 1_000_000,
+        findings.violations.len()
     );
+
     ensure!(
-        found.wrong.is_empty() && found.lost == 0,
+        findings.violations.is_empty() && findings.lost == 0,
         "the run is not clean"
     );
-    checks::took_place(&load.shared)?;
-    let lacking = lacking(&tally, plan);
-    ensure!(lacking.is_empty(), "{}", lacking.join("; "));
+    checks::check_coverage(&load.shared)?;
+
+    let unmet_quotas = unmet_quotas(&fault_counts, plan);
+    ensure!(unmet_quotas.is_empty(), "{}", unmet_quotas.join("; "));
     ensure!(
         answered * 2 >= operations,
         "most operations were not acknowledged"
     );
     ensure!(
-        found.operations >= CHECKED * plan.minutes as usize,
+        findings.operations >= CHECKED_OPS_PER_MINUTE * plan.minutes as usize,
         "too few operations to check"
     );
     ensure!(
-        found.contended * 2 >= found.keys,
+        findings.contended * 2 >= findings.keys,
         "only {} of {} keys were contended",
-        found.contended,
-        found.keys
+        findings.contended,
+        findings.keys
     );
     Ok(())
 }
 
-/// How often a kind struck.
-fn struck(tally: &Tally, kind: &str) -> usize {
-    let strikes = tally.get(kind).into_iter();
-    strikes.flat_map(BTreeMap::values).sum()
+/// The number of effective faults of one kind.
+fn total_injected(fault_counts: &FaultCounts, kind: &str) -> usize {
+    let counts = fault_counts.get(kind).into_iter();
+    counts.flat_map(BTreeMap::values).sum()
 }
 
-/// What struck too seldom.
-fn lacking(tally: &Tally, plan: Plan) -> Vec<String> {
+/// Describes each fault quota that has not been met.
+fn unmet_quotas(fault_counts: &FaultCounts, plan: Plan) -> Vec<String> {
     let minutes = plan.minutes as usize;
-    let mut lacking = Vec::new();
-    for Track { kind, names, .. } in tracks(plan) {
-        let total = struck(tally, kind);
-        if total < asked(minutes) {
-            lacking.push(format!("{kind} struck only {total} times"));
+    let mut unmet_quotas = Vec::new();
+    for Injector { kind, variants, .. } in injectors(plan) {
+        let total = total_injected(fault_counts, kind);
+        if total < quota(minutes) {
+            unmet_quotas.push(format!("{kind} struck only {total} times"));
         }
-        let strikes = tally.get(kind).cloned().unwrap_or_default();
-        let mut names = names.into_iter();
-        let never = names.find(|n| minutes >= MANY_MINUTES && !strikes.contains_key(n));
-        lacking.extend(never.map(|never| format!("{kind} never struck as: {never}")));
+        let counts = fault_counts.get(kind).cloned().unwrap_or_default();
+        let mut variants = variants.into_iter();
+        let never = variants.find(|n| minutes >= LONG_RUN_MINUTES && !counts.contains_key(n));
+        unmet_quotas.extend(never.map(|never| format!("{kind} never struck as: {never}")));
     }
-    lacking
+    unmet_quotas
 }
 
-/// All nodes are members and serve, and nothing is left of a replacement that did not come about.
-fn calm(cluster: &Cluster) -> anyhow::Result<()> {
-    retry("a calm cluster", CALM, || tidy(cluster))?;
-    cluster.wait_whole().map(drop)
+/// Completes any interrupted membership change, and waits until the cluster is healthy.
+fn wait_recovered(cluster: &Cluster) -> anyhow::Result<()> {
+    retry("a calm cluster", RECOVERY_TIMEOUT, || {
+        repair_membership(cluster)
+    })?;
+    cluster.wait_healthy().map(drop)
 }
 
-impl<'a> Scene<'a> {
-    pub fn over(&self) -> bool {
+impl<'a> Nemesis<'a> {
+    pub fn is_over(&self) -> bool {
         let now = Instant::now();
-        now >= self.last || now >= self.until && self.is_enough()
+        now >= self.deadline || now >= self.planned_end && self.quotas_met()
     }
 
-    /// Whether as much was tested as is asked for.
-    fn is_enough(&self) -> bool {
-        self.in_histories() >= CHECKED * self.plan.minutes as usize
-            && lacking(&self.tally.lock(), self.plan).is_empty()
+    /// Whether the quotas of operations and faults are met.
+    fn quotas_met(&self) -> bool {
+        self.recorded_operations() >= CHECKED_OPS_PER_MINUTE * self.plan.minutes as usize
+            && unmet_quotas(&self.fault_counts.lock(), self.plan).is_empty()
     }
 
-    fn in_histories(&self) -> usize {
-        self.load.keys.all().iter().map(|t| t.noted()).sum()
+    fn recorded_operations(&self) -> usize {
+        self.load.keys.all().iter().map(|t| t.history_len()).sum()
     }
 
-    /// Strikes in rounds, in each of which every name of the track comes up in an order of its own.
-    fn repeat(&self, track: &Track<'a>, rng: &mut StdRng) {
-        let kind = track.kind;
+    /// Injects one kind of fault until the run is over, in rounds of all its variants in random
+    /// order.
+    fn run_injector(&self, injector: &Injector<'a>, rng: &mut StdRng) {
+        let kind = injector.kind;
         let mut round = Vec::new();
-        while !self.over() {
+        while !self.is_over() {
             if round.is_empty() {
-                round.clone_from(&track.names);
+                round.clone_from(&injector.variants);
                 round.shuffle(rng);
             }
-            let due = round.pop().unwrap_or_default();
-            let missed = match (track.strike)(self, due, rng) {
+
+            let variant = round.pop().unwrap_or_default();
+            let missed = match (injector.inject)(self, variant, rng) {
                 Ok(Some(what)) => {
-                    let mut tally = self.tally.lock();
-                    *tally.entry(kind).or_default().entry(what).or_default() += 1;
+                    let mut fault_counts = self.fault_counts.lock();
+                    *fault_counts
+                        .entry(kind)
+                        .or_default()
+                        .entry(what)
+                        .or_default() += 1;
                     None
                 }
-                // The storm's end cuts it short.
-                Ok(None) if self.over() => None,
-                Ok(None) => Some(format!("{due}: it hit nothing")),
-                Err(error) => Some(format!("{due}: {error:#}")),
+                // The end of the run interrupted the fault.
+                Ok(None) if self.is_over() => None,
+                Ok(None) => Some(format!("{variant}: it hit nothing")),
+                Err(error) => Some(format!("{variant}: {error:#}")),
             };
+
             if let Some(why) = missed {
                 let mut failed = self.failed.lock();
                 let entry = failed.entry(kind).or_default();
                 *entry = (entry.0 + 1, why);
             }
-            // What never struck comes up again in the same round.
-            let tally = self.tally.lock();
-            if !tally.get(kind).is_some_and(|t| t.contains_key(due)) {
-                round.insert(0, due);
+
+            // Retry a variant at the end of the round until it has taken effect once.
+            let fault_counts = self.fault_counts.lock();
+            if !fault_counts
+                .get(kind)
+                .is_some_and(|t| t.contains_key(variant))
+            {
+                round.insert(0, variant);
             }
-            let struck = struck(&tally, kind);
-            drop(tally);
-            let full = rng.random_range(track.rest.clone());
+            let injected = total_injected(&fault_counts, kind);
+            drop(fault_counts);
+
+            let normal_ms = rng.random_range(injector.pause_ms.clone());
             let minutes = self.plan.minutes as usize;
-            self.hold(pace::rest(full, struck, self.begun.elapsed(), minutes));
+            self.sleep_ms(pace::pause_ms(
+                normal_ms,
+                injected,
+                self.started.elapsed(),
+                minutes,
+            ));
         }
     }
 
-    /// Waits, at most until the storm is over.
-    pub fn hold(&self, ms: u64) {
+    /// Sleeps, but returns early if the run is over.
+    pub fn sleep_ms(&self, ms: u64) {
         let end = Instant::now() + Duration::from_millis(ms);
-        while !self.over() {
+        while !self.is_over() {
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
@@ -302,21 +346,21 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// Says every ten seconds how it goes.
-    fn tell(&self) {
-        while !self.over() {
-            self.hold(10_000);
+    /// Prints the progress every ten seconds.
+    fn report_progress(&self) {
+        while !self.is_over() {
+            self.sleep_ms(10_000);
             let (operations, answered) = self.load.operations();
-            let noted = self.in_histories();
-            let tally = self.tally.lock();
-            let strikes: usize = tally.values().flat_map(BTreeMap::values).sum();
+            let history_len = self.recorded_operations();
+            let fault_counts = self.fault_counts.lock();
+            let counts: usize = fault_counts.values().flat_map(BTreeMap::values).sum();
             println!(
-                "  {} s: {operations} operations, {answered} acknowledged, {noted} in histories, {strikes} strikes",
-                self.begun.elapsed().as_secs()
+                "  {} s: {operations} operations, {answered} acknowledged, {history_len} in histories, {counts} strikes",
+                self.started.elapsed().as_secs()
             );
-            if Instant::now() >= self.until {
-                for lacks in lacking(&tally, self.plan) {
-                    println!("    {lacks}");
+            if Instant::now() >= self.planned_end {
+                for quota in unmet_quotas(&fault_counts, self.plan) {
+                    println!("    {quota}");
                 }
             }
         }

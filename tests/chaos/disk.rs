@@ -1,7 +1,8 @@
-//! Disks whose power can be cut, and that can be full: each node's data on an ext4 of its own, on a loop device.
+//! Disks that can lose power or fill up: each node's data is on its own ext4 file system, on a loop
+//! device. This needs root.
 //!
-//! Always: what was not synced when the power went is gone. Mounts are made in a mount namespace of this process
-//! (see `main.rs`), so that none outlives it. Needs root.
+//! Invariants: a power cut discards all unsynced data. The mounts are in this process's mount
+//! namespace (see `main.rs`), so none outlives it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,44 +12,43 @@ use anyhow::{Context, bail, ensure};
 
 use crate::cluster::wait_for;
 
-/// EXT4_IOC_SHUTDOWN, with the journal flushed, or not. 0 would sync everything, which no power cut does. Right before it something
-/// is written and not synced.
-const SHUT_DOWN: &str = "import fcntl, os, struct, sys\n\
+/// A Python script that writes an unsynced marker file and then issues `EXT4_IOC_SHUTDOWN`. Flag 1
+/// flushes the journal and flag 2 does not. Flag 0 would sync everything, unlike a power cut.
+const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys\n\
     for path, flag in zip(sys.argv[1::2], sys.argv[2::2]):\n    \
         os.write(os.open(path + '/unsynced', os.O_CREAT | os.O_WRONLY), b'1' * 4096)\n    \
         fcntl.ioctl(os.open(path, os.O_RDONLY), 0x8004587d, struct.pack('I', int(flag)))\n";
-/// The size of a disk, sparse. The nodes stop taking writes near a full one.
+/// The size of a sparse disk image. It is generous, because nodes refuse writes on a nearly full
+/// disk.
 const SIZE: u64 = 3 << 30;
-/// Its blocks, bytes.
+/// The block size of the file system, in bytes.
 const BLOCK: u64 = 4096;
-/// What fills a disk.
+/// The name of the file that fills a disk.
 const FILLER: &str = "filler";
-/// That which is written before a cut.
+/// The name of the marker file that [`SHUTDOWN_SCRIPT`] writes.
 const UNSYNCED: &str = "unsynced";
-/// How long a node that was killed may hold its disk.
-const FREE_WITHIN: Duration = Duration::from_secs(10);
+/// How long a killed node may keep its file system busy.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether this process may mount.
-pub fn possible() -> bool {
+pub fn can_mount() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// The disks of a cluster in a folder.
+/// The disks of one cluster, each as an image and its mount point.
 pub struct Disks {
     mounts: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Disks {
-    /// Makes a disk for the data of each node of the cluster that will be in `dir`. The images are in `images`.
-    ///
-    /// # Errors
-    /// When one cannot be made or mounted.
-    pub fn make(dir: &Path, images: &Path, nodes: u64) -> anyhow::Result<Disks> {
+    /// Creates an image in `images` for each node, and mounts it at the node's data directory in
+    /// `dir`.
+    pub fn create(dir: &Path, images: &Path, nodes: u64) -> anyhow::Result<Disks> {
         let mut disks = Disks { mounts: Vec::new() };
         for id in 1..=nodes {
             let image = images.join(format!("disk-{id}"));
             std::fs::File::create(&image)?.set_len(SIZE)?;
-            // Without the blocks that only root may use: the nodes may be root's.
+            // Reserve no blocks for root, because the nodes may run as root.
             run("mkfs.ext4", &["-q", "-F", "-m", "0"], &image)?;
             let mount = dir.join(format!("node-{id}/data"));
             std::fs::create_dir_all(&mount)?;
@@ -58,64 +58,58 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Cuts the power of the disks of nodes: from now on they fail, and what they had not synced is lost.
-    ///
-    /// # Errors
-    /// When that cannot be done.
+    /// Cuts the power of these nodes' disks. Unsynced data is lost, and further I/O fails.
     pub fn cut(&self, nodes: &[u64], flag: u8) -> anyhow::Result<()> {
         ensure!(matches!(flag, 1 | 2), "flag {flag} is no power cut");
         let mut command = Command::new("python3");
-        command.args(["-c", SHUT_DOWN]);
+        command.args(["-c", SHUTDOWN_SCRIPT]);
         for id in nodes {
-            command.arg(&self.of(*id)?.1).arg(flag.to_string());
+            command.arg(&self.disk_of(*id)?.1).arg(flag.to_string());
         }
-        let done = command.output().context("python3")?;
+
+        let output = command.output().context("python3")?;
         ensure!(
-            done.status.success(),
+            output.status.success(),
             "the disk was not shut down: {}",
-            String::from_utf8_lossy(&done.stderr)
+            String::from_utf8_lossy(&output.stderr)
         );
         Ok(())
     }
 
-    /// The power is back: mounts the disk of a node, whose process must have ended. Says whether what was not synced is gone.
-    ///
-    /// # Errors
-    /// When it cannot be mounted.
+    /// Remounts a node's disk after a power cut. The node must have exited. Returns whether the
+    /// unsynced marker was lost, which proves that the cut worked.
     pub fn restore(&self, node: u64) -> anyhow::Result<bool> {
-        let (image, mount) = self.of(node)?;
+        let (image, mount) = self.disk_of(node)?;
         // A killed process's last threads may hold its files for a moment after it is gone.
-        wait_for("a disk that nobody uses", FREE_WITHIN, || {
+        wait_for("a disk that nobody uses", UNMOUNT_TIMEOUT, || {
             run("umount", &[], mount).ok()
         })?;
         mount_at(image, mount)?;
-        // Its name may be there: that is in the journal.
+
+        // The journal may have preserved the file itself, so check its contents.
         let unsynced = mount.join(UNSYNCED);
         let kept = std::fs::read(&unsynced).unwrap_or_default();
         let _ = std::fs::remove_file(unsynced);
         Ok(kept.iter().all(|b| *b == 0))
     }
 
-    /// Fills the disk of a node to the last block.
-    ///
-    /// # Errors
-    /// When that cannot be done.
+    /// Fills a node's disk to the last block.
     pub fn fill(&self, node: u64) -> anyhow::Result<()> {
-        let path = self.of(node)?.1.join(FILLER);
+        let path = self.disk_of(node)?.1.join(FILLER);
         let file = std::fs::File::options()
             .create(true)
             .append(true)
             .open(path)?;
-        let mut at = file.metadata()?.len();
+        let mut offset = file.metadata()?.len();
         let mut step = 256 << 20;
         // Takes only what is free now, and not the ballast that the node may release meanwhile.
         let disk = rustix::fs::fstatvfs(&file)?;
-        let end = at + disk.f_bfree * disk.f_frsize;
+        let end = offset + disk.f_bfree * disk.f_frsize;
 
-        while step >= BLOCK && at < end {
-            step = step.min(end - at);
-            match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), at, step) {
-                Ok(()) => at += step,
+        while step >= BLOCK && offset < end {
+            step = step.min(end - offset);
+            match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), offset, step) {
+                Ok(()) => offset += step,
                 Err(rustix::io::Errno::NOSPC) => step /= 2,
                 Err(error) => return Err(error.into()),
             }
@@ -123,15 +117,12 @@ impl Disks {
         Ok(())
     }
 
-    /// Makes room again.
-    ///
-    /// # Errors
-    /// When that cannot be done.
+    /// Frees the space that [`Disks::fill`] took.
     pub fn empty(&self, node: u64) -> anyhow::Result<()> {
-        Ok(std::fs::remove_file(self.of(node)?.1.join(FILLER))?)
+        Ok(std::fs::remove_file(self.disk_of(node)?.1.join(FILLER))?)
     }
 
-    fn of(&self, node: u64) -> anyhow::Result<&(PathBuf, PathBuf)> {
+    fn disk_of(&self, node: u64) -> anyhow::Result<&(PathBuf, PathBuf)> {
         self.mounts
             .get(node as usize - 1)
             .context("a node with a disk")
@@ -152,16 +143,16 @@ fn mount_at(image: &Path, mount: &Path) -> anyhow::Result<()> {
 }
 
 fn run(program: &str, args: &[&str], path: &Path) -> anyhow::Result<()> {
-    let done = Command::new(program)
+    let output = Command::new(program)
         .args(args)
         .arg(path)
         .output()
         .with_context(|| program.to_string())?;
-    if !done.status.success() {
+    if !output.status.success() {
         bail!(
             "{program} {}: {}",
             path.display(),
-            String::from_utf8_lossy(&done.stderr).trim()
+            String::from_utf8_lossy(&output.stderr).trim()
         );
     }
     Ok(())

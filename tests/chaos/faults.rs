@@ -1,7 +1,7 @@
-//! The faults, each on a whole cluster under load, and whether it struck.
+//! Single faults, each injected into a healthy cluster under load.
 //!
-//! Always: a fault leaves no process paused. One that did not strike (nothing was in flight, nobody else took over) says so, and
-//! the run that it belongs to fails.
+//! Invariants: a fault leaves no process paused. It reports whether it had its intended effect,
+//! such as interrupting a write or causing a failover, and a run fails if it never did.
 
 use std::time::Duration;
 
@@ -11,46 +11,109 @@ use rand::rngs::StdRng;
 use rustix::process::Signal;
 
 use crate::client::{Client, request};
-use crate::cluster::{Cluster, Node, ended, signal, wait_for};
+use crate::cluster::{Cluster, Node, has_exited, signal, wait_for};
 use crate::disk::Disks;
 use crate::load::{Shared, value_of};
 use crate::model::{Op, Reply};
 
-/// How long the service may take to go on after a fault.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Direct connections to a leader that is about to be paused.
+/// How long the service may take to recover from a fault.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of direct connections to a leader that is about to be paused.
 const PROBES: usize = 4;
 
-/// A fault that was brought about.
-#[derive(Debug)]
-pub struct Strike {
-    pub what: String,
-    /// Whether it hit what it was meant to hit.
-    pub struck: bool,
-    /// Nodes that it hit, where their number varies.
-    pub victims: usize,
-    /// Writes in flight when it came.
-    pub in_flight: usize,
-    /// Whether another node led afterwards.
-    pub other_leads: bool,
-    /// From the fault to the next acknowledged write that was sent after it, nanoseconds; `None` where the fault has no one
-    /// moment.
-    pub gap: Option<u64>,
-    /// The longest time without an acknowledged write around it, nanoseconds.
-    pub silence: u64,
+/// The kinds of single fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    KillLeader,
+    KillStandby,
+    KillAll,
+    PauseShort,
+    PauseLong,
+    PauseLease,
+    HoldAndKill,
+    HoldAndDepose,
+    Transfer,
+    CutLeader,
+    CutAll,
+    CutAny,
+    Fill,
 }
 
-/// Whose disks lose their power.
+impl Fault {
+    pub fn inject(self, injector: &mut FaultInjector<'_>) -> anyhow::Result<FaultReport> {
+        let mut ms =
+            |range: std::ops::Range<u64>| Duration::from_millis(injector.rng.random_range(range));
+        match self {
+            Fault::KillLeader => injector.kill_leader(),
+            Fault::KillStandby => injector.kill_standby(),
+            Fault::KillAll => injector.kill_all(),
+            Fault::PauseShort => {
+                let length = ms(500..900);
+                injector.pause_leader(length)
+            }
+            Fault::PauseLong => {
+                let length = ms(2000..10_000);
+                injector.pause_leader(length)
+            }
+            Fault::PauseLease => {
+                // Most pauses are slightly longer than a lease plus an election.
+                let length = match injector.rng.random_range(0..20) {
+                    0 => 8000..30_000,
+                    1..4 => 4000..8000,
+                    4 => 500..1500,
+                    _ => 1500..4000,
+                };
+                let length = Duration::from_millis(injector.rng.random_range(length));
+                injector.pause_leader(length)
+            }
+            Fault::HoldAndKill => injector.hold_uncommitted(true),
+            Fault::HoldAndDepose => injector.hold_uncommitted(false),
+            Fault::Transfer => injector.transfer(),
+            Fault::CutLeader => injector.cut_power(Victims::Leader),
+            Fault::CutAll => injector.cut_power(Victims::All),
+            Fault::CutAny => injector.cut_power(Victims::Any),
+            Fault::Fill => injector.fill_disks(),
+        }
+    }
+
+    pub fn needs_disks(self) -> bool {
+        matches!(
+            self,
+            Fault::CutLeader | Fault::CutAll | Fault::CutAny | Fault::Fill
+        )
+    }
+}
+
+/// The result of injecting one fault.
+#[derive(Debug)]
+pub struct FaultReport {
+    pub description: String,
+    /// Whether the fault had its intended effect.
+    pub effective: bool,
+    /// The number of affected nodes for a disk fault, and otherwise 1.
+    pub victims: usize,
+    /// The number of writes that were in flight at the time of the fault.
+    pub in_flight: usize,
+    /// Whether another node led afterwards.
+    pub leader_changed: bool,
+    /// The nanoseconds from the fault until a write that was sent after it was acknowledged. `None`
+    /// for faults that do not measure this.
+    pub gap: Option<u64>,
+    /// The longest time without an acknowledged write since the fault, in nanoseconds.
+    pub longest_outage: u64,
+}
+
+/// The nodes whose disks lose power.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victims {
     Leader,
     All,
-    /// One, two or all, whichever.
+    /// One, two or all nodes, chosen at random.
     Any,
 }
 
-/// What faults act on.
-pub struct Stage<'a> {
+/// Injects single faults into a cluster under load.
+pub struct FaultInjector<'a> {
     pub cluster: &'a Cluster,
     pub load: &'a Shared,
     pub disks: Option<&'a Disks>,
@@ -62,10 +125,10 @@ fn pid_of(node: &Node) -> anyhow::Result<u32> {
         .with_context(|| format!("node {} does not run", node.id))
 }
 
-impl Stage<'_> {
-    /// The cluster, whole: its primary and its standbys.
-    fn whole(&self) -> anyhow::Result<(Node, Vec<Node>)> {
-        let nodes = self.cluster.wait_whole()?;
+impl FaultInjector<'_> {
+    /// Waits until the cluster is healthy, and returns its primary and the other nodes.
+    fn healthy_nodes(&self) -> anyhow::Result<(Node, Vec<Node>)> {
+        let nodes = self.cluster.wait_healthy()?;
         let (primary, standbys): (Vec<Node>, Vec<Node>) =
             nodes.into_iter().partition(|n| n.role == "primary");
         let primary = primary.into_iter().next().context("a primary")?;
@@ -74,169 +137,186 @@ impl Stage<'_> {
 
     /// Waits until a write is in flight, and returns how many are.
     fn in_flight(&self) -> anyhow::Result<usize> {
-        wait_for("a write in flight", PATIENCE, || {
+        wait_for("a write in flight", RECOVERY_TIMEOUT, || {
             Some(self.load.in_flight()).filter(|n| *n > 0)
         })
     }
 
-    /// kill -9 of the leader.
-    pub fn kill_leader(&mut self) -> anyhow::Result<Strike> {
-        let (leader, _) = self.whole()?;
+    /// Kills the leader with SIGKILL.
+    pub fn kill_leader(&mut self) -> anyhow::Result<FaultReport> {
+        let (leader, _) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;
+
         let in_flight = self.in_flight()?;
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         signal(pid, Signal::KILL);
-        let next = self.cluster.wait_other_primary(&leader, PATIENCE)?;
-        let acked = self.load.wait_ack_after(time, PATIENCE)?;
-        Ok(Strike {
-            what: format!("kill of the leader, node {}", leader.id),
-            struck: in_flight > 0,
+        let next = self.cluster.wait_other_primary(&leader, RECOVERY_TIMEOUT)?;
+        let acked = self.load.wait_ack_after(injected_at, RECOVERY_TIMEOUT)?;
+
+        Ok(FaultReport {
+            description: format!("kill of the leader, node {}", leader.id),
+            effective: in_flight > 0,
             victims: 1,
             in_flight,
-            other_leads: next.id != leader.id,
-            gap: Some(acked - time),
-            silence: self.load.silence(time),
+            leader_changed: next.id != leader.id,
+            gap: Some(acked - injected_at),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 
-    /// kill -9 of a standby: writes go on meanwhile.
-    pub fn kill_standby(&mut self) -> anyhow::Result<Strike> {
-        let (leader, standbys) = self.whole()?;
+    /// Kills a standby. Writes must continue meanwhile.
+    pub fn kill_standby(&mut self) -> anyhow::Result<FaultReport> {
+        let (leader, standbys) = self.healthy_nodes()?;
         let victim = &standbys[self.rng.random_range(0..standbys.len())];
         let pid = pid_of(victim)?;
+
         let in_flight = self.in_flight()?;
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         signal(pid, Signal::KILL);
-        let acked = self.load.wait_ack_after(time, PATIENCE)?;
-        // The supervisor writes down what became of it a moment later.
-        let restarted = wait_for("a new process of the standby", PATIENCE, || {
+        let acked = self.load.wait_ack_after(injected_at, RECOVERY_TIMEOUT)?;
+
+        // The supervisor updates `service.json` shortly after the restart.
+        let restarted = wait_for("a new process of the standby", RECOVERY_TIMEOUT, || {
             let nodes = self.cluster.service().ok()?.nodes;
-            let mut again = nodes.iter().filter(|n| n.id == victim.id);
-            again
+            let mut entries = nodes.iter().filter(|n| n.id == victim.id);
+            entries
                 .any(|n| n.pid.is_some() && n.pid != victim.pid)
                 .then_some(())
         })
         .is_ok();
-        let (after, _) = self.whole()?;
-        Ok(Strike {
-            what: format!("kill of a standby, node {}", victim.id),
-            struck: restarted,
+        let (after, _) = self.healthy_nodes()?;
+
+        Ok(FaultReport {
+            description: format!("kill of a standby, node {}", victim.id),
+            effective: restarted,
             victims: 1,
             in_flight,
-            other_leads: after.id != leader.id,
-            gap: Some(acked - time),
-            silence: self.load.silence(time),
+            leader_changed: after.id != leader.id,
+            gap: Some(acked - injected_at),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 
-    /// kill -9 of all nodes at once.
-    pub fn kill_all(&mut self) -> anyhow::Result<Strike> {
-        let (leader, standbys) = self.whole()?;
+    /// Kills all nodes at once.
+    pub fn kill_all(&mut self) -> anyhow::Result<FaultReport> {
+        let (leader, standbys) = self.healthy_nodes()?;
         let in_flight = self.in_flight()?;
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         for node in standbys.iter().chain([&leader]) {
             signal(pid_of(node)?, Signal::KILL);
         }
-        let next = self.cluster.wait_other_primary(&leader, PATIENCE)?;
-        let acked = self.load.wait_ack_after(time, PATIENCE)?;
-        self.whole()?;
+
+        let next = self.cluster.wait_other_primary(&leader, RECOVERY_TIMEOUT)?;
+        let acked = self.load.wait_ack_after(injected_at, RECOVERY_TIMEOUT)?;
+        self.healthy_nodes()?;
         let now = self.cluster.service()?.nodes;
         let old: Vec<Option<u32>> = standbys.iter().chain([&leader]).map(|n| n.pid).collect();
-        Ok(Strike {
-            what: "kill of all nodes".into(),
-            struck: in_flight > 0 && now.iter().all(|n| !old.contains(&n.pid)),
+
+        Ok(FaultReport {
+            description: "kill of all nodes".into(),
+            effective: in_flight > 0 && now.iter().all(|n| !old.contains(&n.pid)),
             victims: 1,
             in_flight,
-            other_leads: next.id != leader.id,
-            gap: Some(acked - time),
-            silence: self.load.silence(time),
+            leader_changed: next.id != leader.id,
+            gap: Some(acked - injected_at),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 
-    /// Pauses the leader. Clients that are connected to it ask while it is paused, after others have gone on writing
-    /// through its successor, and are answered, or not, when it wakes.
-    pub fn pause_leader(&mut self, length: Duration) -> anyhow::Result<Strike> {
-        let (leader, _) = self.whole()?;
+    /// Pauses the leader, and queues reads in its sockets once its successor has acknowledged
+    /// writes. The old leader must not answer them with stale data when it resumes.
+    pub fn pause_leader(&mut self, length: Duration) -> anyhow::Result<FaultReport> {
+        let (leader, _) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;
-        let access = self.cluster.direct()?;
-        let (_, access) = access
+        let target = self.cluster.direct()?;
+        let (_, target) = target
             .iter()
             .find(|(id, _)| *id == leader.id)
             .context("an address")?;
-        let probes = (0..PROBES).map(|_| Client::connect(access, Duration::from_secs(3)));
+        let probes = (0..PROBES).map(|_| Client::connect(target, Duration::from_secs(3)));
         let mut probes = probes.collect::<anyhow::Result<Vec<_>>>()?;
+
         let in_flight = self.in_flight()?;
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         signal(pid, Signal::STOP);
-        // Until another leads and its writes were acknowledged for a while, or until the time is over.
+
+        // Wait until a successor has acknowledged writes, or until the pause is over.
         let next = self.cluster.wait_other_primary(&leader, length).ok();
-        let mut overtaken = false;
+        let mut was_superseded = false;
         if next.is_some() {
             let now = self.load.clock.now();
-            overtaken = self.load.wait_ack_after(now, PATIENCE).is_ok();
-            let rest = length.saturating_sub(Duration::from_nanos(self.load.clock.now() - time));
+            was_superseded = self.load.wait_ack_after(now, RECOVERY_TIMEOUT).is_ok();
+            let rest =
+                length.saturating_sub(Duration::from_nanos(self.load.clock.now() - injected_at));
             // More keys are overwritten at the successor: each is one more chance for a stale read.
             std::thread::sleep(rest.max(Duration::from_millis(300)));
         }
-        let asked = self.ask(&mut probes);
+
+        let sent_probes = self.send_probes(&mut probes);
         signal(pid, Signal::CONT);
-        // Nothing is stale where no key that was asked for had been written meanwhile.
-        overtaken &= asked.iter().any(|(_, keys, call)| {
+        // A stale read was only possible if a probed key was written during the pause.
+        was_superseded &= sent_probes.iter().any(|(_, keys, call)| {
             let mut operations = keys.iter().flat_map(|k| k.history());
-            operations
-                .any(|o| o.op != Op::Get && o.reply.is_some() && o.call > time && o.end < *call)
+            operations.any(|o| {
+                o.op != Op::Get && o.reply.is_some() && o.call > injected_at && o.end < *call
+            })
         });
-        let answered = self.hear(probes, asked);
-        self.load.wait_ack_after(time, PATIENCE)?;
-        // A pause beyond the lease must have deposed it, or nothing was tested.
+        let answered = self.receive_probes(probes, sent_probes);
+        self.load.wait_ack_after(injected_at, RECOVERY_TIMEOUT)?;
+
+        // A pause that is longer than the lease must cause a failover, or it tested nothing.
         let long = length >= Duration::from_secs(2);
-        Ok(Strike {
-            what: format!(
+        Ok(FaultReport {
+            description: format!(
                 "pause of the leader, node {}, for {} ms; {answered} reads were answered when it woke",
                 leader.id,
                 length.as_millis()
             ),
-            struck: !long || overtaken,
+            effective: !long || was_superseded,
             victims: 1,
             in_flight,
-            other_leads: overtaken && next.is_some_and(|n| n.id != leader.id),
-            gap: self.load.first_ack_sent_after(time).map(|t| t - time),
-            silence: self.load.silence(time),
+            leader_changed: was_superseded && next.is_some_and(|n| n.id != leader.id),
+            gap: self
+                .load
+                .first_ack_sent_after(injected_at)
+                .map(|t| t - injected_at),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 
-    /// Sends a read of every key under load on each connection; what was sent when.
-    fn ask(
+    /// Sends a read of every live key on each connection. Returns each connection's index, the keys
+    /// and the call time.
+    fn send_probes(
         &self,
         probes: &mut [Client],
-    ) -> Vec<(usize, Vec<std::sync::Arc<crate::history::Track>>, u64)> {
-        let mut asked = Vec::new();
+    ) -> Vec<(usize, Vec<std::sync::Arc<crate::history::TrackedKey>>, u64)> {
+        let mut sent_probes = Vec::new();
         for (i, probe) in probes.iter_mut().enumerate() {
             let keys = self.load.keys.live();
             let gets: Vec<_> = keys.iter().map(|k| k.get()).collect();
             let call = self.load.clock.now();
             if probe.send(&gets).is_ok() {
-                asked.push((i, keys, call));
+                sent_probes.push((i, keys, call));
             }
         }
-        asked
+        sent_probes
     }
 
-    /// Reads the answers into the histories; how many there were.
-    fn hear(
+    /// Records the probes' replies in the histories, and returns their number.
+    fn receive_probes(
         &self,
         mut probes: Vec<Client>,
-        asked: Vec<(usize, Vec<std::sync::Arc<crate::history::Track>>, u64)>,
+        sent_probes: Vec<(usize, Vec<std::sync::Arc<crate::history::TrackedKey>>, u64)>,
     ) -> usize {
         let mut answered = 0;
-        for (i, keys, call) in asked {
+        for (i, keys, call) in sent_probes {
             for key in keys {
                 let Ok(reply) = probes[i].receive() else {
                     break;
                 };
                 let end = self.load.clock.now();
                 if let Some(value) = value_of(reply) {
-                    key.note(100 + i, Op::Get, Some(Reply::Read(value)), call, end);
+                    key.record(100 + i, Op::Get, Some(Reply::Read(value)), call, end);
                     answered += 1;
                 }
             }
@@ -244,23 +324,24 @@ impl Stage<'_> {
         answered
     }
 
-    /// Both standbys are paused until the leader holds writes that are not committed. Then the leader is killed, or
-    /// deposed: paused while the others go on, and woken when it has a successor.
-    pub fn hold_uncommitted(&mut self, kill: bool) -> anyhow::Result<Strike> {
-        let (leader, standbys) = self.whole()?;
+    /// Pauses both standbys until the leader has uncommitted writes. The leader is then killed, or
+    /// else paused until the standbys have elected a successor.
+    pub fn hold_uncommitted(&mut self, kill: bool) -> anyhow::Result<FaultReport> {
+        let (leader, standbys) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;
-        let access = self.cluster.direct()?;
-        let (_, access) = access
+        let target = self.cluster.direct()?;
+        let (_, target) = target
             .iter()
             .find(|(id, _)| *id == leader.id)
             .context("an address")?;
-        let mut late = Client::connect(access, Duration::from_secs(20))?;
+        let mut client = Client::connect(target, Duration::from_secs(20))?;
+
         self.in_flight()?;
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         for node in &standbys {
             signal(pid_of(node)?, Signal::STOP);
         }
-        let held = wait_for("uncommitted writes at the leader", PATIENCE, || {
+        let uncommitted = wait_for("uncommitted writes at the leader", RECOVERY_TIMEOUT, || {
             let status = self
                 .cluster
                 .admin(&["status", "--timeout-ms", "400"])
@@ -270,7 +351,8 @@ impl Stage<'_> {
             let lag = node["last_log"].as_u64()? - node["committed"].as_u64()?;
             (lag > 0 && self.load.in_flight() > 0).then_some(lag)
         });
-        // Executed ahead of what is in the log: certain to be taken back when the epoch ends.
+
+        // These writes execute in memory but cannot commit, so they must be undone.
         let keys = self.load.keys.live();
         let registers = keys
             .iter()
@@ -288,71 +370,81 @@ impl Stage<'_> {
             .map(|(k, v)| request([b"SET", k.name.as_bytes(), v]))
             .collect();
         let call = self.load.clock.now();
-        let sent = late.send(&sets).is_ok();
+        let sent = client.send(&sets).is_ok();
         std::thread::sleep(Duration::from_millis(50));
+
         let in_flight = self.load.in_flight();
         signal(pid, if kill { Signal::KILL } else { Signal::STOP });
         for node in &standbys {
             signal(pid_of(node)?, Signal::CONT);
         }
-        let next = self.cluster.wait_other_primary(&leader, PATIENCE);
+        let next = self.cluster.wait_other_primary(&leader, RECOVERY_TIMEOUT);
         let now = self.load.clock.now();
-        let acked = self.load.wait_ack_after(now, PATIENCE);
+        let acked = self.load.wait_ack_after(now, RECOVERY_TIMEOUT);
         signal(pid, Signal::CONT);
-        let held = held?;
+        let uncommitted = uncommitted?;
         let (next, _) = (next?, acked?);
+
         for (key, value) in ahead {
-            let reply = late.receive().ok();
+            let reply = client.receive().ok();
             let end = self.load.clock.now();
             let done =
                 (reply == Some(pontoon_resp::Value::Simple("OK".into()))).then_some(Reply::Done);
-            key.note(110, Op::Set(value), done, call, end);
+            key.record(110, Op::Set(value), done, call, end);
         }
-        Ok(Strike {
-            what: format!(
-                "{} of the leader, node {}, which held {held} uncommitted entries",
+
+        Ok(FaultReport {
+            description: format!(
+                "{} of the leader, node {}, which held {uncommitted} uncommitted entries",
                 if kill { "kill" } else { "deposition" },
                 leader.id
             ),
-            // A killed leader may come back first: it has the longest log.
-            struck: sent && in_flight > 0 && (kill || next.id != leader.id),
+            // A killed leader may restart and win the election, because it has the longest log.
+            effective: sent && in_flight > 0 && (kill || next.id != leader.id),
             victims: 1,
             in_flight,
-            other_leads: next.id != leader.id,
-            gap: self.load.first_ack_sent_after(time).map(|t| t - time),
-            silence: self.load.silence(time),
+            leader_changed: next.id != leader.id,
+            gap: self
+                .load
+                .first_ack_sent_after(injected_at)
+                .map(|t| t - injected_at),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 
-    /// Leadership is handed to another node.
-    pub fn transfer(&mut self) -> anyhow::Result<Strike> {
-        let (leader, standbys) = self.whole()?;
+    /// Transfers leadership to a random standby.
+    pub fn transfer(&mut self) -> anyhow::Result<FaultReport> {
+        let (leader, standbys) = self.healthy_nodes()?;
         let to = &standbys[self.rng.random_range(0..standbys.len())];
+
         let in_flight = self.in_flight()?;
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         let id = to.id.to_string();
         let next = match self.cluster.admin(&["transfer", "--to", &id]) {
-            Ok(_) => self.cluster.wait_other_primary(&leader, PATIENCE)?,
-            // On a busy machine the heir may lack entries for too long, or another voter be quicker: it did not strike.
-            Err(_) => self.whole()?.0,
+            Ok(_) => self.cluster.wait_other_primary(&leader, RECOVERY_TIMEOUT)?,
+            // On a busy machine the target may lag for too long, or another voter may win. The
+            // fault then counts as ineffective.
+            Err(_) => self.healthy_nodes()?.0,
         };
-        self.load.wait_ack_after(self.load.clock.now(), PATIENCE)?;
-        Ok(Strike {
-            what: format!("transfer from node {} to node {id}", leader.id),
-            struck: next.id == to.id,
+        self.load
+            .wait_ack_after(self.load.clock.now(), RECOVERY_TIMEOUT)?;
+
+        Ok(FaultReport {
+            description: format!("transfer from node {} to node {id}", leader.id),
+            effective: next.id == to.id,
             victims: 1,
             in_flight,
-            other_leads: next.id != leader.id,
+            leader_changed: next.id != leader.id,
             gap: None,
-            silence: self.load.silence(time),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 
-    /// The power of some nodes' disks goes: what was not synced is lost, and the node dies.
-    pub fn cut_power(&mut self, which: Victims) -> anyhow::Result<Strike> {
+    /// Cuts the power of some nodes' disks, which loses unsynced data, and kills those nodes.
+    pub fn cut_power(&mut self, which: Victims) -> anyhow::Result<FaultReport> {
         use rand::seq::SliceRandom;
         let disks = self.disks.context("disks")?;
-        let (leader, standbys) = self.whole()?;
+        let (leader, standbys) = self.healthy_nodes()?;
         let mut victims = vec![leader.clone()];
         if which != Victims::Leader {
             victims.extend(standbys);
@@ -361,24 +453,27 @@ impl Stage<'_> {
             victims.shuffle(&mut self.rng);
             victims.truncate(self.rng.random_range(1..=3));
         }
+
         let leader_dies = victims.iter().any(|n| n.id == leader.id);
         let ids: Vec<u64> = victims.iter().map(|n| n.id).collect();
         let pids = victims
             .iter()
             .map(pid_of)
             .collect::<anyhow::Result<Vec<_>>>()?;
+
         let in_flight = self.in_flight()?;
         let flag = self.rng.random_range(1..=2);
-        // Nobody begins the nodes again before their disks are back.
+        // Keep the supervisor from restarting the nodes before their disks are remounted.
         signal(self.cluster.supervisor(), Signal::STOP);
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         let cut = disks.cut(&ids, flag);
         for pid in &pids {
             signal(*pid, Signal::KILL);
         }
-        let dead = self.load.clock.now();
-        let back = wait_for("the end of the nodes", PATIENCE, || {
-            pids.iter().all(|p| ended(*p)).then_some(())
+        let killed_at = self.load.clock.now();
+
+        let remounted = wait_for("the end of the nodes", RECOVERY_TIMEOUT, || {
+            pids.iter().all(|p| has_exited(*p)).then_some(())
         })
         .and_then(|()| {
             let restored = ids.iter().map(|id| disks.restore(*id));
@@ -386,63 +481,68 @@ impl Stage<'_> {
         });
         signal(self.cluster.supervisor(), Signal::CONT);
         cut?;
-        let lost = back?.into_iter().all(|lost| lost);
-        let mut other_leads = false;
+        let lost = remounted?.into_iter().all(|lost| lost);
+
+        let mut leader_changed = false;
         if leader_dies {
-            let next = self.cluster.wait_other_primary(&leader, PATIENCE)?;
+            let next = self.cluster.wait_other_primary(&leader, RECOVERY_TIMEOUT)?;
             ensure!(next.pid != leader.pid, "a node lives whose disk is gone");
-            other_leads = next.id != leader.id;
+            leader_changed = next.id != leader.id;
         }
-        self.load.wait_ack_after(dead, PATIENCE)?;
-        Ok(Strike {
-            what: format!("power cut at nodes {ids:?} (flag {flag})"),
-            struck: in_flight > 0 && lost,
+        self.load.wait_ack_after(killed_at, RECOVERY_TIMEOUT)?;
+
+        Ok(FaultReport {
+            description: format!("power cut at nodes {ids:?} (flag {flag})"),
+            effective: in_flight > 0 && lost,
             victims: ids.len(),
             in_flight,
-            other_leads,
+            leader_changed,
             gap: None,
-            silence: self.load.silence(time),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 
-    /// The disks of the leader, of all nodes or of a standby fill to the last block: what grows is refused where the leader has no
-    /// room, reads and deletes go on, nothing ends, and writes go on when there is room.
-    pub fn fill_disks(&mut self) -> anyhow::Result<Strike> {
+    /// Fills the disks of the leader, of all nodes or of a standby. A full leader must refuse
+    /// writes that add data, but still serve reads and deletes. No node may exit, and writes must
+    /// resume when space is freed.
+    pub fn fill_disks(&mut self) -> anyhow::Result<FaultReport> {
         let disks = self.disks.context("disks")?;
-        let (leader, standbys) = self.whole()?;
+        let (leader, standbys) = self.healthy_nodes()?;
         let everyone = standbys.iter().chain([&leader]);
         let (whose, ids): (_, Vec<u64>) = match self.rng.random_range(0..3) {
             0 => ("the leader", vec![leader.id]),
             1 => ("all nodes", everyone.clone().map(|n| n.id).collect()),
             _ => ("a standby", vec![standbys[0].id]),
         };
-        let leads = ids.contains(&leader.id);
-        let mut client = Client::connect(&self.cluster.stable()?, PATIENCE)?;
-        let mut ask = |words: &[&[u8]]| {
+        let includes_leader = ids.contains(&leader.id);
+
+        let mut client = Client::connect(&self.cluster.endpoint()?, RECOVERY_TIMEOUT)?;
+        let mut call = |words: &[&[u8]]| {
             let words = words.iter().map(|w| w.to_vec()).collect();
             anyhow::Ok(client.call(&[words])?.remove(0))
         };
         let name = format!("{}.full", self.load.prefix);
         let key = name.as_bytes();
-        ask(&[b"SET", key, b"1"])?;
+        call(&[b"SET", key, b"1"])?;
+
         let in_flight = self.in_flight()?;
-        let time = self.load.clock.now();
+        let injected_at = self.load.clock.now();
         ids.iter().try_for_each(|id| disks.fill(*id))?;
-        let struck = if leads {
-            wait_for("a refusal for want of room", PATIENCE, || {
-                let reply = ask(&[b"APPEND", key, b"x"]).ok()?;
+        let effective = if includes_leader {
+            wait_for("a refusal for want of room", RECOVERY_TIMEOUT, || {
+                let reply = call(&[b"APPEND", key, b"x"]).ok()?;
                 let error = reply.as_error()?;
                 error
                     .starts_with("MISCONF the disk is nearly full")
                     .then_some(())
             })?;
-            let read = ask(&[b"GET", key])?;
+            let read = call(&[b"GET", key])?;
             ensure!(read.as_error().is_none(), "a read was refused: {read:?}");
-            let deleted = ask(&[b"DEL", key])?;
+            let deleted = call(&[b"DEL", key])?;
             deleted == pontoon_resp::Value::Int(1)
         } else {
-            wait_for("a standby without room", PATIENCE, || {
-                // What its ballast gives goes as well.
+            wait_for("a standby without room", RECOVERY_TIMEOUT, || {
+                // Also take the space that the node frees by releasing its ballast.
                 disks.fill(ids[0]).ok()?;
                 let status = self.cluster.admin(&["status"]).ok()?;
                 let nodes = status["nodes"].as_array()?;
@@ -450,26 +550,29 @@ impl Stage<'_> {
                 (node["state"] == "disk full").then_some(())
             })?;
             let full = self.load.clock.now();
-            self.load.wait_ack_after(full, PATIENCE).is_ok()
+            self.load.wait_ack_after(full, RECOVERY_TIMEOUT).is_ok()
         };
+
         ids.iter().try_for_each(|id| disks.empty(*id))?;
-        let room = self.load.clock.now();
-        self.load.wait_ack_after(room, PATIENCE)?;
-        let (after, still) = self.whole()?;
+        let freed_at = self.load.clock.now();
+        self.load.wait_ack_after(freed_at, RECOVERY_TIMEOUT)?;
+
+        let (after, standbys_after) = self.healthy_nodes()?;
         let pids = |nodes: &mut dyn Iterator<Item = &Node>| {
             nodes
                 .map(|n| (n.id, n.pid))
                 .collect::<std::collections::BTreeMap<_, _>>()
         };
-        let same = pids(&mut everyone.clone()) == pids(&mut still.iter().chain([&after]));
-        Ok(Strike {
-            what: format!("the disks of {whose} were full"),
-            struck: struck && same,
+        let none_restarted =
+            pids(&mut everyone.clone()) == pids(&mut standbys_after.iter().chain([&after]));
+        Ok(FaultReport {
+            description: format!("the disks of {whose} were full"),
+            effective: effective && none_restarted,
             victims: ids.len(),
             in_flight,
-            other_leads: after.id != leader.id,
+            leader_changed: after.id != leader.id,
             gap: None,
-            silence: self.load.silence(time),
+            longest_outage: self.load.longest_outage(injected_at),
         })
     }
 }

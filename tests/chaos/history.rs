@@ -1,7 +1,7 @@
-//! The keys under load and what every client saw of them.
+//! The keys under load, and the history of operations on each.
 //!
-//! Always: a key has at most [`SHARERS_MAX`] clients and [`OPS_MAX`] operations of load and is retired after [`UNKNOWN_MAX`] unknown
-//! outcomes, so that its history can be decided; a fresh one takes its place.
+//! Invariant: a history stays small enough to be checked. A key has at most [`CLIENTS_PER_KEY_MAX`]
+//! clients, and is replaced after [`OPS_MAX`] operations or [`UNKNOWN_MAX`] unknown outcomes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -12,16 +12,17 @@ use rand::Rng;
 
 use crate::client::{Request, request};
 use crate::model::{NEVER, Op, Operation, Reply};
-use crate::order::Seen;
+use crate::order::StandbyRead;
 
-/// Clients of load of one key.
-pub const SHARERS_MAX: usize = 8;
-/// Operations of load on one key; reads of faults and checks come on top, within 500.
+/// The most clients of the load that use one key.
+pub const CLIENTS_PER_KEY_MAX: usize = 8;
+/// The most operations of the load on one key. With the reads of faults and checks, a history stays
+/// within 500 operations.
 pub const OPS_MAX: usize = 440;
 /// Unknown outcomes after which a key is retired.
 pub const UNKNOWN_MAX: usize = 10;
 
-/// What is done with a key.
+/// The type of a key, which determines the operations on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// SET, GET, exchange.
@@ -30,30 +31,31 @@ pub enum Kind {
     Counter,
     /// APPEND, GET.
     Text,
-    /// RPUSH, LRANGE: what a node applies is no absolute value here, so that twice shows.
+    /// RPUSH, LRANGE. A push is replicated as a relative change, so applying it twice is visible.
     List,
 }
 
 /// One key and its history.
-pub struct Track {
+pub struct TrackedKey {
     pub name: String,
     pub kind: Kind,
     issued: AtomicUsize,
     unknown: AtomicUsize,
     ops: Mutex<Vec<Operation>>,
-    /// What standbys answered that may be behind.
-    seen: Mutex<Vec<Seen>>,
+    /// Reads at standbys, which may be stale and are checked separately.
+    standby_reads: Mutex<Vec<StandbyRead>>,
 }
 
-impl Track {
-    /// Notes an operation. Reads of unknown outcome say nothing and are left out.
-    pub fn note(&self, client: usize, op: Op, reply: Option<Reply>, call: u64, end: u64) {
+impl TrackedKey {
+    /// Records an operation. A read without a reply constrains nothing and is left out.
+    pub fn record(&self, client: usize, op: Op, reply: Option<Reply>, call: u64, end: u64) {
         if reply.is_none() {
             if op == Op::Get {
                 return;
             }
             self.unknown.fetch_add(1, SeqCst);
         }
+
         let end = if reply.is_none() { NEVER } else { end };
         self.ops.lock().push(Operation {
             client,
@@ -73,13 +75,13 @@ impl Track {
     }
 
     /// How many operations are in the history so far.
-    pub fn noted(&self) -> usize {
+    pub fn history_len(&self) -> usize {
         self.ops.lock().len()
     }
 
-    /// Notes what a standby answered that may be behind.
-    pub fn note_seen(&self, seen: Seen) {
-        self.seen.lock().push(seen);
+    /// Records a read at a standby that is allowed to be stale.
+    pub fn record_standby_read(&self, read: StandbyRead) {
+        self.standby_reads.lock().push(read);
     }
 
     /// The history so far.
@@ -87,13 +89,12 @@ impl Track {
         self.ops.lock().clone()
     }
 
-    /// What standbys answered so far that may be behind.
-    pub fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().clone()
+    pub fn standby_reads(&self) -> Vec<StandbyRead> {
+        self.standby_reads.lock().clone()
     }
 
-    /// Whether it takes one more operation of load, which is counted.
-    fn takes_one(&self) -> bool {
+    /// Counts one more operation of the load. Returns false if the key must be retired instead.
+    fn try_reserve(&self) -> bool {
         self.unknown.load(SeqCst) < UNKNOWN_MAX && self.issued.fetch_add(1, SeqCst) < OPS_MAX
     }
 }
@@ -115,15 +116,15 @@ impl Clock {
 
 /// All keys: some under load, the others retired.
 pub struct Keys {
-    live: Vec<Mutex<Arc<Track>>>,
-    all: Mutex<Vec<Arc<Track>>>,
+    live: Vec<Mutex<Arc<TrackedKey>>>,
+    all: Mutex<Vec<Arc<TrackedKey>>>,
     count: AtomicU64,
     prefix: String,
     clients: usize,
 }
 
 impl Keys {
-    /// `live` keys of each kind at a time for so many clients; names begin with `prefix`, which no earlier load had.
+    /// Creates `live` keys of each kind. No earlier load on this cluster may have used `prefix`.
     pub fn new(prefix: &str, live: usize, kinds: &[Kind], clients: usize) -> Keys {
         let mut keys = Keys {
             live: Vec::new(),
@@ -134,50 +135,51 @@ impl Keys {
         };
         for _ in 0..live {
             for kind in kinds {
-                let track = keys.fresh(*kind);
-                keys.live.push(Mutex::new(track));
+                let key = keys.create_key(*kind);
+                keys.live.push(Mutex::new(key));
             }
         }
         keys
     }
 
-    fn fresh(&self, kind: Kind) -> Arc<Track> {
+    fn create_key(&self, kind: Kind) -> Arc<TrackedKey> {
         let number = self.count.fetch_add(1, SeqCst);
-        let track = Arc::new(Track {
+        let key = Arc::new(TrackedKey {
             name: format!("{}:{kind:?}:{number}", self.prefix).to_lowercase(),
             kind,
             issued: AtomicUsize::new(0),
             unknown: AtomicUsize::new(0),
             ops: Mutex::default(),
-            seen: Mutex::default(),
+            standby_reads: Mutex::default(),
         });
-        self.all.lock().push(track.clone());
-        track
+        self.all.lock().push(key.clone());
+        key
     }
 
-    /// A key for one more operation of a client, of those that it shares.
-    pub fn pick(&self, client: usize, rng: &mut impl Rng) -> Arc<Track> {
-        let place = loop {
-            let place = rng.random_range(0..self.live.len());
-            if (place + client) % self.clients < SHARERS_MAX {
-                break place;
+    /// Chooses the key for a client's next operation, among the keys assigned to that client.
+    pub fn pick(&self, client: usize, rng: &mut impl Rng) -> Arc<TrackedKey> {
+        let slot = loop {
+            let slot = rng.random_range(0..self.live.len());
+            if (slot + client) % self.clients < CLIENTS_PER_KEY_MAX {
+                break slot;
             }
         };
-        let mut live = self.live[place].lock();
-        if !live.takes_one() {
-            *live = self.fresh(live.kind);
-            live.takes_one();
+
+        let mut live = self.live[slot].lock();
+        if !live.try_reserve() {
+            *live = self.create_key(live.kind);
+            live.try_reserve();
         }
         live.clone()
     }
 
     /// The keys under load now.
-    pub fn live(&self) -> Vec<Arc<Track>> {
+    pub fn live(&self) -> Vec<Arc<TrackedKey>> {
         self.live.iter().map(|t| t.lock().clone()).collect()
     }
 
-    /// Every key that there was.
-    pub fn all(&self) -> Vec<Arc<Track>> {
+    /// Every key, including the retired ones.
+    pub fn all(&self) -> Vec<Arc<TrackedKey>> {
         self.all.lock().clone()
     }
 }

@@ -1,11 +1,12 @@
-//! The load: clients that write and read without pause, and remember what they were told.
+//! The load: clients that continuously write and read, and record their replies.
 //!
 //! - Most clients share keys whose histories are checked for linearizability.
-//! - Journal writers set each key once: what was acknowledged must be there for ever.
-//! - Movers transfer between accounts by EXEC and by a script; auditors read all accounts by EXEC and find the same sum.
-//! - A queue, a stream and reads at standbys: `together.rs`.
+//! - Journal writers set each key once. An acknowledged key must never be lost.
+//! - Some clients transfer between accounts by EXEC or by script, while auditors check that the sum
+//!   of all accounts is constant.
+//! - `multi_key.rs` adds a queue, a stream and reads at standbys.
 //!
-//! Always: one request or pipeline of a client is under way at a time, and none is sent twice.
+//! Invariant: a client has one request or pipeline in flight at a time, and never resends it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,91 +21,94 @@ use rand::{Rng, SeedableRng};
 
 use pontoon_resp::Value;
 
-use crate::client::{Access, Client, Meaning, Request, meaning, request};
+use crate::client::{Client, ErrorOutcome, Request, Target, classify_error, request};
 use crate::cluster::Service;
-use crate::history::{Clock, Keys, Kind, Track};
+use crate::history::{Clock, Keys, Kind, TrackedKey};
 use crate::model::{Op, Reply};
-use crate::multi_key::Together;
+use crate::multi_key::MultiKeyHistory;
 
-/// Clients of the keys whose histories are checked, in a round of single faults.
+/// The number of clients whose histories are checked, in a round of single faults.
 pub const CLIENTS: usize = 12;
-/// One in so many of them connects to a node's own address; the others use the stable address.
-const DIRECT: usize = 3;
+/// One in this many of those clients connects directly to a node. The others use the service
+/// endpoint.
+const DIRECT_ONE_IN: usize = 3;
 const KINDS: [Kind; 4] = [Kind::Register, Kind::Counter, Kind::Text, Kind::List];
-const JOURNALISTS: usize = 3;
-const MOVERS: usize = 2;
+const JOURNAL_WRITERS: usize = 3;
+const TRANSFER_CLIENTS: usize = 2;
 const AUDITORS: usize = 1;
 const SCRIPTERS: usize = 1;
 const PRODUCERS: usize = 2;
 const CONSUMERS: usize = 2;
 const APPENDERS: usize = 2;
-pub const LOOKERS: usize = 2;
-/// Accounts, and what is in all together.
+pub const STANDBY_READERS: usize = 2;
+/// The number of accounts, whose balances add up to `SUM`.
 const ACCOUNTS: usize = 8;
 const SUM: i64 = 8000;
-/// How long an entry of a journal lives, s: less than a wall clock jumps in a storm, longer than a round lasts.
-const LIVES_S: &[u8] = b"3000";
-/// How long a reply may take.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two requests of a client whose keys are searched: leaves the nodes the processor that they share with the load.
-const THINK: Duration = Duration::from_micros(500);
-/// The same of all others.
-const THINK_TOGETHER: Duration = Duration::from_millis(10);
-/// Between two attempts to connect; where there are more than [`CLIENTS`], as many times longer.
-const AGAIN: Duration = Duration::from_millis(20);
+/// The TTL of a journal entry. It outlasts a round but is less than the injected clock skew, so a
+/// node that used a skewed clock would expire the entry.
+const JOURNAL_TTL_SECONDS: &[u8] = b"3000";
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between requests of a client whose history is checked. It leaves CPU time for the
+/// nodes, which run on the same machine.
+const THINK_TIME: Duration = Duration::from_micros(500);
+/// The pause between requests of any other client.
+const LONG_THINK_TIME: Duration = Duration::from_millis(10);
+/// The pause between attempts to connect. It is scaled up if there are more than [`CLIENTS`].
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
-/// What became of a pipeline.
+/// The result of sending a pipeline.
 pub struct Outcome {
-    /// When it was sent, and when the last reply came.
+    /// The times at which the pipeline was sent, and at which it completed or failed.
     pub call: u64,
     pub end: u64,
-    /// `None`: not known. Nothing was sent where the worker could not connect; then there is no outcome at all.
+    /// `None` if the outcome is unknown.
     pub replies: Option<Vec<Value>>,
 }
 
 /// Where a client connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Route {
-    /// The stable address.
-    Stable,
-    /// A data node's own address, counted among those that there are.
+    /// The service endpoint.
+    Endpoint,
+    /// The data node with this index, modulo their current number.
     Node(usize),
-    /// A standby's own address, likewise.
+    /// The standby with this index, modulo their current number.
     Standby(usize),
 }
 
 /// The journal of one writer.
 #[derive(Default)]
 pub struct Journal {
-    /// Numbers that were acknowledged, and when.
+    /// The number of each acknowledged entry, and the time of its acknowledgement.
     pub acknowledged: Vec<(u64, u64)>,
-    /// Numbers whose outcome is not known.
+    /// The numbers of the entries with an unknown outcome.
     pub unknown: Vec<u64>,
 }
 
-/// What the clients share.
+/// The state that all clients of a load share.
 pub struct Shared {
     pub clock: Clock,
     pub keys: Keys,
-    /// How many share these keys, and have the first ids; as many keys are under load at a time.
+    /// The number of clients that use `keys`, and also of live keys. These clients have the lowest
+    /// IDs.
     pub clients: usize,
     pub prefix: String,
-    /// How old a standby's answer may be, nanoseconds.
-    pub stale: u64,
-    pub together: Together,
+    /// The staleness limit for reads at standbys, in nanoseconds.
+    pub staleness_limit: u64,
+    pub multi_key: MultiKeyHistory,
     stop: AtomicBool,
     /// Writes that were sent and not answered.
     in_flight: AtomicUsize,
     /// Every acknowledged write: when it was sent, and when it was acknowledged.
     acks: Mutex<Vec<(u64, u64)>>,
     journals: Vec<Mutex<Journal>>,
-    /// What must not be: seen by clients while they ran.
-    wrong: Mutex<Vec<String>>,
+    /// The violations that clients noticed while they ran.
+    violations: Mutex<Vec<String>>,
     exchanges: AtomicUsize,
     audits: AtomicUsize,
-    /// Operations that were begun.
-    begun: AtomicUsize,
-    /// Those of them that were answered with no error.
+    /// The number of requests and pipelines that were sent.
+    sent: AtomicUsize,
+    /// The number of them that were answered without an error.
     answered: AtomicUsize,
 }
 
@@ -115,53 +119,58 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `clients` of the keys whose histories are checked, and all others. `prefix` is one that no earlier load of this cluster had.
-    ///
-    /// # Errors
-    /// When the accounts cannot be made.
+    /// Creates the accounts and starts all clients, of which `clients` use the keys whose histories
+    /// are checked. No earlier load on this cluster may have used `prefix`.
     pub fn start(
-        folder: &Path,
+        dir: &Path,
         prefix: &str,
         clients: usize,
-        stale: Duration,
+        staleness_limit: Duration,
         seed: u64,
     ) -> anyhow::Result<Load> {
-        let stable = Service::read(folder)?.stable()?;
+        let endpoint = Service::read(dir)?.endpoint()?;
         let shared = Arc::new(Shared {
             clock: Clock::start(),
-            keys: Keys::new(prefix, clients / KINDS.len(), &KINDS, clients + LOOKERS),
+            keys: Keys::new(
+                prefix,
+                clients / KINDS.len(),
+                &KINDS,
+                clients + STANDBY_READERS,
+            ),
             clients,
             prefix: prefix.to_string(),
-            stale: stale.as_nanos() as u64,
-            together: Together::default(),
+            staleness_limit: staleness_limit.as_nanos() as u64,
+            multi_key: MultiKeyHistory::default(),
             stop: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),
             acks: Mutex::default(),
-            journals: (0..JOURNALISTS).map(|_| Mutex::default()).collect(),
-            wrong: Mutex::default(),
+            journals: (0..JOURNAL_WRITERS).map(|_| Mutex::default()).collect(),
+            violations: Mutex::default(),
             exchanges: AtomicUsize::new(0),
             audits: AtomicUsize::new(0),
-            begun: AtomicUsize::new(0),
+            sent: AtomicUsize::new(0),
             answered: AtomicUsize::new(0),
         });
+
         let mut setup = vec![request([b"MULTI"])];
         for i in 0..ACCOUNTS {
             let each = (SUM / ACCOUNTS as i64).to_string();
             setup.push(request([b"SET", &shared.account(i), each.as_bytes()]));
         }
         setup.push(request([b"EXEC"]));
-        let replies = Client::connect(&stable, PATIENCE)?.call(&setup)?;
+        let replies = Client::connect(&endpoint, REPLY_TIMEOUT)?.call(&setup)?;
         ensure!(
             matches!(replies.last(), Some(Value::Array(_))),
             "the accounts were not made: {replies:?}"
         );
+
         let mut threads = Vec::new();
         let mut spawn = |route: Route, think: Duration, work: fn(&mut Worker)| {
             let id = threads.len();
             let mut worker = Worker {
                 shared: shared.clone(),
                 id,
-                folder: folder.to_path_buf(),
+                dir: dir.to_path_buf(),
                 route,
                 client: None,
                 rng: StdRng::seed_from_u64(seed ^ (id as u64) << 32),
@@ -174,58 +183,63 @@ impl Load {
                 }
             }));
         };
+
         for i in 0..clients {
-            let route = if i < clients / DIRECT {
+            let route = if i < clients / DIRECT_ONE_IN {
                 Route::Node(i)
             } else {
-                Route::Stable
+                Route::Endpoint
             };
-            spawn(route, THINK, Worker::use_key);
+            spawn(route, THINK_TIME, Worker::use_key);
         }
-        for _ in 0..JOURNALISTS {
-            spawn(Route::Stable, THINK_TOGETHER, Worker::write_journal);
+
+        for _ in 0..JOURNAL_WRITERS {
+            spawn(Route::Endpoint, LONG_THINK_TIME, Worker::write_journal);
         }
-        for i in 0..MOVERS {
+        for i in 0..TRANSFER_CLIENTS {
             let route = if i == 0 {
                 Route::Node(0)
             } else {
-                Route::Stable
+                Route::Endpoint
             };
-            spawn(route, THINK_TOGETHER, Worker::transfer);
+            spawn(route, LONG_THINK_TIME, Worker::transfer);
         }
         for _ in 0..AUDITORS {
-            spawn(Route::Stable, THINK_TOGETHER, Worker::audit);
+            spawn(Route::Endpoint, LONG_THINK_TIME, Worker::audit);
         }
         for _ in 0..SCRIPTERS {
-            spawn(Route::Stable, THINK_TOGETHER, Worker::transfer_by_script);
+            spawn(Route::Endpoint, LONG_THINK_TIME, Worker::transfer_by_script);
         }
+
         for (count, work) in [
             (PRODUCERS, Worker::produce as fn(&mut Worker)),
             (CONSUMERS, Worker::consume),
             (APPENDERS, Worker::add_entry),
         ] {
             for i in 0..count {
-                // One of each at the stable address, the others at a node's own.
+                // The first client of each kind uses the service endpoint, and the others a node.
                 let route = if i == 0 {
-                    Route::Stable
+                    Route::Endpoint
                 } else {
                     Route::Node(i)
                 };
-                spawn(route, THINK_TOGETHER, work);
+                spawn(route, LONG_THINK_TIME, work);
             }
         }
-        for i in 0..LOOKERS {
-            spawn(Route::Standby(i), THINK_TOGETHER, Worker::look);
+        for i in 0..STANDBY_READERS {
+            spawn(Route::Standby(i), LONG_THINK_TIME, Worker::read_at_standby);
         }
+
         Ok(Load { shared, threads })
     }
 
-    /// Ends every client. The load's histories are complete then.
+    /// Stops all clients and waits for them, which completes the histories.
     pub fn stop(&mut self) {
         self.shared.stop.store(true, SeqCst);
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                self.shared.wrong("a client of the harness panicked".into());
+                self.shared
+                    .report_violation("a client of the harness panicked".into());
             }
         }
     }
@@ -238,7 +252,7 @@ impl Drop for Load {
 }
 
 impl Shared {
-    /// Writes that were sent and are not answered now.
+    /// The number of writes that are waiting for a reply.
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(SeqCst)
     }
@@ -248,23 +262,24 @@ impl Shared {
         self.acks.lock().len()
     }
 
-    /// Operations that were begun, and those of them that were answered with no error.
+    /// The numbers of operations that were sent, and that were answered without an error.
     pub fn operations(&self) -> (usize, usize) {
-        (self.begun.load(SeqCst), self.answered.load(SeqCst))
+        (self.sent.load(SeqCst), self.answered.load(SeqCst))
     }
 
-    /// A journal's entry that was acknowledged at about `now` less `bound`, or any one, with when it was acknowledged.
-    pub fn entry_to_look_at(
+    /// Chooses a journal entry to read at a standby, and returns its key and acknowledgement time.
+    /// It is usually the newest entry that the standby must have, and otherwise a random one.
+    pub fn choose_journal_entry(
         &self,
         now: u64,
         bound: u64,
         rng: &mut StdRng,
     ) -> Option<(Vec<u8>, u64)> {
-        let journal = rng.random_range(0..JOURNALISTS);
+        let journal = rng.random_range(0..JOURNAL_WRITERS);
         let acknowledged = &self.journals[journal].lock().acknowledged;
-        let just = acknowledged.partition_point(|(_, end)| *end + bound < now);
+        let old_enough = acknowledged.partition_point(|(_, end)| *end + bound < now);
         let i = if rng.random_bool(0.7) {
-            just.checked_sub(1)?
+            old_enough.checked_sub(1)?
         } else {
             rng.random_range(0..acknowledged.len().max(1))
         };
@@ -272,20 +287,20 @@ impl Shared {
         Some((self.entry(journal, *number), *end))
     }
 
-    /// Exchanges and audits that took place.
+    /// The numbers of successful exchanges and audits.
     pub fn transactions(&self) -> (usize, usize) {
         (self.exchanges.load(SeqCst), self.audits.load(SeqCst))
     }
 
-    /// When the first write was acknowledged that was sent after `time`, if one was.
+    /// The time of the first acknowledgement of a write that was sent after `time`.
     pub fn first_ack_sent_after(&self, time: u64) -> Option<u64> {
         let acks = self.acks.lock();
         let after = acks.iter().filter(|(sent, _)| *sent > time);
         after.map(|(_, acked)| *acked).min()
     }
 
-    /// The longest time without an acknowledgement from `time` on, until the latest.
-    pub fn silence(&self, time: u64) -> u64 {
+    /// The longest interval without an acknowledged write, between `time` and the latest one.
+    pub fn longest_outage(&self, time: u64) -> u64 {
         let acks = self.acks.lock();
         let ends = acks.iter().map(|(_, acked)| *acked).filter(|t| *t >= time);
         let mut times: Vec<u64> = std::iter::once(time).chain(ends).collect();
@@ -294,36 +309,33 @@ impl Shared {
         gaps.max().unwrap_or(0)
     }
 
-    /// Waits for such an acknowledgement.
-    ///
-    /// # Errors
-    /// When none comes in time.
-    pub fn wait_ack_after(&self, time: u64, limit: Duration) -> anyhow::Result<u64> {
-        let until = Instant::now() + limit;
+    /// Waits until a write that was sent after `time` is acknowledged, and returns when it was.
+    pub fn wait_ack_after(&self, time: u64, timeout: Duration) -> anyhow::Result<u64> {
+        let deadline = Instant::now() + timeout;
         loop {
             if let Some(acked) = self.first_ack_sent_after(time) {
                 return Ok(acked);
             }
             ensure!(
-                Instant::now() < until,
+                Instant::now() < deadline,
                 "no write was acknowledged within {} s",
-                limit.as_secs()
+                timeout.as_secs()
             );
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
-    /// Notes what must not be.
-    pub fn wrong(&self, what: String) {
-        let mut wrong = self.wrong.lock();
-        if wrong.len() < 100 {
-            wrong.push(what);
+    /// Records a violation. Only the first 100 are kept.
+    pub fn report_violation(&self, violation: String) {
+        let mut violations = self.violations.lock();
+        if violations.len() < 100 {
+            violations.push(violation);
         }
     }
 
-    /// What was noted, which is forgotten here.
-    pub fn take_wrong(&self) -> Vec<String> {
-        std::mem::take(&mut *self.wrong.lock())
+    /// Removes and returns the recorded violations.
+    pub fn take_violations(&self) -> Vec<String> {
+        std::mem::take(&mut *self.violations.lock())
     }
 
     fn account(&self, i: usize) -> Vec<u8> {
@@ -335,7 +347,7 @@ impl Shared {
         format!("{}:journal:{journal}:{number}", self.prefix).into_bytes()
     }
 
-    /// Journal entries with whether they were acknowledged.
+    /// The key of each journal entry, and whether it was acknowledged.
     pub fn entries(&self) -> Vec<(Vec<u8>, bool)> {
         let mut entries = Vec::new();
         for (i, journal) in self.journals.iter().enumerate() {
@@ -357,14 +369,14 @@ impl Shared {
             .collect()
     }
 
-    /// Holds the replies of an audit against the sum.
+    /// Checks that the balances that an audit read add up to [`SUM`].
     pub fn check_audit(&self, replies: &[Value]) {
         let Some(Value::Array(values)) = replies.last() else {
             return;
         };
         let sum: Option<i64> = values.iter().map(number_of).sum();
         if sum != Some(SUM) {
-            self.wrong(format!(
+            self.report_violation(format!(
                 "the accounts hold {sum:?} together instead of {SUM}: {values:?}"
             ));
         }
@@ -372,7 +384,7 @@ impl Shared {
     }
 }
 
-/// The number that a reply is or has the digits of.
+/// Parses an integer reply, or a string of digits.
 pub fn number_of(value: &Value) -> Option<i64> {
     if let Value::Int(number) = value {
         return Some(*number);
@@ -384,7 +396,7 @@ pub fn number_of(value: &Value) -> Option<i64> {
 pub struct Worker {
     pub shared: Arc<Shared>,
     pub id: usize,
-    folder: PathBuf,
+    dir: PathBuf,
     route: Route,
     pub client: Option<Client>,
     pub rng: StdRng,
@@ -392,41 +404,45 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Where to connect now: nodes come and go.
-    fn access(&self) -> Option<Access> {
-        let service = Service::read(&self.folder).ok()?;
+    /// Resolves the client's route again, because nodes and their roles change.
+    fn target(&self) -> Option<Target> {
+        let service = Service::read(&self.dir).ok()?;
         let (i, standbys) = match self.route {
-            Route::Stable => return service.stable().ok(),
+            Route::Endpoint => return service.endpoint().ok(),
             Route::Standby(i) => (i, true),
             Route::Node(i) => (i, false),
         };
+
         let fits = |role: &str| role == "standby" || (!standbys && role != "witness");
         let nodes: Vec<_> = service.nodes.iter().filter(|n| fits(&n.role)).collect();
         let node = nodes.get(i % nodes.len().max(1))?;
-        service.at(node.client_addr).ok()
+        service.target_at(node.client_addr).ok()
     }
 
-    /// Sends a pipeline; `None` where nothing was sent. `write` counts it as a write in flight.
+    /// Sends a pipeline, or returns `None` if it cannot connect. If `write`, the pipeline counts as
+    /// a write in flight.
     fn send(&mut self, requests: &[Request], write: bool) -> Option<Outcome> {
         if self.client.is_none() {
-            let access = self.access();
-            match access.and_then(|a| Client::connect(&a, PATIENCE).ok()) {
+            let target = self.target();
+            match target.and_then(|a| Client::connect(&a, REPLY_TIMEOUT).ok()) {
                 Some(client) => self.client = Some(client),
                 None => {
-                    std::thread::sleep(AGAIN * (self.shared.clients / CLIENTS) as u32);
+                    std::thread::sleep(RECONNECT_DELAY * (self.shared.clients / CLIENTS) as u32);
                     return None;
                 }
             }
         }
+
         let client = self.client.as_mut()?;
         let shared = &self.shared;
         shared.in_flight.fetch_add(usize::from(write), SeqCst);
         let call = shared.clock.now();
         let replies = client.call(requests).ok();
         let end = shared.clock.now();
+
         let last = replies.as_ref().and_then(|r| r.last());
         let answered = last.is_some_and(|r| r.as_error().is_none());
-        shared.begun.fetch_add(1, SeqCst);
+        shared.sent.fetch_add(1, SeqCst);
         shared.answered.fetch_add(usize::from(answered), SeqCst);
         shared.in_flight.fetch_sub(usize::from(write), SeqCst);
         if replies.is_none() {
@@ -435,69 +451,75 @@ impl Worker {
         Some(Outcome { call, end, replies })
     }
 
-    /// One command. `Some(None)`: its outcome is not known.
+    /// Sends one command. Returns its call time, end time and reply, which is absent if the outcome
+    /// is unknown. Returns `None` if the command was certainly not executed.
     pub fn command(&mut self, request: Request, write: bool) -> Option<(u64, u64, Option<Value>)> {
-        let what = String::from_utf8_lossy(&request[0]).into_owned();
-        let out = self.send(&[request], write)?;
-        let Some(reply) = out.replies.and_then(|mut r| r.pop()) else {
-            return Some((out.call, out.end, None));
+        let name = String::from_utf8_lossy(&request[0]).into_owned();
+        let outcome = self.send(&[request], write)?;
+        let Some(reply) = outcome.replies.and_then(|mut r| r.pop()) else {
+            return Some((outcome.call, outcome.end, None));
         };
+
         if let Some(error) = reply.as_error() {
-            match meaning(error) {
-                Meaning::NotDone => return None,
-                Meaning::Unknown => {}
-                Meaning::Unexpected => self.shared.wrong(format!("{what} was told: {error}")),
+            match classify_error(error) {
+                ErrorOutcome::NotExecuted => return None,
+                ErrorOutcome::Unknown => {}
+                ErrorOutcome::Unexpected => self
+                    .shared
+                    .report_violation(format!("{name} was told: {error}")),
             }
-            return Some((out.call, out.end, None));
+            return Some((outcome.call, outcome.end, None));
         }
+
         if write {
-            self.acknowledged(out.call, out.end);
+            self.record_ack(outcome.call, outcome.end);
         }
-        Some((out.call, out.end, Some(reply)))
+        Some((outcome.call, outcome.end, Some(reply)))
     }
 
-    fn acknowledged(&self, call: u64, end: u64) {
+    fn record_ack(&self, call: u64, end: u64) {
         self.shared.acks.lock().push((call, end));
     }
 
-    fn fresh(&mut self) -> Vec<u8> {
+    fn unique_value(&mut self) -> Vec<u8> {
         self.number += 1;
         format!("{}.{}", self.id, self.number).into_bytes()
     }
 
-    /// One operation on a key whose history is checked.
+    /// Performs a random operation on a key whose history is checked.
     fn use_key(&mut self) {
-        let track = self.shared.keys.pick(self.id, &mut self.rng);
-        let name = track.name.as_bytes().to_vec();
+        let key = self.shared.keys.pick(self.id, &mut self.rng);
+        let name = key.name.as_bytes().to_vec();
         let draw = self.rng.random_range(0..10);
-        let (request, op) = match track.kind {
+        let (request, op) = match key.kind {
             _ if draw < 4 => {
-                self.read(&track);
+                self.read(&key);
                 return;
             }
-            Kind::Register if draw < 6 => return self.exchange(&track),
+            Kind::Register if draw < 6 => return self.exchange(&key),
             Kind::Register => {
-                let value = self.fresh();
+                let value = self.unique_value();
                 (request([b"SET", &name, &value]), Op::Set(value))
             }
             Kind::Counter => {
-                let by =
-                    // Seldom the same sum in two ways: then a total says which of those of unknown outcome took effect.
-                    self.rng.random_range(-1_000_000..=1_000_000i64);
+                // With a wide range, a total usually identifies which increments with an unknown
+                // outcome took effect.
+                let by = self.rng.random_range(-1_000_000..=1_000_000i64);
                 let text = by.to_string();
                 (request([b"INCRBY", &name, text.as_bytes()]), Op::Add(by))
             }
             Kind::Text => {
-                let mut tail = self.fresh();
+                let mut tail = self.unique_value();
                 tail.push(b' ');
                 (request([b"APPEND", &name, &tail]), Op::Append(tail))
             }
             Kind::List => {
-                let mut element = self.fresh();
+                let mut element = self.unique_value();
                 element.push(b' ');
                 (request([b"RPUSH", &name, &element]), Op::Push(element))
             }
         };
+
         let Some((call, end, reply)) = self.command(request, true) else {
             return;
         };
@@ -505,36 +527,44 @@ impl Worker {
             (Op::Set(_), Value::Simple(_)) => Some(Reply::Done),
             (_, Value::Int(n)) => Some(Reply::Number(n)),
             (_, other) => {
-                self.shared.wrong(format!("{op:?} was told {other:?}"));
+                self.shared
+                    .report_violation(format!("{op:?} was told {other:?}"));
                 None
             }
         });
-        track.note(self.id, op, reply, call, end);
+        key.record(self.id, op, reply, call, end);
     }
 
-    /// Reads a key; what it held, where that is known.
-    pub fn read(&mut self, track: &Track) -> Option<crate::model::Value> {
-        let (call, end, reply) = self.command(track.get(), false)?;
-        let held = value_of(reply?)?;
-        track.note(self.id, Op::Get, Some(Reply::Read(held.clone())), call, end);
-        Some(held)
+    /// Reads a key and records the read. Returns `None` if it failed.
+    pub fn read(&mut self, key: &TrackedKey) -> Option<crate::model::Value> {
+        let (call, end, reply) = self.command(key.get(), false)?;
+        let value = value_of(reply?)?;
+        key.record(
+            self.id,
+            Op::Get,
+            Some(Reply::Read(value.clone())),
+            call,
+            end,
+        );
+        Some(value)
     }
 
-    /// WATCH, GET, MULTI, SET, EXEC.
-    fn exchange(&mut self, track: &Track) {
-        let name = track.name.as_bytes();
+    /// Performs a compare-and-swap with WATCH, GET, MULTI, SET and EXEC.
+    fn exchange(&mut self, key: &TrackedKey) {
+        let name = key.name.as_bytes();
         if self
             .command(request([b"WATCH", name]), false)
             .is_none_or(|r| r.2.is_none())
         {
             return;
         }
-        let Some(from) = self.read(track) else {
-            // The watch goes with the connection.
+        let Some(from) = self.read(key) else {
+            // Closing the connection discards the WATCH.
             self.client = None;
             return;
         };
-        let to = self.fresh();
+
+        let to = self.unique_value();
         let set = request([b"SET", name, &to]);
         let Some((call, end, done)) = self.transaction(vec![set]) else {
             return;
@@ -543,29 +573,31 @@ impl Worker {
         self.shared
             .exchanges
             .fetch_add(usize::from(reply.is_some()), SeqCst);
-        track.note(self.id, Op::Exchange { from, to }, reply, call, end);
+        key.record(self.id, Op::Exchange { from, to }, reply, call, end);
     }
 
-    /// MULTI and EXEC around commands that write. `None`: refused, or not sent; `Some(None)`: its outcome is not known.
+    /// Runs write commands in a transaction. The result is like that of [`Worker::command`].
     fn transaction(&mut self, commands: Vec<Request>) -> Option<(u64, u64, Option<Vec<Value>>)> {
         let mut requests = vec![request([b"MULTI"])];
         let count = commands.len();
         requests.extend(commands);
         requests.push(request([b"EXEC"]));
-        // A new connection watches nothing: what was watched on the old one is not guarded any more.
+
+        // Do not reconnect, because a new connection would lack the caller's WATCH.
         self.client.as_ref()?;
-        let out = self.send(&requests, true)?;
-        let Some(mut replies) = out.replies else {
-            return Some((out.call, out.end, None));
+        let outcome = self.send(&requests, true)?;
+        let Some(mut replies) = outcome.replies else {
+            return Some((outcome.call, outcome.end, None));
         };
+
         let last = replies.pop();
         match last {
             Some(Value::NullArray | Value::Null) => None,
             Some(Value::Array(results))
                 if results.len() == count && results.iter().all(|r| r.as_error().is_none()) =>
             {
-                self.acknowledged(out.call, out.end);
-                Some((out.call, out.end, Some(results)))
+                self.record_ack(outcome.call, outcome.end);
+                Some((outcome.call, outcome.end, Some(results)))
             }
             Some(Value::Error(error)) => {
                 let queued = replies.iter().skip(1);
@@ -573,32 +605,35 @@ impl Worker {
                     .clone()
                     .any(|r| !matches!(r, Value::Error(_)) && *r != Value::Simple("QUEUED".into()));
                 if executed {
-                    self.shared.wrong(format!(
+                    self.shared.report_violation(format!(
                         "commands between MULTI and EXEC were executed one by one: {replies:?}, then {error}"
                     ));
                 }
-                match meaning(&error) {
-                    Meaning::NotDone => None,
-                    Meaning::Unknown => Some((out.call, out.end, None)),
-                    Meaning::Unexpected => {
-                        self.shared
-                            .wrong(format!("EXEC was told: {error} (before: {replies:?})"));
-                        Some((out.call, out.end, None))
+
+                match classify_error(&error) {
+                    ErrorOutcome::NotExecuted => None,
+                    ErrorOutcome::Unknown => Some((outcome.call, outcome.end, None)),
+                    ErrorOutcome::Unexpected => {
+                        self.shared.report_violation(format!(
+                            "EXEC was told: {error} (before: {replies:?})"
+                        ));
+                        Some((outcome.call, outcome.end, None))
                     }
                 }
             }
             other => {
-                self.shared.wrong(format!("EXEC was told {other:?}"));
-                Some((out.call, out.end, None))
+                self.shared
+                    .report_violation(format!("EXEC was told {other:?}"));
+                Some((outcome.call, outcome.end, None))
             }
         }
     }
 
-    /// One more entry of the journal.
+    /// Writes the next entry of this client's journal.
     fn write_journal(&mut self) {
         let journal = self.id - self.shared.clients;
         let key = self.shared.entry(journal, self.number);
-        let set = request([b"SET", &key, &key, b"EX", LIVES_S]);
+        let set = request([b"SET", &key, &key, b"EX", JOURNAL_TTL_SECONDS]);
         if let Some((_, end, reply)) = self.command(set, true) {
             let mut journal = self.shared.journals[journal].lock();
             match reply {
@@ -609,17 +644,17 @@ impl Worker {
         }
     }
 
-    /// Two accounts, and what goes from one to the other.
-    pub fn transfer_of(&mut self) -> (Vec<u8>, Vec<u8>, i64) {
+    /// Chooses a source account, a destination account and an amount.
+    pub fn choose_transfer(&mut self) -> (Vec<u8>, Vec<u8>, i64) {
         let i = self.rng.random_range(0..ACCOUNTS);
         let j = (i + self.rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
         let amount = self.rng.random_range(1..50i64);
         (self.shared.account(i), self.shared.account(j), amount)
     }
 
-    /// A transfer between two accounts: guarded by WATCH, or by relative changes.
+    /// Transfers between two accounts in a transaction, either by increments or under WATCH.
     fn transfer(&mut self) {
-        let (from, to, amount) = self.transfer_of();
+        let (from, to, amount) = self.choose_transfer();
         if self.rng.random_bool(0.7) {
             let text = amount.to_string();
             if self.client.is_none() {
@@ -631,6 +666,7 @@ impl Worker {
             ]);
             return;
         }
+
         if self
             .command(request([b"WATCH", &from, &to]), false)
             .is_none_or(|r| r.2.is_none())
@@ -645,6 +681,7 @@ impl Worker {
             self.client = None;
             return;
         };
+
         let a = (a - amount).to_string();
         let b = (b + amount).to_string();
         self.transaction(vec![
@@ -653,7 +690,7 @@ impl Worker {
         ]);
     }
 
-    /// Reads all accounts at one moment.
+    /// Reads all accounts atomically and checks their sum.
     fn audit(&mut self) {
         let audit = self.shared.audit();
         if let Some(replies) = self.send(&audit, false).and_then(|o| o.replies) {
@@ -662,7 +699,7 @@ impl Worker {
     }
 }
 
-/// What a read of a key found; `None` where the reply is no value.
+/// Converts the reply to a read into the model's value. Returns `None` for any other reply.
 pub fn value_of(reply: Value) -> Option<crate::model::Value> {
     match reply {
         Value::Null => Some(None),

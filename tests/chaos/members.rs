@@ -1,6 +1,6 @@
-//! The members of a cluster in a storm: one is replaced, and what a change left that was cut short is brought in order.
+//! Replaces members during a combined-fault run, and completes interrupted membership changes.
 //!
-//! Always: of a change that did not come about nothing stays but what [`tidy`] finds.
+//! Invariant: [`repair_membership`] can recover from any state that an interrupted change leaves.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -8,49 +8,54 @@ use anyhow::{Context, bail};
 
 use crate::cluster::{Cluster, Node};
 
-/// How long one answer of `pontoon admin` may take in a storm, and a new node to catch up.
-pub const ADMIN_MS: &str = "3000";
-const CATCH_UP_S: &str = "30";
+/// The timeout of one `pontoon admin` request during faults.
+pub const ADMIN_TIMEOUT_MS: &str = "3000";
+/// How long a new node may take to catch up.
+const CATCH_UP_TIMEOUT_S: &str = "30";
 
-/// Makes three sound voters of the members again, and takes out nodes that are none.
+/// Takes one step toward three healthy voters, and removes nodes that are not members.
 ///
 /// # Errors
-/// When there was something to do, or it could not be done.
-pub fn tidy(cluster: &Cluster) -> anyhow::Result<()> {
-    let told = cluster.admin(&["members", "--timeout-ms", ADMIN_MS])?;
-    let members = told["members"].as_array().context("members")?;
+/// When a step failed or the membership had to be changed. Callers repeat it until it succeeds.
+pub fn repair_membership(cluster: &Cluster) -> anyhow::Result<()> {
+    let output = cluster.admin(&["members", "--timeout-ms", ADMIN_TIMEOUT_MS])?;
+    let members = output["members"].as_array().context("members")?;
     let id_of = |m: &serde_json::Value| m["id"].as_u64().unwrap_or(0);
     let service = cluster.service()?;
     let nodes = service.nodes;
-    let sound = |m: &serde_json::Value| !nodes.iter().any(|n| n.id == id_of(m) && n.damaged);
-    // A change that was cut short leaves a learner: one that was to become a voter, or that was one; or it leaves the voters
-    // before and after it, and goes on with the removal of who was to go.
+    let is_intact = |m: &serde_json::Value| !nodes.iter().any(|n| n.id == id_of(m) && n.damaged);
+
+    // An interrupted change leaves either a learner, which was joining or leaving, or both the old
+    // and the new voter. In the second case the node that was being replaced is removed.
     let learner = members.iter().find(|m| m["voter"] != true);
     let leaving = cluster.leaving.load(SeqCst);
     let leaver = members.iter().find(|m| id_of(m) == leaving);
     let newest = members.iter().max_by_key(|m| id_of(m));
-    let (verb, odd) = match (members.len() > 3, learner) {
-        (true, Some(odd)) => ("remove", Some(odd)),
+    let (verb, target) = match (members.len() > 3, learner) {
+        (true, Some(target)) => ("remove", Some(target)),
         (true, None) => ("remove", leaver.or(newest)),
-        (false, Some(odd)) if sound(odd) => ("promote", Some(odd)),
+        (false, Some(target)) if is_intact(target) => ("promote", Some(target)),
         _ => ("", None),
     };
-    if let Some(odd) = odd {
-        let id = id_of(odd).to_string();
-        cluster.admin(&[verb, "--id", &id, "--timeout-ms", ADMIN_MS])?;
+    if let Some(target) = target {
+        let id = id_of(target).to_string();
+        cluster.admin(&[verb, "--id", &id, "--timeout-ms", ADMIN_TIMEOUT_MS])?;
         bail!("there was more to do: {verb} {id}");
     }
+
     for node in &nodes {
         if !members.iter().any(|m| id_of(m) == node.id) {
             cluster.dev(&["remove-node", "--node", &node.id.to_string()])?;
         }
     }
+
     if members.len() < 3 {
-        let kept = members.iter().any(|m| m["role"] == "witness");
-        let new = New::begin(cluster, service.plan == "business" && !kept)?;
-        cluster.admin(&[&["add"], &new.words()[..]].concat())?;
+        let has_witness = members.iter().any(|m| m["role"] == "witness");
+        let new = NewNode::start(cluster, service.plan == "business" && !has_witness)?;
+        cluster.admin(&[&["add"], &new.admin_args()[..]].concat())?;
         bail!("there was more to do: node {} had to be added", new.id);
     }
+
     let member = |n: &&Node| members.iter().any(|m| id_of(m) == n.id);
     if let Some(node) = nodes.iter().filter(member).find(|n| n.damaged) {
         replace(cluster, node)?;
@@ -59,16 +64,16 @@ pub fn tidy(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node that runs and is no member yet.
-struct New {
+/// A running node that is not a member yet.
+struct NewNode {
     id: String,
     peer: String,
     client: String,
     witness: bool,
 }
 
-impl New {
-    fn begin(cluster: &Cluster, witness: bool) -> anyhow::Result<New> {
+impl NewNode {
+    fn start(cluster: &Cluster, witness: bool) -> anyhow::Result<NewNode> {
         let mut add = vec!["add-node"];
         add.extend(witness.then_some("--witness"));
         let new = cluster.dev(&add)?;
@@ -76,7 +81,7 @@ impl New {
             serde_json::Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        Ok(New {
+        Ok(NewNode {
             id: text("id"),
             peer: text("peer_addr"),
             client: text("client_addr"),
@@ -84,23 +89,23 @@ impl New {
         })
     }
 
-    /// How `pontoon admin` is told of it.
-    fn words(&self) -> Vec<&str> {
+    /// The arguments that describe this node to `pontoon admin`.
+    fn admin_args(&self) -> Vec<&str> {
         let role = if self.witness { "witness" } else { "data" };
         let addrs = ["--peer-addr", &self.peer, "--client-addr", &self.client];
         [&["--id", &self.id, "--role", role], &addrs[..]].concat()
     }
 }
 
-/// Puts a new node into the place of one.
+/// Replaces `old` by a new node of the same kind.
 ///
 /// # Errors
-/// When that does not come about in time; [`tidy`] ends it then.
+/// When the replacement fails or times out. [`repair_membership`] then cleans up.
 pub fn replace(cluster: &Cluster, old: &Node) -> anyhow::Result<()> {
     cluster.leaving.store(old.id, SeqCst);
-    let new = New::begin(cluster, old.witness)?;
+    let new = NewNode::start(cluster, old.witness)?;
     let old = old.id.to_string();
-    let how = ["replace", "--old", &old, "--timeout-s", CATCH_UP_S];
-    cluster.admin(&[&how, &new.words()[..]].concat())?;
+    let command = ["replace", "--old", &old, "--timeout-s", CATCH_UP_TIMEOUT_S];
+    cluster.admin(&[&command, &new.admin_args()[..]].concat())?;
     cluster.dev(&["remove-node", "--node", &old]).map(drop)
 }

@@ -1,6 +1,8 @@
-//! The part of the load that needs more than one key: a queue, a stream, transfers by script, and reads at standbys.
+//! The workloads with checks other than linearizability: a queue, a stream, transfers by script,
+//! and reads at standbys.
 //!
-//! Always: every element and entry is named by who made it and its number, so that each is unique.
+//! Invariant: every element and entry is unique, because it consists of a client's ID and a
+//! counter.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -12,18 +14,18 @@ use rand::seq::IteratorRandom;
 use pontoon_resp::Value;
 
 use crate::client::{Client, request};
-use crate::load::{LOOKERS, Shared, Worker, number_of, value_of};
+use crate::load::{STANDBY_READERS, Shared, Worker, number_of, value_of};
 use crate::model::NEVER;
-use crate::order::{self, Id, Look, Queue, Seen, Stream, Timed};
+use crate::order::{self, Id, Queue, StandbyRead, Stream, Timed, VisibilityProbe};
 
-/// Entries of a stream that one request reads.
+/// The number of stream entries that one request reads.
 const PAGE: usize = 1000;
-/// How old a standby's answer may be where none says otherwise (`standby_staleness_ms`).
-pub const STALE: Duration = Duration::from_secs(1);
+/// The default of `standby_staleness_ms`.
+pub const STALENESS_LIMIT: Duration = Duration::from_secs(1);
 
-/// What was done to them so far.
+/// The histories and counters of these workloads.
 #[derive(Default)]
-pub struct Together {
+pub struct MultiKeyHistory {
     queue: Mutex<Queue>,
     stream: Mutex<Stream>,
     looks: AtomicUsize,
@@ -31,19 +33,20 @@ pub struct Together {
     scripts: AtomicUsize,
 }
 
-/// How much of each took place.
+/// The number of operations of each kind.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Counts {
     pub popped: usize,
     pub entries: usize,
-    /// Reads at standbys: of journals, and of keys whose histories are checked.
+    /// Reads of journal entries at standbys.
     pub looks: usize,
+    /// Reads at standbys of the keys whose histories are checked.
     pub values: usize,
     pub scripts: usize,
 }
 
 impl Counts {
-    /// What was not tested at all, if anything.
+    /// Names a kind of operation that never succeeded, if there is one.
     pub fn missing(&self) -> Option<&'static str> {
         match () {
             () if self.popped == 0 => Some("element of the queue was popped"),
@@ -65,26 +68,28 @@ impl Shared {
         format!("{}:stream", self.prefix).into_bytes()
     }
 
-    /// How much took place.
     pub fn counts(&self) -> Counts {
         Counts {
-            popped: self.together.queue.lock().popped.len(),
-            entries: self.together.stream.lock().added.len(),
-            looks: self.together.looks.load(SeqCst),
-            values: self.together.values.load(SeqCst),
-            scripts: self.together.scripts.load(SeqCst),
+            popped: self.multi_key.queue.lock().popped.len(),
+            entries: self.multi_key.stream.lock().added.len(),
+            looks: self.multi_key.looks.load(SeqCst),
+            values: self.multi_key.values.load(SeqCst),
+            scripts: self.multi_key.scripts.load(SeqCst),
         }
     }
 
-    /// Reads what is left of the queue and what is in the stream, and holds both against all that was told. `when` is for people.
-    ///
-    /// # Errors
-    /// When they cannot be read.
-    pub fn check_together(&self, client: &mut Client, when: &str) -> anyhow::Result<Vec<String>> {
+    /// Reads the queue and the stream, and checks them against their histories. Returns the
+    /// violations, each prefixed with `when`.
+    pub fn check_queue_and_stream(
+        &self,
+        client: &mut Client,
+        when: &str,
+    ) -> anyhow::Result<Vec<String>> {
         let list = client.call(&[request([b"LRANGE", &self.queue_key(), b"0", b"-1"])])?;
-        let mut queue = self.together.queue.lock().clone();
+        let mut queue = self.multi_key.queue.lock().clone();
         queue.left = texts(&list[0]);
-        let mut stream = self.together.stream.lock().clone();
+
+        let mut stream = self.multi_key.stream.lock().clone();
         let mut from = "-".to_string();
         loop {
             let count = PAGE.to_string();
@@ -107,9 +112,10 @@ impl Shared {
                 _ => break,
             }
         }
-        let found = order::queue(&queue)
+
+        let found = order::check_queue(&queue)
             .into_iter()
-            .chain(order::stream(&stream));
+            .chain(order::check_stream(&stream));
         Ok(found.map(|w| format!("{when}: {w}")).collect())
     }
 }
@@ -131,7 +137,7 @@ fn id(value: &Value) -> Option<Id> {
     Some((ms.parse().ok()?, number.parse().ok()?))
 }
 
-/// `[id, ["e", payload]]`
+/// Parses a stream entry of the form `[id, ["e", payload]]`.
 fn entry(value: &Value) -> Option<(Id, String)> {
     match value {
         Value::Array(parts) if parts.len() == 2 => {
@@ -143,28 +149,29 @@ fn entry(value: &Value) -> Option<(Id, String)> {
 }
 
 impl Worker {
-    fn named(&mut self) -> String {
+    fn unique_element(&mut self) -> String {
         self.number += 1;
         format!("{}.{}", self.id, self.number)
     }
 
-    /// One more element at the end of the queue.
+    /// Pushes an element onto the queue.
     pub fn produce(&mut self) {
-        let what = self.named();
-        let push = request([b"RPUSH", &self.shared.queue_key(), what.as_bytes()]);
+        let item = self.unique_element();
+        let push = request([b"RPUSH", &self.shared.queue_key(), item.as_bytes()]);
         let Some((call, end, reply)) = self.command(push, true) else {
             return;
         };
+
         let end = if reply.is_some() { end } else { NEVER };
         self.shared
-            .together
+            .multi_key
             .queue
             .lock()
             .pushed
-            .push(Timed { what, call, end });
+            .push(Timed { item, call, end });
     }
 
-    /// The element at its head; waits for one where there is none.
+    /// Pops the head of the queue, with BLPOP or LPOP.
     pub fn consume(&mut self) {
         let blocking = self.rng.random_bool(0.5);
         let key = self.shared.queue_key();
@@ -176,47 +183,52 @@ impl Worker {
         let Some((call, end, reply)) = self.command(pop, true) else {
             return;
         };
-        let mut queue = self.shared.together.queue.lock();
+
+        let mut queue = self.shared.multi_key.queue.lock();
         match reply {
             None => queue.unknown_pops.push(call),
             Some(Value::Null | Value::NullArray) => {}
             Some(value) => match texts(&value).pop().or_else(|| text(&value)) {
-                Some(what) => queue.popped.push(Timed { what, call, end }),
-                None => self.shared.wrong(format!("a pop was told {value:?}")),
+                Some(item) => queue.popped.push(Timed { item, call, end }),
+                None => self
+                    .shared
+                    .report_violation(format!("a pop was told {value:?}")),
             },
         }
     }
 
-    /// One more entry of the stream.
+    /// Appends an entry to the stream.
     pub fn add_entry(&mut self) {
-        let what = self.named();
+        let item = self.unique_element();
         let add = request([
             b"XADD",
             &self.shared.stream_key(),
             b"*",
             b"e",
-            what.as_bytes(),
+            item.as_bytes(),
         ]);
         let Some((call, end, reply)) = self.command(add, true) else {
             return;
         };
-        let told = reply.as_ref().and_then(id);
-        if let (Some(reply), None) = (&reply, told) {
-            self.shared.wrong(format!("XADD was told {reply:?}"));
+
+        let entry_id = reply.as_ref().and_then(id);
+        if let (Some(reply), None) = (&reply, entry_id) {
+            self.shared
+                .report_violation(format!("XADD was told {reply:?}"));
         }
-        let end = if told.is_some() { end } else { NEVER };
-        let what = (what, told);
+        let end = if entry_id.is_some() { end } else { NEVER };
+        let item = (item, entry_id);
         self.shared
-            .together
+            .multi_key
             .stream
             .lock()
             .added
-            .push(Timed { what, call, end });
+            .push(Timed { item, call, end });
     }
 
     /// A transfer between two accounts by a script.
     pub fn transfer_by_script(&mut self) {
-        let (from, to, amount) = self.transfer_of();
+        let (from, to, amount) = self.choose_transfer();
         let script =
             "redis.call('DECRBY', KEYS[1], ARGV[1]); return redis.call('INCRBY', KEYS[2], ARGV[1])";
         let eval = request([
@@ -227,77 +239,85 @@ impl Worker {
             &to,
             amount.to_string().as_bytes(),
         ]);
+
         if let Some((_, _, Some(reply))) = self.command(eval, true) {
             if number_of(&reply).is_none() {
                 self.shared
-                    .wrong(format!("a transfer by script was told {reply:?}"));
+                    .report_violation(format!("a transfer by script was told {reply:?}"));
             }
-            self.shared.together.scripts.fetch_add(1, SeqCst);
+            self.shared.multi_key.scripts.fetch_add(1, SeqCst);
         }
     }
 
-    /// A key whose history is checked, at a standby: one more read of it where standbys may not be behind.
-    fn look_at_key(&mut self) {
+    /// Reads a key whose history is checked, at a standby. With linearizable standby reads, the
+    /// read is part of that history. Otherwise only its staleness is checked.
+    fn read_key_at_standby(&mut self) {
         let keys = &self.shared.keys;
-        let answered = if self.shared.stale == 0 {
-            // Its place among those that share the keys is behind the others.
-            let place = self.shared.clients + self.id % LOOKERS;
-            let track = keys.pick(place, &mut self.rng);
-            self.read(&track).is_some()
+        let answered = if self.shared.staleness_limit == 0 {
+            // For the assignment of keys, these readers are numbered after the regular clients.
+            let client_number = self.shared.clients + self.id % STANDBY_READERS;
+            let key = keys.pick(client_number, &mut self.rng);
+            self.read(&key).is_some()
         } else {
-            let Some(track) = keys.live().into_iter().choose(&mut self.rng) else {
+            let Some(key) = keys.live().into_iter().choose(&mut self.rng) else {
                 return;
             };
-            let Some((call, end, Some(reply))) = self.command(track.get(), false) else {
+            let Some((call, end, Some(reply))) = self.command(key.get(), false) else {
                 return;
             };
             let value = value_of(reply);
-            let seen = value.map(|value| track.note_seen(Seen { value, call, end }));
+            let seen = value.map(|value| key.record_standby_read(StandbyRead { value, call, end }));
             seen.is_some()
         };
+
         self.shared
-            .together
+            .multi_key
             .values
             .fetch_add(usize::from(answered), SeqCst);
     }
 
-    /// An entry of a journal at a standby: one that was acknowledged a while ago, or the newest. Or a key with a history.
-    pub fn look(&mut self) {
+    /// Reads a journal entry, or a key whose history is checked, at a standby.
+    pub fn read_at_standby(&mut self) {
         if self.client.is_none() {
-            // What it answers with is its own only after this.
+            // Without READONLY, the standby would forward the reads to the primary.
             match self.command(request([b"READONLY"]), false) {
                 Some((_, _, Some(_))) => {}
                 _ => return self.client = None,
             }
         }
+
         if self.rng.random_bool(0.5) {
-            return self.look_at_key();
+            return self.read_key_at_standby();
         }
-        let bound = self.shared.stale;
+
+        let bound = self.shared.staleness_limit;
         let now = self.shared.clock.now();
-        let Some((key, set_end)) = self.shared.entry_to_look_at(now, bound, &mut self.rng) else {
+        let Some((key, set_end)) = self.shared.choose_journal_entry(now, bound, &mut self.rng)
+        else {
             return;
         };
         let Some((call, _, Some(reply))) = self.command(request([b"GET", &key]), false) else {
             return;
         };
+
         let found = match &reply {
             Value::Null => false,
             Value::Bulk(held) => *held == key,
             _ => {
                 return self
                     .shared
-                    .wrong(format!("a standby's GET was told {reply:?}"));
+                    .report_violation(format!("a standby's GET was told {reply:?}"));
             }
         };
-        let look = Look {
+
+        let probe = VisibilityProbe {
             found,
             call,
             set_end,
         };
-        if let Some(wrong) = order::look(&look, bound) {
-            self.shared.wrong(wrong);
+        if let Some(violation) = order::check_visibility(&probe, bound) {
+            self.shared.report_violation(violation);
         }
-        self.shared.together.looks.fetch_add(1, SeqCst);
+        self.shared.multi_key.looks.fetch_add(1, SeqCst);
     }
 }

@@ -1,7 +1,7 @@
-//! What strikes in a storm, each kind by itself.
+//! The faults of a combined-fault run.
 //!
-//! Always: what a strike took away is given back before it ends (processes are woken, packets let through, clocks set right);
-//! one that did not hit what it was meant to hit is none.
+//! Invariants: a fault undoes itself before it returns: it resumes processes, removes filter rules
+//! and resets clocks. A fault that had no effect is not counted.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -16,73 +16,75 @@ use rustix::process::Signal;
 use pontoon_resp::Value;
 use pontoon_server::limits::REPLY_BACKLOG_MAX;
 
-use crate::calls::Harmed;
+use crate::bit_flips::BitFlip;
 use crate::client::{Client, request};
-use crate::cluster::{MEMORY_MIB, Node, ended, halt, retry, signal, wait_for};
-use crate::combined::{Plan, Scene};
-use crate::members::{ADMIN_MS, replace, tidy};
+use crate::cluster::{MEMORY_MIB, Node, has_exited, retry, signal, suspend, wait_for};
+use crate::combined::{Nemesis, Plan};
+use crate::members::{ADMIN_TIMEOUT_MS, repair_membership, replace};
 use crate::net::{Cut, Program};
-use crate::rot::Harm;
+use crate::syscalls::SyscallFault;
 
-/// A wall clock is set off by this, s.
-const CLOCK_OFF: i64 = 3600;
-/// Connections of a flood.
-const FLOOD: usize = 200;
-/// What one client of it asks for and does not read: a value, and how often. More than all sockets on the way hold.
-const MUCH: usize = 256 * 1024;
-const MUCH_TIMES: usize = 160;
-/// How long a node may take to end that was told to: `pontoon dev` ends it by force after 20 s.
-const END_WITHIN: Duration = Duration::from_secs(30);
-/// Between two attempts to bring the members in order, ms.
-const AGAIN_MS: u64 = 300;
-/// How long a node may take to come up, and to be another build.
-const UP_WITHIN: Duration = Duration::from_secs(60);
-/// How long it may take then until all run at one moment.
-const ALL_WITHIN: Duration = Duration::from_secs(10);
-/// A node that answers for so long on a disk with a flipped bit has not found it; its start may take longer where other faults end it.
-const FOUND_WITHIN: Duration = Duration::from_secs(20);
-const SURELY_FOUND_WITHIN: Duration = Duration::from_secs(120);
-/// How long the members may take to be in order for the next change.
-const TIDY_WITHIN: Duration = Duration::from_secs(30);
-/// How long the service may take to let a client in.
-const LET_IN_WITHIN: Duration = Duration::from_secs(5);
-/// How long a node with a broken disk may take to notice, and to end.
-const BROKEN_WITHIN: Duration = Duration::from_secs(20);
-/// How long strace may take to take hold of a process and to do something to a call.
-const HARMED_WITHIN: Duration = Duration::from_secs(10);
-/// What a node's log says of a sync that failed.
-const BROKEN: &str = "Input/output error";
-/// How much longer a node may take to tell its time, where it did not while its clock was off, and how often it is asked, ms.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
-const ASK_CLOCK_MS: u64 = 500;
+/// The offset of a skewed wall clock.
+const CLOCK_SKEW_SECONDS: i64 = 3600;
+const FLOOD_CONNECTIONS: usize = 200;
+/// During a flood, one client requests a value of this size `UNREAD_REPLIES` times without reading.
+/// That is more than all socket buffers on the way can hold.
+const LARGE_VALUE_LEN: usize = 256 * 1024;
+const UNREAD_REPLIES: usize = 160;
+/// How long a node may take to shut down. `pontoon dev` kills it after 20 s.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two attempts to repair the membership.
+const REPAIR_RETRY_MS: u64 = 300;
+/// How long a node may take to restart with another build.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it may then take until all running nodes have that build.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that stays reachable for this long has not detected a flipped bit.
+const DETECTION_TIME: Duration = Duration::from_secs(20);
+/// The overall limit for that detection, since other faults can interrupt the node's start.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long repairing the membership may take before the next change.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may take to connect and authenticate.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node may take to exit after a failed sync.
+const SYNC_FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long strace may take to attach and to affect a first call.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The text that a node logs when a sync fails.
+const SYNC_ERROR: &str = "Input/output error";
+/// How much longer a clock stays skewed if its node has not yet reported the skewed time.
+const CLOCK_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOCK_POLL_MS: u64 = 500;
 
-/// What struck; `None` where nothing did.
-type Struck = anyhow::Result<Option<&'static str>>;
-/// One strike, of the name whose turn it is.
-type Strike<'a> = fn(&Scene<'a>, &'static str, &mut StdRng) -> Struck;
+/// The variant that was injected, or `None` if it had no effect.
+type Injected = anyhow::Result<Option<&'static str>>;
+/// Injects the named variant of a fault once.
+type InjectFn<'a> = fn(&Nemesis<'a>, &'static str, &mut StdRng) -> Injected;
 
 /// A kind of fault.
-pub struct Track<'a> {
+pub struct Injector<'a> {
     pub kind: &'static str,
-    pub strike: Strike<'a>,
-    /// How long it rests, ms.
-    pub rest: std::ops::Range<u64>,
-    /// What it does by turns. What is here twice comes twice as often.
-    pub names: Vec<&'static str>,
+    pub inject: InjectFn<'a>,
+    /// The range of the pause between two injections.
+    pub pause_ms: std::ops::Range<u64>,
+    /// The variants, which take turns. One that is listed twice is injected twice as often.
+    pub variants: Vec<&'static str>,
 }
 
-/// What strikes at the same time.
-pub fn tracks<'a>(plan: Plan) -> Vec<Track<'a>> {
-    let track = |kind, strike: Strike<'a>, rest, names: &[&'static str]| Track {
+/// All kinds of fault, which run concurrently.
+pub fn injectors<'a>(plan: Plan) -> Vec<Injector<'a>> {
+    let injector = |kind, inject: InjectFn<'a>, pause_ms, variants: &[&'static str]| Injector {
         kind,
-        strike,
-        rest,
-        names: names
+        inject,
+        pause_ms,
+        variants: variants
             .iter()
             .copied()
             .filter(|n| plan.business || *n != "witness")
             .collect(),
     };
+
     let cuts = [
         "primary apart",
         "another apart",
@@ -102,32 +104,33 @@ pub fn tracks<'a>(plan: Plan) -> Vec<Track<'a>> {
         "slow reads and writes",
     ];
     let clocks = ["an hour ahead", "an hour behind"];
+
     vec![
-        track("partition", Scene::partition, 2000..6000, &cuts),
-        track("delay", Scene::delay, 10_000..20_000, &["all later"]),
-        track("kill", Scene::kill, 7000..14_000, &kills),
-        track("pause", Scene::pause, 6000..12_000, &kills[1..5]),
-        track("membership", Scene::membership, 3000..7000, &changes),
-        track("upgrade", Scene::upgrade, 10_000..18_000, &upgrades),
-        track("rot", Scene::rot, 4000..10_000, &Harm::KINDS),
-        track("disk", Scene::disk, 8000..14_000, &disks),
-        track("clock", Scene::clock, 500..2500, &clocks),
-        track(
+        injector("partition", Nemesis::partition, 2000..6000, &cuts),
+        injector("delay", Nemesis::delay, 10_000..20_000, &["all later"]),
+        injector("kill", Nemesis::kill, 7000..14_000, &kills),
+        injector("pause", Nemesis::pause, 6000..12_000, &kills[1..5]),
+        injector("membership", Nemesis::membership, 3000..7000, &changes),
+        injector("upgrade", Nemesis::upgrade, 10_000..18_000, &upgrades),
+        injector("rot", Nemesis::rot, 4000..10_000, &BitFlip::KINDS),
+        injector("disk", Nemesis::disk, 8000..14_000, &disks),
+        injector("clock", Nemesis::clock, 500..2500, &clocks),
+        injector(
             "flood",
-            Scene::flood,
+            Nemesis::flood,
             5000..12_000,
             &["connections, unread replies"],
         ),
-        track(
+        injector(
             "certificates",
-            Scene::certificates,
+            Nemesis::certificates,
             6000..12_000,
             &["all renewed"],
         ),
     ]
 }
 
-impl Scene<'_> {
+impl Nemesis<'_> {
     fn nodes(&self) -> anyhow::Result<Vec<Node>> {
         Ok(self.cluster.service()?.nodes)
     }
@@ -136,7 +139,7 @@ impl Scene<'_> {
         self.cluster.primary().context("no primary now")
     }
 
-    /// The primary twice of three times, else any node that runs.
+    /// Chooses the primary two times out of three, and otherwise any running node.
     fn victim(&self, rng: &mut StdRng) -> anyhow::Result<(Node, u32)> {
         let nodes = self.nodes()?;
         let runs: Vec<&Node> = nodes.iter().filter(|n| n.pid.is_some()).collect();
@@ -151,62 +154,64 @@ impl Scene<'_> {
         Ok((node.clone(), node.pid.context("its process")?))
     }
 
-    /// The process of the primary, of the witness, or of another node.
-    fn one(&self, which: &str, rng: &mut StdRng) -> anyhow::Result<u32> {
+    /// The process ID of the `"primary"`, the `"witness"` or `"another"` node.
+    fn pid_with_role(&self, which: &str, rng: &mut StdRng) -> anyhow::Result<u32> {
         let fits = |role: &str| match which {
             "another" => !["primary", "witness"].contains(&role),
             which => role == which,
         };
         let nodes = self.nodes()?.into_iter().filter(|n| fits(&n.role));
         let pids: Vec<u32> = nodes.filter_map(|n| n.pid).collect();
-        let one = pids.choose(rng).copied();
-        one.with_context(|| format!("no {which} now"))
+        let chosen = pids.choose(rng).copied();
+        chosen.with_context(|| format!("no {which} now"))
     }
 
-    /// Waits until the members are in order. Only for who may change them.
-    fn tidy(&self) -> anyhow::Result<()> {
+    /// Repairs the membership. The caller must hold the `members` lock.
+    fn repair_membership(&self) -> anyhow::Result<()> {
         let mut last = Ok(());
-        let tidy = wait_for("members in order", TIDY_WITHIN, || {
-            last = tidy(self.cluster);
+        let waited = wait_for("members in order", REPAIR_TIMEOUT, || {
+            last = repair_membership(self.cluster);
             if last.is_err() {
-                self.hold(AGAIN_MS);
+                self.sleep_ms(REPAIR_RETRY_MS);
             }
-            (last.is_ok() || self.over()).then_some(())
+            (last.is_ok() || self.is_over()).then_some(())
         });
-        last.and(tidy)
+        last.and(waited)
     }
 
-    /// A client of the stable address.
+    /// Connects to the service endpoint.
     fn client(&self) -> anyhow::Result<Client> {
-        retry("an answer", LET_IN_WITHIN, || {
-            Client::connect(&self.cluster.stable()?, Duration::from_secs(2))
+        retry("an answer", CONNECT_TIMEOUT, || {
+            Client::connect(&self.cluster.endpoint()?, Duration::from_secs(2))
         })
     }
 
-    fn partition(&self, due: &'static str, rng: &mut StdRng) -> Struck {
-        // First, since another node may lead once it is this one's turn.
-        let _one = self.wire.lock();
+    fn partition(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
+        // Lock before looking up the primary, which may change while this thread waits.
+        let _guard = self.firewall.lock();
         let nodes = self.nodes()?;
         let primary = self.primary()?;
         let mut others: Vec<&Node> = nodes.iter().filter(|n| n.id != primary.id).collect();
         ensure!(!others.is_empty(), "no other node");
-        let way = |from: &Node, to: &Node| Cut {
+
+        let cut = |from: &Node, to: &Node| Cut {
             from: from.id,
             to: to.id,
             percent: 100,
         };
-        let both = |a: &Node, b: &Node| [way(a, b), way(b, a)];
-        let one = others.remove(rng.random_range(0..others.len()));
-        let all = || others.iter().copied().chain([one]);
-        let cuts: Vec<Cut> = match due {
+        let both = |a: &Node, b: &Node| [cut(a, b), cut(b, a)];
+        let chosen = others.remove(rng.random_range(0..others.len()));
+        let all = || others.iter().copied().chain([chosen]);
+
+        let cuts: Vec<Cut> = match variant {
             "primary apart" => all().flat_map(|o| both(&primary, o)).collect(),
             "another apart" => {
                 let rest = others.iter().copied().chain([&primary]);
-                rest.flat_map(|o| both(one, o)).collect()
+                rest.flat_map(|o| both(chosen, o)).collect()
             }
-            "primary unheard" => all().map(|o| way(&primary, o)).collect(),
-            "primary deaf" => all().map(|o| way(o, &primary)).collect(),
-            "bridge" => both(&primary, one).to_vec(),
+            "primary unheard" => all().map(|o| cut(&primary, o)).collect(),
+            "primary deaf" => all().map(|o| cut(o, &primary)).collect(),
+            "bridge" => both(&primary, chosen).to_vec(),
             "all apart" => {
                 let apart =
                     all().flat_map(|a| all().filter(|b| b.id > a.id).flat_map(|b| both(a, b)));
@@ -218,113 +223,123 @@ impl Scene<'_> {
                 every.map(|c| Cut { percent: 20, ..c }).collect()
             }
         };
+
         self.net.set(&cuts, &nodes)?;
-        self.hold(rng.random_range(700..4000));
+        self.sleep_ms(rng.random_range(700..4000));
         let dropped = self.net.dropped();
         self.net.set(&[], &[])?;
-        Ok((dropped? > 0).then_some(due))
+        Ok((dropped? > 0).then_some(variant))
     }
 
-    /// All that nodes send each other arrives later, in order.
-    fn delay(&self, due: &'static str, rng: &mut StdRng) -> Struck {
-        let late = Duration::from_millis(rng.random_range(10..150));
-        let _one = self.wire.lock();
-        let slow = self.net.delay(&self.nodes()?, late)?;
-        self.hold(rng.random_range(1500..4000));
-        let carried = slow.carried();
+    /// Delays all traffic between the nodes, without reordering it.
+    fn delay(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
+        let delay = Duration::from_millis(rng.random_range(10..150));
+        let _guard = self.firewall.lock();
+        let proxy = self.net.delay(&self.nodes()?, delay)?;
+        self.sleep_ms(rng.random_range(1500..4000));
+        let delivered = proxy.delivered();
         self.net.set(&[], &[])?;
-        Ok((carried > 0).then_some(due))
+        Ok((delivered > 0).then_some(variant))
     }
 
-    fn kill(&self, due: &'static str, rng: &mut StdRng) -> Struck {
-        let victims: Vec<u32> = match due {
+    fn kill(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
+        let victims: Vec<u32> = match variant {
             "all" => self.nodes()?.into_iter().filter_map(|n| n.pid).collect(),
-            _ => vec![self.one(due, rng)?],
+            _ => vec![self.pid_with_role(variant, rng)?],
         };
         let in_flight = self.load.in_flight();
-        let lived = victims.iter().any(|pid| !ended(*pid));
+        let was_running = victims.iter().any(|pid| !has_exited(*pid));
+
         for pid in &victims {
             signal(*pid, Signal::KILL);
         }
-        let dead = || victims.iter().all(|pid| ended(*pid)).then_some(());
+        let dead = || victims.iter().all(|pid| has_exited(*pid)).then_some(());
         wait_for("the end of a killed node", Duration::from_secs(10), dead)?;
-        Ok((lived && in_flight > 0).then_some(due))
+        Ok((was_running && in_flight > 0).then_some(variant))
     }
 
-    fn pause(&self, due: &'static str, rng: &mut StdRng) -> Struck {
-        let pid = self.one(due, rng)?;
+    fn pause(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
+        let pid = self.pid_with_role(variant, rng)?;
         signal(pid, Signal::STOP);
-        self.hold(rng.random_range(300..4000));
-        // The storm's end cuts it short.
-        let lived = !ended(pid) && !self.over();
+        self.sleep_ms(rng.random_range(300..4000));
+        // A pause that the end of the run interrupted does not count.
+        let was_running = !has_exited(pid) && !self.is_over();
         signal(pid, Signal::CONT);
-        Ok(lived.then_some(due))
+        Ok(was_running.then_some(variant))
     }
 
-    fn membership(&self, due: &'static str, rng: &mut StdRng) -> Struck {
-        let _one = self.members.lock();
-        self.tidy()?;
-        match due {
+    fn membership(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
+        let _guard = self.members.lock();
+        self.repair_membership()?;
+
+        match variant {
             "transfer" => {
                 self.cluster
-                    .admin(&["transfer", "--timeout-ms", ADMIN_MS])?;
+                    .admin(&["transfer", "--timeout-ms", ADMIN_TIMEOUT_MS])?;
             }
             "restart" => {
                 let (node, pid) = self.victim(rng)?;
                 self.cluster
                     .dev(&["restart-node", "--node", &node.id.to_string()])?;
-                wait_for("the end of a restarted node", END_WITHIN, || {
-                    ended(pid).then_some(())
+                wait_for("the end of a restarted node", EXIT_TIMEOUT, || {
+                    has_exited(pid).then_some(())
                 })?;
             }
             _ => {
-                // Who leads would be refused.
+                // The primary cannot be replaced.
                 let mut nodes = self.nodes()?;
                 nodes.retain(|n| n.role != "primary");
                 replace(self.cluster, nodes.choose(rng).context("a node")?)?;
             }
         }
-        Ok(Some(due))
+        Ok(Some(variant))
     }
 
-    /// A node's disk is slow for a while, or one sync fails.
-    fn disk(&self, due: &'static str, rng: &mut StdRng) -> Struck {
+    /// Slows down a node's disk for a while, or fails one sync.
+    fn disk(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
         let (node, pid) = self.victim(rng)?;
-        // What is done to files alone: sockets have calls of their own.
-        const FILES: &str =
+        // These system calls affect files but not sockets.
+        const FILE_SYSCALLS: &str =
             "pread64,pwrite64,preadv,pwritev,openat,rename,unlink,ftruncate,fallocate,fstat";
-        if due == "a sync fails" {
-            // A node whose sync failed says so and ends; another fault may end it before.
+
+        if variant == "a sync fails" {
+            // The node must log the error and exit. Check the log, since another fault could also
+            // have killed it.
             let log = node.dir.join("log/node.log");
-            let told = || {
+            let logged_errors = || {
                 let text = std::fs::read_to_string(&log).unwrap_or_default();
-                text.matches(BROKEN).count()
+                text.matches(SYNC_ERROR).count()
             };
-            let before = told();
-            let harmed = Harmed::begin(pid, "fdatasync", "error=EIO:when=1")?;
+
+            let before = logged_errors();
+            let fault = SyscallFault::start(pid, "fdatasync", "error=EIO:when=1")?;
             let end = wait_for(
                 "the end of a node with a broken disk",
-                BROKEN_WITHIN,
-                || ended(pid).then_some(()),
+                SYNC_FAILURE_TIMEOUT,
+                || has_exited(pid).then_some(()),
             );
-            return Ok((end.is_ok() && harmed.count() > 0 && told() > before).then_some(due));
+            return Ok(
+                (end.is_ok() && fault.count() > 0 && logged_errors() > before).then_some(variant),
+            );
         }
-        let harmed = match due {
-            "slow syncs" => Harmed::begin(pid, "fdatasync,fsync", "delay_enter=100000")?,
-            _ => Harmed::begin(pid, FILES, "delay_enter=5000")?,
+
+        let fault = match variant {
+            "slow syncs" => SyscallFault::start(pid, "fdatasync,fsync", "delay_enter=100000")?,
+            _ => SyscallFault::start(pid, FILE_SYSCALLS, "delay_enter=5000")?,
         };
-        wait_for("a harmed call", HARMED_WITHIN, || {
-            (harmed.count() > 0 || ended(pid)).then_some(())
+        wait_for("a harmed call", ATTACH_TIMEOUT, || {
+            (fault.count() > 0 || has_exited(pid)).then_some(())
         })?;
-        self.hold(rng.random_range(1000..3000));
-        Ok((harmed.count() > 0 && !ended(pid)).then_some(due))
+        self.sleep_ms(rng.random_range(1000..3000));
+        Ok((fault.count() > 0 && !has_exited(pid)).then_some(variant))
     }
 
-    /// All nodes get another build of the program, one after another, and the one before at the next strike.
-    fn upgrade(&self, _: &'static str, _: &mut StdRng) -> Struck {
+    /// Performs a rolling restart with the other of the two builds.
+    fn upgrade(&self, _: &'static str, _: &mut StdRng) -> Injected {
         let now = self.cluster.service()?.program;
         let other = |p: &&Program| p.wrapper != now;
         let program = self.net.programs.iter().find(other).context("another")?;
+
         let plan = self.plan.name();
         let wrapper = program.wrapper.display().to_string();
         let memory = MEMORY_MIB.to_string();
@@ -337,12 +352,13 @@ impl Scene<'_> {
             "--program",
             &wrapper,
         ])?;
+
         let runs = |pid: u32| {
             std::fs::read_link(format!("/proc/{pid}/exe")).ok() == Some(program.binary.clone())
         };
         for node in self.nodes()? {
-            // It may be taken out meanwhile, or its disk be found damaged.
-            if self.over()
+            // Another fault may remove the node meanwhile, or corrupt its disk.
+            if self.is_over()
                 || self
                     .cluster
                     .dev(&["restart-node", "--node", &node.id.to_string()])
@@ -351,7 +367,7 @@ impl Scene<'_> {
                 continue;
             }
             let gone = |nodes: &[Node]| !nodes.iter().any(|n| n.id == node.id && !n.damaged);
-            wait_for("a node of another build", UP_WITHIN, || {
+            wait_for("a node of another build", RESTART_TIMEOUT, || {
                 let nodes = self.nodes().ok()?;
                 let up = nodes
                     .iter()
@@ -359,31 +375,35 @@ impl Scene<'_> {
                 (gone(&nodes) || up.and_then(|n| n.pid).is_some_and(runs)).then_some(())
             })?;
         }
-        // Another fault may have one of them down at any one moment.
-        let all = wait_for("all nodes of another build", ALL_WITHIN, || {
+
+        // Retry, because other faults can have nodes down at any moment.
+        let all = wait_for("all nodes of another build", UPGRADE_TIMEOUT, || {
             let pids: Vec<u32> = self.nodes().ok()?.iter().filter_map(|n| n.pid).collect();
             let all = pids.len() > 1 && pids.into_iter().all(runs);
-            (all || self.over()).then_some(all)
+            (all || self.is_over()).then_some(all)
         })?;
         let back = program.wrapper == self.net.programs[0].wrapper;
         Ok(all.then_some(if back { "and back" } else { "to another build" }))
     }
 
-    /// A bit flips in what a node's disk holds, and its process ends: its start finds that, and another takes its place.
-    fn rot(&self, due: &'static str, rng: &mut StdRng) -> Struck {
-        let _one = self.members.lock();
-        self.tidy()?;
+    /// Flips a bit on a node's disk and kills the node. The node must detect the corruption when it
+    /// restarts, and is then replaced.
+    fn rot(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
+        let _guard = self.members.lock();
+        self.repair_membership()?;
         let (node, pid) = self.victim(rng)?;
-        // What it wrote last is complete once it stands still.
-        let harm = halt(pid).and_then(|()| Harm::flip(&node.dir.join("data"), due, rng));
+
+        // Suspend the node first, so that no write is in progress.
+        let flip = suspend(pid).and_then(|()| BitFlip::flip(&node.dir.join("data"), variant, rng));
         signal(pid, Signal::KILL);
-        let Some(harm) = harm? else {
+        let Some(flip) = flip? else {
             return Ok(None);
         };
-        let limit = match harm.what {
-            // There it may be where nobody reads.
-            "a table" => FOUND_WITHIN,
-            _ => SURELY_FOUND_WITHIN,
+
+        let limit = match flip.location {
+            // In an SST file, the bit may be in a part that is never read.
+            "a table" => DETECTION_TIME,
+            _ => DETECTION_TIMEOUT,
         };
         let mut up = Instant::now();
         let found = wait_for("a flipped bit to be found", limit, || {
@@ -392,21 +412,22 @@ impl Scene<'_> {
             if now.role == "unknown" {
                 up = Instant::now();
             }
-            (now.damaged || up.elapsed() > FOUND_WITHIN).then_some(now.damaged)
+            (now.damaged || up.elapsed() > DETECTION_TIME).then_some(now.damaged)
         });
+
         match found {
             Ok(true) => {
-                while !self.over() && tidy(self.cluster).is_err() {
-                    self.hold(AGAIN_MS);
+                while !self.is_over() && repair_membership(self.cluster).is_err() {
+                    self.sleep_ms(REPAIR_RETRY_MS);
                 }
-                Ok(Some(harm.what))
+                Ok(Some(flip.location))
             }
-            _ if harm.missed()? => {
-                self.load.wrong(format!(
+            _ if flip.missed()? => {
+                self.load.report_violation(format!(
                     "a flipped bit in {} of node {} was not found: {}",
-                    harm.what,
+                    flip.location,
                     node.id,
-                    harm.path.display()
+                    flip.path.display()
                 ));
                 Ok(None)
             }
@@ -414,42 +435,46 @@ impl Scene<'_> {
         }
     }
 
-    /// The wall clock of any one node goes off by an hour, and comes back.
-    fn clock(&self, due: &'static str, rng: &mut StdRng) -> Struck {
+    /// Skews the wall clock of a random node by an hour, and then resets it.
+    fn clock(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
         let nodes = self.nodes()?;
         let up: Vec<&Node> = nodes.iter().filter(|n| n.pid.is_some()).collect();
         let node = up.choose(rng).context("a node that runs")?;
-        let off = match due {
-            "an hour ahead" => CLOCK_OFF,
-            _ => -CLOCK_OFF,
+        let skew = match variant {
+            "an hour ahead" => CLOCK_SKEW_SECONDS,
+            _ => -CLOCK_SKEW_SECONDS,
         };
-        self.net.set_clock(node.id, off)?;
-        // Another fault may have the node down at any one moment: it is asked all the while.
-        let begun = Instant::now();
-        let hold = Duration::from_millis(rng.random_range(3000..9000));
-        let mut told = false;
+        self.net.set_clock(node.id, skew)?;
+
+        // Poll until the node reports the skew, because another fault may have it down.
+        let started = Instant::now();
+        let duration = Duration::from_millis(rng.random_range(3000..9000));
+        let mut confirmed = false;
         let mut last = None;
-        while !self.over()
-            && (begun.elapsed() < hold || (!told && begun.elapsed() < hold + TOLD_WITHIN))
+        while !self.is_over()
+            && (started.elapsed() < duration
+                || (!confirmed && started.elapsed() < duration + CLOCK_REPORT_TIMEOUT))
         {
-            self.hold(ASK_CLOCK_MS);
-            if !told {
-                let theirs = self.cluster.clock_off(node.id);
+            self.sleep_ms(CLOCK_POLL_MS);
+            if !confirmed {
+                let theirs = self.cluster.clock_skew(node.id);
                 last = Some(theirs.map_err(|error| format!("{error:#}")));
-                told = matches!(last, Some(Ok(theirs)) if theirs == off);
+                confirmed = matches!(last, Some(Ok(theirs)) if theirs == skew);
             }
         }
+
         self.net.set_clock(node.id, 0)?;
-        ensure!(told || self.over(), "a node's time: {last:?}");
-        Ok(told.then_some(due))
+        ensure!(confirmed || self.is_over(), "a node's time: {last:?}");
+        Ok(confirmed.then_some(variant))
     }
 
-    /// Connections that say nothing, that begin a handshake and do not go on, and a client that asks for much and does not read.
-    fn flood(&self, due: &'static str, rng: &mut StdRng) -> Struck {
-        let access = self.cluster.stable()?;
+    /// Opens many idle connections and stalled handshakes, and one client that requests large
+    /// replies without reading them.
+    fn flood(&self, variant: &'static str, rng: &mut StdRng) -> Injected {
+        let target = self.cluster.endpoint()?;
         let mut open = Vec::new();
-        for i in 0..FLOOD {
-            let Ok(mut tcp) = TcpStream::connect_timeout(&access.addr, Duration::from_secs(1))
+        for i in 0..FLOOD_CONNECTIONS {
+            let Ok(mut tcp) = TcpStream::connect_timeout(&target.addr, Duration::from_secs(1))
             else {
                 break;
             };
@@ -459,31 +484,33 @@ impl Scene<'_> {
                 open.push(tcp);
             }
         }
+
         let mut greedy = self.client()?;
         let key = format!("{}:much", self.load.prefix).into_bytes();
-        let set = request([b"SET", &key, &vec![b'x'; MUCH], b"EX", b"60"]);
+        let set = request([b"SET", &key, &vec![b'x'; LARGE_VALUE_LEN], b"EX", b"60"]);
         let replies = greedy.call(&[set, request([b"CLIENT", b"ID"])])?;
         let [Value::Simple(_), Value::Int(id)] = replies[..] else {
             bail!("a client that is to read nothing was told {replies:?}");
         };
-        greedy.send(&vec![request([b"GET", &key]); MUCH_TIMES])?;
-        self.hold(rng.random_range(500..2000));
-        // Others are served meanwhile, and are told how much waits for it.
+        greedy.send(&vec![request([b"GET", &key]); UNREAD_REPLIES])?;
+        self.sleep_ms(rng.random_range(500..2000));
+
+        // Other clients must still be served. One of them reads the size of the reply backlog.
         let list = request([b"CLIENT", b"LIST", b"ID", id.to_string().as_bytes()]);
-        let told = self.client()?.call(&[list])?;
-        let told = String::from_utf8_lossy(told[0].as_bytes().unwrap_or_default()).into_owned();
-        let waits = told.split(' ').find_map(|f| f.strip_prefix("obl="));
-        let waits: usize = waits.context("its reply buffer")?.parse()?;
-        Ok((open.len() > FLOOD / 2 && waits >= REPLY_BACKLOG_MAX).then_some(due))
+        let info = self.client()?.call(&[list])?;
+        let info = String::from_utf8_lossy(info[0].as_bytes().unwrap_or_default()).into_owned();
+        let backlog = info.split(' ').find_map(|f| f.strip_prefix("obl="));
+        let backlog: usize = backlog.context("its reply buffer")?.parse()?;
+        Ok((open.len() > FLOOD_CONNECTIONS / 2 && backlog >= REPLY_BACKLOG_MAX).then_some(variant))
     }
 
-    /// All certificates are issued anew, and clients are shown the new one.
-    fn certificates(&self, due: &'static str, _: &mut StdRng) -> Struck {
-        let before = self.client()?.shown();
+    /// Renews all certificates, and checks that clients get the new one.
+    fn certificates(&self, variant: &'static str, _: &mut StdRng) -> Injected {
+        let before = self.client()?.peer_certificate();
         self.cluster.renew_certificates()?;
         let renewed = wait_for("the new certificate", Duration::from_secs(10), || {
-            (self.client().ok()?.shown() != before).then_some(())
+            (self.client().ok()?.peer_certificate() != before).then_some(())
         });
-        Ok(renewed.is_ok().then_some(due))
+        Ok(renewed.is_ok().then_some(variant))
     }
 }

@@ -1,7 +1,7 @@
-//! The harness is believed because it catches these: each planted bug under its fault, and nothing without it.
+//! Validates the chaos tests: each injected bug must be caught under its faults.
 //!
-//! Always: both runs have the same faults and the same staged mishap; a bug that is not caught fails, and so does a clean run
-//! in which anything is found.
+//! Invariant: the run is repeated without the bug, with the same faults and failpoint, and must
+//! then find no violation.
 
 use std::path::Path;
 
@@ -9,71 +9,73 @@ use anyhow::ensure;
 use rand::rngs::StdRng;
 
 use crate::cluster::Setup;
-use crate::{Fault, Place, disk, print};
+use crate::disk;
+use crate::faults::Fault;
+use crate::testbed::{Testbed, print_findings};
 
-/// A bug, and what brings it to light.
+/// An injected bug, and the faults that expose it.
 struct Case {
     bug: &'static str,
-    mishap: Option<&'static str>,
+    failpoint: Option<&'static str>,
     faults: &'static [Fault],
-    /// What the finding must say: one of these.
+    /// A violation must contain one of these texts.
     findings: &'static [&'static str],
-    /// Rounds within which it must be caught.
+    /// The number of rounds within which the bug must be caught.
     rounds: usize,
 }
 
 const CASES: [Case; 6] = [
     Case {
         bug: "reply-before-sync",
-        mishap: None,
+        failpoint: None,
         faults: &[Fault::CutAll],
         findings: &["acknowledged writes are lost"],
         rounds: 2,
     },
     Case {
         bug: "stale-read-after-pause",
-        mishap: None,
+        failpoint: None,
         faults: &[Fault::PauseLong],
         findings: &["is not linearizable"],
         rounds: 3,
     },
     Case {
         bug: "apply-twice",
-        mishap: None,
+        failpoint: None,
         faults: &[Fault::Transfer],
         findings: &["is not linearizable"],
         rounds: 1,
     },
     Case {
         bug: "apply-over-gap",
-        mishap: Some("refused-proposal"),
+        failpoint: Some("refused-proposal"),
         faults: &[Fault::KillLeader, Fault::KillLeader],
-        // Of two changes that a client sent one after the other the second alone took effect: transfers that share an account, or
-        // appends to one text.
+        // Only the second of two dependent writes takes effect: transfers that share an account, or
+        // appends to one string.
         findings: &["together instead of", "is not linearizable"],
-        // Few batches are refused in one, and the next has to build on what is missing.
+        // A round refuses few batches, and the bug shows only if the next batch depends on one.
         rounds: 15,
     },
     Case {
         bug: "skip-undo",
-        mishap: None,
+        failpoint: None,
         faults: &[Fault::HoldAndDepose],
         findings: &["digests differ"],
         rounds: 3,
     },
     Case {
         bug: "early-execution",
-        mishap: Some("slow-apply"),
+        failpoint: Some("slow-apply"),
         faults: &[Fault::KillLeader, Fault::KillLeader],
         findings: &["is not linearizable"],
         rounds: 3,
     },
 ];
 
-/// Runs all, or those named.
+/// Tests the bugs in `only`, or all if it is empty.
 ///
 /// # Errors
-/// When one is not caught, or found where it is not.
+/// When a bug is not caught, or a run without it finds a violation.
 pub fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> {
     ensure!(
         cfg!(feature = "planted-bugs"),
@@ -85,6 +87,7 @@ pub fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> 
             "no bug is called {name}"
         );
     }
+
     let mut failed = Vec::new();
     for case in CASES
         .iter()
@@ -94,7 +97,7 @@ pub fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> 
             .faults
             .iter()
             .any(|f| matches!(f, Fault::CutAll | Fault::CutLeader));
-        if disks && !disk::possible() {
+        if disks && !disk::can_mount() {
             ensure!(
                 std::env::var("CI").as_deref() != Ok("true"),
                 "{} needs root",
@@ -103,8 +106,9 @@ pub fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> 
             println!("SKIPPED: {}: power cuts need root", case.bug);
             continue;
         }
+
         println!("{}: planted", case.bug);
-        let rounds = match rounds(bin, case, Some(case.bug), disks, case.rounds, rng) {
+        let rounds = match run_rounds(bin, case, Some(case.bug), disks, case.rounds, rng) {
             Ok((true, rounds)) => rounds,
             Ok((false, rounds)) => {
                 failed.push(format!("{} was not caught", case.bug));
@@ -115,47 +119,51 @@ pub fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> 
                 1
             }
         };
+
         println!("{}: not planted", case.bug);
-        let (found, _) = self::rounds(bin, case, None, disks, rounds, rng)?;
+        let (found, _) = run_rounds(bin, case, None, disks, rounds, rng)?;
         if found {
             failed.push(format!("something was found without {}", case.bug));
         }
     }
+
     ensure!(failed.is_empty(), "{}", failed.join("; "));
     Ok(())
 }
 
-/// Rounds until something is found. Says whether something was, and in how many rounds.
-fn rounds(
+/// Runs rounds until a violation is found. Returns whether one was, and the number of rounds.
+fn run_rounds(
     bin: &Path,
     case: &Case,
     bug: Option<&'static str>,
     disks: bool,
-    most: usize,
+    rounds_max: usize,
     rng: &mut StdRng,
 ) -> anyhow::Result<(bool, usize)> {
     let setup = Setup {
         bug,
-        mishap: case.mishap,
+        failpoint: case.failpoint,
         ..Setup::default()
     };
-    let mut place = Place::open(bin, &setup, disks)?;
-    for round in 1..=most {
-        // A cluster that does not come back is an error, not a finding: what is caught must be named.
-        let (strikes, found) = place.round(case.faults, rng)?;
-        print(&found);
+    let mut testbed = Testbed::open(bin, &setup, disks)?;
+
+    for round in 1..=rounds_max {
+        // A cluster that fails to recover is an error, and does not count as catching the bug.
+        let (reports, found) = testbed.round(case.faults, rng)?;
+        print_findings(&found);
         ensure!(
-            strikes.iter().all(|s| s.1.struck),
+            reports.iter().all(|s| s.1.effective),
             "the fault did not strike"
         );
         if found
-            .wrong
+            .violations
             .iter()
             .any(|w| bug.is_none() || case.findings.iter().any(|f| w.contains(f)))
         {
             return Ok((true, round));
         }
     }
-    place.cluster.stop()?;
-    Ok((false, most))
+
+    testbed.cluster.stop()?;
+    Ok((false, rounds_max))
 }

@@ -1,4 +1,4 @@
-//! What the test programs share, above all a sequential model of the data and the checkers that
+//! Code shared by the test programs: mainly a sequential model of the data, and the checkers that
 //! compare recorded histories with it.
 
 pub mod linearizability;

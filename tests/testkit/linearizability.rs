@@ -1,98 +1,103 @@
-//! Whether a history of one key is linearizable: the search of Wing and Gong with Lowe's cache of states, as
-//! Horn and Kroening describe it and porcupine does it.
+//! Checks whether the history of one key is linearizable. The algorithm is Wing and Gong's search
+//! with Lowe's state cache, as described by Horn and Kroening and implemented in Porcupine.
 //!
-//! Always: the answer is exact or `Undecided`; time and memory are bounded. An operation of unknown outcome may be
-//! left out, or take effect at any time after its call. Bounds on the input: 500 operations of 8 clients, so that at most
-//! 8 with an outcome are open at once, and 10 of unknown outcome, are decided within seconds (`tests/checker.rs`).
+//! Invariants: the verdict is exact or `Undecided`, and time and memory are limited. An operation
+//! with an unknown outcome may take effect at any time after its call, or never. A history of 500
+//! operations by 8 clients, with 10 unknown outcomes, is normally decided within seconds.
 //!
-//! What keeps the search small, each without a change of the answer:
-//! - A read that may come now and fits the state comes now: it changes nothing.
-//! - A value that only one operation writes is not left while an operation needs it (see [`Needs`]).
-//! - A value that nobody needs is written as soon as it can be overwritten unseen.
-//! - A text that only grows is a beginning of the longest that was read, or goes on from it.
+//! These rules prune the search without changing the verdict:
+//! - A read that can be ordered next and matches the state is ordered next.
+//! - A unique value is not overwritten while another operation must still see it ([`Needs`]).
+//! - A write whose value is never observed is ordered as early as possible.
+//! - An append-only value must be a prefix or an extension of the longest value that was read.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
 use crate::model::{NEVER, Op, Operation, Reply, Value, step};
 
-/// What the search found.
+/// The result of a linearizability check.
 #[derive(Debug)]
 pub enum Verdict {
     /// There is an order of the operations that explains every reply.
     Linearizable,
-    /// There is none. The operations that the longest explained order could not go beyond.
+    /// No order of the operations explains every reply.
     Violation(Violation),
     /// Time or memory ran out.
     Undecided,
 }
 
-/// Where the longest order ended.
+/// The point at which the longest valid partial order could not be extended.
 #[derive(Debug)]
 pub struct Violation {
-    /// How many completed operations it explained.
+    /// The number of completed operations in that order.
     pub explained: usize,
-    /// The value at its end.
+    /// The key's value at the end of that order.
     pub held: Value,
-    /// What could not follow, what it could have followed in time, and what needs the value later.
+    /// The operation that could not be placed, those concurrent with it, and later operations that
+    /// must observe the value.
     pub blocked: Vec<Operation>,
 }
 
-/// States and sets that the cache holds at most.
+/// The maximum number of entries in the cache of visited states.
 const CACHE_MAX: usize = 4_000_000;
-/// Steps between two looks at the clock.
-const LOOK_EVERY: u64 = 4096;
+/// The number of search steps between two checks of the deadline.
+const DEADLINE_CHECK_STEPS: u64 = 4096;
 
-/// Whether `history`, that of one key which did not exist before it, is linearizable. Order does not matter.
+/// Checks the history of a key that initially did not exist. `history` may be in any order.
 pub fn check(history: &[Operation], deadline: Instant) -> Verdict {
-    let seen = seen(history);
-    let matters = |o: &&Operation| match &o.op {
-        _ if o.reply.is_some() => true,
+    let observed = observed_values(history);
+    let matters = |operation: &&Operation| match &operation.op {
+        _ if operation.reply.is_some() => true,
         Op::Get => false,
-        // Of unknown outcome and never seen: if it took effect it was overwritten unseen, so it may as well be left out.
-        Op::Set(value) | Op::Exchange { to: value, .. } => seen
+        // A write with an unknown outcome can be dropped if its value was never observed: even if
+        // it took effect, no reply depends on it.
+        Op::Set(value) | Op::Exchange { to: value, .. } => observed
             .as_ref()
-            .is_none_or(|seen| seen.contains(value.as_slice())),
+            .is_none_or(|observed| observed.contains(value.as_slice())),
         Op::Add(_) | Op::Append(_) | Op::Push(_) => true,
     };
+
     let ops: Vec<&Operation> = history.iter().filter(matters).collect();
     Search::new(&ops).run(deadline)
 }
 
-/// Every value that was seen, by an operation that took effect; `None` where operations that build on a value without
-/// telling it are among them.
-fn seen(history: &[Operation]) -> Option<HashSet<&[u8]>> {
-    let mut seen = HashSet::new();
-    for o in history {
-        match (&o.op, &o.reply) {
+/// The values that were observed by operations that are known to have taken effect. Returns `None`
+/// if the history has increments or appends, which depend on a value without revealing it.
+fn observed_values(history: &[Operation]) -> Option<HashSet<&[u8]>> {
+    let mut observed = HashSet::new();
+    for operation in history {
+        match (&operation.op, &operation.reply) {
             (Op::Add(_) | Op::Append(_) | Op::Push(_), _) => return None,
             (Op::Get, Some(Reply::Read(value))) | (Op::Exchange { from: value, .. }, Some(_)) => {
-                seen.extend(value.as_deref());
+                observed.extend(value.as_deref());
             }
             _ => {}
         }
     }
-    // An exchange of unknown outcome took effect where what it wrote was seen.
+
+    // An exchange with an unknown outcome took effect if its new value was observed, and then it
+    // observed its old value.
     loop {
-        let before = seen.len();
-        for o in history {
-            if let (Op::Exchange { from, to }, None) = (&o.op, &o.reply)
-                && seen.contains(to.as_slice())
+        let before = observed.len();
+        for operation in history {
+            if let (Op::Exchange { from, to }, None) = (&operation.op, &operation.reply)
+                && observed.contains(to.as_slice())
             {
-                seen.extend(from.as_deref());
+                observed.extend(from.as_deref());
             }
         }
-        if seen.len() == before {
-            return Some(seen);
+        if observed.len() == before {
+            return Some(observed);
         }
     }
 }
 
 /// A set of operations.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Bits(Box<[u64]>);
+struct BitSet(Box<[u64]>);
 
-impl Bits {
+impl BitSet {
     fn set(&mut self, i: usize, on: bool) {
         let word = i / 64;
         let bit = 1 << (i % 64);
@@ -104,21 +109,21 @@ impl Bits {
     }
 }
 
-/// A call or an end in the list of what is not yet ordered.
+/// The call or the return of an operation.
 struct Event {
     op: usize,
     call: bool,
 }
 
-/// Values by number, so that the cache holds numbers.
+/// Interns values, so that the cache can store small IDs instead.
 #[derive(Default)]
-struct Values {
+struct Interner {
     numbers: HashMap<Value, u32>,
     values: Vec<Value>,
 }
 
-impl Values {
-    fn number(&mut self, value: Value) -> u32 {
+impl Interner {
+    fn intern(&mut self, value: Value) -> u32 {
         let next = self.values.len() as u32;
         let number = *self.numbers.entry(value.clone()).or_insert(next);
         if number == next {
@@ -128,25 +133,27 @@ impl Values {
     }
 }
 
-/// How many operations that are not ordered yet need the key to hold a value: those that read it, and exchanges of it.
+/// For each value, the number of reads and exchanges that observe it and are not yet ordered.
 ///
-/// Known only where no two operations write the same value and none builds on one. A value that was left does not come
-/// back then, so it must not be left while it is needed; and what wrote a needed value has taken effect.
+/// This is only tracked if all written values are distinct and there are no increments or appends.
+/// An overwritten value then never returns, so it must not be overwritten while it is needed.
 struct Needs(HashMap<Value, usize>);
 
 impl Needs {
     fn of(ops: &[&Operation]) -> Option<Needs> {
         let mut needs = HashMap::new();
         let mut written = HashSet::new();
-        for o in ops {
-            let (needed, to) = match (&o.op, &o.reply) {
+        for operation in ops {
+            let (needed, to) = match (&operation.op, &operation.reply) {
                 (Op::Add(_) | Op::Append(_) | Op::Push(_), _) => return None,
                 (Op::Get, Some(Reply::Read(value))) => (Some(value), None),
                 (Op::Get, _) => (None, None),
                 (Op::Set(to), _) => (None, Some(to)),
-                // One of unknown outcome is among `ops` only if what it wrote was seen.
+                // An exchange with an unknown outcome is in `ops` only if it must have taken
+                // effect.
                 (Op::Exchange { from, to }, _) => (Some(from), Some(to)),
             };
+
             if let Some(needed) = needed {
                 *needs.entry(needed.clone()).or_insert(0) += 1;
             }
@@ -161,62 +168,64 @@ impl Needs {
         self.0.get(value).copied().unwrap_or(0)
     }
 
-    /// An operation was ordered, or is not any more.
-    fn ordered(&mut self, op: &Operation, on: bool) {
+    /// Updates the counts when `op` is added to the order, or removed from it by backtracking.
+    fn set_ordered(&mut self, op: &Operation, is_ordered: bool) {
         let needed = match (&op.op, &op.reply) {
             (Op::Get, Some(Reply::Read(value))) => value,
             (Op::Exchange { from, .. }, _) => from,
             _ => return,
         };
         if let Some(n) = self.0.get_mut(needed) {
-            *n = if on { *n - 1 } else { *n + 1 };
+            *n = if is_ordered { *n - 1 } else { *n + 1 };
         }
     }
 }
 
-/// The longest text that was read, where operations only read and append.
-fn longest(ops: &[&Operation]) -> Option<Vec<u8>> {
-    let mut longest: &[u8] = b"";
-    for o in ops {
-        match (&o.op, &o.reply) {
+/// The longest value that was read, if the history has only reads and appends.
+fn longest_read(ops: &[&Operation]) -> Option<Vec<u8>> {
+    let mut longest_read: &[u8] = b"";
+    for operation in ops {
+        match (&operation.op, &operation.reply) {
             (Op::Append(_) | Op::Push(_), _) => {}
             (Op::Get, Some(Reply::Read(value))) => {
                 let value = value.as_deref().unwrap_or_default();
-                if value.len() > longest.len() {
-                    longest = value;
+                if value.len() > longest_read.len() {
+                    longest_read = value;
                 }
             }
             _ => return None,
         }
     }
-    Some(longest.to_vec())
+    Some(longest_read.to_vec())
 }
 
 struct Search<'a> {
     ops: &'a [&'a Operation],
     events: Vec<Event>,
-    /// The linked list through `events`; the last place is its head and its end.
+    /// A circular doubly linked list of the events that are not yet ordered. The last index is the
+    /// sentinel.
     next: Vec<usize>,
     prev: Vec<usize>,
-    /// Per operation, where its call and its end are in `events`.
+    /// For each operation, the indexes of its call and its return in `events`.
     call_at: Vec<usize>,
     end_at: Vec<Option<usize>>,
-    values: Values,
+    values: Interner,
     needs: Option<Needs>,
-    longest: Option<Vec<u8>>,
+    longest_read: Option<Vec<u8>>,
 }
 
 impl<'a> Search<'a> {
     fn new(ops: &'a [&'a Operation]) -> Search<'a> {
         let mut times: Vec<(u64, bool, usize)> = Vec::new();
-        for (i, o) in ops.iter().enumerate() {
-            times.push((o.call, false, i));
-            if o.reply.is_some() && o.end != NEVER {
-                times.push((o.end, true, i));
+        for (i, operation) in ops.iter().enumerate() {
+            times.push((operation.call, false, i));
+            if operation.reply.is_some() && operation.end != NEVER {
+                times.push((operation.end, true, i));
             }
         }
-        // At one time calls come first: then the two overlap.
+        // At equal times calls sort before returns, so that the operations count as concurrent.
         times.sort_unstable();
+
         let mut call_at = vec![0; ops.len()];
         let mut end_at = vec![None; ops.len()];
         let mut events = Vec::with_capacity(times.len());
@@ -228,6 +237,7 @@ impl<'a> Search<'a> {
             }
             events.push(Event { op, call: !end });
         }
+
         let head = events.len();
         let next = (0..=head).map(|i| if i == head { 0 } else { i + 1 });
         let prev = (0..=head).map(|i| if i == 0 { head } else { i - 1 });
@@ -238,9 +248,9 @@ impl<'a> Search<'a> {
             events,
             call_at,
             end_at,
-            values: Values::default(),
+            values: Interner::default(),
             needs: Needs::of(ops),
-            longest: longest(ops),
+            longest_read: longest_read(ops),
         }
     }
 
@@ -269,7 +279,7 @@ impl<'a> Search<'a> {
             self.unlink(end);
         }
         if let Some(needs) = &mut self.needs {
-            needs.ordered(self.ops[op], true);
+            needs.set_ordered(self.ops[op], true);
         }
     }
 
@@ -279,29 +289,28 @@ impl<'a> Search<'a> {
         }
         self.link(self.call_at[op]);
         if let Some(needs) = &mut self.needs {
-            needs.ordered(self.ops[op], false);
+            needs.set_ordered(self.ops[op], false);
         }
     }
 
-    /// Whether an operation that may come at `before` may as well come there as anywhere else: nothing is gained by trying
-    /// another in its place.
-    fn costs_nothing(&self, op: usize, before: u32, after: u32) -> bool {
+    /// Whether it is always safe to order `op` next, so that no alternative has to be tried.
+    fn is_safe_choice(&self, op: usize, before: u32, after: u32) -> bool {
         match (&self.ops[op].op, &self.needs) {
             (Op::Get, _) => before == after,
-            // Leaving `before` was allowed, so whatever comes next overwrites, too.
+            // Neither `before` nor this value is needed, so the next operation is also a write.
             (Op::Set(to), Some(needs)) => needs.count(&Some(to.clone())) == 0,
             _ => false,
         }
     }
 
-    /// Where to look first at `state`: at an operation that costs nothing, or at the first.
-    fn first(&mut self, state: u32) -> usize {
+    /// The event to try first in `state`: a safe choice if there is one, or else the earliest.
+    fn first_candidate(&mut self, state: u32) -> usize {
         let mut at = self.next[self.head()];
         while at != self.head() && self.events[at].call {
             let op = self.events[at].op;
             if matches!(self.ops[op].op, Op::Get | Op::Set(_))
                 && let Some(after) = self.step(op, state)
-                && self.costs_nothing(op, state, after)
+                && self.is_safe_choice(op, state, after)
             {
                 return at;
             }
@@ -311,59 +320,70 @@ impl<'a> Search<'a> {
     }
 
     fn run(mut self, deadline: Instant) -> Verdict {
-        let mut left = self.end_at.iter().flatten().count();
-        let all = left;
-        let mut ordered = Bits(vec![0; self.ops.len().div_ceil(64)].into());
-        let mut cache: HashSet<(Bits, u32)> = HashSet::new();
-        // What was ordered, the state before it, and whether something else may be tried in its place.
+        let mut remaining = self.end_at.iter().flatten().count();
+        let total = remaining;
+        let mut ordered = BitSet(vec![0; self.ops.len().div_ceil(64)].into());
+        let mut cache: HashSet<(BitSet, u32)> = HashSet::new();
+
+        // Each ordered operation, the state before it, and whether alternatives must be tried.
         let mut stack: Vec<(usize, u32, bool)> = Vec::new();
-        let mut state = self.values.number(None);
+        let mut state = self.values.intern(None);
         let mut best: Option<Violation> = None;
-        let mut at = self.first(state);
+        let mut at = self.first_candidate(state);
         let mut steps = 0u64;
-        while left > 0 {
+
+        while remaining > 0 {
             steps += 1;
             if cache.len() >= CACHE_MAX
-                || (steps.is_multiple_of(LOOK_EVERY) && Instant::now() >= deadline)
+                || (steps.is_multiple_of(DEADLINE_CHECK_STEPS) && Instant::now() >= deadline)
             {
                 return Verdict::Undecided;
             }
+
             let Event { op, call } = self.events[at];
             if call {
                 let Some(after) = self.step(op, state) else {
                     at = self.next[at];
                     continue;
                 };
-                let others_too = !self.costs_nothing(op, state, after);
+
+                let has_alternatives = !self.is_safe_choice(op, state, after);
                 ordered.set(op, true);
                 if cache.insert((ordered.clone(), after)) {
-                    stack.push((op, state, others_too));
+                    stack.push((op, state, has_alternatives));
                     state = after;
                     self.lift(op);
-                    left -= usize::from(self.end_at[op].is_some());
-                    at = self.first(state);
+                    remaining -= usize::from(self.end_at[op].is_some());
+                    at = self.first_candidate(state);
                     continue;
                 }
+
                 ordered.set(op, false);
-                if others_too {
+                if has_alternatives {
                     at = self.next[at];
                     continue;
                 }
-            } else if best.as_ref().is_none_or(|b| b.explained < all - left) {
-                // The end of an operation that found no place.
-                best = Some(self.blocked(at, all - left, state));
+            } else if best
+                .as_ref()
+                .is_none_or(|b| b.explained < total - remaining)
+            {
+                // An operation returned before it could be placed. Keep the furthest such failure.
+                best = Some(self.violation_at(at, total - remaining, state));
             }
-            // One before it must go elsewhere.
+
+            // Backtrack to the latest choice that has alternatives.
             loop {
-                let Some((op, before, others_too)) = stack.pop() else {
-                    return Verdict::Violation(best.unwrap_or_else(|| self.blocked(at, 0, state)));
+                let Some((op, before, has_alternatives)) = stack.pop() else {
+                    return Verdict::Violation(
+                        best.unwrap_or_else(|| self.violation_at(at, 0, state)),
+                    );
                 };
                 ordered.set(op, false);
                 state = before;
                 self.restore(op);
-                left += usize::from(self.end_at[op].is_some());
+                remaining += usize::from(self.end_at[op].is_some());
                 at = self.next[self.call_at[op]];
-                if others_too {
+                if has_alternatives {
                     break;
                 }
             }
@@ -371,55 +391,60 @@ impl<'a> Search<'a> {
         Verdict::Linearizable
     }
 
-    /// The state after an operation, where it may follow on `state`.
+    /// The state after `op`, or `None` if `op` cannot be ordered next.
     fn step(&mut self, op: usize, state: u32) -> Option<u32> {
-        let o = self.ops[op];
-        let held = &self.values.values[state as usize];
-        let after = step(held, &o.op, o.reply.as_ref())?;
-        if let (Some(needs), Op::Set(_) | Op::Exchange { .. }) = (&self.needs, &o.op) {
-            let own = usize::from(matches!(o.op, Op::Exchange { .. }));
-            if needs.count(held) > own {
+        let operation = self.ops[op];
+        let current = &self.values.values[state as usize];
+        let after = step(current, &operation.op, operation.reply.as_ref())?;
+
+        if let (Some(needs), Op::Set(_) | Op::Exchange { .. }) = (&self.needs, &operation.op) {
+            let own = usize::from(matches!(operation.op, Op::Exchange { .. }));
+            if needs.count(current) > own {
                 return None;
             }
         }
-        if let (Some(longest), Some(text)) = (&self.longest, &after) {
-            let common = text.len().min(longest.len());
-            if text[..common] != longest[..common] {
+
+        if let (Some(longest_read), Some(text)) = (&self.longest_read, &after) {
+            let common = text.len().min(longest_read.len());
+            if text[..common] != longest_read[..common] {
                 return None;
             }
         }
-        Some(self.values.number(after))
+        Some(self.values.intern(after))
     }
 
-    /// What is in the list up to the end at `at`.
-    fn blocked(&self, at: usize, explained: usize, state: u32) -> Violation {
+    /// Describes a failure at the return event `at`, with the unordered operations called before
+    /// it.
+    fn violation_at(&self, at: usize, explained: usize, state: u32) -> Violation {
         let mut blocked = Vec::new();
-        let mut place = self.next[self.head()];
-        while place != self.head() {
-            let event = &self.events[place];
+        let mut cursor = self.next[self.head()];
+        while cursor != self.head() {
+            let event = &self.events[cursor];
             if event.call {
                 blocked.push(self.ops[event.op].clone());
             }
-            if place == at {
+            if cursor == at {
                 break;
             }
-            place = self.next[place];
+            cursor = self.next[cursor];
         }
-        // Those that come later and keep the value from being left.
-        let held = self.values.values[state as usize].clone();
-        while self.needs.is_some() && place != self.head() {
-            let Event { op, call } = self.events[place];
-            let o = self.ops[op];
-            let needs_it = o.reply == Some(Reply::Read(held.clone()))
-                || matches!(&o.op, Op::Exchange { from, .. } if *from == held);
+
+        // Add the later operations that prevent the value from being overwritten.
+        let current = self.values.values[state as usize].clone();
+        while self.needs.is_some() && cursor != self.head() {
+            let Event { op, call } = self.events[cursor];
+            let operation = self.ops[op];
+            let needs_it = operation.reply == Some(Reply::Read(current.clone()))
+                || matches!(&operation.op, Op::Exchange { from, .. } if *from == current);
             if call && needs_it {
-                blocked.push(o.clone());
+                blocked.push(operation.clone());
             }
-            place = self.next[place];
+            cursor = self.next[cursor];
         }
+
         Violation {
             explained,
-            held,
+            held: current,
             blocked,
         }
     }

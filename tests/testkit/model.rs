@@ -1,16 +1,17 @@
-//! What a key may hold and answer, as a sequential object: the specification that histories are held against.
+//! The sequential specification of one key, against which histories are checked.
 //!
-//! Always: an operation whose outcome is not known has no reply, and may take effect at any time after its call, or never.
+//! An operation with an unknown outcome has no reply. It may take effect at any time after its
+//! call, or never.
 
 use std::fmt;
 
-/// What a key holds; `None`: it does not exist.
+/// The value of a key, or `None` if the key does not exist.
 pub type Value = Option<Vec<u8>>;
 
-/// The end of an operation that was not seen to end.
+/// The end time of an operation whose reply never arrived.
 pub const NEVER: u64 = u64::MAX;
 
-/// What a client asks of a key.
+/// A request on one key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Op {
     /// GET
@@ -21,60 +22,64 @@ pub enum Op {
     Add(i64),
     /// APPEND
     Append(Vec<u8>),
-    /// RPUSH of an element that ends with a space, and has no other; the value is all elements in order.
+    /// RPUSH of an element whose only space is its last byte. The model's value of a list is the
+    /// concatenation of its elements.
     Push(Vec<u8>),
-    /// WATCH, GET, MULTI, SET, EXEC, where EXEC was not refused: the key held `from` and now holds `to`.
+    /// A compare-and-swap from `from` to `to`: WATCH, GET, MULTI, SET and an EXEC that did not
+    /// abort.
     Exchange { from: Value, to: Vec<u8> },
 }
 
-/// What it was told.
+/// The reply to an [`Op`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// The value that was read.
     Read(Value),
     /// OK
     Done,
-    /// The counter, or the length, after it.
+    /// The new value of the counter, or the new length.
     Number(i64),
 }
 
 /// One operation of a history. Times are nanoseconds of the harness's clock.
 #[derive(Debug, Clone)]
 pub struct Operation {
-    /// Which client: for people.
+    /// The client's number, which is only used in reports.
     pub client: usize,
     pub op: Op,
-    /// `None`: the outcome is not known.
+    /// `None` if the outcome is unknown.
     pub reply: Option<Reply>,
-    /// Before the first byte was sent.
+    /// A time before the request was sent.
     pub call: u64,
-    /// After the last byte came; [`NEVER`] where the outcome is not known.
+    /// A time after the reply arrived, or [`NEVER`] if the outcome is unknown.
     pub end: u64,
 }
 
-/// The state after `op` at `state`; `None` where the reply cannot have been given there.
+/// The state after `op` is applied to `state`, or `None` if `reply` is impossible in that state.
 pub fn step(state: &Value, op: &Op, reply: Option<&Reply>) -> Option<Value> {
-    let told = |expected: Reply| reply.is_none_or(|r| *r == expected);
+    let replied = |expected: Reply| reply.is_none_or(|r| *r == expected);
     match op {
-        Op::Get => told(Reply::Read(state.clone())).then(|| state.clone()),
-        Op::Set(value) => told(Reply::Done).then(|| Some(value.clone())),
+        Op::Get => replied(Reply::Read(state.clone())).then(|| state.clone()),
+        Op::Set(value) => replied(Reply::Done).then(|| Some(value.clone())),
         Op::Add(by) => {
-            let held = state.as_deref().unwrap_or(b"0");
-            let sum = std::str::from_utf8(held).ok()?.parse::<i64>().ok()? + by;
-            told(Reply::Number(sum)).then(|| Some(sum.to_string().into_bytes()))
+            let current = state.as_deref().unwrap_or(b"0");
+            let sum = std::str::from_utf8(current).ok()?.parse::<i64>().ok()? + by;
+            replied(Reply::Number(sum)).then(|| Some(sum.to_string().into_bytes()))
         }
         Op::Append(tail) => {
             let mut value = state.clone().unwrap_or_default();
             value.extend_from_slice(tail);
-            told(Reply::Number(value.len() as i64)).then_some(Some(value))
+            replied(Reply::Number(value.len() as i64)).then_some(Some(value))
         }
         Op::Push(element) => {
             let mut value = state.clone().unwrap_or_default();
             value.extend_from_slice(element);
             let count = value.iter().filter(|b| **b == b' ').count();
-            told(Reply::Number(count as i64)).then_some(Some(value))
+            replied(Reply::Number(count as i64)).then_some(Some(value))
         }
-        Op::Exchange { from, to } => (state == from && told(Reply::Done)).then(|| Some(to.clone())),
+        Op::Exchange { from, to } => {
+            (state == from && replied(Reply::Done)).then(|| Some(to.clone()))
+        }
     }
 }
 
@@ -89,11 +94,13 @@ impl fmt::Display for Operation {
         };
         let value = |v: &Value| v.as_deref().map_or("nothing".to_string(), text);
         let ms = |t: u64| t as f64 / 1e6;
+
         write!(f, "{:>10.3}", ms(self.call))?;
         match self.end {
             NEVER => write!(f, "      …   ")?,
             end => write!(f, " {:>10.3}", ms(end))?,
         }
+
         write!(f, " client {:>2}: ", self.client)?;
         match &self.op {
             Op::Get => write!(f, "get")?,
@@ -103,6 +110,7 @@ impl fmt::Display for Operation {
             Op::Push(v) => write!(f, "push {}", text(v))?,
             Op::Exchange { from, to } => write!(f, "exchange {} for {}", value(from), text(to))?,
         }
+
         match &self.reply {
             None => write!(f, ": outcome unknown"),
             Some(Reply::Done) => write!(f, ": done"),

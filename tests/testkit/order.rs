@@ -1,47 +1,50 @@
-//! What must hold of more than one key or element at once: a queue, a stream, and what standbys answer.
+//! Checkers for the order of queues and streams, and for the staleness of reads at standbys. Each
+//! returns the violations that it finds. All times are in nanoseconds.
 //!
-//! Always: an operation whose outcome is not known may have taken effect at any time after its call, or never. What is reported
-//! is a contradiction between replies, whatever became of those. Proven in `tests/checker.rs`.
+//! An operation with an unknown outcome may have taken effect at any time after its call, or never.
+//! A violation is reported only if no such choice explains the replies.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::model::{NEVER, Op, Operation, Reply, Value};
 
-/// An operation's element with its time, nanoseconds; `end` is [`NEVER`] where its outcome is not known.
+/// An element with the times of its operation. `end` is [`NEVER`] if the outcome is unknown.
 #[derive(Debug, Clone)]
 pub struct Timed<T> {
-    pub what: T,
+    pub item: T,
     pub call: u64,
     pub end: u64,
 }
 
-/// A list that some push to at one end and others pop from at the other, with what is left of it.
+/// The history of a list that clients push to at one end and pop from at the other.
 #[derive(Debug, Default, Clone)]
 pub struct Queue {
     pub pushed: Vec<Timed<String>>,
-    /// Elements whose pop was answered.
+    /// The elements that pops returned.
     pub popped: Vec<Timed<String>>,
-    /// When those pops were sent whose outcome is not known: each may have taken one element.
+    /// The call times of pops with an unknown outcome. Each may have removed one element.
     pub unknown_pops: Vec<u64>,
+    /// The elements that remain in the list at the end.
     pub left: Vec<String>,
 }
 
-/// A stream's id: milliseconds and number.
+/// The ID of a stream entry: milliseconds and sequence number.
 pub type Id = (u64, u64);
 
-/// What was appended; the id where it was told.
+/// The payload of an XADD, and the ID that it returned if its reply arrived.
 pub type Added = Timed<(String, Option<Id>)>;
 
-/// A stream that several append to, with what is in it at the end.
+/// The history of a stream that several clients append to.
 #[derive(Debug, Default, Clone)]
 pub struct Stream {
     pub added: Vec<Added>,
+    /// The entries of the stream at the end.
     pub held: Vec<(Id, String)>,
 }
 
 /// A read at a standby of a key that is set once.
 #[derive(Debug, Clone)]
-pub struct Look {
+pub struct VisibilityProbe {
     pub found: bool,
     /// When the read was sent.
     pub call: u64,
@@ -49,147 +52,157 @@ pub struct Look {
     pub set_end: u64,
 }
 
-/// A key's value that was read at a standby, with the time of the read, nanoseconds.
+/// A value that was read at a standby, with the times of the read.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct StandbyRead {
     pub value: Value,
     pub call: u64,
     pub end: u64,
 }
 
-/// First in, first out, and each element once.
-pub fn queue(q: &Queue) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let mut where_is: HashMap<&str, (u64, u64)> = HashMap::new();
-    for popped in &q.popped {
-        let twice = where_is.insert(&popped.what, (popped.call, popped.end));
+/// Checks that each element is delivered exactly once, in FIFO order.
+pub fn check_queue(queue: &Queue) -> Vec<String> {
+    let mut violations = Vec::new();
+    let mut pop_times: HashMap<&str, (u64, u64)> = HashMap::new();
+    for popped in &queue.popped {
+        let twice = pop_times.insert(&popped.item, (popped.call, popped.end));
         if twice.is_some() {
-            wrong.push(format!("{} was popped twice", popped.what));
+            violations.push(format!("{} was popped twice", popped.item));
         }
     }
-    for left in &q.left {
-        // It would be popped after all that was.
-        if where_is.insert(left, (NEVER, NEVER)).is_some() {
-            wrong.push(format!(
+    for left in &queue.left {
+        // A remaining element counts as popped after all others.
+        if pop_times.insert(left, (NEVER, NEVER)).is_some() {
+            violations.push(format!(
                 "{left} is in the list and was popped, or is twice in it"
             ));
         }
     }
-    let sent: HashSet<&str> = q.pushed.iter().map(|p| p.what.as_str()).collect();
-    for element in where_is.keys().filter(|e| !sent.contains(**e)) {
-        wrong.push(format!("{element} was never pushed"));
+
+    let sent: HashSet<&str> = queue.pushed.iter().map(|p| p.item.as_str()).collect();
+    for element in pop_times.keys().filter(|e| !sent.contains(**e)) {
+        violations.push(format!("{element} was never pushed"));
     }
-    let known = q.pushed.iter().filter(|p| p.end != NEVER);
+
+    let known = queue.pushed.iter().filter(|p| p.end != NEVER);
     let lost: Vec<&Timed<String>> = known
         .clone()
-        .filter(|p| !where_is.contains_key(p.what.as_str()))
+        .filter(|p| !pop_times.contains_key(p.item.as_str()))
         .collect();
-    // Each was taken by another pop, sent before anybody had an element that was certainly pushed after it.
-    let gone_by = |lost: &&Timed<String>| {
-        let behind = q.pushed.iter().filter(|p| p.call > lost.end);
-        let had = behind.filter_map(|p| where_is.get(p.what.as_str()));
-        had.map(|(_, end)| *end).min().unwrap_or(NEVER)
+    // Each missing element needs its own pop with an unknown outcome. That pop must have been sent
+    // before any element that was pushed strictly later was delivered.
+    let pop_deadline = |lost: &&Timed<String>| {
+        let behind = queue.pushed.iter().filter(|p| p.call > lost.end);
+        let delivered = behind.filter_map(|p| pop_times.get(p.item.as_str()));
+        delivered.map(|(_, end)| *end).min().unwrap_or(NEVER)
     };
-    let mut gone: Vec<u64> = lost.iter().map(gone_by).collect();
-    let mut pops = q.unknown_pops.clone();
-    gone.sort_unstable();
+
+    let mut deadlines: Vec<u64> = lost.iter().map(pop_deadline).collect();
+    let mut pops = queue.unknown_pops.clone();
+    deadlines.sort_unstable();
     pops.sort_unstable();
-    let explained = gone.iter().zip(&pops).take_while(|(by, pop)| pop < by);
+    let explained = deadlines.iter().zip(&pops).take_while(|(by, pop)| pop < by);
     let explained = explained.count();
     if lost.len() > explained {
-        let names: Vec<&str> = lost.iter().take(5).map(|p| p.what.as_str()).collect();
-        wrong.push(format!(
+        let names: Vec<&str> = lost.iter().take(5).map(|p| p.item.as_str()).collect();
+        violations.push(format!(
             "{} elements are gone, and {} pops without an answer can have taken only {explained}: {names:?}",
             lost.len(),
             pops.len()
         ));
     }
-    // One that was certainly pushed before another is not popped certainly after it.
-    let mut firsts: Vec<_> = known
-        .filter_map(|p| Some((p, where_is.get(p.what.as_str())?)))
+
+    // An element that was pushed strictly before another must not be popped strictly after it.
+    let mut by_end: Vec<_> = known
+        .filter_map(|p| Some((p, pop_times.get(p.item.as_str())?)))
         .collect();
-    firsts.sort_by_key(|(p, _)| p.end);
-    let mut seconds: Vec<_> = q
+    by_end.sort_by_key(|(p, _)| p.end);
+    let mut by_call: Vec<_> = queue
         .pushed
         .iter()
-        .filter_map(|p| Some((p, where_is.get(p.what.as_str())?)))
+        .filter_map(|p| Some((p, pop_times.get(p.item.as_str())?)))
         .collect();
-    seconds.sort_by_key(|(p, _)| p.call);
+    by_call.sort_by_key(|(p, _)| p.call);
+
     let mut next = 0;
     let mut latest: Option<(u64, &str)> = None;
-    for (second, popped) in seconds {
-        while next < firsts.len() && firsts[next].0.end < second.call {
-            let (first, popped) = firsts[next];
+    for (second, popped) in by_call {
+        while next < by_end.len() && by_end[next].0.end < second.call {
+            let (first, popped) = by_end[next];
             if latest.is_none_or(|(call, _)| popped.0 > call) {
-                latest = Some((popped.0, &first.what));
+                latest = Some((popped.0, &first.item));
             }
             next += 1;
         }
         if let Some((call, first)) = latest
             && call > popped.1
         {
-            wrong.push(format!(
+            violations.push(format!(
                 "{first} was pushed before {} and popped after it",
-                second.what
+                second.item
             ));
         }
     }
-    wrong
+    violations
 }
 
-/// Each entry once, under the id that was told, and ids in the order of what is certainly before what.
-pub fn stream(s: &Stream) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for pair in s.held.windows(2).filter(|w| w[0].0 >= w[1].0) {
-        wrong.push(format!("{:?} is followed by {:?}", pair[0].0, pair[1].0));
+/// Checks that each entry appears once, under the ID that XADD returned, and that the order of the
+/// IDs agrees with the real-time order of the calls.
+pub fn check_stream(stream: &Stream) -> Vec<String> {
+    let mut violations = Vec::new();
+    for pair in stream.held.windows(2).filter(|w| w[0].0 >= w[1].0) {
+        violations.push(format!("{:?} is followed by {:?}", pair[0].0, pair[1].0));
     }
+
     let mut held: HashMap<&str, Id> = HashMap::new();
-    for (id, what) in &s.held {
-        if held.insert(what, *id).is_some() {
-            wrong.push(format!("{what} is twice in the stream"));
+    for (id, item) in &stream.held {
+        if held.insert(item, *id).is_some() {
+            violations.push(format!("{item} is twice in the stream"));
         }
     }
-    let mut at: Vec<(Id, &Added)> = Vec::new();
-    for added in &s.added {
-        let (what, told) = &added.what;
-        match (told, held.remove(what.as_str())) {
-            (Some(told), Some(id)) if *told != id => {
-                wrong.push(format!("{what} was added as {told:?} and is {id:?}"));
+
+    let mut entries: Vec<(Id, &Added)> = Vec::new();
+    for added in &stream.added {
+        let (item, returned_id) = &added.item;
+        match (returned_id, held.remove(item.as_str())) {
+            (Some(returned_id), Some(id)) if *returned_id != id => {
+                violations.push(format!("{item} was added as {returned_id:?} and is {id:?}"));
             }
-            (Some(told), None) => {
-                wrong.push(format!("{what}, added as {told:?}, is not in the stream"))
-            }
-            (_, Some(id)) => at.push((id, added)),
+            (Some(returned_id), None) => violations.push(format!(
+                "{item}, added as {returned_id:?}, is not in the stream"
+            )),
+            (_, Some(id)) => entries.push((id, added)),
             (None, None) => {}
         }
     }
-    for what in held.keys() {
-        wrong.push(format!("{what} was never added"));
+    for item in held.keys() {
+        violations.push(format!("{item} was never added"));
     }
-    // From the last on: none that comes later in the stream had ended before this one was sent.
-    at.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
+
+    // Walking backwards: no later entry may have been acknowledged before this one was sent.
+    entries.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
     let mut earliest: Option<(u64, &str)> = None;
-    for (_, added) in at {
+    for (_, added) in entries {
         if let Some((end, later)) = earliest
             && end < added.call
         {
-            wrong.push(format!(
+            violations.push(format!(
                 "{later} was added before {} and comes after it",
-                added.what.0
+                added.item.0
             ));
         }
         if earliest.is_none_or(|(end, _)| added.end < end) {
-            earliest = Some((added.end, &added.what.0));
+            earliest = Some((added.end, &added.item.0));
         }
     }
-    wrong
+    violations
 }
 
-/// What is wrong with a read at a standby: it lacks what was acknowledged more than `bound` ns before it was sent.
-pub fn look(l: &Look, bound: u64) -> Option<String> {
+/// Reports a read at a standby that missed a write acknowledged more than `bound` earlier.
+pub fn check_visibility(probe: &VisibilityProbe, bound: u64) -> Option<String> {
     let ms = |ns: u64| ns / 1_000_000;
-    let age = l.call.saturating_sub(l.set_end);
-    (!l.found && age > bound).then(|| {
+    let age = probe.call.saturating_sub(probe.set_end);
+    (!probe.found && age > bound).then(|| {
         format!(
             "a standby did not have what was acknowledged {} ms before, where {} are allowed",
             ms(age),
@@ -198,14 +211,14 @@ pub fn look(l: &Look, bound: u64) -> Option<String> {
     })
 }
 
-/// What a key held after an operation that took effect, where its reply tells that. `longest`: the longest text that was read, of
-/// which a shorter one is the beginning.
-fn held_after(o: &Operation, longest: &[u8]) -> Option<Vec<u8>> {
-    let number = match &o.reply {
+/// The key's value after a write, if it can be derived. After an append, it is the prefix of
+/// `longest`, the longest value that was read, whose length the reply gives.
+fn value_after(operation: &Operation, longest: &[u8]) -> Option<Vec<u8>> {
+    let number = match &operation.reply {
         Some(Reply::Number(number)) => Some(*number),
         _ => None,
     };
-    let len = match &o.op {
+    let len = match &operation.op {
         Op::Get => return None,
         Op::Set(value) | Op::Exchange { to: value, .. } => return Some(value.clone()),
         Op::Add(_) => return Some(number?.to_string().into_bytes()),
@@ -220,45 +233,53 @@ fn held_after(o: &Operation, longest: &[u8]) -> Option<Vec<u8>> {
     longest.get(..len).map(<[u8]>::to_vec)
 }
 
-/// What is wrong with a key's values that were read at standbys: one that it had not had yet, or that was replaced more than `bound` ns
-/// before it was asked for.
-pub fn seen(history: &[Operation], seen: &[Seen], bound: u64) -> Vec<String> {
-    let texts = history.iter().filter_map(|o| match &o.reply {
-        Some(Reply::Read(value)) => value.as_deref(),
-        _ => None,
-    });
+/// Checks the values of one key that were read at standbys. Each must have been written, and must
+/// not have been overwritten more than `bound` before the read was sent.
+pub fn check_staleness(history: &[Operation], reads: &[StandbyRead], bound: u64) -> Vec<String> {
+    let texts = history
+        .iter()
+        .filter_map(|operation| match &operation.reply {
+            Some(Reply::Read(value)) => value.as_deref(),
+            _ => None,
+        });
     let longest = texts.max_by_key(|text| text.len()).unwrap_or_default();
-    // Call and end of what made it so. In the beginning there was nothing.
+
+    // For each value, the call and end times of its writes. The key is absent at time 0.
     let mut writes: HashMap<Value, Vec<(u64, u64)>> = HashMap::from([(None, vec![(0, 0)])]);
-    let mut untold = false;
-    for o in history.iter().filter(|o| o.op != Op::Get) {
-        match held_after(o, longest) {
-            Some(value) => writes.entry(Some(value)).or_default().push((o.call, o.end)),
-            None => untold = true,
+    let mut has_unknown_values = false;
+    for operation in history.iter().filter(|operation| operation.op != Op::Get) {
+        match value_after(operation, longest) {
+            Some(value) => writes
+                .entry(Some(value))
+                .or_default()
+                .push((operation.call, operation.end)),
+            None => has_unknown_values = true,
         }
     }
-    let mut wrong = Vec::new();
-    for s in seen {
-        let held = s.value.as_deref().unwrap_or(b"nothing");
+
+    let mut violations = Vec::new();
+    for read in reads {
+        let held = read.value.as_deref().unwrap_or(b"nothing");
         let text = String::from_utf8_lossy(&held[held.len().saturating_sub(60)..]);
-        let made = writes.get(&s.value).into_iter().flatten();
-        // Where its outcome is not known it may have come after any other.
-        let Some(written) = made.filter(|w| w.0 < s.end).map(|w| w.1).max() else {
-            if !untold {
-                wrong.push(format!("a standby had {text}, which nobody had written"));
+        let candidates = writes.get(&read.value).into_iter().flatten();
+        // A write with an unknown outcome ends at `NEVER`, so it never counts as overwritten.
+        let Some(written) = candidates.filter(|w| w.0 < read.end).map(|w| w.1).max() else {
+            if !has_unknown_values {
+                violations.push(format!("a standby had {text}, which nobody had written"));
             }
             continue;
         };
+
         let after = writes.values().flatten().filter(|w| w.0 > written);
         let overwritten = after.map(|w| w.1).min().unwrap_or(NEVER);
-        let age = s.call.saturating_sub(overwritten);
+        let age = read.call.saturating_sub(overwritten);
         if age > bound {
-            wrong.push(format!(
+            violations.push(format!(
                 "a standby had {text}, which was overwritten {} ms before, where {} are allowed",
                 age / 1_000_000,
                 bound / 1_000_000
             ));
         }
     }
-    wrong
+    violations
 }

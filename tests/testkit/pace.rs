@@ -1,34 +1,35 @@
-//! How often each kind of fault strikes in a storm, and how long it rests.
+//! Paces the faults of a combined-fault run, so that each kind reaches its quota.
 //!
-//! Always: who is behind its share comes sooner, whatever a strike takes on a busy machine; who has its share rests in full.
-//! Proven in `tests/checker.rs`.
+//! A kind that is behind schedule, as on a busy machine, pauses less between injections.
 
 use std::time::Duration;
 
-/// Strikes of each kind in a minute are at least this many; in a run of few minutes one is enough.
-const STRIKES: usize = 2;
-const FEW_MINUTES: usize = 5;
-/// Shares are counted as if a minute had so many seconds: then all that is asked is done before the end.
+/// The quota for each kind of fault, per minute.
+const FAULTS_PER_MINUTE: usize = 2;
+/// A run that is shorter than this needs only one fault of each kind.
+const SHORT_RUN_MINUTES: usize = 5;
+/// The schedule assumes minutes of this many seconds, so that the quota is met before the end.
 const MINUTE_S: usize = 48;
-/// Who is behind its share rests for so many times less.
-const HURRY: u64 = 4;
+/// The factor by which pauses are shortened for a kind that is behind schedule.
+const CATCH_UP_FACTOR: u64 = 4;
 
-/// Strikes of each kind that a storm of so many minutes must have.
-pub fn asked(minutes: usize) -> usize {
-    if minutes < FEW_MINUTES {
+/// The number of faults of each kind that a run of this length must inject.
+pub fn quota(minutes: usize) -> usize {
+    if minutes < SHORT_RUN_MINUTES {
         1
     } else {
-        STRIKES * minutes
+        FAULTS_PER_MINUTE * minutes
     }
 }
 
-/// How long a kind rests that struck so often since the storm began, where it would rest for `full` otherwise, ms.
-pub fn rest(full: u64, struck: usize, since: Duration, minutes: usize) -> u64 {
-    let asked = asked(minutes);
-    let share = asked * since.as_secs() as usize / (MINUTE_S * minutes).max(1);
-    if struck < share.min(asked) {
-        full / HURRY
+/// The pause before the next fault of a kind that was injected `injected` times in `elapsed`. It is
+/// `normal_ms`, unless the kind is behind schedule.
+pub fn pause_ms(normal_ms: u64, injected: usize, elapsed: Duration, minutes: usize) -> u64 {
+    let quota = quota(minutes);
+    let due = quota * elapsed.as_secs() as usize / (MINUTE_S * minutes).max(1);
+    if injected < due.min(quota) {
+        normal_ms / CATCH_UP_FACTOR
     } else {
-        full
+        normal_ms
     }
 }
