@@ -1,7 +1,7 @@
-//! Clients: what they ask, and what they were told.
+//! The simulated clients, their single-key workload, and the record of their replies.
 //!
-//! Always: nothing is sent twice. A reply that did not come, or that says so, leaves an outcome unknown; one that says that
-//! nothing was done is held against that.
+//! Invariant: no request is sent twice. A missing reply or `UNKNOWNOUTCOME` is recorded as an
+//! unknown outcome. A rejected request is not recorded, so any effect of it is a violation.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,32 +25,34 @@ use crate::ledger::Ledger;
 use crate::messages;
 use crate::mixed;
 use crate::model::{self, NEVER, Op, Operation, Reply};
-use crate::multi_key::{self, Together};
-use crate::net::{End, Net};
+use crate::multi_key::{self, MultiKeyHistory};
+use crate::net::{Net, Socket};
 use crate::trace::Trace;
 
-/// Clients; the checker decides histories of up to eight.
+/// The number of single-key clients. The checker handles histories of up to eight.
 const CLIENTS: usize = 6;
-/// Keys in use at a time.
+/// The number of keys in use at a time.
 const KEYS: usize = 6;
-/// Operations and unknown outcomes after which a key is retired.
+/// A key is retired after this many operations, or `UNKNOWN_MAX` unknown outcomes, so that its
+/// history can be checked quickly.
 const OPS_MAX: usize = 300;
 const UNKNOWN_MAX: usize = 8;
-/// How long what fades lives, milliseconds of the service time: less than a clock is wrong.
-const LIFE_MS: i64 = 30 * 60_000;
+/// The TTL of expiring values. It is less than the injected clock skew, so a node that used a
+/// skewed clock would expire them.
+const TTL_MS: i64 = 30 * 60_000;
 /// How long a client waits for a reply.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What is done with a key.
+/// The type of a key, which determines the operations on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Register,
     Counter,
     List,
-    /// A register whose values expire, long after the world has ended.
-    Fading,
-    /// The same in a field of a hash.
-    FadingField,
+    /// A register with a TTL that outlasts the simulation.
+    Expiring,
+    /// Such a register in a hash field.
+    ExpiringField,
 }
 
 struct Key {
@@ -60,55 +62,56 @@ struct Key {
     unknown: usize,
 }
 
-/// What was seen so far. Shared by the clients.
-pub struct Seen {
+/// The state that all clients share, including everything that they have observed.
+pub struct Observations {
     pub rng: SmallRng,
-    began: Instant,
+    started: Instant,
     keys: Vec<Key>,
-    made: usize,
+    keys_created: usize,
     values: u64,
     /// Every key's history.
     pub histories: BTreeMap<String, Vec<Operation>>,
     kinds: BTreeMap<String, Kind>,
-    /// Nodes that clients know.
+    /// The IDs of the nodes that clients connect to.
     pub nodes: Vec<u64>,
-    /// No more is asked.
+    /// Set to make the clients stop sending requests.
     pub stop: bool,
-    /// Acknowledged operations, and those of unknown outcome.
+    /// The numbers of operations that were acknowledged, and of writes with an unknown outcome.
     pub acknowledged: u64,
     pub unknown: u64,
-    /// Marks of values that a client was told of since the last step, each with how.
-    pub heard: Vec<(u64, &'static str)>,
-    /// Messages that were heard.
+    /// The marks that clients received since the last round, each with a description of the reply.
+    /// All of them must already be committed.
+    pub received_marks: Vec<(u64, &'static str)>,
+    /// The number of messages that the subscriber received.
     pub messages: u64,
-    /// What clients of keys that belong together saw.
-    pub together: Together,
+    /// The observations of the clients in `multi_key.rs`.
+    pub multi_key: MultiKeyHistory,
     pub fields: hash_fields::Observed,
     pub ledger: Ledger,
-    /// Replies that no right server gives.
-    pub wrong: Vec<String>,
+    /// Replies that a correct server would never send.
+    pub violations: Vec<String>,
 }
 
-/// The clients' host.
+/// The simulated host on which all clients run.
 pub struct Clients {
     pub runtime: Runtime,
     pub local: LocalSet,
-    pub seen: Arc<Mutex<Seen>>,
+    pub observed: Arc<Mutex<Observations>>,
 }
 
 impl Clients {
-    /// Starts them.
+    /// Spawns the clients of every workload.
     pub fn start(seed: u64, net: &Net, nodes: Vec<u64>, trace: &Trace) -> Clients {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
             .expect("a runtime");
         let local = LocalSet::new();
-        let seen = Arc::new(Mutex::new(Seen {
+        let observed = Arc::new(Mutex::new(Observations {
             rng: SmallRng::seed_from_u64(seed),
-            began: Instant::now(),
+            started: Instant::now(),
             keys: Vec::new(),
-            made: 0,
+            keys_created: 0,
             values: 0,
             histories: BTreeMap::new(),
             kinds: BTreeMap::new(),
@@ -116,17 +119,18 @@ impl Clients {
             stop: false,
             acknowledged: 0,
             unknown: 0,
-            heard: Vec::new(),
+            received_marks: Vec::new(),
             messages: 0,
-            together: Together::default(),
+            multi_key: MultiKeyHistory::default(),
             fields: hash_fields::Observed::default(),
             ledger: Ledger::default(),
-            wrong: Vec::new(),
+            violations: Vec::new(),
         }));
+
         let client = |number| Client {
             number,
             net: net.clone(),
-            seen: seen.clone(),
+            observed: observed.clone(),
             trace: trace.clone(),
             stream: None,
         };
@@ -134,8 +138,8 @@ impl Clients {
             local.spawn_local(client(number).run());
         }
         for number in 0..multi_key::CLIENTS {
-            let looks = number == 0;
-            local.spawn_local(multi_key::run(client(CLIENTS + 1 + number), looks));
+            let is_readonly = number == 0;
+            local.spawn_local(multi_key::run(client(CLIENTS + 1 + number), is_readonly));
         }
         local.spawn_local(messages::listen(client(CLIENTS + 1 + multi_key::CLIENTS)));
         for number in 0..hash_fields::CLIENTS {
@@ -145,30 +149,31 @@ impl Clients {
         leases::start(&local, || client(CLIENTS));
         let first_mixed = CLIENTS + 2 + multi_key::CLIENTS + hash_fields::CLIENTS;
         mixed::start(&local, |number| client(first_mixed + number));
+
         Clients {
             runtime,
             local,
-            seen,
+            observed,
         }
     }
 
-    /// Reads every key that was ever used once more, at one of the nodes. Ready when `done` says so.
+    /// Spawns a final read of every key that was used, which sets `done` when it has finished.
     pub fn read_all(&self, net: &Net, trace: &Trace, done: Arc<Mutex<bool>>) {
-        let seen = self.seen.clone();
+        let observed = self.observed.clone();
         let net = net.clone();
         let trace = trace.clone();
         self.local.spawn_local(async move {
-            let names: Vec<_> = seen.lock().histories.keys().cloned().collect();
+            let names: Vec<_> = observed.lock().histories.keys().cloned().collect();
             let mut client = Client {
                 number: CLIENTS,
                 net,
-                seen,
+                observed,
                 trace,
                 stream: None,
             };
             for name in names {
-                let kind = client.seen.lock().kinds[&name];
-                while !client.one(&name, kind, Op::Get).await {
+                let kind = client.observed.lock().kinds[&name];
+                while !client.perform(&name, kind, Op::Get).await {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
@@ -181,9 +186,9 @@ impl Clients {
 pub struct Client {
     pub number: usize,
     pub net: Net,
-    pub seen: Arc<Mutex<Seen>>,
+    pub observed: Arc<Mutex<Observations>>,
     pub trace: Trace,
-    pub stream: Option<(u64, End, Vec<u8>)>,
+    pub stream: Option<(u64, Socket, Vec<u8>)>,
 }
 
 pub fn request(words: &[&[u8]]) -> Vec<u8> {
@@ -196,18 +201,17 @@ pub fn request(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Whether an error says that the cluster version is too old. It stays so for as long as a member
-/// has been unreachable at every poll.
+/// Whether an error reports that the cluster version is too old. The version is not raised until a
+/// poll reaches all members.
 pub fn needs_newer_version(error: &str) -> bool {
     CommandError::text(error.to_owned()).is_vocabulary()
 }
 
-/// What a request came to.
-enum Came {
-    /// Replied.
-    To(Reply),
-    /// Not executed.
-    Nothing,
+/// The outcome of a request.
+enum Outcome {
+    Replied(Reply),
+    /// The request was not executed.
+    Rejected,
     Unknown,
 }
 
@@ -215,44 +219,51 @@ impl Client {
     async fn run(mut self) {
         loop {
             let (key, kind, op, pause) = {
-                let mut seen = self.seen.lock();
-                if seen.stop {
+                let mut observed = self.observed.lock();
+                if observed.stop {
                     return;
                 }
-                seen.next()
+                observed.next_operation()
             };
             tokio::time::sleep(pause).await;
-            self.one(&key, kind, op).await;
+            self.perform(&key, kind, op).await;
         }
     }
 
-    /// One operation; whether it was acknowledged.
-    async fn one(&mut self, key: &str, kind: Kind, op: Op) -> bool {
+    /// Performs and records one operation. Returns whether it was acknowledged.
+    async fn perform(&mut self, key: &str, kind: Kind, op: Op) -> bool {
         if self.stream.is_none() && self.connect().await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
             return false;
         }
-        let call = self.seen.lock().now();
-        let came = tokio::time::timeout(PATIENCE, self.ask(key, kind, &op)).await;
-        let (came, keep) = match came {
-            Ok(Ok(came)) => (came, true),
-            Ok(Err(_)) | Err(_) => (Came::Unknown, false),
+
+        let call = self.observed.lock().now();
+        let outcome = tokio::time::timeout(REPLY_TIMEOUT, self.execute(key, kind, &op)).await;
+        let (outcome, keep_connection) = match outcome {
+            Ok(Ok(outcome)) => (outcome, true),
+            Ok(Err(_)) | Err(_) => (Outcome::Unknown, false),
         };
         let node = self.stream.as_ref().map_or(0, |s| s.0);
-        if !keep {
+        if !keep_connection {
             self.stream = None;
         }
-        let reply = match came {
-            Came::Nothing => {
-                // Somewhere else it may go better.
+
+        let reply = match outcome {
+            Outcome::Rejected => {
+                // Try another node next time.
                 self.stream = None;
                 return false;
             }
-            Came::To(reply) => Some(reply),
-            Came::Unknown => None,
+            Outcome::Replied(reply) => Some(reply),
+            Outcome::Unknown => None,
         };
-        let mut seen = self.seen.lock();
-        let end = if reply.is_some() { seen.now() } else { NEVER };
+
+        let mut observed = self.observed.lock();
+        let end = if reply.is_some() {
+            observed.now()
+        } else {
+            NEVER
+        };
         let operation = Operation {
             client: self.number,
             op,
@@ -260,16 +271,17 @@ impl Client {
             call,
             end,
         };
-        self.trace.note(|| format!("at {node}, {key}: {operation}"));
+        self.trace
+            .record(|| format!("at {node}, {key}: {operation}"));
         let acknowledged = operation.reply.is_some();
-        seen.note(key, operation);
+        observed.record(key, operation);
         acknowledged
     }
 
     pub async fn connect(&mut self) -> io::Result<()> {
         let node = {
-            let seen = &mut *self.seen.lock();
-            seen.nodes[seen.rng.random_range(0..seen.nodes.len())]
+            let observed = &mut *self.observed.lock();
+            observed.nodes[observed.rng.random_range(0..observed.nodes.len())]
         };
         self.connect_to(node).await
     }
@@ -277,9 +289,10 @@ impl Client {
     pub async fn connect_to(&mut self, node: u64) -> io::Result<()> {
         let stream = self.net.client(node).await?;
         self.stream = Some((node, stream, Vec::new()));
+
         let auth = request(&[b"AUTH", b"secret"]);
-        let greeted = tokio::time::timeout(PATIENCE, self.exchange(&auth)).await;
-        if !matches!(greeted, Ok(Ok(Value::Simple(_)))) {
+        let authenticated = tokio::time::timeout(REPLY_TIMEOUT, self.exchange(&auth)).await;
+        if !matches!(authenticated, Ok(Ok(Value::Simple(_)))) {
             self.stream = None;
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
@@ -300,66 +313,71 @@ impl Client {
         }
     }
 
-    /// Service time never goes back: what lives has no longer to live than when it was written, however wrong a clock is.
-    async fn look_at_life(&mut self, key: &[u8], kind: Kind) -> io::Result<()> {
+    /// Checks that an expiring value has a TTL, and that the TTL has not grown. Cluster time must
+    /// never go backwards, whatever the clock skew.
+    async fn check_ttl(&mut self, key: &[u8], kind: Kind) -> io::Result<()> {
         let words = match kind {
-            Kind::Fading => request(&[b"PTTL", key]),
-            Kind::FadingField => request(&[b"HPTTL", key, b"FIELDS", b"1", b"f"]),
+            Kind::Expiring => request(&[b"PTTL", key]),
+            Kind::ExpiringField => request(&[b"HPTTL", key, b"FIELDS", b"1", b"f"]),
             _ => return Ok(()),
         };
         let left = match self.exchange(&words).await? {
-            Value::Array(mut one) => one.pop(),
+            Value::Array(mut ttls) => ttls.pop(),
             other => Some(other),
         };
+
         if let Some(Value::Int(left)) = left
-            && (left > LIFE_MS || left == -1)
+            && (left > TTL_MS || left == -1)
         {
-            let what = format!("expiry: a key that lives {LIFE_MS} ms has {left} ms left");
-            self.seen.lock().wrong.push(what);
+            let violation = format!("expiry: a key that lives {TTL_MS} ms has {left} ms left");
+            self.observed.lock().violations.push(violation);
         }
         Ok(())
     }
 
-    async fn ask(&mut self, key: &str, kind: Kind, op: &Op) -> io::Result<Came> {
+    async fn execute(&mut self, key: &str, kind: Kind, op: &Op) -> io::Result<Outcome> {
         let key = key.as_bytes();
         let words = match (op, kind) {
             (Op::Get, Kind::List) => request(&[b"LRANGE", key, b"0", b"-1"]),
-            (Op::Get, Kind::FadingField) => request(&[b"HGET", key, b"f"]),
+            (Op::Get, Kind::ExpiringField) => request(&[b"HGET", key, b"f"]),
             (Op::Get, _) => request(&[b"GET", key]),
-            (Op::Set(v), Kind::Fading) => {
-                request(&[b"SET", key, v, b"PX", LIFE_MS.to_string().as_bytes()])
+            (Op::Set(v), Kind::Expiring) => {
+                request(&[b"SET", key, v, b"PX", TTL_MS.to_string().as_bytes()])
             }
-            (Op::Set(v), Kind::FadingField) => {
-                let life = LIFE_MS.to_string().into_bytes();
-                request(&[b"HSETEX", key, b"PX", &life, b"FIELDS", b"1", b"f", v])
+            (Op::Set(v), Kind::ExpiringField) => {
+                let ttl = TTL_MS.to_string().into_bytes();
+                request(&[b"HSETEX", key, b"PX", &ttl, b"FIELDS", b"1", b"f", v])
             }
             (Op::Set(v), _) => request(&[b"SET", key, v]),
             (Op::Add(by), _) => request(&[b"INCRBY", key, by.to_string().as_bytes()]),
             (Op::Push(v), _) => request(&[b"RPUSH", key, v]),
             (op, _) => return Err(io::Error::other(format!("{op:?} is not asked"))),
         };
+
         let reply = self.exchange(&words).await?;
         let text = match &reply {
             Value::Error(text) => {
                 let text = text.to_string();
                 return Ok(match text.split(' ').next().unwrap_or_default() {
-                    "UNKNOWNOUTCOME" => Came::Unknown,
-                    "CLUSTERDOWN" | "LOADING" => Came::Nothing,
-                    _ if needs_newer_version(&text) => Came::Nothing,
+                    "UNKNOWNOUTCOME" => Outcome::Unknown,
+                    "CLUSTERDOWN" | "LOADING" => Outcome::Rejected,
+                    _ if needs_newer_version(&text) => Outcome::Rejected,
                     _ => {
                         let node = self.stream.as_ref().map_or(0, |s| s.0);
-                        let what = format!("node {node} answered {op:?}: {text}");
-                        self.seen.lock().wrong.push(what);
-                        Came::Unknown
+                        let violation = format!("node {node} answered {op:?}: {text}");
+                        self.observed.lock().violations.push(violation);
+                        Outcome::Unknown
                     }
                 });
             }
             other => other,
         };
+
         if matches!(op, Op::Get) {
-            self.look_at_life(key, kind).await?;
+            self.check_ttl(key, kind).await?;
         }
-        let told = match (op, text) {
+
+        let parsed = match (op, text) {
             (Op::Get, Value::Bulk(bytes)) => Some(Reply::Read(Some(bytes.to_vec()))),
             (Op::Get, Value::Null) => Some(Reply::Read(None)),
             (Op::Get, Value::Array(items)) => {
@@ -375,33 +393,37 @@ impl Client {
             (Op::Add(_) | Op::Push(_), Value::Int(n)) => Some(Reply::Number(*n)),
             _ => None,
         };
-        match told {
-            Some(reply) => Ok(Came::To(reply)),
+
+        match parsed {
+            Some(reply) => Ok(Outcome::Replied(reply)),
             None => {
-                self.seen.lock().wrong.push(format!("{op:?}: {reply:?}"));
-                Ok(Came::Unknown)
+                self.observed
+                    .lock()
+                    .violations
+                    .push(format!("{op:?}: {reply:?}"));
+                Ok(Outcome::Unknown)
             }
         }
     }
 }
 
-impl Seen {
+impl Observations {
     pub fn now(&self) -> u64 {
-        self.began.elapsed().as_nanos() as u64
+        self.started.elapsed().as_nanos() as u64
     }
 
-    /// The number of a value that nobody wrote yet.
-    pub fn number(&mut self) -> u64 {
+    /// Returns a number that has not been used before, for a unique value.
+    pub fn next_number(&mut self) -> u64 {
         self.values += 1;
         self.values
     }
 
-    fn next(&mut self) -> (String, Kind, Op, Duration) {
+    fn next_operation(&mut self) -> (String, Kind, Op, Duration) {
         while self.keys.len() < KEYS {
             use Kind::*;
-            let kind = [Register, Counter, List, Fading, FadingField][self.made % 5];
-            self.made += 1;
-            let name = format!("key-{}", self.made);
+            let kind = [Register, Counter, List, Expiring, ExpiringField][self.keys_created % 5];
+            self.keys_created += 1;
+            let name = format!("key-{}", self.keys_created);
             self.kinds.insert(name.clone(), kind);
             self.keys.push(Key {
                 name,
@@ -410,14 +432,15 @@ impl Seen {
                 unknown: 0,
             });
         }
+
         let at = self.rng.random_range(0..KEYS);
-        let mark = mark(self.number());
+        let mark = mark(self.next_number());
         let key = &mut self.keys[at];
         key.issued += 1;
         let op = match (key.kind, self.rng.random_range(0..5)) {
             (_, 0 | 1) => Op::Get,
-            (Kind::Register | Kind::Fading | Kind::FadingField, _) => {
-                // Of some length, so that the log grows.
+            (Kind::Register | Kind::Expiring | Kind::ExpiringField, _) => {
+                // Pad the value, so that the log grows enough to be purged.
                 let mut value = mark.into_bytes();
                 value.resize(self.rng.random_range(12..3500), b'.');
                 Op::Set(value)
@@ -425,6 +448,7 @@ impl Seen {
             (Kind::Counter, _) => Op::Add(1 << self.rng.random_range(0..20)),
             (Kind::List, _) => Op::Push(format!("{mark} ").into_bytes()),
         };
+
         let name = key.name.clone();
         let kind = key.kind;
         if key.issued >= OPS_MAX || key.unknown >= UNKNOWN_MAX {
@@ -434,18 +458,19 @@ impl Seen {
         (name, kind, op, pause)
     }
 
-    fn note(&mut self, key: &str, operation: Operation) {
-        let told = match (&operation.op, &operation.reply) {
+    fn record(&mut self, key: &str, operation: Operation) {
+        let revealed = match (&operation.op, &operation.reply) {
             (Op::Set(value) | Op::Push(value), Some(_)) => Some((value, "the answer to a write")),
             (_, Some(Reply::Read(Some(value)))) => Some((value, "the answer to a read")),
             _ => None,
         };
-        // Of a list the newest was committed last.
-        let newest = told.and_then(|(value, how)| Some((marks(value).last()?, how)));
-        self.heard.extend(newest);
+        // For a list it suffices to check the last element, which was committed last.
+        let newest = revealed.and_then(|(value, source)| Some((marks(value).last()?, source)));
+        self.received_marks.extend(newest);
+
         match operation.reply {
             Some(_) => self.acknowledged += 1,
-            // A read of unknown outcome says nothing.
+            // A read without a reply constrains nothing.
             None if operation.op == model::Op::Get => return,
             None => {
                 self.unknown += 1;
@@ -454,6 +479,7 @@ impl Seen {
                 }
             }
         }
+
         self.histories
             .entry(key.to_owned())
             .or_default()

@@ -1,7 +1,8 @@
-//! A node's disk: real files in memory, and what of them was synced.
+//! A simulated disk: real files, normally on tmpfs, and a record of which sectors were synced.
 //!
-//! Always: what was synced stays, unless bits rot. What was only written stays when the process dies, and is lost sector
-//! by sector, by chance, when the power does: also where a process wrote it that has died since, and no later one synced it.
+//! Invariants: synced data is never lost, unless corruption is injected. Unsynced data survives a
+//! process crash, but a power cut loses random sectors of it. That includes unsynced data that an
+//! earlier process wrote.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,45 +23,44 @@ use crate::durable::Durable;
 
 const SECTOR: u64 = 512;
 
-/// The disk of a node, over all its lives. Clones share it.
+/// A node's disk, which persists across restarts. Clones share their state.
 #[derive(Clone)]
 pub struct SimDisk(Arc<Mutex<Inner>>);
 
 struct Inner {
     rng: SmallRng,
-    /// What stood in sectors that were written and not synced.
-    before: BTreeMap<PathBuf, BTreeMap<u64, Vec<u8>>>,
+    /// The previous contents of the sectors that were written but not synced.
+    unsynced: BTreeMap<PathBuf, BTreeMap<u64, Vec<u8>>>,
     durable: Durable,
-    /// The power goes at the so many-th operation from now.
-    dies_in: Option<u32>,
-    dead: bool,
-    /// The next sync fails.
-    fails: bool,
+    /// If set, the power fails after this many more operations.
+    power_cut_in: Option<u32>,
+    is_offline: bool,
+    /// Whether the next sync fails.
+    next_sync_fails: bool,
     slow: bool,
-    /// Sectors lost so far.
-    lost: u64,
-    /// Syncs that failed.
-    failed: u64,
+    /// The number of sectors lost so far.
+    lost_sectors: u64,
+    /// The number of failed syncs so far.
+    failed_syncs: u64,
 }
 
 impl SimDisk {
-    /// A sound one.
     pub fn new(seed: u64) -> SimDisk {
         SimDisk(Arc::new(Mutex::new(Inner {
             rng: SmallRng::seed_from_u64(seed),
-            before: BTreeMap::new(),
+            unsynced: BTreeMap::new(),
             durable: Durable::default(),
-            dies_in: None,
-            dead: false,
-            fails: false,
+            power_cut_in: None,
+            is_offline: false,
+            next_sync_fails: false,
             slow: false,
-            lost: 0,
-            failed: 0,
+            lost_sectors: 0,
+            failed_syncs: 0,
         })))
     }
 
-    /// How long a turn of the log or the store takes.
-    pub fn pace(&self) -> SimulatedLatency {
+    /// Returns a source of random durations for the I/O of the log and the store.
+    pub fn latency(&self) -> SimulatedLatency {
         let this = self.clone();
         Arc::new(move || {
             let mut inner = this.0.lock();
@@ -73,76 +73,79 @@ impl SimDisk {
         })
     }
 
-    /// Slow from now on, or not.
-    pub fn slow(&self, slow: bool) {
+    pub fn set_slow(&self, slow: bool) {
         self.0.lock().slow = slow;
     }
 
-    /// The next sync fails.
-    pub fn fail_next(&self) {
-        self.0.lock().fails = true;
+    pub fn fail_next_sync(&self) {
+        self.0.lock().next_sync_fails = true;
     }
 
-    /// The power goes in the middle of what the disk does next.
-    pub fn die_soon(&self) {
+    /// Schedules a power cut during one of the next six operations.
+    pub fn schedule_power_cut(&self) {
         let mut inner = self.0.lock();
         let n = inner.rng.random_range(0..6);
-        inner.dies_in = Some(n);
+        inner.power_cut_in = Some(n);
     }
 
-    /// Whether the power went.
-    pub fn dead(&self) -> bool {
-        self.0.lock().dead
+    /// Whether the disk has lost power or was stopped.
+    pub fn is_offline(&self) -> bool {
+        self.0.lock().is_offline
     }
 
-    /// Sectors lost, syncs failed.
+    /// The numbers of lost sectors and failed syncs.
     pub fn losses(&self) -> (u64, u64) {
         let inner = self.0.lock();
-        (inner.lost, inner.failed)
+        (inner.lost_sectors, inner.failed_syncs)
     }
 
-    /// The node is not there any more. Nothing it still holds can write. With `power`, what was not synced is lost.
-    pub fn stop(&self, power: bool) {
+    /// Fails all further operations, because the node has crashed. If `power_lost`, also reverts
+    /// random unsynced sectors.
+    pub fn stop(&self, power_lost: bool) {
         let inner = &mut *self.0.lock();
-        inner.dead = true;
-        if !power {
+        inner.is_offline = true;
+        if !power_lost {
             return;
         }
-        let kept = inner.rng.random_range(0..=100);
-        for (path, sectors) in std::mem::take(&mut inner.before) {
+
+        let kept_percent = inner.rng.random_range(0..=100);
+        for (path, sectors) in std::mem::take(&mut inner.unsynced) {
             let Ok(file) = File::options().read(true).write(true).open(&path) else {
                 continue;
             };
-            let mut lost = Vec::new();
+
+            let mut lost_sectors = Vec::new();
             for (sector, bytes) in sectors {
-                if inner.rng.random_range(0..100) >= kept {
+                if inner.rng.random_range(0..100) >= kept_percent {
                     // The loss of a sector that holds only padding tests nothing.
                     let mut written = vec![0; bytes.len()];
                     let _ = file.read_exact_at(&mut written, sector * SECTOR);
-                    inner.lost += u64::from(written != bytes);
-                    lost.push(sector);
+                    inner.lost_sectors += u64::from(written != bytes);
+                    lost_sectors.push(sector);
                     file.write_all_at(&bytes, sector * SECTOR)
                         .expect("a file in memory");
                 }
             }
-            inner.durable.lose(&path, &lost);
+            inner.durable.lose_sectors(&path, &lost_sectors);
         }
     }
 
-    /// Whether an entry of the log is on it for good.
+    /// Whether this log entry is durable on the disk.
     pub fn holds(&self, index: u64, term: u64) -> bool {
         self.0.lock().durable.holds(index, term)
     }
 
-    /// The node starts again.
+    /// Brings the disk back online when its node restarts, and cancels scheduled failures.
     pub fn start(&self) {
         let mut inner = self.0.lock();
-        (inner.dead, inner.dies_in, inner.fails) = (false, None, false);
+        inner.is_offline = false;
+        inner.power_cut_in = None;
+        inner.next_sync_fails = false;
     }
 }
 
-/// The name that a segment has once it is made.
-fn made(path: &Path) -> PathBuf {
+/// The final path of a segment, which is first created with the extension `.new`.
+fn final_path(path: &Path) -> PathBuf {
     if path.extension().is_some_and(|e| e == "new") {
         path.with_extension("")
     } else {
@@ -150,24 +153,24 @@ fn made(path: &Path) -> PathBuf {
     }
 }
 
-/// What became of an operation.
+/// The state of the power supply during one operation.
 #[derive(PartialEq)]
 enum Power {
     On,
-    /// It went just now, in the middle.
-    Going,
+    /// The power fails during this operation.
+    Failing,
     Off,
 }
 
 impl Inner {
-    fn operate(&mut self) -> Power {
-        if self.dead {
+    fn start_operation(&mut self) -> Power {
+        if self.is_offline {
             return Power::Off;
         }
-        self.dies_in = match self.dies_in {
+        self.power_cut_in = match self.power_cut_in {
             Some(0) => {
-                self.dead = true;
-                return Power::Going;
+                self.is_offline = true;
+                return Power::Failing;
             }
             left => left.map(|left| left - 1),
         };
@@ -175,55 +178,58 @@ impl Inner {
     }
 }
 
-fn off<T>() -> io::Result<T> {
+fn power_off_error<T>() -> io::Result<T> {
     Err(io::Error::other("the power is off"))
 }
 
 impl Disk for SimDisk {
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut inner = self.0.lock();
-        let power = inner.operate();
+        let power = inner.start_operation();
         if power == Power::Off {
-            return off();
+            return power_off_error();
         }
-        let image = inner.before.entry(made(path)).or_default();
+
+        let image = inner.unsynced.entry(final_path(path)).or_default();
         let length = file.metadata()?.len();
         for sector in offset / SECTOR..(offset + bytes.len() as u64).div_ceil(SECTOR) {
             image.entry(sector).or_insert_with(|| {
-                let mut was = vec![0; SECTOR as usize];
-                let there = length.saturating_sub(sector * SECTOR).min(SECTOR) as usize;
-                was.truncate(there);
-                let _ = file.read_exact_at(&mut was, sector * SECTOR);
-                was
+                let mut old_bytes = vec![0; SECTOR as usize];
+                let existing_len = length.saturating_sub(sector * SECTOR).min(SECTOR) as usize;
+                old_bytes.truncate(existing_len);
+                let _ = file.read_exact_at(&mut old_bytes, sector * SECTOR);
+                old_bytes
             });
         }
-        // A write that the power cuts short may have reached the disk all the same.
+
+        // A write that is interrupted by a power cut may still have reached the disk.
         file.write_all_at(bytes, offset)?;
-        inner.durable.write(&made(path), bytes, offset);
+        inner.durable.write(&final_path(path), bytes, offset);
         match power {
             Power::On => Ok(()),
-            _ => off(),
+            _ => power_off_error(),
         }
     }
 
     fn sync(&self, _: &File, path: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
-        if inner.operate() != Power::On {
-            return off();
+        if inner.start_operation() != Power::On {
+            return power_off_error();
         }
-        if std::mem::take(&mut inner.fails) {
-            inner.failed += 1;
+        if std::mem::take(&mut inner.next_sync_fails) {
+            inner.failed_syncs += 1;
             return Err(io::Error::other("simulated: an input or output error"));
         }
-        inner.before.remove(&made(path));
-        inner.durable.sync(&made(path));
+
+        inner.unsynced.remove(&final_path(path));
+        inner.durable.sync(&final_path(path));
         Ok(())
     }
 
     fn allocate(&self, file: &File, _: &Path, len: u64) -> io::Result<()> {
-        match self.0.lock().operate() {
+        match self.0.lock().start_operation() {
             Power::On => file.set_len(len),
-            _ => off(),
+            _ => power_off_error(),
         }
     }
 

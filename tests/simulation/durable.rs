@@ -1,27 +1,28 @@
-//! Which entries a node's disk holds for good, as its bytes say: the log's own word is not believed.
+//! Tracks which log entries are durable on a node's disk. It parses the written bytes itself, so
+//! that it does not have to trust the log.
 //!
-//! Always: an entry is held from when the whole of its record is synced, until a synced record takes it back. How records lie
-//! on disk is told in `src/log/record.rs`.
+//! Invariant: an entry is durable from the time its whole record is synced until a truncation of it
+//! is synced. `src/wal/record.rs` describes the record format.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Where a segment's records begin, bytes.
-const FIRST: u64 = 4096;
+/// The offset of the first record in a segment.
+const FIRST_RECORD_OFFSET: u64 = 4096;
 const SECTOR: u64 = 512;
-const HEAD: u64 = 40;
+const HEADER_LEN: u64 = 40;
 const ALIGN: u64 = 8;
-/// The kinds of records that say which entries there are.
+/// The record kinds that add and remove entries.
 const ENTRY: u8 = 1;
 const TRUNCATE: u8 = 4;
 
-/// The entries of one disk.
+/// The durable and the unsynced entries of one disk.
 #[derive(Default)]
 pub struct Durable {
-    /// Records that were written and not synced, with the bytes that each takes of its file.
-    written: BTreeMap<PathBuf, Vec<(Range<u64>, Record)>>,
-    /// The term of each entry, by its index.
+    /// The unsynced records of each file, with their byte ranges.
+    unsynced: BTreeMap<PathBuf, Vec<(Range<u64>, Record)>>,
+    /// The term of each durable entry, by its index.
     terms: BTreeMap<u64, u64>,
 }
 
@@ -32,58 +33,61 @@ struct Record {
 }
 
 impl Durable {
-    /// Whether an entry is held.
+    /// Whether this entry is durable.
     pub fn holds(&self, index: u64, term: u64) -> bool {
         self.terms.get(&index) == Some(&term)
     }
 
-    /// Bytes were written to a file of the log.
+    /// Parses the records in a write to a log file, and remembers them as unsynced.
     pub fn write(&mut self, path: &Path, bytes: &[u8], offset: u64) {
-        let number = |at: u64| {
+        let read_u64 = |at: u64| {
             let at = at as usize;
             u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
         };
+
         let mut at = offset;
-        while at >= FIRST {
-            // A head does not cross a sector.
+        while at >= FIRST_RECORD_OFFSET {
+            // A record header never crosses a sector boundary.
             let left = SECTOR - at % SECTOR;
-            at += if left < HEAD { left } else { 0 };
-            let here = at - offset;
-            if here + HEAD > bytes.len() as u64 || bytes[here as usize + 12] == 0 {
+            at += if left < HEADER_LEN { left } else { 0 };
+            let start = at - offset;
+            if start + HEADER_LEN > bytes.len() as u64 || bytes[start as usize + 12] == 0 {
                 return;
             }
-            let end = at + HEAD + (number(here) >> 32).next_multiple_of(ALIGN);
+
+            let end = at + HEADER_LEN + (read_u64(start) >> 32).next_multiple_of(ALIGN);
             let record = Record {
-                kind: bytes[here as usize + 12],
-                term: number(here + 16),
-                index: number(here + 24),
+                kind: bytes[start as usize + 12],
+                term: read_u64(start + 16),
+                index: read_u64(start + 24),
             };
-            let written = self.written.entry(path.into()).or_default();
-            written.push((at..end, record));
+            let unsynced = self.unsynced.entry(path.into()).or_default();
+            unsynced.push((at..end, record));
             at = end;
         }
     }
 
-    /// What was written to a file is synced.
+    /// Makes all records that were written to a file durable.
     pub fn sync(&mut self, path: &Path) {
-        for (_, record) in self.written.remove(path).unwrap_or_default() {
-            self.count(&record);
+        for (_, record) in self.unsynced.remove(path).unwrap_or_default() {
+            self.make_durable(&record);
         }
     }
 
-    /// The power went, and with it these sectors of a file: what stands before the first of them stays.
-    pub fn lose(&mut self, path: &Path, sectors: &[u64]) {
-        let lost = |place: &Range<u64>| {
-            let held = place.start / SECTOR..place.end.div_ceil(SECTOR);
-            sectors.iter().any(|s| held.contains(s))
+    /// Handles a power cut that lost these sectors of a file. The records before the first affected
+    /// one become durable.
+    pub fn lose_sectors(&mut self, path: &Path, sectors: &[u64]) {
+        let lost = |range: &Range<u64>| {
+            let occupied = range.start / SECTOR..range.end.div_ceil(SECTOR);
+            sectors.iter().any(|s| occupied.contains(s))
         };
-        let written = self.written.remove(path).unwrap_or_default();
-        for (_, record) in written.iter().take_while(|(place, _)| !lost(place)) {
-            self.count(record);
+        let unsynced = self.unsynced.remove(path).unwrap_or_default();
+        for (_, record) in unsynced.iter().take_while(|(range, _)| !lost(range)) {
+            self.make_durable(record);
         }
     }
 
-    fn count(&mut self, record: &Record) {
+    fn make_durable(&mut self, record: &Record) {
         match record.kind {
             ENTRY => {
                 self.terms.insert(record.index, record.term);

@@ -1,10 +1,10 @@
-//! Clients that give hash fields short lives, extend, persist and overwrite them, and watch them
+//! Clients that give hash fields short TTLs, extend, persist and overwrite them, and watch them
 //! expire.
 //!
 //! Each field has a twin: a string key that the same script changes in the same way. Key expiry is
 //! thus the model for field expiry, and no client needs to know which of its writes took effect.
 //!
-//! Always: in any one script, a field and its twin have the same value and the same expiry time.
+//! Invariant: within any one script, a field and its twin have the same value and expiry time.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,16 +14,16 @@ use rand::Rng;
 
 use pontoon_resp::Value;
 
-use crate::clients::{Client, PATIENCE, request};
+use crate::clients::{Client, REPLY_TIMEOUT, request};
 
 pub const CLIENTS: usize = 2;
-/// The longest life of a field, in milliseconds: long enough to span a failover.
-pub const LIFE_MS_MAX: u64 = 3000;
+/// The longest TTL of a field, which is long enough to span a failover.
+pub const TTL_MS_MAX: u64 = 3000;
 const FIELDS: usize = 4;
 /// The length of the values of each hash. The second is too long for the compact encoding.
 const VALUE_LENS: [usize; 2] = [8, 80];
 
-/// Takes the hash and the twin as keys; the action, field, value and life as arguments. Returns
+/// Takes the hash and the twin as keys, and the action, field, value and TTL as arguments. Returns
 /// the value and expiry time of the field and of the twin from before the action.
 const SCRIPT: &[u8] = b"
 local hash, twin, action, field, value, life = KEYS[1], KEYS[2], unpack(ARGV)
@@ -55,7 +55,7 @@ const ACTIONS: [&str; 7] = [
     "read",
 ];
 
-/// What these clients saw.
+/// The observations of these clients.
 #[derive(Default)]
 pub struct Observed {
     /// Comparisons in which the field had an expiry time.
@@ -66,53 +66,56 @@ pub struct Observed {
     present: BTreeSet<String>,
 }
 
-/// Works until no more is asked.
+/// Sends requests until the clients are stopped.
 pub async fn run(mut client: Client) {
-    while !client.seen.lock().stop {
-        let pause = client.seen.lock().rng.random_range(0..40_000);
+    while !client.observed.lock().stop {
+        let pause = client.observed.lock().rng.random_range(0..40_000);
         tokio::time::sleep(Duration::from_micros(pause)).await;
         if client.stream.is_none() && client.connect().await.is_err() {
             continue;
         }
-        let done = tokio::time::timeout(PATIENCE, act(&mut client)).await;
+
+        let done = tokio::time::timeout(REPLY_TIMEOUT, act_and_compare(&mut client)).await;
         if !matches!(done, Ok(Ok(()))) {
             client.stream = None;
         }
     }
 }
 
-async fn act(client: &mut Client) -> io::Result<()> {
+async fn act_and_compare(client: &mut Client) -> io::Result<()> {
     let (twin, words) = {
-        let seen = &mut *client.seen.lock();
-        let number = seen.number();
-        let rng = &mut seen.rng;
+        let observed = &mut *client.observed.lock();
+        let number = observed.next_number();
+        let rng = &mut observed.rng;
         let width = VALUE_LENS[rng.random_range(0..VALUE_LENS.len())];
         let field = rng.random_range(0..FIELDS).to_string();
         let hash = format!("fields-{width}");
         let twin = format!("twin-{width}-{field}");
         let action = ACTIONS[rng.random_range(0..ACTIONS.len())];
         let value = format!("{number:0width$}");
-        let longest = [100, LIFE_MS_MAX][rng.random_range(0..2)];
-        let life = rng.random_range(1..=longest).to_string();
+        let longest = [100, TTL_MS_MAX][rng.random_range(0..2)];
+        let ttl = rng.random_range(1..=longest).to_string();
+
         let mut words = vec![b"EVAL", SCRIPT, b"2"];
-        words.extend([&hash[..], &twin, action, &field, &value, &life].map(str::as_bytes));
+        words.extend([&hash[..], &twin, action, &field, &value, &ttl].map(str::as_bytes));
         let words = request(&words);
         (twin, words)
     };
-    let reply = client.told(&words).await?;
-    let seen = &mut *client.seen.lock();
-    let observed = &mut seen.fields;
+
+    let reply = client.call(&words).await?;
+    let observed = &mut *client.observed.lock();
+    let fields = &mut observed.fields;
     match &reply {
         Value::Array(items) if items.len() == 4 && items[..2] == items[2..] => {
-            observed.expiring += u64::from(matches!(items[1], Value::Int(1..)));
+            fields.expiring += u64::from(matches!(items[1], Value::Int(1..)));
             if matches!(items[0], Value::Null) {
-                observed.expired += u64::from(observed.present.remove(&twin));
+                fields.expired += u64::from(fields.present.remove(&twin));
             } else {
-                observed.present.insert(twin);
+                fields.present.insert(twin);
             }
         }
-        _ => seen
-            .wrong
+        _ => observed
+            .violations
             .push(format!("expiry: a field differs from {twin}: {reply:?}")),
     }
     Ok(())

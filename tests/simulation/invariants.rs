@@ -1,17 +1,17 @@
-//! What must hold, each in a file of its own. Looked at from outside, between two steps, through what the nodes say of
-//! themselves and what is in their logs and memory.
+//! The invariants, one per file. They are checked between rounds, from the nodes' metrics, logs and
+//! memory, and at the end from the clients' histories.
 
 mod acknowledged;
+mod atomicity;
 mod committed;
 mod durability;
 mod election;
 mod equal;
-mod fresh;
 mod gate;
 mod linearizable;
 mod matching;
+mod staleness;
 mod undo;
-mod whole;
 
 use std::time::{Duration, Instant};
 
@@ -19,13 +19,13 @@ use openraft::rt::WatchReceiver as _;
 
 pub use self::gate::{mark, marks};
 use crate::hash_fields;
-use crate::node::Inside;
+use crate::node::NodeHandles;
 use crate::world::World;
 
-/// How often logs and memories are compared: it takes longer than a step.
-const COMPARE_EVERY: Duration = Duration::from_millis(40);
+/// How often the nodes' logs and data are compared. Doing so in every round would be too slow.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(40);
 
-/// What was seen so far.
+/// The state that the checks keep between rounds.
 #[derive(Default)]
 pub struct Invariants {
     election: election::Election,
@@ -33,112 +33,133 @@ pub struct Invariants {
     equal: equal::Equal,
     gate: gate::Gate,
     matching: matching::Matching,
-    compared: Option<Instant>,
+    compared_at: Option<Instant>,
 }
 
-/// A node that serves.
-pub struct Seen {
+/// A node that has finished starting.
+pub struct RunningNode {
     pub id: u64,
-    /// Which of its lives it is.
-    pub life: u64,
-    pub inside: Inside,
-    /// It keeps the log alone.
+    /// How many times the node has been started.
+    pub incarnation: u64,
+    pub handles: NodeHandles,
     pub witness: bool,
 }
 
-impl Seen {
-    /// Of those, the ones with data.
-    fn with_data(nodes: &[Seen]) -> impl Iterator<Item = &Seen> {
+impl RunningNode {
+    /// The data nodes among `nodes`.
+    fn with_data(nodes: &[RunningNode]) -> impl Iterator<Item = &RunningNode> {
         nodes.iter().filter(|n| !n.witness)
     }
 }
 
 impl Invariants {
-    /// Looks at all nodes. What is wrong is told to the world.
-    pub fn look(&mut self, world: &mut World) {
-        let nodes: Vec<Seen> = world
+    /// Checks all running nodes, and adds any violations to the world's list.
+    pub fn check(&mut self, world: &mut World) {
+        let nodes: Vec<RunningNode> = world
             .nodes
             .iter()
             .filter_map(|n| {
-                Some(Seen {
+                Some(RunningNode {
                     id: n.id,
-                    life: n.lives,
+                    incarnation: n.starts,
                     witness: n.witness,
-                    inside: n.inside()?,
+                    handles: n.handles()?,
                 })
             })
             .collect();
-        let mut wrong = Vec::new();
+
+        let mut violations = Vec::new();
         self.election
-            .look(&nodes, &mut world.coverage, &world.trace, &mut wrong);
+            .check(&nodes, &mut world.coverage, &world.trace, &mut violations);
         self.count_early_replies(world);
-        let heard = std::mem::take(&mut world.clients.seen.lock().heard);
-        self.gate.look(&nodes, &world.nodes, heard, &mut wrong);
-        let due = self.compared.is_none_or(|at| at.elapsed() >= COMPARE_EVERY);
+        let received_marks = std::mem::take(&mut world.clients.observed.lock().received_marks);
+        self.gate
+            .check(&nodes, &world.nodes, received_marks, &mut violations);
+
+        let due = self
+            .compared_at
+            .is_none_or(|at| at.elapsed() >= COMPARE_INTERVAL);
         if due {
-            self.compared = Some(Instant::now());
-            self.committed.look(&nodes, &self.election, &mut wrong);
-            self.matching.look(&nodes, &mut world.coverage, &mut wrong);
-            self.equal.look(&nodes, &mut world.coverage, &mut wrong);
-            undo::look(&nodes, &mut world.coverage, &mut wrong);
+            self.compared_at = Some(Instant::now());
+            self.committed
+                .check(&nodes, &self.election, &mut violations);
+            self.matching
+                .check(&nodes, &mut world.coverage, &mut violations);
+            self.equal
+                .check(&nodes, &mut world.coverage, &mut violations);
+            undo::check(&nodes, &mut world.coverage, &mut violations);
         }
-        let unexpected = std::mem::take(&mut world.clients.seen.lock().wrong);
-        wrong.extend(unexpected);
-        world.wrong.extend(wrong);
+
+        let unexpected = std::mem::take(&mut world.clients.observed.lock().violations);
+        violations.extend(unexpected);
+        world.violations.extend(violations);
     }
 
     /// Counts the writes that were acknowledged before a majority had them on disk.
     fn count_early_replies(&self, world: &mut World) {
-        let ledger = &mut world.clients.seen.lock().ledger;
+        let ledger = &mut world.clients.observed.lock().ledger;
         let acknowledged = ledger.just_acknowledged.drain(..);
         let early = acknowledged.filter(|mark| !self.gate.committed.contains(mark));
         world.coverage.early_replies += early.count() as u64;
     }
 
-    /// Whether all nodes have applied all there is, and hold the same; and no change of members is left half done.
-    pub fn agree(&self, world: &World) -> bool {
-        let mut found = Vec::new();
-        for node in world.nodes.iter().filter(|n| !n.gone && !n.witness) {
-            let Some(inside) = node.inside() else {
+    /// Whether all data nodes have applied the same entries and hold the same data, and the
+    /// membership is complete with no change in progress.
+    pub fn has_converged(&self, world: &World) -> bool {
+        let mut digests = Vec::new();
+        for node in world.nodes.iter().filter(|n| !n.is_lost && !n.witness) {
+            let Some(handles) = node.handles() else {
                 return false;
             };
             {
-                let core = inside.server.engine.lock();
-                found.push(core.committed_digest());
+                let engine = handles.server.engine.lock();
+                digests.push(engine.committed_digest());
                 // Clients have stopped, so only active expiry can delete their short-lived fields.
-                let horizon = core.sequence.time_ms + hash_fields::LIFE_MS_MAX;
-                if !core.ks.due_hashes(horizon, 1).is_empty() {
+                let horizon = engine.sequence.time_ms + hash_fields::TTL_MS_MAX;
+                if !engine.ks.due_hashes(horizon, 1).is_empty() {
                     return false;
                 }
             }
-            let metrics = inside.group.raft.metrics();
+
+            let metrics = handles.group.raft.metrics();
             let membership = metrics.borrow_watched().membership_config.clone();
             if membership.membership().get_joint_config().len() > 1 {
                 return false;
             }
-            // Who was lost is replaced, and all others vote.
+
+            // The voters must be exactly the nodes that were not lost.
             let voters: Vec<u64> = membership.voter_ids().collect();
-            if world.nodes.iter().any(|n| voters.contains(&n.id) == n.gone) {
+            if world
+                .nodes
+                .iter()
+                .any(|n| voters.contains(&n.id) == n.is_lost)
+            {
                 return false;
             }
         }
-        found.windows(2).all(|pair| pair[0] == pair[1])
+        digests.windows(2).all(|pair| pair[0] == pair[1])
     }
 
-    /// What all that the clients saw comes to.
-    pub fn verdict(&self, world: &mut World) {
+    /// Checks the clients' complete histories at the end of the run.
+    pub fn check_histories(&self, world: &mut World) {
         {
-            let seen = world.clients.seen.lock();
-            whole::look(&seen.together, &mut world.wrong);
-            fresh::look(&seen.together, &mut world.wrong);
-        }
-        let histories = world.clients.seen.lock().histories.clone();
-        acknowledged::look(&histories, &mut world.wrong);
-        if world.wrong.is_empty() {
-            linearizable::look(&histories, &mut world.wrong);
+            let observed = world.clients.observed.lock();
+            atomicity::check(&observed.multi_key, &mut world.violations);
+            staleness::check(&observed.multi_key, &mut world.violations);
         }
 
-        let ledger = &world.clients.seen.lock().ledger;
-        durability::look(ledger, &self.gate, &mut world.coverage, &mut world.wrong);
+        let histories = world.clients.observed.lock().histories.clone();
+        acknowledged::check(&histories, &mut world.violations);
+        if world.violations.is_empty() {
+            linearizable::check(&histories, &mut world.violations);
+        }
+
+        let ledger = &world.clients.observed.lock().ledger;
+        durability::check(
+            ledger,
+            &self.gate,
+            &mut world.coverage,
+            &mut world.violations,
+        );
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use pontoon_resp::Value;
 
-use crate::clients::{Client, PATIENCE, request};
+use crate::clients::{Client, REPLY_TIMEOUT, request};
 
 const READERS: usize = 3;
 const KEYS: usize = 32;
@@ -29,8 +29,8 @@ type Latest = Rc<Cell<Option<(usize, i64)>>>;
 
 pub fn start(tasks: &LocalSet, client: impl Fn() -> Client) {
     let latest = Latest::default();
-    for place in 0..READERS {
-        tasks.spawn_local(read(client(), place, latest.clone()));
+    for node_index in 0..READERS {
+        tasks.spawn_local(read(client(), node_index, latest.clone()));
     }
     tasks.spawn_local(write(client(), latest));
 }
@@ -42,14 +42,15 @@ fn command(name: &[u8], key: usize) -> Vec<u8> {
 async fn write(mut client: Client, latest: Latest) {
     for key in (0..KEYS).cycle() {
         sleep(INTERVAL).await;
-        if client.seen.lock().stop {
+        if client.observed.lock().stop {
             return;
         }
+
         let increment = async {
             if client.stream.is_none() {
                 client.connect().await?;
             }
-            client.told(&command(b"INCR", key)).await
+            client.call(&command(b"INCR", key)).await
         };
         match timeout(WRITE_TIMEOUT, increment).await {
             Ok(Ok(Value::Int(count))) => latest.set(Some((key, count))),
@@ -58,20 +59,21 @@ async fn write(mut client: Client, latest: Latest) {
     }
 }
 
-/// Reads at the node that has this place in the clients' list.
-async fn read(mut client: Client, place: usize, latest: Latest) {
-    while !client.seen.lock().stop {
+/// Reads at the node with index `node_index` in the clients' list of nodes.
+async fn read(mut client: Client, node_index: usize, latest: Latest) {
+    while !client.observed.lock().stop {
         sleep(INTERVAL).await;
-        let Some(node) = client.seen.lock().nodes.get(place).copied() else {
+        let Some(node) = client.observed.lock().nodes.get(node_index).copied() else {
             continue;
         };
         if client.stream.is_none() && client.connect_to(node).await.is_err() {
             continue;
         }
+
         let Some((key, acknowledged)) = latest.get() else {
             continue;
         };
-        let count = match timeout(PATIENCE, client.told(&command(b"GET", key))).await {
+        let count = match timeout(REPLY_TIMEOUT, client.call(&command(b"GET", key))).await {
             Ok(Ok(Value::Bulk(text))) => String::from_utf8_lossy(&text).parse().unwrap_or(0),
             Ok(Ok(_)) => 0,
             _ => {
@@ -79,8 +81,9 @@ async fn read(mut client: Client, place: usize, latest: Latest) {
                 continue;
             }
         };
+
         if count < acknowledged {
-            client.seen.lock().wrong.push(format!(
+            client.observed.lock().violations.push(format!(
                 "linearizable: node {node} read {count} from lease-{key} after {acknowledged} was acknowledged"
             ));
         }

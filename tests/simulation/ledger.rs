@@ -1,5 +1,5 @@
-//! The record of the clients in `mixed.rs`: what they were answered, and when and in which epoch
-//! each of their writes was executed. `invariants/durability.rs` checks it.
+//! The record of the clients in `mixed.rs`: their replies, and when and in which epoch each of
+//! their writes was executed. `invariants/durability.rs` checks it.
 //!
 //! Invariant: execution is observed in the primary's memory after each of its turns, during which
 //! time stands still. The times are therefore exact, and independent of the node's own accounting.
@@ -16,11 +16,11 @@ use crate::model::Operation;
 /// A pending batch has fewer of these clients' writes than this.
 const RECENT_WRITES: usize = 32;
 
-/// Appends one mark to each of its keys, atomically.
+/// A write that atomically appends one mark to each of its keys.
 pub struct Write {
     pub keys: Vec<String>,
     pub acknowledged: bool,
-    /// Unknown if it ran after its client had given up, or was undone within the same turn.
+    /// `None` if the write ran after its client had given up, or was undone within the same turn.
     pub execution: Option<Execution>,
 }
 
@@ -59,13 +59,13 @@ pub struct Ledger {
     /// Clients that have not stopped yet.
     pub running: usize,
 
-    /// By mark.
+    /// All writes, by their mark.
     pub writes: BTreeMap<u64, Write>,
     /// Writes that a client waits for and that were not seen to execute yet.
     pub pending: BTreeSet<u64>,
     /// Writes that were acknowledged to asynchronous connections since the last step.
     pub just_acknowledged: Vec<u64>,
-    /// In the order of their completion.
+    /// All reads and writes, in the order of their completion.
     pub accesses: Vec<Access>,
     /// Replies of WAIT, WAITAOF and CLIENT DURABILITY SYNC that followed a write.
     pub barriers: u64,
@@ -79,7 +79,7 @@ pub struct Ledger {
     pub nodes: BTreeMap<u64, NodeState>,
     /// The newest epoch that has had a primary, and that node.
     pub primary: Option<(u64, u64)>,
-    /// By epoch, a time at which it had ended at its primary.
+    /// For each epoch that is over, the time at which its primary was seen to have stepped down.
     pub ended: BTreeMap<u64, Instant>,
     /// Epochs that ended with a successful switchover.
     pub switchovers: BTreeSet<u64>,

@@ -1,10 +1,11 @@
-//! The simulation: the production node in one process, on simulated time, network and disks, from a seed.
-//! `tests/simulation/run` builds and starts it.
+//! The simulation: the production node in one process, on simulated time, network and disks, from a
+//! seed. `tests/simulation/run` builds and starts it.
 //!
-//! Each seed is a process of its own, below which `world.c` stands in for the C library's time and chance; so two runs
-//! of a seed are the same run, event by event.
+//! Each seed runs in its own process, in which `world.c` replaces the C library's clocks and
+//! randomness. Two runs of a seed therefore produce exactly the same events.
 
 mod clients;
+mod coverage;
 mod disk;
 mod duplicates;
 mod durable;
@@ -34,13 +35,15 @@ use pontoon_testkit::{linearizability, model};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-use world::{NEEDED, Plan, World};
+use coverage::REQUIRED_COVERAGE;
+use world::{Plan, World};
 
-/// From how many seeds on it counts in how many of them something came about, and in how many it must, per cent.
-const COUNTED_FROM: u64 = 100;
-const NEEDED_IN: f64 = 90.0;
-/// After how many seeds a long run says how far it is.
-const TELL_EVERY: usize = 20;
+/// Coverage is enforced only in runs of at least this many seeds.
+const COVERAGE_SEEDS_MIN: u64 = 100;
+/// The percentage of seeds in which each required event must occur.
+const COVERAGE_PERCENT_MIN: f64 = 90.0;
+/// The number of seeds between two progress messages.
+const PROGRESS_INTERVAL: usize = 20;
 
 #[derive(Parser)]
 #[command(
@@ -51,39 +54,39 @@ struct Args {
     /// Runs this seed twice, and compares the traces
     #[arg(long)]
     seed: Option<u64>,
-    /// Runs so many seeds; of 100 or more, nine in ten must show what they are for
+    /// Runs this many seeds; with 100 or more, 90 % of them must reach each coverage goal
     #[arg(long)]
     seeds: Option<u64>,
-    /// The first of them
+    /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Turns of hosts with faults, in each seed
+    /// Host turns during which faults are injected, in each seed
     #[arg(long, default_value_t = 50_000)]
     steps: u64,
-    /// Prints what happens
+    /// Prints every event
     #[arg(long)]
     trace: bool,
     /// A few seeds, for CI
     #[arg(long)]
     short: bool,
-    /// Seeds that run at a time
+    /// Number of seeds that run in parallel
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// One world, in this process
+    /// Runs this seed in the current process
     #[arg(long, hide = true)]
     world: Option<u64>,
-    /// `planted`: every planted bug is caught, or those named
+    /// `planted [BUG]...`: checks that all injected bugs, or the named ones, are caught
     words: Vec<String>,
 }
 
 fn main() -> ExitCode {
     pontoon_keyspace::Layout::Compact.select();
     let args = Args::parse();
-    let ran = match args.world {
-        Some(seed) => world_here(seed, &args),
-        None => many(&args),
+    let result = match args.world {
+        Some(seed) => run_in_process(seed, &args),
+        None => run_seeds(&args),
     };
-    match ran {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(3),
         Err(error) => {
@@ -93,10 +96,11 @@ fn main() -> ExitCode {
     }
 }
 
-/// One world in this process; whether nothing was wrong in it.
-fn world_here(seed: u64, args: &Args) -> anyhow::Result<bool> {
+/// Runs one seed in this process, and exits with code 3 if an invariant was violated.
+fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
     if let Ok(filter) = std::env::var("RUST_LOG") {
-        // Not an `EnvFilter`: its hash maps would shift the seeds of all later ones, and it would be another world.
+        // An `EnvFilter` creates hash maps, which would change the seeds of all later hash maps and
+        // thus the course of the run.
         let targets: Targets = filter.parse().context("RUST_LOG")?;
         let lines = tracing_subscriber::fmt::layer().with_ansi(false);
         tracing_subscriber::registry()
@@ -104,16 +108,18 @@ fn world_here(seed: u64, args: &Args) -> anyhow::Result<bool> {
             .with(targets)
             .init();
     }
-    // Files in memory where there are such.
+
+    // Keep the files on tmpfs if possible.
     let memory = std::path::PathBuf::from("/dev/shm");
-    let base = if memory.is_dir() {
+    let parent = if memory.is_dir() {
         memory
     } else {
         std::env::temp_dir()
     };
     let dir = tempfile::Builder::new()
         .prefix(&format!("pontoon-sim-{}-", std::process::id()))
-        .tempdir_in(base)?;
+        .tempdir_in(parent)?;
+
     let plan = Plan {
         seed,
         steps: args.steps,
@@ -121,33 +127,35 @@ fn world_here(seed: u64, args: &Args) -> anyhow::Result<bool> {
     };
     let mut world = World::new(&plan, dir.path());
     world.run(&plan);
-    for wrong in &world.wrong {
-        println!("WRONG: seed {}: {wrong}", world.seed());
+
+    for violation in &world.violations {
+        println!("WRONG: seed {}: {violation}", world.seed());
     }
-    let (hash, events) = world.trace.sum();
+    let (hash, events) = world.trace.digest();
     println!("trace {hash:016x} {events}");
     let list = world.coverage.list().map(|(name, n)| format!("{name}={n}"));
     println!("coverage {}", list.join(" "));
-    let sound = world.wrong.is_empty();
-    // Its parts hold each other; the process ends here.
+
+    let passed = world.violations.is_empty();
+    // The world has reference cycles, so exit instead of dropping it.
     drop(dir);
-    std::process::exit(if sound { 0 } else { 3 });
+    std::process::exit(if passed { 0 } else { 3 });
 }
 
-/// What a world's process said.
-pub struct Told {
-    wrong: Vec<String>,
+/// The parsed output of one seed's process.
+pub struct SeedReport {
+    violations: Vec<String>,
     trace: String,
     coverage: BTreeMap<String, u64>,
 }
 
-/// Runs a world in a process of its own.
+/// Runs one seed in a child process, with the additional environment variables `env`.
 pub fn run_world(
     seed: u64,
     steps: u64,
     trace: bool,
-    planted: &[(&str, &str)],
-) -> anyhow::Result<Told> {
+    env: &[(&str, &str)],
+) -> anyhow::Result<SeedReport> {
     let shim =
         std::env::var("PONTOON_WORLD").context("PONTOON_WORLD: start tests/simulation/run")?;
     let mut command = Command::new(std::env::current_exe()?);
@@ -156,7 +164,8 @@ pub fn run_world(
         .args(trace.then_some("--trace"))
         .env("LD_PRELOAD", shim)
         .env("SIMULATION_SEED", seed.to_string());
-    command.envs(planted.iter().copied());
+    command.envs(env.iter().copied());
+
     let Output {
         status,
         stdout,
@@ -170,57 +179,62 @@ pub fn run_world(
     if std::env::var_os("RUST_LOG").is_some() {
         eprint!("{err}");
     }
+
     let line = |name: &str| {
         out.lines()
             .rev()
             .find_map(|l| l.strip_prefix(name))
             .map(str::to_owned)
     };
-    let mut wrong: Vec<String> = Vec::new();
+    let mut violations: Vec<String> = Vec::new();
     for l in out.lines() {
-        if let Some(what) = l.strip_prefix("WRONG: ") {
-            wrong.push(what.into());
-        } else if l.starts_with("    ") && !wrong.is_empty() {
-            wrong.push(l.into());
+        if let Some(violation) = l.strip_prefix("WRONG: ") {
+            violations.push(violation.into());
+        } else if l.starts_with("    ") && !violations.is_empty() {
+            violations.push(l.into());
         }
     }
-    if wrong.is_empty() && !matches!(status.code(), Some(0 | 3)) {
+
+    if violations.is_empty() && !matches!(status.code(), Some(0 | 3)) {
         let tail: Vec<_> = err.lines().rev().take(12).collect();
-        wrong.push(format!(
+        violations.push(format!(
             "seed {seed}: the process ended with {status}: {}",
             tail.join(" | ")
         ));
     }
+
     let coverage = line("coverage ").unwrap_or_default();
     let coverage = coverage
         .split_whitespace()
         .filter_map(|pair| pair.split_once('='))
         .filter_map(|(name, n)| Some((name.to_owned(), n.parse().ok()?)))
         .collect();
-    Ok(Told {
-        wrong,
+    Ok(SeedReport {
+        violations,
         trace: line("trace ").unwrap_or_default(),
         coverage,
     })
 }
 
-/// Whether nothing was wrong in any.
-fn many(args: &Args) -> anyhow::Result<bool> {
+/// Runs the seeds that `args` selects. Returns whether all of them passed.
+fn run_seeds(args: &Args) -> anyhow::Result<bool> {
     if args.words.first().is_some_and(|w| w == "planted") {
         return planted::run(&args.words[1..], args.from, args.steps);
     }
     ensure!(args.words.is_empty(), "unknown: {:?}", args.words);
     if let Some(seed) = args.seed {
-        return one(seed, args);
+        return run_twice(seed, args);
     }
+
     let (count, steps) = match (args.seeds, args.short) {
         (Some(count), _) => (count, args.steps),
         (None, true) => (8, args.steps.min(12_000)),
         (None, false) => bail!("--seed, --seeds, --short or planted is needed"),
     };
-    let begun = Instant::now();
+
+    let started = Instant::now();
     let next = Mutex::new(args.from);
-    let told: Mutex<Vec<(u64, Told)>> = Mutex::default();
+    let reports: Mutex<Vec<(u64, SeedReport)>> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.max(1) {
             scope.spawn(|| {
@@ -233,54 +247,63 @@ fn many(args: &Args) -> anyhow::Result<bool> {
                     if seed >= args.from + count {
                         return;
                     }
-                    let ran = run_world(seed, steps, false, &[]).unwrap_or_else(|e| Told {
-                        wrong: vec![format!("seed {seed}: {e:#}")],
-                        trace: String::new(),
-                        coverage: BTreeMap::new(),
-                    });
-                    for wrong in &ran.wrong {
-                        println!("WRONG: {wrong}");
+
+                    let result =
+                        run_world(seed, steps, false, &[]).unwrap_or_else(|e| SeedReport {
+                            violations: vec![format!("seed {seed}: {e:#}")],
+                            trace: String::new(),
+                            coverage: BTreeMap::new(),
+                        });
+                    for violation in &result.violations {
+                        println!("WRONG: {violation}");
                     }
-                    if let Ok(mut told) = told.lock() {
-                        told.push((seed, ran));
-                        if told.len().is_multiple_of(TELL_EVERY) {
-                            println!("  {} of {count} seeds", told.len());
+                    if let Ok(mut reports) = reports.lock() {
+                        reports.push((seed, result));
+                        if reports.len().is_multiple_of(PROGRESS_INTERVAL) {
+                            println!("  {} of {count} seeds", reports.len());
                         }
                     }
                 }
             });
         }
     });
-    let told = told.into_inner().unwrap_or_default();
-    let failed: Vec<u64> = told
+
+    let reports = reports.into_inner().unwrap_or_default();
+    let failed: Vec<u64> = reports
         .iter()
-        .filter(|(_, t)| !t.wrong.is_empty())
+        .filter(|(_, report)| !report.violations.is_empty())
         .map(|(s, _)| *s)
         .collect();
-    // In how many seeds each came about, and how often in all.
+
+    // For each event, the number of seeds in which it occurred and its total count.
     let mut totals: BTreeMap<&str, (usize, u64)> = BTreeMap::new();
-    for (_, t) in &told {
-        for (name, n) in &t.coverage {
+    for (_, report) in &reports {
+        for (name, n) in &report.coverage {
             let total = totals.entry(name).or_default();
             total.0 += usize::from(*n > 0);
             total.1 += n;
         }
     }
+
     let mut covered = true;
     for (name, (seeds, n)) in totals {
-        let share = seeds as f64 * 100.0 / told.len() as f64;
+        let share = seeds as f64 * 100.0 / reports.len() as f64;
         println!("  {name:<13} {n:>9} in {share:>5.1} % of the seeds");
-        if count >= COUNTED_FROM && NEEDED.contains(&name) && share < NEEDED_IN {
+        if count >= COVERAGE_SEEDS_MIN
+            && REQUIRED_COVERAGE.contains(&name)
+            && share < COVERAGE_PERCENT_MIN
+        {
             println!(
-                "WRONG: {name} came about in less than {NEEDED_IN} % of the seeds: they show too little"
+                "WRONG: {name} came about in less than {COVERAGE_PERCENT_MIN} % of the seeds: they show too little"
             );
             covered = false;
         }
     }
+
     println!(
         "simulation: {} seeds of {steps} steps in {:.0} s: {} with violations{}",
-        told.len(),
-        begun.elapsed().as_secs_f64(),
+        reports.len(),
+        started.elapsed().as_secs_f64(),
         failed.len(),
         if failed.is_empty() {
             String::new()
@@ -288,8 +311,9 @@ fn many(args: &Args) -> anyhow::Result<bool> {
             format!(": {failed:?}")
         }
     );
-    // The same seed once more must be the same run.
-    let again = one(
+
+    // Check determinism by running the first seed twice.
+    let repeat_passed = run_twice(
         args.from,
         &Args {
             trace: false,
@@ -297,15 +321,16 @@ fn many(args: &Args) -> anyhow::Result<bool> {
             ..Args::parse_from(["simulation"])
         },
     )?;
-    Ok(failed.is_empty() && covered && again)
+    Ok(failed.is_empty() && covered && repeat_passed)
 }
 
-/// One seed twice.
-fn one(seed: u64, args: &Args) -> anyhow::Result<bool> {
+/// Runs one seed twice. Returns whether it passed and both runs were identical.
+fn run_twice(seed: u64, args: &Args) -> anyhow::Result<bool> {
     let first = run_world(seed, args.steps, args.trace, &[])?;
-    for wrong in &first.wrong {
-        println!("WRONG: {wrong}");
+    for violation in &first.violations {
+        println!("WRONG: {violation}");
     }
+
     let second = run_world(seed, args.steps, false, &[])?;
     println!("seed {seed}: trace {}; again {}", first.trace, second.trace);
     let list: Vec<_> = first
@@ -314,8 +339,9 @@ fn one(seed: u64, args: &Args) -> anyhow::Result<bool> {
         .map(|(name, n)| format!("{name} {n}"))
         .collect();
     println!("seed {seed}: {}", list.join(", "));
+
     if first.trace != second.trace {
         println!("WRONG: seed {seed}: two runs of it differ");
     }
-    Ok(first.wrong.is_empty() && first.trace == second.trace)
+    Ok(first.violations.is_empty() && first.trace == second.trace)
 }

@@ -1,58 +1,65 @@
-//! A client that is told by messages: others publish, in a transaction, what they set in it.
+//! A subscriber, and the transaction with which other clients set a value and publish it.
 //!
-//! Always: a message that is heard tells of a value that was committed before.
+//! Invariant: a message is delivered only after the write of its value has been committed.
 
 use std::io;
 use std::time::Duration;
 
 use pontoon_resp::Value;
 
-use crate::clients::{Client, PATIENCE, request};
+use crate::clients::{Client, REPLY_TIMEOUT, request};
 use crate::invariants::{mark, marks};
 
 pub const CHANNEL: &str = "told";
 
-/// Listens until no more is asked.
+/// Receives messages until the clients are stopped.
 pub async fn listen(mut client: Client) {
-    while !client.seen.lock().stop {
+    while !client.observed.lock().stop {
         if client.stream.is_none() && client.connect().await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         }
-        let mut words = request(&[b"SUBSCRIBE", CHANNEL.as_bytes()]);
-        // Where it was silent for long it begins anew, perhaps at another node.
-        while let Ok(Ok(())) = tokio::time::timeout(PATIENCE, client.hear(&words)).await {
-            words.clear();
+        let mut pending_request = request(&[b"SUBSCRIBE", CHANNEL.as_bytes()]);
+        // After an error or a timeout, subscribe again, possibly at another node.
+        while let Ok(Ok(())) =
+            tokio::time::timeout(REPLY_TIMEOUT, client.receive_message(&pending_request)).await
+        {
+            pending_request.clear();
         }
         client.stream = None;
     }
 }
 
 impl Client {
-    /// The next message, after what is said first.
-    async fn hear(&mut self, words: &[u8]) -> io::Result<()> {
-        let told = match self.exchange(words).await? {
+    /// Sends `pending_request`, which may be empty, and records the next message.
+    async fn receive_message(&mut self, pending_request: &[u8]) -> io::Result<()> {
+        let items = match self.exchange(pending_request).await? {
             Value::Array(items) => items,
             other => return Err(io::Error::other(format!("{other:?}"))),
         };
-        if let Some(Value::Bulk(text)) = told.last() {
-            let seen = &mut *self.seen.lock();
-            seen.heard.extend(marks(text).map(|m| (m, "a message")));
-            seen.messages += 1;
+        if let Some(Value::Bulk(text)) = items.last() {
+            let observed = &mut *self.observed.lock();
+            observed
+                .received_marks
+                .extend(marks(text).map(|m| (m, "a message")));
+            observed.messages += 1;
         }
         Ok(())
     }
 
     /// Sets a value and publishes it.
-    pub async fn tell(&mut self) -> io::Result<()> {
-        let number = self.seen.lock().number();
+    pub async fn set_and_publish(&mut self) -> io::Result<()> {
+        let number = self.observed.lock().next_number();
         let text = mark(number);
-        let both = [
+        let commands = [
             request(&[b"SET", b"told", text.as_bytes()]),
             request(&[b"PUBLISH", CHANNEL.as_bytes(), text.as_bytes()]),
         ];
-        self.transaction(&both).await?;
-        self.seen.lock().heard.push((number, "the answer to EXEC"));
+        self.transaction(&commands).await?;
+        self.observed
+            .lock()
+            .received_marks
+            .push((number, "the answer to EXEC"));
         Ok(())
     }
 }

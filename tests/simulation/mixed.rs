@@ -14,13 +14,14 @@ use tokio::time::{sleep, timeout};
 
 use pontoon_resp::Value;
 
-use crate::clients::{Client, PATIENCE, request};
+use crate::clients::{Client, REPLY_TIMEOUT, request};
 use crate::invariants::{mark, marks};
 use crate::ledger::{Access, Write};
 use crate::messages::CHANNEL;
 use crate::model::{NEVER, Op, Operation, Reply};
 
-/// Each seed uses one. All are shorter than the lease, which would otherwise hide an ignored limit.
+/// The values of `async-lag-ms`, of which each seed uses one. All are shorter than the lease, whose
+/// expiry would otherwise hide that a node ignores the limit.
 const LAG_LIMITS_MS: [u64; 3] = [20, 50, 100];
 /// Writes after which the clients move to new keys, so that histories stay short.
 const WRITES_PER_KEY_PAIR: usize = 60;
@@ -73,7 +74,7 @@ struct MixedClient {
 
 pub fn start(tasks: &LocalSet, client: impl Fn(usize) -> Client) {
     let admin = client(CLIENTS.len());
-    let first_barrier: usize = admin.seen.lock().rng.random_range(0..2);
+    let first_barrier: usize = admin.observed.lock().rng.random_range(0..2);
     tasks.spawn_local(set_lag_limit(admin));
 
     for (number, kind) in CLIENTS.into_iter().enumerate() {
@@ -92,23 +93,27 @@ fn command(line: &str) -> Vec<u8> {
     request(&words)
 }
 
-/// Sends a command on a new connection. Returns nothing if it has to be tried again.
+/// Sends a command on a new connection. Returns `None` if it has to be retried.
 async fn attempt(client: &mut Client, line: &str) -> Option<Value> {
     sleep(Duration::from_millis(50)).await;
     client.connect().await.ok()?;
 
-    let reply = timeout(PATIENCE, client.told(&command(line))).await;
+    let reply = timeout(REPLY_TIMEOUT, client.call(&command(line))).await;
     reply.ok()?.ok()
 }
 
 async fn set_lag_limit(mut client: Client) {
-    let choice = client.seen.lock().rng.random_range(0..LAG_LIMITS_MS.len());
+    let choice = client
+        .observed
+        .lock()
+        .rng
+        .random_range(0..LAG_LIMITS_MS.len());
     let limit_ms = LAG_LIMITS_MS[choice];
 
     let line = format!("CONFIG SET async-lag-ms {limit_ms}");
-    while !client.seen.lock().stop {
+    while !client.observed.lock().stop {
         if attempt(&mut client, &line).await.is_some() {
-            client.seen.lock().ledger.lag_limit = Some(Duration::from_millis(limit_ms));
+            client.observed.lock().ledger.lag_limit = Some(Duration::from_millis(limit_ms));
             return;
         }
     }
@@ -116,12 +121,12 @@ async fn set_lag_limit(mut client: Client) {
 
 /// Waits until the clients have stopped, and reads all their keys at once.
 pub async fn read_final_values(client: &mut Client) {
-    while client.seen.lock().ledger.running > 0 {
+    while client.observed.lock().ledger.running > 0 {
         sleep(Duration::from_millis(10)).await;
     }
 
     let keys: BTreeSet<String> = {
-        let accesses = &client.seen.lock().ledger.accesses;
+        let accesses = &client.observed.lock().ledger.accesses;
         accesses.iter().map(|access| access.key.clone()).collect()
     };
     let keys = Vec::from_iter(keys);
@@ -140,14 +145,14 @@ pub async fn read_final_values(client: &mut Client) {
         Value::Bulk(bytes) => bytes,
         _ => Vec::new(),
     });
-    client.seen.lock().ledger.final_values = keys.into_iter().zip(values).collect();
+    client.observed.lock().ledger.final_values = keys.into_iter().zip(values).collect();
 }
 
 impl MixedClient {
     async fn run(mut self) {
-        self.client.seen.lock().ledger.running += 1;
+        self.client.observed.lock().ledger.running += 1;
 
-        while !self.client.seen.lock().stop {
+        while !self.client.observed.lock().stop {
             let longest_pause_us = match self.kind {
                 Kind::AsyncAtPrimary => 10_000,
                 Kind::Readonly => 80_000,
@@ -155,17 +160,17 @@ impl MixedClient {
             };
             sleep(Duration::from_micros(self.random(longest_pause_us) as u64)).await;
 
-            let configured = self.client.seen.lock().ledger.lag_limit.is_some();
+            let configured = self.client.observed.lock().ledger.lag_limit.is_some();
             if configured && self.step().await.is_err() {
                 self.client.stream = None;
             }
         }
 
-        self.client.seen.lock().ledger.running -= 1;
+        self.client.observed.lock().ledger.running -= 1;
     }
 
     fn random(&self, bound: usize) -> usize {
-        self.client.seen.lock().rng.random_range(0..bound)
+        self.client.observed.lock().rng.random_range(0..bound)
     }
 
     fn is_async(&self) -> bool {
@@ -177,18 +182,24 @@ impl MixedClient {
     }
 
     async fn call(&mut self, line: &str) -> io::Result<Value> {
-        timeout(REQUEST_TIMEOUT, self.client.told(&command(line))).await?
+        timeout(REQUEST_TIMEOUT, self.client.call(&command(line))).await?
     }
 
     async fn ensure_connected(&mut self) -> io::Result<()> {
-        let primary = self.client.seen.lock().ledger.primary.map(|(_, node)| node);
+        let primary = self
+            .client
+            .observed
+            .lock()
+            .ledger
+            .primary
+            .map(|(_, node)| node);
         let wanted = primary.filter(|_| self.kind == Kind::AsyncAtPrimary);
         match wanted {
             Some(node) if self.node() != wanted => self.client.connect_to(node).await?,
             _ if self.node().is_none() => self.client.connect().await?,
             _ => return Ok(()),
         }
-        self.connection = self.client.seen.lock().number();
+        self.connection = self.client.observed.lock().next_number();
 
         if self.is_async() {
             self.call("CLIENT DURABILITY ASYNC").await?;
@@ -201,7 +212,7 @@ impl MixedClient {
     async fn step(&mut self) -> io::Result<()> {
         self.ensure_connected().await?;
 
-        let pair = self.client.seen.lock().ledger.writes.len() / WRITES_PER_KEY_PAIR;
+        let pair = self.client.observed.lock().ledger.writes.len() / WRITES_PER_KEY_PAIR;
         let mut keys = ["a", "b"].map(|side| format!("mixed-{pair}{side}"));
         keys.rotate_left(self.random(2));
 
@@ -233,15 +244,15 @@ impl MixedClient {
     /// Appends a new mark to the keys, and returns it. Several keys make a transaction.
     async fn append(&mut self, keys: &[String]) -> io::Result<u64> {
         let number = {
-            let seen = &mut *self.client.seen.lock();
-            let number = seen.number();
+            let observed = &mut *self.client.observed.lock();
+            let number = observed.next_number();
             let write = Write {
                 keys: keys.to_vec(),
                 acknowledged: false,
                 execution: None,
             };
-            seen.ledger.writes.insert(number, write);
-            seen.ledger.pending.insert(number);
+            observed.ledger.writes.insert(number, write);
+            observed.ledger.pending.insert(number);
             number
         };
 
@@ -253,16 +264,18 @@ impl MixedClient {
             self.record(key, sent_at, Some(number), op, reply);
         }
 
-        let seen = &mut *self.client.seen.lock();
-        seen.ledger.pending.remove(&number);
+        let observed = &mut *self.client.observed.lock();
+        observed.ledger.pending.remove(&number);
         lengths?;
 
-        let write = seen.ledger.writes.entry(number);
+        let write = observed.ledger.writes.entry(number);
         write.and_modify(|write| write.acknowledged = true);
         if self.is_async() {
-            seen.ledger.just_acknowledged.push(number);
+            observed.ledger.just_acknowledged.push(number);
         } else {
-            seen.heard.push((number, "a synchronous write"));
+            observed
+                .received_marks
+                .push((number, "a synchronous write"));
         }
         Ok(number)
     }
@@ -302,8 +315,12 @@ impl MixedClient {
         let newest = value.as_deref().and_then(|value| marks(value).last());
         self.record(key, sent_at, newest, Op::Get, Some(Reply::Read(value)));
         if !self.is_async() {
-            let heard = newest.map(|number| (number, "a synchronous read"));
-            self.client.seen.lock().heard.extend(heard);
+            let received_marks = newest.map(|number| (number, "a synchronous read"));
+            self.client
+                .observed
+                .lock()
+                .received_marks
+                .extend(received_marks);
         }
         Ok(newest)
     }
@@ -319,14 +336,18 @@ impl MixedClient {
         }
         self.client.check_reply(&request, reply)?;
 
-        self.client.seen.lock().heard.push((written, line));
-        self.client.seen.lock().ledger.barriers += 1;
+        self.client
+            .observed
+            .lock()
+            .received_marks
+            .push((written, line));
+        self.client.observed.lock().ledger.barriers += 1;
         self.call("CLIENT DURABILITY ASYNC").await.map(drop)
     }
 
     /// Sends nothing until the write with this mark is committed or the connection is closed.
     async fn stay_idle(&self, number: u64) -> io::Result<()> {
-        let execution = self.client.seen.lock().ledger.execution(number);
+        let execution = self.client.observed.lock().ledger.execution(number);
         let Some((execution, (node, stream, _))) = execution.zip(self.client.stream.as_ref())
         else {
             return Ok(());
@@ -335,42 +356,46 @@ impl MixedClient {
         let mut deadline = None;
         loop {
             sleep(Duration::from_millis(4)).await;
-            let seen = &mut *self.client.seen.lock();
-            if seen.stop || seen.ledger.is_applied(execution) {
+            let observed = &mut *self.client.observed.lock();
+            if observed.stop || observed.ledger.is_applied(execution) {
                 return Ok(());
             }
 
             if stream.is_closed() {
-                let node_runs = self.client.net.door(*node).is_some();
-                seen.ledger.closed.extend(node_runs.then_some(number));
+                let node_runs = self.client.net.listener(*node).is_some();
+                observed.ledger.closed.extend(node_runs.then_some(number));
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
 
-            let state = seen.ledger.nodes.get(node).copied().unwrap_or_default();
+            let state = observed.ledger.nodes.get(node).copied().unwrap_or_default();
             if state.applied_epoch > execution.epoch
                 && state.turns > *deadline.get_or_insert(state.turns + CLOSE_TURNS_MAX)
             {
-                seen.ledger.left_open.push(number);
+                observed.ledger.left_open.push(number);
                 return Ok(());
             }
         }
     }
 
     fn record(&self, key: &str, sent_at: Instant, mark: Option<u64>, op: Op, reply: Option<Reply>) {
-        let seen = &mut *self.client.seen.lock();
+        let observed = &mut *self.client.observed.lock();
         let operation = Operation {
             client: self.client.number,
             op,
-            call: seen.now() - sent_at.elapsed().as_nanos() as u64,
-            end: if reply.is_some() { seen.now() } else { NEVER },
+            call: observed.now() - sent_at.elapsed().as_nanos() as u64,
+            end: if reply.is_some() {
+                observed.now()
+            } else {
+                NEVER
+            },
             reply,
         };
 
         let node = self.node().unwrap_or_default();
         let trace = &self.client.trace;
-        trace.note(|| format!("at {node}, {key}: {operation}"));
+        trace.record(|| format!("at {node}, {key}: {operation}"));
 
-        seen.ledger.accesses.push(Access {
+        observed.ledger.accesses.push(Access {
             connection: self.connection,
             key: key.to_owned(),
             sent_at,
@@ -382,7 +407,7 @@ impl MixedClient {
 
     fn unexpected(&self, name: &str, reply: &Value) -> io::Error {
         let finding = format!("{name} returned {reply:?}");
-        self.client.seen.lock().wrong.push(finding);
+        self.client.observed.lock().violations.push(finding);
         io::ErrorKind::InvalidData.into()
     }
 }

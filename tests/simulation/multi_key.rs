@@ -1,7 +1,8 @@
-//! Clients whose keys belong together: transfers by EXEC and by a script, audits of all accounts, increments under WATCH, and reads
-//! at standbys.
+//! Multi-key clients: transfers between accounts by EXEC and by script, audits of all accounts,
+//! increments under WATCH, and reads at standbys.
 //!
-//! Always: every transfer leaves the sum of all accounts at zero, whatever its outcome; a client's request is sent once.
+//! Invariants: a transfer keeps the sum of all accounts at zero, whatever its outcome. No request
+//! is sent twice.
 
 use std::io;
 use std::time::Duration;
@@ -10,41 +11,39 @@ use rand::Rng;
 
 use pontoon_resp::Value;
 
-use crate::clients::{Client, PATIENCE, needs_newer_version, request};
+use crate::clients::{Client, REPLY_TIMEOUT, needs_newer_version, request};
 
-/// How many of them.
 pub const CLIENTS: usize = 3;
 const ACCOUNTS: usize = 4;
-/// How old a standby's answer may be: the service's default.
-pub const STALE: Duration = Duration::from_secs(1);
+/// The default staleness limit for reads at a standby.
+pub const STALENESS_LIMIT: Duration = Duration::from_secs(1);
 const TRANSFER: &[u8] =
     b"redis.call('DECRBY', KEYS[1], ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])";
 
-/// What they saw.
+/// The observations of these clients.
 #[derive(Default)]
-pub struct Together {
-    /// Sums of all accounts, each with how it was read.
+pub struct MultiKeyHistory {
+    /// Sums of all accounts, each with a description of how it was read.
     pub sums: Vec<(i64, &'static str)>,
-    /// Acknowledged values of the counter, each with when.
-    pub counted: Vec<(u64, i64)>,
-    /// Values of it that were read with READONLY, at a standby unless the primary was met, each with when it was asked for.
-    pub looks: Vec<(u64, i64)>,
-    /// Values that were replaced under WATCH by the next.
+    /// The time and the result of each acknowledged increment of the counter.
+    pub increments: Vec<(u64, i64)>,
+    /// The call time and the result of each READONLY read of the counter.
+    pub standby_reads: Vec<(u64, i64)>,
+    /// The old values of the successful increments under WATCH.
     pub exchanged: Vec<i64>,
-    /// Transfers that were acknowledged, by EXEC and by script.
+    /// The numbers of acknowledged transfers by EXEC and by script.
     pub transfers: [u64; 2],
 }
 
-/// What one of them does next.
 #[derive(Debug, Clone, Copy)]
-enum Act {
+enum Action {
     Transfer,
     Script,
     Audit,
-    Count,
+    Increment,
     Exchange,
-    Look,
-    Tell,
+    StandbyRead,
+    Publish,
 }
 
 fn account(n: usize) -> Vec<u8> {
@@ -60,7 +59,7 @@ fn number(value: &Value) -> Option<i64> {
     }
 }
 
-/// All numbers of an array, where it is one of numbers.
+/// Parses a reply as an array of numbers.
 fn numbers(value: &Value) -> Option<Vec<i64>> {
     match value {
         Value::Array(items) => items.iter().map(number).collect(),
@@ -68,111 +67,120 @@ fn numbers(value: &Value) -> Option<Vec<i64>> {
     }
 }
 
-/// Works until no more is asked. One that looks at standbys asks for nothing else.
-pub async fn run(mut client: Client, looks: bool) {
+/// Sends requests until the clients are stopped. If `is_readonly`, sends only READONLY reads.
+pub async fn run(mut client: Client, is_readonly: bool) {
     loop {
-        let (act, from, to, amount, pause) = {
-            let seen = &mut *client.seen.lock();
-            if seen.stop {
+        let (action, from, to, amount, pause) = {
+            let observed = &mut *client.observed.lock();
+            if observed.stop {
                 return;
             }
-            let act = match seen.rng.random_range(0..7) {
-                _ if looks => Act::Look,
-                0 | 1 => Act::Transfer,
-                2 => Act::Script,
-                3 => Act::Audit,
-                4 => Act::Count,
-                5 => Act::Tell,
-                _ => Act::Exchange,
+            let action = match observed.rng.random_range(0..7) {
+                _ if is_readonly => Action::StandbyRead,
+                0 | 1 => Action::Transfer,
+                2 => Action::Script,
+                3 => Action::Audit,
+                4 => Action::Increment,
+                5 => Action::Publish,
+                _ => Action::Exchange,
             };
-            let from = seen.rng.random_range(0..ACCOUNTS);
-            let to = (from + seen.rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
-            let amount = seen.rng.random_range(1..100_i64);
-            let pause = Duration::from_micros(seen.rng.random_range(0..20_000));
-            (act, from, to, amount, pause)
+            let from = observed.rng.random_range(0..ACCOUNTS);
+            let to = (from + observed.rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
+            let amount = observed.rng.random_range(1..100_i64);
+            let pause = Duration::from_micros(observed.rng.random_range(0..20_000));
+            (action, from, to, amount, pause)
         };
+
         tokio::time::sleep(pause).await;
         if client.stream.is_none() && client.connect().await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         }
+
         let from = account(from);
         let to = account(to);
-        let done = act_once(&mut client, act, &from, &to, amount);
-        if !matches!(tokio::time::timeout(PATIENCE, done).await, Ok(Ok(()))) {
+        let done = perform(&mut client, action, &from, &to, amount);
+        if !matches!(tokio::time::timeout(REPLY_TIMEOUT, done).await, Ok(Ok(()))) {
             client.stream = None;
         }
     }
 }
 
-/// One act. An error where the connection is of no more use, or the server has none for this now.
-async fn act_once(
+/// Performs one action. Fails if the connection breaks or the server returns an error.
+async fn perform(
     client: &mut Client,
-    act: Act,
+    action: Action,
     from: &[u8],
     to: &[u8],
     amount: i64,
 ) -> io::Result<()> {
     let amount = amount.to_string().into_bytes();
-    match act {
-        Act::Transfer => {
-            let half = [
+    match action {
+        Action::Transfer => {
+            let commands = [
                 request(&[b"DECRBY", from, &amount]),
                 request(&[b"INCRBY", to, &amount]),
             ];
-            client.transaction(&half).await?;
-            client.seen.lock().together.transfers[0] += 1;
+            client.transaction(&commands).await?;
+            client.observed.lock().multi_key.transfers[0] += 1;
         }
-        Act::Script => {
+        Action::Script => {
             let words = request(&[b"EVAL", TRANSFER, b"2", from, to, &amount]);
-            client.told(&words).await?;
-            client.seen.lock().together.transfers[1] += 1;
+            client.call(&words).await?;
+            client.observed.lock().multi_key.transfers[1] += 1;
         }
-        Act::Audit => {
+        Action::Audit => {
             let gets: Vec<_> = (0..ACCOUNTS)
                 .map(|n| request(&[b"GET", &account(n)]))
                 .collect();
             let read = client.transaction(&gets).await?;
-            client.note_sum(&read, "by EXEC");
+            client.record_sum(&read, "by EXEC");
         }
-        Act::Count => {
-            let reply = client.told(&request(&[b"INCR", b"counted"])).await?;
-            let seen = &mut *client.seen.lock();
-            let now = seen.now();
-            seen.together
-                .counted
+        Action::Increment => {
+            let reply = client.call(&request(&[b"INCR", b"counted"])).await?;
+            let observed = &mut *client.observed.lock();
+            let now = observed.now();
+            observed
+                .multi_key
+                .increments
                 .extend(number(&reply).map(|n| (now, n)));
         }
-        Act::Exchange => {
-            client.told(&request(&[b"WATCH", b"watched"])).await?;
-            let was = client.told(&request(&[b"GET", b"watched"])).await?;
-            let was = number(&was).unwrap_or_default();
-            let next = (was + 1).to_string().into_bytes();
+        Action::Exchange => {
+            client.call(&request(&[b"WATCH", b"watched"])).await?;
+            let old = client.call(&request(&[b"GET", b"watched"])).await?;
+            let old = number(&old).unwrap_or_default();
+            let next = (old + 1).to_string().into_bytes();
             let set = [request(&[b"SET", b"watched", &next])];
             if matches!(client.transaction(&set).await?, Value::Array(_)) {
-                client.seen.lock().together.exchanged.push(was);
+                client.observed.lock().multi_key.exchanged.push(old);
             }
         }
-        Act::Tell => client.tell().await?,
-        Act::Look => {
-            client.told(&request(&[b"READONLY"])).await?;
-            let call = client.seen.lock().now();
-            let reply = client.told(&request(&[b"GET", b"counted"])).await?;
-            let looked = number(&reply).map(|n| (call, n));
-            client.seen.lock().together.looks.extend(looked);
+        Action::Publish => client.set_and_publish().await?,
+        Action::StandbyRead => {
+            client.call(&request(&[b"READONLY"])).await?;
+            let call = client.observed.lock().now();
+            let reply = client.call(&request(&[b"GET", b"counted"])).await?;
+            let sample = number(&reply).map(|n| (call, n));
+            client
+                .observed
+                .lock()
+                .multi_key
+                .standby_reads
+                .extend(sample);
+
             let mut words: Vec<Vec<u8>> = vec![b"MGET".to_vec()];
             words.extend((0..ACCOUNTS).map(account));
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            let read = client.told(&request(&words)).await?;
-            client.note_sum(&read, "with READONLY");
+            let read = client.call(&request(&words)).await?;
+            client.record_sum(&read, "with READONLY");
         }
     }
     Ok(())
 }
 
 impl Client {
-    /// Asks, and fails on an error: an expected one where the service has no answer now.
-    pub async fn told(&mut self, words: &[u8]) -> io::Result<Value> {
+    /// Sends a request and returns its reply, after [`Client::check_reply`].
+    pub async fn call(&mut self, words: &[u8]) -> io::Result<Value> {
         let reply = self.exchange(words).await?;
         self.check_reply(words, reply)
     }
@@ -190,29 +198,31 @@ impl Client {
             let text = text.to_string();
             let kind = text.split(' ').next().unwrap_or_default();
             if !EXPECTED.contains(&kind) && !needs_newer_version(&text) {
-                let what = format!("together: {:?}: {text}", String::from_utf8_lossy(words));
-                self.seen.lock().wrong.push(what);
+                let violation = format!("together: {:?}: {text}", String::from_utf8_lossy(words));
+                self.observed.lock().violations.push(violation);
             }
             return Err(io::Error::other(text));
         }
         Ok(reply)
     }
 
-    /// What EXEC of these comes to.
+    /// Runs `commands` in a transaction, and returns the reply to EXEC.
     pub async fn transaction(&mut self, commands: &[Vec<u8>]) -> io::Result<Value> {
-        self.told(&request(&[b"MULTI"])).await?;
+        self.call(&request(&[b"MULTI"])).await?;
         for command in commands {
-            self.told(command).await?;
+            self.call(command).await?;
         }
-        self.told(&request(&[b"EXEC"])).await
+        self.call(&request(&[b"EXEC"])).await
     }
 
-    fn note_sum(&self, read: &Value, how: &'static str) {
+    fn record_sum(&self, read: &Value, source: &'static str) {
         let sum = numbers(read).map(|n| n.iter().sum());
-        let seen = &mut *self.seen.lock();
+        let observed = &mut *self.observed.lock();
         match sum {
-            Some(sum) => seen.together.sums.push((sum, how)),
-            None => seen.wrong.push(format!("together: an audit read {read:?}")),
+            Some(sum) => observed.multi_key.sums.push((sum, source)),
+            None => observed
+                .violations
+                .push(format!("together: an audit read {read:?}")),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The network between hosts: connections whose bytes arrive late, in order, or never.
+//! The simulated network, whose connections can be delayed, partitioned and reset.
 //!
-//! Always: as with TCP, a byte arrives once, after those before it, or its connection breaks (`again.rs` has what arrives twice).
-//! What is sent into a link that is cut is held until the link is whole again, and arrives then, however old: the other end may
-//! have given up. A host whose power was cut sends nothing more, not even the end of its connections.
+//! Invariants: as with TCP, bytes arrive once and in order, or their connection breaks
+//! (`duplicates.rs` replays whole connections). Data that is sent over a cut link is delivered when
+//! the link heals, however late. A host that lost power sends nothing more, not even a FIN.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -24,34 +24,33 @@ use pontoon_net::transport::{
 };
 use pontoon_server::listener::{Job, Pool};
 
-use crate::duplicates::{Again, Asked};
+use crate::duplicates::{Recording, Replays};
 use crate::trace::Trace;
 
-/// The host of the clients.
+/// The ID of the host on which the clients run.
 pub const CLIENTS: u64 = 0;
-/// Bytes on their way in one direction of a connection.
+/// The most bytes in flight in one direction of a connection.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
-/// How long connecting may take.
-const CONNECT_MAX: Duration = Duration::from_millis(400);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The network. Clones share it.
+/// The simulated network. Clones share their state.
 #[derive(Clone)]
 pub struct Net(Arc<Mutex<Inner>>);
 
 pub struct Inner {
     pub rng: SmallRng,
     pub trace: Trace,
-    pub again: Again,
-    /// Links that carry nothing, from and to.
+    pub replays: Replays,
+    /// The links that are cut, as (source, destination).
     cut: BTreeSet<(u64, u64)>,
-    /// Delay of a chunk, microseconds.
+    /// The minimum and maximum delay of a chunk.
     delay_us: (u64, u64),
-    /// Chunks in ten thousand that are lost and sent again later.
+    /// How many of 10,000 chunks are lost, and thus delayed by a retransmission.
     loss: u32,
-    doors: BTreeMap<u64, mpsc::UnboundedSender<Accepted>>,
+    listeners: BTreeMap<u64, mpsc::UnboundedSender<Accepted>>,
     pools: BTreeMap<u64, Pool>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
-    /// Connections that broke.
+    /// The number of injected connection resets.
     pub broken: u64,
 }
 
@@ -60,20 +59,20 @@ struct Pipe {
     from: u64,
     to: u64,
     chunks: VecDeque<(Instant, Vec<u8>)>,
-    bytes: usize,
-    last: Instant,
-    /// The writer has closed it.
-    ended: bool,
-    /// The reader is gone.
-    abandoned: bool,
-    /// Ends with an error, at once.
+    in_flight: usize,
+    last_arrival: Instant,
+    /// Whether the writer has closed its end.
+    writer_closed: bool,
+    /// Whether the reader has dropped its end.
+    reader_closed: bool,
+    /// Whether the connection was reset, so that reads and writes fail immediately.
     broken: bool,
-    /// The host that wrote is without power: nothing more arrives.
-    silent: bool,
+    /// Whether the writer's host lost power, so that nothing more arrives.
+    writer_powered_off: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
-    /// All that was ever written and when, where it may arrive again.
-    asked: Option<Asked>,
+    /// Everything written so far, if this pipe may be replayed.
+    recording: Option<Recording>,
 }
 
 impl Pipe {
@@ -84,35 +83,35 @@ impl Pipe {
 }
 
 /// One end of a connection.
-pub struct End {
+pub struct Socket {
     net: Net,
-    inward: Arc<Mutex<Pipe>>,
-    outward: Arc<Mutex<Pipe>>,
+    inbound: Arc<Mutex<Pipe>>,
+    outbound: Arc<Mutex<Pipe>>,
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
-impl PeerStream for End {}
+impl PeerStream for Socket {}
 
-impl End {
-    /// Writes all of it, however much that is, to arrive at those times.
+impl Socket {
+    /// Queues chunks to arrive at the given times, ignoring the limit on bytes in flight.
     pub fn send(&self, chunks: impl Iterator<Item = (Instant, Vec<u8>)>) {
-        let mut pipe = self.outward.lock();
+        let mut pipe = self.outbound.lock();
         for (at, chunk) in chunks {
-            pipe.last = at;
-            pipe.bytes += chunk.len();
+            pipe.last_arrival = at;
+            pipe.in_flight += chunk.len();
             pipe.chunks.push_back((at, chunk));
         }
     }
 
-    /// Whether the other end has closed the connection or is gone, even if that news is delayed.
+    /// Whether the peer has closed or reset the connection, even if a read would not show that yet.
     pub fn is_closed(&self) -> bool {
-        let pipe = self.inward.lock();
-        pipe.ended || pipe.broken
+        let pipe = self.inbound.lock();
+        pipe.writer_closed || pipe.broken
     }
 
-    /// What was written to it and nobody read.
+    /// The bytes that the peer has sent and this end has not read.
     pub fn unread(&self) -> Vec<u8> {
-        let pipe = self.inward.lock();
+        let pipe = self.inbound.lock();
         pipe.chunks
             .iter()
             .flat_map(|(_, chunk)| chunk)
@@ -127,11 +126,11 @@ impl Net {
         Net(Arc::new(Mutex::new(Inner {
             rng: SmallRng::seed_from_u64(seed),
             trace,
-            again: Again::default(),
+            replays: Replays::default(),
             cut: BTreeSet::new(),
             delay_us: (200, 1500),
             loss: 0,
-            doors: BTreeMap::new(),
+            listeners: BTreeMap::new(),
             pools: BTreeMap::new(),
             pipes: Vec::new(),
             broken: 0,
@@ -143,7 +142,7 @@ impl Net {
         self.0.lock().cut.insert((from, to));
     }
 
-    /// Makes all links whole and quick.
+    /// Restores all links, with normal delays and no loss.
     pub fn heal(&self) {
         let pipes = {
             let mut inner = self.0.lock();
@@ -157,13 +156,14 @@ impl Net {
         }
     }
 
-    /// Makes chunks late, and loses some.
-    pub fn slow(&self, delay_us: (u64, u64), loss: u32) {
+    /// Sets the range of delays, and the number of lost chunks per 10,000.
+    pub fn set_slow(&self, delay_us: (u64, u64), loss: u32) {
         let mut inner = self.0.lock();
-        (inner.delay_us, inner.loss) = (delay_us, loss);
+        inner.delay_us = delay_us;
+        inner.loss = loss;
     }
 
-    /// Breaks each connection between two hosts with a chance of one half.
+    /// Resets each direction of each connection between two hosts with probability 1/2.
     pub fn reset(&self, a: u64, b: u64) {
         let pipes = self.pipes();
         for pipe in pipes {
@@ -178,26 +178,27 @@ impl Net {
         }
     }
 
-    /// A host is gone. With `power` lost nobody is told.
-    pub fn gone(&self, host: u64, power: bool) {
+    /// Closes the listeners of a crashed host. If `power_lost`, its peers see no disconnect.
+    pub fn host_down(&self, host: u64, power_lost: bool) {
         {
             let mut inner = self.0.lock();
-            inner.doors.remove(&host);
+            inner.listeners.remove(&host);
             inner.pools.remove(&host);
         }
+
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if pipe.from == host {
-                pipe.silent |= power;
+                pipe.writer_powered_off |= power_lost;
             }
         }
     }
 
-    /// The machine of a host whose power was cut is back: it knows nothing of its old connections.
-    pub fn back(&self, host: u64) {
+    /// Resets the connections that a host had when it lost power, as a rebooted machine would.
+    pub fn host_up(&self, host: u64) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
-            if pipe.silent && (pipe.from == host || pipe.to == host) {
+            if pipe.writer_powered_off && (pipe.from == host || pipe.to == host) {
                 pipe.broken = true;
                 pipe.wake();
             }
@@ -210,76 +211,79 @@ impl Net {
         inner.pipes.iter().filter_map(Weak::upgrade).collect()
     }
 
-    fn whole(&self, a: u64, b: u64) -> bool {
+    fn is_connected(&self, a: u64, b: u64) -> bool {
         let inner = self.0.lock();
         !inner.cut.contains(&(a, b)) && !inner.cut.contains(&(b, a))
     }
 
-    /// What the network knows.
     pub fn inner(&self) -> MutexGuard<'_, Inner> {
         self.0.lock()
     }
 
-    /// All that was asked on one of the connections between nodes that did not carry too much for that: from, to, and what.
-    pub fn asked(&self) -> Option<(u64, u64, Asked)> {
+    /// Chooses a random connection that can be replayed. Returns its source, its destination and
+    /// its recorded requests.
+    pub fn random_recording(&self) -> Option<(u64, u64, Recording)> {
         let mut pipes = self.pipes();
-        pipes.retain(|pipe| pipe.lock().asked.is_some());
+        pipes.retain(|pipe| pipe.lock().recording.is_some());
         let chosen = match pipes.len() {
             0 => return None,
             n => pipes[self.0.lock().rng.random_range(0..n)].lock(),
         };
-        Some((chosen.from, chosen.to, chosen.asked.clone()?))
+        Some((chosen.from, chosen.to, chosen.recording.clone()?))
     }
 
-    /// Where a node is reached by others, while it is there.
-    pub fn door(&self, host: u64) -> Option<mpsc::UnboundedSender<Accepted>> {
-        self.0.lock().doors.get(&host).cloned()
+    /// The accept queue of a node's peer listener, if the node is running.
+    pub fn listener(&self, host: u64) -> Option<mpsc::UnboundedSender<Accepted>> {
+        self.0.lock().listeners.get(&host).cloned()
     }
 
-    pub fn pair(&self, a: u64, b: u64) -> (End, End) {
+    pub fn pair(&self, a: u64, b: u64) -> (Socket, Socket) {
         let pipe = |from, to| {
             Arc::new(Mutex::new(Pipe {
                 from,
                 to,
                 chunks: VecDeque::new(),
-                bytes: 0,
-                last: Instant::now(),
-                ended: false,
-                abandoned: false,
+                in_flight: 0,
+                last_arrival: Instant::now(),
+                writer_closed: false,
+                reader_closed: false,
                 broken: false,
-                silent: false,
+                writer_powered_off: false,
                 reader: None,
                 writer: None,
-                asked: None,
+                recording: None,
             }))
         };
-        let there = pipe(a, b);
-        let back = pipe(b, a);
+
+        let forward = pipe(a, b);
+        let backward = pipe(b, a);
         {
             let mut inner = self.0.lock();
-            inner.pipes.push(Arc::downgrade(&there));
-            inner.pipes.push(Arc::downgrade(&back));
+            inner.pipes.push(Arc::downgrade(&forward));
+            inner.pipes.push(Arc::downgrade(&backward));
         }
-        let end = |inward: &Arc<Mutex<Pipe>>, outward: &Arc<Mutex<Pipe>>| End {
+
+        let end = |inbound: &Arc<Mutex<Pipe>>, outbound: &Arc<Mutex<Pipe>>| Socket {
             net: self.clone(),
-            inward: inward.clone(),
-            outward: outward.clone(),
+            inbound: inbound.clone(),
+            outbound: outbound.clone(),
             timer: None,
         };
-        (end(&back, &there), end(&there, &back))
+        (end(&backward, &forward), end(&forward, &backward))
     }
 
-    /// Waits for as long as connecting takes; an error after [`CONNECT_MAX`].
-    async fn connect(&self, from: u64, to: u64) -> io::Result<(End, End)> {
-        let begun = Instant::now();
+    /// Connects after one round trip. Fails if the link stays cut for [`CONNECT_TIMEOUT`].
+    async fn connect(&self, from: u64, to: u64) -> io::Result<(Socket, Socket)> {
+        let started = Instant::now();
         let pause = {
             let mut inner = self.0.lock();
             let (low, high) = inner.delay_us;
             Duration::from_micros(inner.rng.random_range(2 * low..=2 * high))
         };
         tokio::time::sleep(pause).await;
-        while !self.whole(from, to) {
-            if begun.elapsed() > CONNECT_MAX {
+
+        while !self.is_connected(from, to) {
+            if started.elapsed() > CONNECT_TIMEOUT {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -287,28 +291,28 @@ impl Net {
         Ok(self.pair(from, to))
     }
 
-    /// A client's connection to a node.
-    pub async fn client(&self, to: u64) -> io::Result<End> {
-        let (here, there) = self.connect(CLIENTS, to).await?;
+    /// Opens a client connection to a node.
+    pub async fn client(&self, to: u64) -> io::Result<Socket> {
+        let (caller, callee) = self.connect(CLIENTS, to).await?;
         let pool = self.0.lock().pools.get(&to).cloned();
         let pool = pool.ok_or(io::ErrorKind::ConnectionRefused)?;
-        pool.hand(Job::Piped(Box::new(there), addr(CLIENTS)));
-        Ok(here)
+        pool.hand(Job::Piped(Box::new(callee), addr(CLIENTS)));
+        Ok(caller)
     }
 
-    /// Clients reach this node from now on.
+    /// Starts passing a node's client connections to `pool`.
     pub fn open_pool(&self, host: u64, pool: Pool) {
         self.0.lock().pools.insert(host, pool);
     }
 
-    /// Where the other nodes reach this one from now on.
-    pub fn listen(&self, host: u64) -> Door {
+    /// Opens a node's peer listener.
+    pub fn listen(&self, host: u64) -> PeerListener {
         let (tx, rx) = mpsc::unbounded_channel();
-        self.0.lock().doors.insert(host, tx);
-        Door(tokio::sync::Mutex::new(rx))
+        self.0.lock().listeners.insert(host, tx);
+        PeerListener(tokio::sync::Mutex::new(rx))
     }
 
-    /// How this node reaches others.
+    /// Returns the dialer with which a node connects to its peers.
     pub fn dialer(&self, host: u64) -> Dialer {
         Dialer {
             net: self.clone(),
@@ -322,7 +326,7 @@ pub fn addr(host: u64) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host as u8], 7379))
 }
 
-/// Of one node.
+/// Opens one node's connections to its peers.
 pub struct Dialer {
     net: Net,
     host: u64,
@@ -338,37 +342,40 @@ impl Dial for Dialer {
         let net = self.net.clone();
         let host = self.host;
         Box::pin(async move {
-            let (here, there) = net.connect(host, target).await?;
-            let door = net.door(target).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (caller, callee) = net.connect(host, target).await?;
+            let listener = net
+                .listener(target)
+                .ok_or(io::ErrorKind::ConnectionRefused)?;
             if carries == Protocol::Grpc {
-                here.outward.lock().asked = Some(Asked::default());
+                caller.outbound.lock().recording = Some(Recording::default());
             }
-            let arrived = Accepted {
-                stream: Box::new(there),
+
+            let accepted = Accepted {
+                stream: Box::new(callee),
                 identity: Identity::Node(host),
                 carries,
             };
-            if door.send(arrived).is_err() {
+            if listener.send(accepted).is_err() {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            Ok(Box::new(here) as Stream)
+            Ok(Box::new(caller) as Stream)
         })
     }
 }
 
-/// Of one node.
-pub struct Door(tokio::sync::Mutex<mpsc::UnboundedReceiver<Accepted>>);
+/// Accepts one node's connections from its peers.
+pub struct PeerListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Accepted>>);
 
-impl Listen for Door {
+impl Listen for PeerListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>> {
         Box::pin(async move {
             match self.0.lock().await.recv().await {
-                Some(arrived) => {
-                    let from = match arrived.identity {
+                Some(accepted) => {
+                    let from = match accepted.identity {
                         Identity::Node(id) => id,
                         Identity::Admin | Identity::Gateway => CLIENTS,
                     };
-                    let ready: Handshake = Box::pin(async { Ok(arrived) });
+                    let ready: Handshake = Box::pin(async { Ok(accepted) });
                     Ok((ready, addr(from)))
                 }
                 None => std::future::pending().await,
@@ -377,7 +384,7 @@ impl Listen for Door {
     }
 }
 
-impl AsyncRead for End {
+impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -386,17 +393,18 @@ impl AsyncRead for End {
         let this = &mut *self;
         loop {
             let (wait, taken) = {
-                let pipe = &mut *this.inward.lock();
+                let pipe = &mut *this.inbound.lock();
                 if pipe.broken {
                     return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
                 }
                 pipe.reader = Some(cx.waker().clone());
                 let cut = this.net.0.lock().cut.contains(&(pipe.from, pipe.to));
-                if cut || pipe.silent {
+                if cut || pipe.writer_powered_off {
                     return Poll::Pending;
                 }
+
                 match pipe.chunks.front_mut() {
-                    None if pipe.ended => return Poll::Ready(Ok(())),
+                    None if pipe.writer_closed => return Poll::Ready(Ok(())),
                     None => return Poll::Pending,
                     Some((at, _)) if *at > Instant::now() => (Some(*at), None),
                     Some((_, chunk)) => {
@@ -405,17 +413,19 @@ impl AsyncRead for End {
                         if chunk.is_empty() {
                             pipe.chunks.pop_front();
                         }
-                        pipe.bytes -= n;
+                        pipe.in_flight -= n;
                         pipe.writer.take().into_iter().for_each(Waker::wake);
                         (None, Some((pipe.from, pipe.to, taken)))
                     }
                 }
             };
+
             if let Some((from, to, taken)) = taken {
-                this.net.0.lock().trace.bytes(from, to, &taken);
+                this.net.0.lock().trace.record_bytes(from, to, &taken);
                 buf.put_slice(&taken);
                 return Poll::Ready(Ok(()));
             }
+
             let at = tokio::time::Instant::from_std(wait.unwrap_or_else(Instant::now));
             let timer = this
                 .timer
@@ -424,7 +434,7 @@ impl AsyncRead for End {
             if timer.poll(cx).is_pending() {
                 return Poll::Pending;
             }
-            // The timer counts whole milliseconds: the chunk is due by then.
+            // The timer's resolution is a millisecond. If the chunk is not due yet, poll again.
             if wait.is_some_and(|at| at > Instant::now()) {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -433,21 +443,22 @@ impl AsyncRead for End {
     }
 }
 
-impl AsyncWrite for End {
+impl AsyncWrite for Socket {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut pipe = self.outward.lock();
-        if pipe.broken || pipe.abandoned || pipe.ended {
+        let mut pipe = self.outbound.lock();
+        if pipe.broken || pipe.reader_closed || pipe.writer_closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        if pipe.bytes >= IN_FLIGHT_MAX {
+        if pipe.in_flight >= IN_FLIGHT_MAX {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let n = buf.len().min(IN_FLIGHT_MAX - pipe.bytes);
+
+        let n = buf.len().min(IN_FLIGHT_MAX - pipe.in_flight);
         let delay = {
             let mut inner = self.net.0.lock();
             let (low, high) = inner.delay_us;
@@ -457,12 +468,14 @@ impl AsyncWrite for End {
             }
             Duration::from_micros(us)
         };
-        let at = (Instant::now() + delay).max(pipe.last);
-        pipe.last = at;
+
+        let at = (Instant::now() + delay).max(pipe.last_arrival);
+        pipe.last_arrival = at;
         pipe.chunks.push_back((at, buf[..n].to_vec()));
-        let asked = pipe.asked.take();
-        pipe.asked = asked.and_then(|mut asked| asked.note(&buf[..n]).then_some(asked));
-        pipe.bytes += n;
+        let recording = pipe.recording.take();
+        pipe.recording =
+            recording.and_then(|mut recording| recording.record(&buf[..n]).then_some(recording));
+        pipe.in_flight += n;
         pipe.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(n))
     }
@@ -472,21 +485,22 @@ impl AsyncWrite for End {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut pipe = self.outward.lock();
-        pipe.ended = true;
+        let mut pipe = self.outbound.lock();
+        pipe.writer_closed = true;
         pipe.wake();
         Poll::Ready(Ok(()))
     }
 }
 
-impl Drop for End {
+impl Drop for Socket {
     fn drop(&mut self) {
-        let mut outward = self.outward.lock();
-        outward.ended = true;
-        outward.wake();
-        drop(outward);
-        let mut inward = self.inward.lock();
-        inward.abandoned = true;
-        inward.wake();
+        let mut outbound = self.outbound.lock();
+        outbound.writer_closed = true;
+        outbound.wake();
+        drop(outbound);
+
+        let mut inbound = self.inbound.lock();
+        inbound.reader_closed = true;
+        inbound.wake();
     }
 }

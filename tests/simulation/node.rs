@@ -1,5 +1,5 @@
-//! A node in the simulation: the production node on simulated ground, in a runtime that can be stopped, held up, or
-//! dropped between two instructions, as a process can.
+//! Runs the production node in a simulated environment. Each node has its own runtime, which can be
+//! paused or dropped between turns, as a process can be stopped or killed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,30 +23,30 @@ use pontoon_wal::disk::Disk;
 
 use crate::disk::SimDisk;
 use crate::net::{Net, addr};
-use crate::rows::Plain;
+use crate::rows::FileBackend;
 
-/// The length of the log's segments, bytes.
-const SEGMENT: u64 = 64 * 1024;
-/// Unpolled rounds of a slice: up to 61 tasks are polled in each.
-const ROUNDS: usize = 12;
+/// The size of a log segment, in bytes.
+const SEGMENT_BYTES: u64 = 64 * 1024;
+/// How often a turn yields to the scheduler, which polls up to 61 tasks each time.
+const YIELDS_PER_TURN: usize = 12;
 
-/// What can be seen of a running node.
+/// The parts of a running node that faults and invariants access.
 #[derive(Clone)]
-pub struct Inside {
+pub struct NodeHandles {
     pub group: Arc<Group>,
     pub server: Arc<Server>,
 }
 
-/// The clocks of a node's machine: the world's time, and a wall clock that can be set wrong.
+/// A node's clocks: the simulated time, and a wall clock that can be skewed.
 #[derive(Default)]
 pub struct Clocks {
-    off_us: AtomicI64,
+    skew_us: AtomicI64,
 }
 
 impl Clocks {
-    /// Sets the wall clock ahead, or back.
-    pub fn set_off(&self, us: i64) {
-        self.off_us.store(us, Ordering::Relaxed);
+    /// Sets the offset of the wall clock, which may be negative.
+    pub fn set_skew(&self, us: i64) {
+        self.skew_us.store(us, Ordering::Relaxed);
     }
 }
 
@@ -59,17 +59,17 @@ impl Source for Clocks {
         let now = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap_or_default();
-        (now.as_micros() as u64).saturating_add_signed(self.off_us.load(Ordering::Relaxed))
+        (now.as_micros() as u64).saturating_add_signed(self.skew_us.load(Ordering::Relaxed))
     }
 }
 
-/// The simulated time since the world began, and some that went before.
+/// The simulated time since boot, which starts at 1,000 seconds.
 fn uptime() -> Duration {
-    static BEGAN: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    BEGAN.get_or_init(Instant::now).elapsed() + Duration::from_secs(1000)
+    static STARTED: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
+    STARTED.get_or_init(Instant::now).elapsed() + Duration::from_secs(1000)
 }
 
-/// A node, over all its lives.
+/// A simulated machine and its node, across restarts.
 pub struct Node {
     pub id: u64,
     pub dir: PathBuf,
@@ -78,37 +78,37 @@ pub struct Node {
     net: Net,
     members: Vec<config::Member>,
     bootstrap: bool,
-    life: Option<Life>,
-    /// It keeps the log alone.
+    process: Option<Process>,
     pub witness: bool,
-    /// How often it was started.
-    pub lives: u64,
-    /// Not run before.
-    pub held_until: Option<Instant>,
-    /// Started again then.
-    pub back_at: Option<Instant>,
-    /// Its disk was lost: it never comes back.
-    pub gone: bool,
-    /// When it started on a log with a flipped bit.
-    pub rotten_at: Option<Instant>,
+    /// The number of times that the node has been started.
+    pub starts: u64,
+    /// The node gets no turns before this time.
+    pub paused_until: Option<Instant>,
+    /// The time at which the node is restarted.
+    pub restart_at: Option<Instant>,
+    /// Whether the node's disk was lost or corrupted, so that it must be replaced.
+    pub is_lost: bool,
+    /// When the node started on a corrupt disk, until it detects the corruption.
+    pub corrupt_since: Option<Instant>,
 }
 
-struct Life {
+/// The state that is lost when a node crashes.
+struct Process {
     runtime: Runtime,
     local: LocalSet,
-    ended: Arc<Mutex<Option<String>>>,
-    inside: Arc<Mutex<Option<Inside>>>,
+    exit_reason: Arc<Mutex<Option<String>>>,
+    handles: Arc<Mutex<Option<NodeHandles>>>,
 }
 
-struct SimGround {
+struct SimEnv {
     id: u64,
     disk: SimDisk,
     clocks: Arc<Clocks>,
     net: Net,
-    inside: Arc<Mutex<Option<Inside>>>,
+    handles: Arc<Mutex<Option<NodeHandles>>>,
 }
 
-impl Env for SimGround {
+impl Env for SimEnv {
     fn clock(&self) -> Clock {
         Clock::new(self.clocks.clone())
     }
@@ -118,11 +118,11 @@ impl Env for SimGround {
     }
 
     fn base(&self) -> Arc<dyn Backend> {
-        Arc::new(Plain)
+        Arc::new(FileBackend)
     }
 
     fn pace(&self) -> Option<SimulatedLatency> {
-        Some(self.disk.pace())
+        Some(self.disk.latency())
     }
 
     fn dial(&self, _: &config::Node) -> anyhow::Result<Arc<dyn Dial>> {
@@ -130,8 +130,8 @@ impl Env for SimGround {
     }
 
     fn listen<'a>(&'a self, _: &'a config::Node) -> BoxFuture<'a, anyhow::Result<Box<dyn Listen>>> {
-        let door = self.net.listen(self.id);
-        Box::pin(async { Ok(Box::new(door) as Box<dyn Listen>) })
+        let listener = self.net.listen(self.id);
+        Box::pin(async { Ok(Box::new(listener) as Box<dyn Listen>) })
     }
 
     fn clients<'a>(
@@ -145,14 +145,14 @@ impl Env for SimGround {
     }
 
     fn serving(&self, group: &Arc<Group>, server: &Arc<Server>) {
-        *self.inside.lock() = Some(Inside {
+        *self.handles.lock() = Some(NodeHandles {
             group: group.clone(),
             server: server.clone(),
         });
     }
 }
 
-/// The member with this id, perhaps a witness.
+/// The configuration entry for the member with this ID.
 pub fn member_of(id: u64, witness: bool) -> config::Member {
     config::Member {
         id,
@@ -164,7 +164,7 @@ pub fn member_of(id: u64, witness: bool) -> config::Member {
 }
 
 impl Node {
-    /// A node that was never started. `members` make the cluster, if it is the one to do that.
+    /// Creates a node without starting it. The first of `members` bootstraps the cluster.
     pub fn new(id: u64, dir: PathBuf, seed: u64, net: Net, members: Vec<config::Member>) -> Node {
         Node {
             id,
@@ -175,12 +175,12 @@ impl Node {
             bootstrap: members.first().is_some_and(|m| m.id == id),
             witness: members.iter().any(|m| m.id == id && !m.data),
             members,
-            life: None,
-            lives: 0,
-            held_until: None,
-            back_at: None,
-            gone: false,
-            rotten_at: None,
+            process: None,
+            starts: 0,
+            paused_until: None,
+            restart_at: None,
+            is_lost: false,
+            corrupt_since: None,
         }
     }
 
@@ -202,95 +202,98 @@ impl Node {
             unrestricted: true,
             io_threads: 1,
             databases: 2,
-            log_segment_bytes: SEGMENT,
-            log_disk_cap_bytes: 64 * SEGMENT,
+            log_segment_bytes: SEGMENT_BYTES,
+            log_disk_cap_bytes: 64 * SEGMENT_BYTES,
             store_window_bytes: 64 * 1024,
             store_flush_interval_ms: 1500,
             ..config::Node::default()
         }
     }
 
-    /// Starts it.
     pub fn start(&mut self) {
-        self.back_at = None;
-        self.held_until = None;
-        self.lives += 1;
+        self.restart_at = None;
+        self.paused_until = None;
+        self.starts += 1;
         self.disk.start();
-        self.net.back(self.id);
-        // What an earlier life still holds in memory cannot be made to let go of its lock.
+        self.net.host_up(self.id);
+        // Objects leaked by a crashed incarnation may still hold the lock on this file.
         let _ = std::fs::remove_file(self.dir.join("log/lock"));
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
             .expect("a runtime");
         let local = LocalSet::new();
-        let ended = Arc::new(Mutex::new(None));
-        let inside = Arc::new(Mutex::new(None));
-        let ground = SimGround {
+        let exit_reason = Arc::new(Mutex::new(None));
+        let handles = Arc::new(Mutex::new(None));
+        let env = SimEnv {
             id: self.id,
             disk: self.disk.clone(),
             clocks: self.clocks.clone(),
             net: self.net.clone(),
-            inside: inside.clone(),
+            handles: handles.clone(),
         };
+
         let config = self.config();
-        let why = ended.clone();
+        let exit_slot = exit_reason.clone();
         local.spawn_local(async move {
-            let ran = run_on(&ground, config, std::future::pending()).await;
-            *why.lock() = Some(ran.err().map_or("it ended".into(), |e| format!("{e:#}")));
+            let result = run_on(&env, config, std::future::pending()).await;
+            *exit_slot.lock() = Some(result.err().map_or("it ended".into(), |e| format!("{e:#}")));
         });
-        self.life = Some(Life {
+
+        self.process = Some(Process {
             runtime,
             local,
-            ended,
-            inside,
+            exit_reason,
+            handles,
         });
     }
 
-    /// Lets it work for a moment, in which time stands still. Why it ended, if it did.
-    pub fn slice(&mut self) -> Option<String> {
-        let life = self.life.as_ref()?;
-        slice(&life.runtime, &life.local);
-        life.ended.lock().take()
+    /// Runs the node for one turn, during which time stands still. If the node exited, returns why.
+    pub fn run_turn(&mut self) -> Option<String> {
+        let process = self.process.as_ref()?;
+        run_turn(&process.runtime, &process.local);
+        process.exit_reason.lock().take()
     }
 
-    /// Its process is gone, and with `power` what its disk had not synced.
-    pub fn crash(&mut self, power: bool) {
-        let Some(life) = self.life.take() else {
+    /// Kills the node. If `power_lost`, its disk also loses unsynced data.
+    pub fn crash(&mut self, power_lost: bool) {
+        let Some(process) = self.process.take() else {
             return;
         };
-        self.net.gone(self.id, power);
-        // First the disk, so that nothing of what is dropped now writes.
-        self.disk.stop(power);
-        *life.inside.lock() = None;
-        let _guard = life.runtime.enter();
-        drop(life.local);
-        drop(_guard);
-        drop(life.runtime);
+
+        self.net.host_down(self.id, power_lost);
+        // Stop the disk first, so that destructors cannot write to it.
+        self.disk.stop(power_lost);
+
+        *process.handles.lock() = None;
+        let guard = process.runtime.enter();
+        drop(process.local);
+        drop(guard);
+        drop(process.runtime);
     }
 
-    /// Whether its process is there.
-    pub fn up(&self) -> bool {
-        self.life.is_some()
+    pub fn is_up(&self) -> bool {
+        self.process.is_some()
     }
 
-    /// What can be seen of it, once it serves.
-    pub fn inside(&self) -> Option<Inside> {
-        self.life.as_ref()?.inside.lock().clone()
+    /// The node's handles, if it is running and has finished starting.
+    pub fn handles(&self) -> Option<NodeHandles> {
+        self.process.as_ref()?.handles.lock().clone()
     }
 
-    /// Runs a future on the node's runtime, at its next slices.
+    /// Spawns a future on the node's runtime, where it runs during the node's turns.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        if let Some(life) = &self.life {
-            drop(life.runtime.spawn(future));
+        if let Some(process) = &self.process {
+            drop(process.runtime.spawn(future));
         }
     }
 }
 
-/// Lets the tasks of a runtime work, without time going by.
-pub fn slice(runtime: &Runtime, local: &LocalSet) {
+/// Polls the tasks of a runtime for one turn, without advancing time.
+pub fn run_turn(runtime: &Runtime, local: &LocalSet) {
     runtime.block_on(local.run_until(async {
-        for _ in 0..ROUNDS {
+        for _ in 0..YIELDS_PER_TURN {
             tokio::task::yield_now().await;
         }
     }));

@@ -1,28 +1,29 @@
-//! The simulation is believed because it catches these: each planted bug, within so many seeds, by the invariant that it breaks.
+//! Validates the simulation: each injected bug must be caught within a limited number of seeds, by
+//! an invariant that it is expected to break.
 //!
-//! Always: the seed that caught a bug is run once more without it, by the same build and under the same mishap, and nothing may
-//! go wrong then. A world that ends otherwise than by a verdict catches nothing.
+//! Invariants: the seed that caught a bug must pass without the bug, with the same build and
+//! failpoint. A crash of the simulation does not count as catching a bug.
 
 use anyhow::ensure;
 
 use crate::run_world;
 
-/// Seeds within which each must be caught.
+/// The number of seeds within which each bug must be caught.
 const SEEDS_MAX: u64 = 100;
 
-/// A bug, and what brings it to light.
+/// An injected bug and how it is detected.
 struct Case {
     bug: &'static str,
-    /// What must happen so that it shows, if that is rare.
-    mishap: Option<&'static str>,
-    /// The invariants that it breaks, as their findings begin: one of them must be found broken.
+    /// A failpoint that triggers the rare condition under which the bug shows.
+    failpoint: Option<&'static str>,
+    /// The invariants that the bug breaks, by the prefix of their messages. One must be reported.
     breaks: &'static [&'static str],
 }
 
 const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
     Case {
         bug,
-        mishap: None,
+        failpoint: None,
         breaks,
     }
 }
@@ -38,7 +39,7 @@ const CASES: [Case; 18] = [
     case("apply-twice", &["state equality"]),
     Case {
         bug: "apply-over-gap",
-        mishap: Some("refused-proposal"),
+        failpoint: Some("refused-proposal"),
         breaks: &["state equality"],
     },
     case("skip-undo", &["undo"]),
@@ -55,7 +56,8 @@ const CASES: [Case; 18] = [
     case("lossy-switchover", &["switchover"]),
 ];
 
-/// Runs all, or those named; whether each was caught, and nothing without it. What it prints is a table for a document.
+/// Tests the bugs in `only`, or all if it is empty, and prints a Markdown table. Returns whether
+/// each was caught, and its seed passed without it.
 pub fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool> {
     ensure!(
         cfg!(feature = "planted-bugs"),
@@ -67,36 +69,40 @@ pub fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool> {
             "no bug is called {name}"
         );
     }
-    let clean = |seed, staged: &[(&str, &str)]| -> anyhow::Result<bool> {
-        let told = run_world(seed, steps, false, staged)?;
-        for wrong in &told.wrong {
-            println!("WRONG: without any bug: {wrong}");
+
+    let passes = |seed, env: &[(&str, &str)]| -> anyhow::Result<bool> {
+        let report = run_world(seed, steps, false, env)?;
+        for violation in &report.violations {
+            println!("WRONG: without any bug: {violation}");
         }
-        Ok(told.wrong.is_empty())
+        Ok(report.violations.is_empty())
     };
-    ensure!(clean(from, &[])?, "this build is wrong without a bug");
+    ensure!(passes(from, &[])?, "this build is wrong without a bug");
+
     println!("| planted bug | seeds | broken invariant |\n| --- | --- | --- |");
-    let mut all = true;
+    let mut all_passed = true;
     let chosen = |c: &&Case| only.is_empty() || only.iter().any(|o| o == c.bug);
     for case in CASES.iter().filter(chosen) {
-        let mishap = case.mishap.map(|m| ("PONTOON_STAGED_MISHAP", m));
-        let mut planted: Vec<_> = mishap.into_iter().collect();
-        planted.push(("PONTOON_PLANTED_BUG", case.bug));
+        let failpoint = case.failpoint.map(|m| ("PONTOON_STAGED_MISHAP", m));
+        let mut env: Vec<_> = failpoint.into_iter().collect();
+        env.push(("PONTOON_PLANTED_BUG", case.bug));
+
         let mut others = Vec::new();
         let mut caught = None;
         for seed in from..from + SEEDS_MAX {
-            let told = run_world(seed, steps, false, &planted)?;
-            let broken = |wrong: &String| {
-                let found = wrong.split_once(": ")?.1;
+            let report = run_world(seed, steps, false, &env)?;
+            let broken = |violation: &String| {
+                let found = violation.split_once(": ")?.1;
                 let named = |b: &&&str| found.starts_with(&format!("{b}: "));
                 case.breaks.iter().find(named).copied()
             };
-            if let Some(invariant) = told.wrong.iter().find_map(broken) {
+            if let Some(invariant) = report.violations.iter().find_map(broken) {
                 caught = Some((seed, invariant));
                 break;
             }
-            others.extend(told.wrong.into_iter().next());
+            others.extend(report.violations.into_iter().next());
         }
+
         let Some((seed, invariant)) = caught else {
             println!("| {} | NOT CAUGHT by {SEEDS_MAX} | |", case.bug);
             others.truncate(3);
@@ -104,12 +110,13 @@ pub fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool> {
                 "WRONG: {}: {:?} is to be broken; found: {others:?}",
                 case.bug, case.breaks
             );
-            all = false;
+            all_passed = false;
             continue;
         };
+
         println!("| {} | {} | {invariant} |", case.bug, seed - from + 1);
-        planted.pop();
-        all &= clean(seed, &planted)?;
+        env.pop();
+        all_passed &= passes(seed, &env)?;
     }
-    Ok(all)
+    Ok(all_passed)
 }

@@ -1,7 +1,8 @@
-//! The store's files in place of RocksDB: one file of rows a directory, replaced as a whole by each window.
+//! A deterministic replacement for RocksDB. Each store directory has one file of rows, which is
+//! rewritten on every flush.
 //!
-//! Always, as RocksDB as the store uses it: a window is there with its position, durably, when `write` returns, or not at
-//! all; and what was changed behind its back is found.
+//! It keeps the guarantees that the store relies on: a write buffer and its position are stored
+//! atomically and are durable when `write` returns, and corruption is detected.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,15 +15,15 @@ use pontoon_common::write_batch::RowOp;
 use pontoon_store::backend::{Backend, Directory, OnRow};
 use pontoon_store::{Error, Position, WriteBuffer};
 
-/// The file of a directory.
+/// The name of the file of rows in each directory.
 pub const FILE: &str = "rows";
 
-/// Opens such directories.
-pub struct Plain;
+/// The store backend of simulated nodes.
+pub struct FileBackend;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-struct Open {
+struct RowsDirectory {
     dir: PathBuf,
     rows: Mutex<Rows>,
 }
@@ -34,7 +35,7 @@ fn io(dir: &Path, what: &str, e: &std::io::Error) -> Error {
     }
 }
 
-fn damage(dir: &Path, what: &str) -> Error {
+fn corruption(dir: &Path, what: &str) -> Error {
     Error::Damage {
         dir: dir.into(),
         what: what.into(),
@@ -46,15 +47,19 @@ fn put(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn store(dir: &Path, rows: &Rows, at: Option<&Position>) -> Result<(), Error> {
+fn store(dir: &Path, rows: &Rows, position: Option<&Position>) -> Result<(), Error> {
     let mut out = Vec::new();
-    put(&mut out, &at.map(Position::encode).unwrap_or_default());
+    put(
+        &mut out,
+        &position.map(Position::encode).unwrap_or_default(),
+    );
     for (key, value) in rows {
         put(&mut out, key);
         put(&mut out, value);
     }
     let sum = xxh3_64(&out);
     out.extend_from_slice(&sum.to_le_bytes());
+
     let new = dir.join("rows.new");
     std::fs::write(&new, out)
         .and_then(|()| std::fs::rename(&new, dir.join(FILE)))
@@ -62,12 +67,12 @@ fn store(dir: &Path, rows: &Rows, at: Option<&Position>) -> Result<(), Error> {
 }
 
 fn load(dir: &Path) -> Result<(Rows, Option<Position>), Error> {
-    let bytes = std::fs::read(dir.join(FILE)).map_err(|e| damage(dir, &e.to_string()))?;
-    let (bytes, sum) = bytes
+    let bytes = std::fs::read(dir.join(FILE)).map_err(|e| corruption(dir, &e.to_string()))?;
+    let (bytes, _) = bytes
         .split_last_chunk::<8>()
         .filter(|(bytes, sum)| xxh3_64(bytes) == u64::from_le_bytes(**sum))
-        .ok_or_else(|| damage(dir, "its checksum is wrong"))?;
-    let _ = sum;
+        .ok_or_else(|| corruption(dir, "its checksum is wrong"))?;
+
     let mut rest = bytes;
     let mut take = || {
         let (len, after) = rest.split_first_chunk::<4>()?;
@@ -75,11 +80,13 @@ fn load(dir: &Path) -> Result<(Rows, Option<Position>), Error> {
         rest = after;
         Some(part.to_vec())
     };
+
     let position = take().filter(|p| !p.is_empty());
     let position = position
         .map(|p| Position::decode(&p))
         .transpose()
-        .map_err(|what| damage(dir, &what))?;
+        .map_err(|what| corruption(dir, &what))?;
+
     let mut rows = Rows::new();
     while let (Some(key), Some(value)) = (take(), take()) {
         rows.insert(key, value);
@@ -87,14 +94,14 @@ fn load(dir: &Path) -> Result<(Rows, Option<Position>), Error> {
     Ok((rows, position))
 }
 
-impl Backend for Plain {
+impl Backend for FileBackend {
     fn create(&self, dir: &Path) -> Result<(), Error> {
         store(dir, &Rows::new(), None)
     }
 
     fn open(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
         let (rows, position) = load(dir)?;
-        let open = Open {
+        let open = RowsDirectory {
             dir: dir.into(),
             rows: Mutex::new(rows),
         };
@@ -108,18 +115,18 @@ impl Backend for Plain {
     fn verify(&self, dir: &Path) -> Result<Position, Error> {
         load(dir)?
             .1
-            .ok_or_else(|| damage(dir, "it holds no position"))
+            .ok_or_else(|| corruption(dir, "it holds no position"))
     }
 }
 
-impl Directory for Open {
+impl Directory for RowsDirectory {
     fn dir(&self) -> &Path {
         &self.dir
     }
 
-    fn write(&self, window: &WriteBuffer, at: &Position, _: &dyn Fn()) -> Result<(), Error> {
+    fn write(&self, buffer: &WriteBuffer, position: &Position, _: &dyn Fn()) -> Result<(), Error> {
         let mut rows = self.rows.lock();
-        window.drain(|op| {
+        buffer.drain(|op| {
             match op {
                 RowOp::Put { key, value } => drop(rows.insert(key.to_vec(), value.to_vec())),
                 RowOp::Delete { key } => drop(rows.remove(key)),
@@ -129,7 +136,7 @@ impl Directory for Open {
             }
             Ok::<(), Error>(())
         })?;
-        store(&self.dir, &rows, Some(at))
+        store(&self.dir, &rows, Some(position))
     }
 
     fn checkpoint(&self, to: &Path) -> Result<(), Error> {

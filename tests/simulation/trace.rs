@@ -1,4 +1,5 @@
-//! What happens, in order: hashed, so that two runs of a seed can be compared, and printed where that is wanted.
+//! The ordered events of a run. They are hashed, so that two runs of a seed can be compared, and
+//! optionally printed.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +13,7 @@ pub struct Trace(Arc<Mutex<Inner>>);
 
 struct Inner {
     hash: Xxh3Default,
-    began: Instant,
+    started: Instant,
     events: u64,
     print: bool,
 }
@@ -22,16 +23,20 @@ impl Trace {
     pub fn new(print: bool) -> Trace {
         Trace(Arc::new(Mutex::new(Inner {
             hash: Xxh3Default::new(),
-            began: Instant::now(),
+            started: Instant::now(),
             events: 0,
             print,
         })))
     }
 
-    /// Notes an event.
-    pub fn note(&self, what: impl FnOnce() -> String) {
+    /// Records an event at the current time.
+    pub fn record(&self, describe: impl FnOnce() -> String) {
         let mut inner = self.0.lock();
-        let text = format!("{:>10} {}\n", inner.began.elapsed().as_micros(), what());
+        let text = format!(
+            "{:>10} {}\n",
+            inner.started.elapsed().as_micros(),
+            describe()
+        );
         inner.hash.update(text.as_bytes());
         inner.events += 1;
         if inner.print {
@@ -39,10 +44,10 @@ impl Trace {
         }
     }
 
-    /// Notes bytes that went over the network, which are too many to print.
-    pub fn bytes(&self, from: u64, to: u64, bytes: &[u8]) {
+    /// Records bytes that crossed the network. They are hashed but not printed.
+    pub fn record_bytes(&self, from: u64, to: u64, bytes: &[u8]) {
         let mut inner = self.0.lock();
-        let at = inner.began.elapsed().as_micros() as u64;
+        let at = inner.started.elapsed().as_micros() as u64;
         for number in [at, from, to] {
             inner.hash.update(&number.to_le_bytes());
         }
@@ -50,8 +55,8 @@ impl Trace {
         inner.events += 1;
     }
 
-    /// The hash of all that was noted, and how many events those were.
-    pub fn sum(&self) -> (u64, u64) {
+    /// The hash of all events, and their number.
+    pub fn digest(&self) -> (u64, u64) {
         let inner = self.0.lock();
         (inner.hash.digest(), inner.events)
     }

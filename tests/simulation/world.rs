@@ -1,7 +1,8 @@
-//! One world: nodes, clients and faults from one seed, step by step, and what must hold in it.
+//! The simulation of one seed: its nodes, clients and main loop.
 //!
-//! A step is one host's turn: it works until it has nothing to do or has had its share, while time stands still. Between two
-//! rounds of all hosts, in an order of chance, time moves by one to three milliseconds.
+//! A step is one host's turn, in which its tasks are polled a limited number of times while time
+//! stands still. In a round, every host takes a turn in random order. Time advances by one to three
+//! milliseconds between rounds.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,126 +14,21 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::clients::Clients;
+use crate::coverage::Coverage;
 use crate::faults::{self, Faults};
 use crate::invariants::Invariants;
 use crate::net::Net;
 use crate::node::{self, Node};
 use crate::trace::Trace;
 
-/// How a world is run.
+/// The parameters of a run.
 pub struct Plan {
     pub seed: u64,
     pub steps: u64,
     pub print: bool,
 }
 
-/// What came about in a world: a seed in which something never did shows nothing of it.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Coverage {
-    /// Changes of leader.
-    pub leaders: u64,
-    pub truncations: u64,
-    pub snapshots: u64,
-    pub undos: u64,
-    pub losses: u64,
-    pub kills: u64,
-    pub cuts: u64,
-    pub pauses: u64,
-    pub partitions: u64,
-    pub resets: u64,
-    /// Disks that were slow, and syncs that failed.
-    pub disks: u64,
-    pub failed_syncs: u64,
-    pub jumps: u64,
-    pub transfers: u64,
-    /// Members that were removed and added again, and nodes that were lost and replaced under a new id.
-    pub changes: u64,
-    pub replaced: u64,
-    /// Bits that flipped in a log, and in a store.
-    pub rot: u64,
-    pub rot_stores: u64,
-    /// Requests between nodes that arrived a second time and were answered once more.
-    pub appends_again: u64,
-    pub votes_again: u64,
-    /// A witness led, to hand over what it alone had.
-    pub witness: u64,
-    pub acknowledged: u64,
-    pub unknown: u64,
-    /// Transfers by EXEC and by script that were acknowledged, and reads with READONLY that were answered.
-    pub execs: u64,
-    pub scripts: u64,
-    pub looks: u64,
-    /// Messages that a subscriber heard.
-    pub messages: u64,
-    /// Hash fields that were seen with an expiry time, and that were seen to have expired.
-    pub expiring: u64,
-    pub expired: u64,
-    /// Asynchronous writes that were acknowledged before they were committed.
-    pub early_replies: u64,
-    /// Acknowledged asynchronous writes that were lost.
-    pub lost_writes: u64,
-    /// Idle connections that a running node closed after they had seen a lost write.
-    pub idle_closed: u64,
-    /// Asynchronous writes that WAIT, WAITAOF or CLIENT DURABILITY SYNC confirmed.
-    pub barriers: u64,
-}
-
-/// What comes about in nine of ten seeds of full length.
-pub const NEEDED: [&str; 10] = [
-    "leaders",
-    "truncations",
-    "snapshots",
-    "undos",
-    "losses",
-    "expired",
-    "transfers",
-    "early-replies",
-    "lost-writes",
-    "barriers",
-];
-
-impl Coverage {
-    /// The counters by name.
-    pub fn list(&self) -> [(&'static str, u64); 33] {
-        [
-            ("execs", self.execs),
-            ("scripts", self.scripts),
-            ("looks", self.looks),
-            ("messages", self.messages),
-            ("expiring", self.expiring),
-            ("expired", self.expired),
-            ("witness", self.witness),
-            ("leaders", self.leaders),
-            ("truncations", self.truncations),
-            ("snapshots", self.snapshots),
-            ("undos", self.undos),
-            ("losses", self.losses),
-            ("kills", self.kills),
-            ("cuts", self.cuts),
-            ("pauses", self.pauses),
-            ("partitions", self.partitions),
-            ("resets", self.resets),
-            ("disks", self.disks),
-            ("failed-syncs", self.failed_syncs),
-            ("jumps", self.jumps),
-            ("transfers", self.transfers),
-            ("changes", self.changes),
-            ("replaced", self.replaced),
-            ("rot", self.rot),
-            ("rot-stores", self.rot_stores),
-            ("appends-again", self.appends_again),
-            ("votes-again", self.votes_again),
-            ("acknowledged", self.acknowledged),
-            ("unknown", self.unknown),
-            ("early-replies", self.early_replies),
-            ("lost-writes", self.lost_writes),
-            ("idle-closed", self.idle_closed),
-            ("barriers", self.barriers),
-        ]
-    }
-}
-
-/// Everything there is.
+/// The complete state of one simulation.
 pub struct World {
     pub rng: SmallRng,
     pub net: Net,
@@ -140,27 +36,28 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub clients: Clients,
     pub coverage: Coverage,
-    /// What was found wrong.
-    pub wrong: Vec<String>,
+    /// The invariant violations found so far.
+    pub violations: Vec<String>,
     seed: u64,
     dir: std::path::PathBuf,
 }
 
-/// How long a node may run on a rotten log before it has noticed: it reads all of it when it starts.
-const ROT_FOUND_MAX: Duration = Duration::from_millis(50);
-/// How long the world may take to come to rest once all faults have ended.
-const CONVERGE_MAX: Duration = Duration::from_secs(60);
+/// How soon a node must detect a corrupt disk. It reads all of its files when it starts.
+const CORRUPTION_TIMEOUT: Duration = Duration::from_millis(50);
+/// How long the cluster may take to converge after the last fault.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl World {
-    /// Three nodes that have not run yet.
+    /// Creates three nodes, without starting them, and the clients.
     pub fn new(plan: &Plan, dir: &Path) -> World {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
         let trace = Trace::new(plan.print);
         let net = Net::new(rng.random(), trace.clone());
-        // Every third world is of two nodes with data and a witness.
-        let business = plan.seed.is_multiple_of(3);
+
+        // Every third seed has two data nodes and a witness.
+        let has_witness = plan.seed.is_multiple_of(3);
         let members: Vec<_> = (1..=3)
-            .map(|id| node::member_of(id, business && id == 3))
+            .map(|id| node::member_of(id, has_witness && id == 3))
             .collect();
         let nodes = (1..=3)
             .map(|id| {
@@ -168,6 +65,7 @@ impl World {
                 Node::new(id, dir, rng.random(), net.clone(), members.clone())
             })
             .collect();
+
         let data = members.iter().filter(|m| m.data).map(|m| m.id).collect();
         let clients = Clients::start(rng.random(), &net, data, &trace);
         World {
@@ -177,243 +75,268 @@ impl World {
             nodes,
             clients,
             coverage: Coverage::default(),
-            wrong: Vec::new(),
+            violations: Vec::new(),
             seed: plan.seed,
             dir: dir.to_path_buf(),
         }
     }
 
-    /// Runs it: faults for so many steps, then rest, then the verdict.
+    /// Injects faults for `plan.steps` steps, lets the cluster converge, and checks the histories.
     pub fn run(&mut self, plan: &Plan) {
         let mut invariants = Invariants::default();
         let mut faults = Faults::new(self.rng.random());
         for node in &mut self.nodes {
             node.start();
         }
-        // In half of the worlds one clock is ahead from the beginning.
+        // In half of the seeds, one clock is ahead from the start.
         if let Some(node) = self.nodes.get(plan.seed as usize % 6) {
-            node.clocks.set_off(faults::CLOCK_OFF_US);
+            node.clocks.set_skew(faults::CLOCK_SKEW_US);
         }
+
         let mut steps = 0;
-        while steps < plan.steps && self.wrong.is_empty() {
+        while steps < plan.steps && self.violations.is_empty() {
             steps += self.round();
-            faults.strike(self);
-            invariants.look(self);
+            faults.tick(self);
+            invariants.check(self);
         }
-        if self.wrong.is_empty() {
-            self.rest(&mut invariants);
+
+        if self.violations.is_empty() {
+            self.converge(&mut invariants);
         }
-        if self.wrong.is_empty() {
-            invariants.verdict(self);
+        if self.violations.is_empty() {
+            invariants.check_histories(self);
         }
-        let seen = self.clients.seen.lock();
-        (self.coverage.acknowledged, self.coverage.unknown) = (seen.acknowledged, seen.unknown);
-        [self.coverage.execs, self.coverage.scripts] = seen.together.transfers;
-        self.coverage.looks = seen.together.looks.len() as u64;
-        self.coverage.messages = seen.messages;
-        self.coverage.expiring = seen.fields.expiring;
-        self.coverage.expired = seen.fields.expired;
-        [self.coverage.appends_again, self.coverage.votes_again] = self.net.repeated();
-        [self.coverage.transfers, self.coverage.changes] = faults.done();
+
+        self.collect_coverage(&faults);
+    }
+
+    /// Adds the counters that the clients, the network, the disks and `faults` keep themselves.
+    fn collect_coverage(&mut self, faults: &Faults) {
+        let observed = self.clients.observed.lock();
+        self.coverage.acknowledged = observed.acknowledged;
+        self.coverage.unknown = observed.unknown;
+        [self.coverage.execs, self.coverage.scripts] = observed.multi_key.transfers;
+        self.coverage.standby_reads = observed.multi_key.standby_reads.len() as u64;
+        self.coverage.messages = observed.messages;
+        self.coverage.expiring = observed.fields.expiring;
+        self.coverage.expired = observed.fields.expired;
+
+        [
+            self.coverage.duplicate_appends,
+            self.coverage.duplicate_votes,
+        ] = self.net.replayed_counts();
+        [self.coverage.transfers, self.coverage.changes] = faults.completed();
         for (lost, failed) in self.nodes.iter().map(|n| n.disk.losses()) {
             self.coverage.losses += lost;
             self.coverage.failed_syncs += failed;
         }
     }
 
-    /// Every host's turn once; how many that were.
+    /// Gives every running host one turn. Returns the number of turns.
     pub fn round(&mut self) -> u64 {
-        // The one place where time moves.
+        // Simulated time advances only here.
         std::thread::sleep(Duration::from_millis(self.rng.random_range(1..=3)));
         let mut order: Vec<usize> = (0..=self.nodes.len()).collect();
         order.shuffle(&mut self.rng);
+
         let mut steps = 0;
-        for at in order {
-            let Some(node) = self.nodes.get_mut(at) else {
-                node::slice(&self.clients.runtime, &self.clients.local);
+        for index in order {
+            let Some(node) = self.nodes.get_mut(index) else {
+                node::run_turn(&self.clients.runtime, &self.clients.local);
                 steps += 1;
                 continue;
             };
+
             let now = Instant::now();
-            if node.back_at.is_some_and(|at| at <= now) {
+            if node.restart_at.is_some_and(|at| at <= now) {
                 let id = node.id;
-                self.trace.note(|| format!("node {id} starts"));
+                self.trace.record(|| format!("node {id} starts"));
                 node.start();
-                node.rotten_at = node.gone.then_some(now);
+                node.corrupt_since = node.is_lost.then_some(now);
             }
-            if node.held_until.is_some_and(|until| until > now) || !node.up() {
+            if node.paused_until.is_some_and(|until| until > now) || !node.is_up() {
                 continue;
             }
+
             steps += 1;
-            let ended = node.slice();
-            if let Some(inside) = node.inside().filter(|_| !node.witness) {
-                let ledger = &mut self.clients.seen.lock().ledger;
-                ledger.observe(node.id, &inside.server.engine.lock());
+            let exit_reason = node.run_turn();
+            if let Some(handles) = node.handles().filter(|_| !node.witness) {
+                let ledger = &mut self.clients.observed.lock().ledger;
+                ledger.observe(node.id, &handles.server.engine.lock());
             }
+
             if node
-                .rotten_at
-                .is_some_and(|at| at.elapsed() > ROT_FOUND_MAX)
+                .corrupt_since
+                .is_some_and(|at| at.elapsed() > CORRUPTION_TIMEOUT)
             {
-                self.wrong.push(format!(
+                self.violations.push(format!(
                     "node {} started on a log with a flipped bit",
                     node.id
                 ));
-                node.rotten_at = None;
+                node.corrupt_since = None;
             }
-            if ended.is_some() || node.disk.dead() {
-                self.coverage.cuts += u64::from(node.disk.dead());
-                let why = ended.unwrap_or_else(|| "its power went".into());
-                // The folder's name is another in each run.
+
+            if exit_reason.is_some() || node.disk.is_offline() {
+                self.coverage.power_cuts += u64::from(node.disk.is_offline());
+                let reason = exit_reason.unwrap_or_else(|| "its power went".into());
+                // The directory's name differs between runs, so it must not enter the trace.
                 let id = node.id;
-                let why = why.replace(&*self.dir.to_string_lossy(), "…");
-                self.trace.note(|| format!("node {id} is down: {why}"));
+                let reason = reason.replace(&*self.dir.to_string_lossy(), "…");
+                self.trace.record(|| format!("node {id} is down: {reason}"));
                 node.crash(true);
-                node.back_at = Some(now + Duration::from_millis(self.rng.random_range(100..2500)));
-                self.ended(at, &why);
+                node.restart_at =
+                    Some(now + Duration::from_millis(self.rng.random_range(100..2500)));
+                self.handle_exit(index, &reason);
             }
         }
         steps
     }
 
-    /// What it means that a node ended by itself.
-    fn ended(&mut self, at: usize, why: &str) {
-        let lawful = [
+    /// Reports a node's exit as a violation, unless an injected fault explains it.
+    fn handle_exit(&mut self, index: usize, reason: &str) {
+        let expected = [
             "its power went",
             "the log stopped",
             "the power is off",
             "Raft stopped",
         ];
-        let damaged =
-            why.contains("corrupt") || why.contains("checksum") || why.contains("incomplete");
-        if self.nodes[at].gone && damaged {
-            // It is replaced.
-            self.nodes[at].back_at = None;
-            self.nodes[at].rotten_at = None;
-            let id = self.nodes[at].id;
-            self.clients.seen.lock().nodes.retain(|n| *n != id);
-        } else if !lawful.iter().any(|l| why.contains(l)) || why.contains("digest") {
-            self.wrong
-                .push(format!("node {} ended: {why}", self.nodes[at].id));
+        let is_corrupt = reason.contains("corrupt")
+            || reason.contains("checksum")
+            || reason.contains("incomplete");
+
+        if self.nodes[index].is_lost && is_corrupt {
+            // The node detected the injected corruption. It stays down and is replaced.
+            self.nodes[index].restart_at = None;
+            self.nodes[index].corrupt_since = None;
+            let id = self.nodes[index].id;
+            self.clients.observed.lock().nodes.retain(|n| *n != id);
+        } else if !expected.iter().any(|l| reason.contains(l)) || reason.contains("digest") {
+            self.violations
+                .push(format!("node {} ended: {reason}", self.nodes[index].id));
         }
     }
 
-    /// No more faults: all nodes run, and must agree within a bound.
-    fn rest(&mut self, invariants: &mut Invariants) {
-        self.trace.note(|| "no more faults".into());
+    /// Heals all faults and restarts all nodes. The cluster must then converge in time.
+    fn converge(&mut self, invariants: &mut Invariants) {
+        self.trace.record(|| "no more faults".into());
         self.net.heal();
-        self.set_clocks_right();
+        self.reset_clocks();
         let now = Instant::now();
-        for node in self.nodes.iter_mut().filter(|n| !n.gone) {
-            node.held_until = None;
-            node.disk.slow(false);
-            if !node.up() {
-                node.back_at = Some(now);
+        for node in self.nodes.iter_mut().filter(|n| !n.is_lost) {
+            node.paused_until = None;
+            node.disk.set_slow(false);
+            if !node.is_up() {
+                node.restart_at = Some(now);
             }
         }
-        // Clients go on for a while: writes must be acknowledged again.
-        let acknowledged = self.clients.seen.lock().acknowledged;
-        let again = |world: &mut World, _: &Invariants| {
-            world.clients.seen.lock().acknowledged >= acknowledged + 50
+
+        // First, the cluster must acknowledge requests again.
+        let acknowledged = self.clients.observed.lock().acknowledged;
+        let makes_progress = |world: &mut World, _: &Invariants| {
+            world.clients.observed.lock().acknowledged >= acknowledged + 50
         };
-        if !self.comes_about(invariants, "nothing is acknowledged", again) {
+        if !self.run_until(invariants, "nothing is acknowledged", makes_progress) {
             return;
         }
-        self.clients.seen.lock().stop = true;
+
+        self.clients.observed.lock().stop = true;
         let done = Arc::new(Mutex::new(false));
         let net = self.net.clone();
         let trace = self.trace.clone();
         self.clients.read_all(&net, &trace, done.clone());
-        let mut mended = Instant::now();
-        self.comes_about(
+
+        let mut repaired_at = Instant::now();
+        self.run_until(
             invariants,
             "the nodes do not agree",
             |world: &mut World, invariants: &Invariants| {
-                if *done.lock() && invariants.agree(world) {
+                if *done.lock() && invariants.has_converged(world) {
                     return true;
                 }
-                if mended.elapsed() > Duration::from_secs(2) {
-                    mended = Instant::now();
-                    faults::mend_members(world);
+                if repaired_at.elapsed() > Duration::from_secs(2) {
+                    repaired_at = Instant::now();
+                    faults::repair_membership(world);
                 }
                 false
             },
         );
     }
 
-    /// Goes on until `done`, which must come about in time, with nothing wrong meanwhile. Says whether it did.
-    fn comes_about(
+    /// Runs rounds until `done` returns true. Returns false after a violation, or after a timeout,
+    /// which is reported with the message `timeout_message`.
+    fn run_until(
         &mut self,
         invariants: &mut Invariants,
-        otherwise: &str,
+        timeout_message: &str,
         mut done: impl FnMut(&mut World, &Invariants) -> bool,
     ) -> bool {
-        let begun = Instant::now();
+        let started = Instant::now();
         while !done(self, invariants) {
             self.round();
-            invariants.look(self);
-            if begun.elapsed() > CONVERGE_MAX {
-                self.wrong.push(format!(
-                    "rest: {otherwise} {} s after the last fault: {}",
-                    CONVERGE_MAX.as_secs(),
+            invariants.check(self);
+            if started.elapsed() > CONVERGE_TIMEOUT {
+                self.violations.push(format!(
+                    "rest: {timeout_message} {} s after the last fault: {}",
+                    CONVERGE_TIMEOUT.as_secs(),
                     self.describe()
                 ));
             }
-            if !self.wrong.is_empty() {
+            if !self.violations.is_empty() {
                 return false;
             }
         }
         true
     }
 
-    /// No wall clock is wrong any more.
-    pub fn set_clocks_right(&self) {
-        self.nodes.iter().for_each(|n| n.clocks.set_off(0));
+    /// Removes the skew from all wall clocks.
+    pub fn reset_clocks(&self) {
+        self.nodes.iter().for_each(|n| n.clocks.set_skew(0));
     }
 
-    /// The nodes in a few words.
+    /// Summarizes the state of each node, for error messages.
     pub fn describe(&self) -> String {
-        let one = |n: &Node| match n.inside() {
+        let describe_node = |n: &Node| match n.handles() {
             None => format!(
                 "node {} is {}",
                 n.id,
-                if n.up() { "starting" } else { "down" }
+                if n.is_up() { "starting" } else { "down" }
             ),
-            Some(inside) => {
-                let core = inside.server.engine.lock();
+            Some(handles) => {
+                let engine = handles.server.engine.lock();
                 format!(
                     "node {}: {:?}, applied {:?}, last {:?}",
                     n.id,
-                    core.role,
-                    core.applied,
-                    inside.group.log.last()
+                    engine.role,
+                    engine.applied,
+                    handles.group.log.last()
                 )
             }
         };
-        let all: Vec<_> = self.nodes.iter().map(one).collect();
+        let all: Vec<_> = self.nodes.iter().map(describe_node).collect();
         all.join("; ")
     }
 
-    /// Adds a node that was never there.
+    /// Starts a node with a new ID and an empty disk. It is not a member yet.
     pub fn add_node(&mut self, witness: bool) {
         let id = self.nodes.iter().map(|n| n.id).max().unwrap_or(0) + 1;
-        // A witness asks those with data whether it is new.
+        // A new witness needs the list of data nodes, which it consults before it joins.
         let mut members = Vec::new();
         if witness {
-            let data = self.nodes.iter().filter(|n| !n.gone && !n.witness);
+            let data = self.nodes.iter().filter(|n| !n.is_lost && !n.witness);
             members.extend(data.map(|n| node::member_of(n.id, false)));
             members.push(node::member_of(id, true));
         }
+
         let dir = self.dir.join(id.to_string());
         let seed = self.rng.random();
         let mut node = Node::new(id, dir, seed, self.net.clone(), members);
         node.start();
         self.nodes.push(node);
         if !witness {
-            self.clients.seen.lock().nodes.push(id);
+            self.clients.observed.lock().nodes.push(id);
         }
     }
 
-    /// The seed, for whoever reports.
     pub fn seed(&self) -> u64 {
         self.seed
     }

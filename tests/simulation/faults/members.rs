@@ -1,7 +1,8 @@
-//! Members that leave and come back, nodes whose disks are lost or rot, and who takes their place.
+//! Membership faults: members that are removed and added again, and nodes that are replaced because
+//! their disk is lost or corrupt.
 //!
-//! Always: a disk is lost while all others vote and nothing is being changed, and the next one long after; one that lost something
-//! does not come back.
+//! Invariants: a disk is lost only while there are three voters and no membership change can be in
+//! progress. A node that lost data never rejoins under its old ID.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,95 +17,109 @@ use pontoon_proto::{AddRequest, NodeRequest, PromoteRequest, ReplaceRequest};
 use pontoon_raft::admin::Service;
 
 use super::{Faults, leads};
-use crate::node::Inside;
+use crate::node::NodeHandles;
 use crate::world::World;
 
-/// How long a change of the membership may be under way.
-const CHANGE_MAX: Duration = Duration::from_secs(12);
+/// The longest time that a membership change can take.
+const CHANGE_DURATION_MAX: Duration = Duration::from_secs(12);
 
 impl Faults {
-    /// Whether no change of the membership can be under way.
-    fn quiet(&self) -> bool {
-        self.changed.is_none_or(|at| at.elapsed() > CHANGE_MAX)
+    /// Whether any earlier membership change must have finished by now.
+    fn is_membership_stable(&self) -> bool {
+        self.members_changed_at
+            .is_none_or(|at| at.elapsed() > CHANGE_DURATION_MAX)
     }
 
-    /// A node's disk is lost, or a bit on it flips while the node is down, which the node must notice. It is replaced under a
-    /// new id.
-    pub(super) fn lose(&mut self, world: &mut World) {
-        let Some((leading, inside)) = self.leader(world) else {
+    /// Loses a follower's disk, or flips a bit on it that the node must detect when it restarts.
+    /// The node is replaced under a new ID.
+    pub(super) fn lose_disk(&mut self, world: &mut World) {
+        let Some((leader_index, handles)) = self.leader(world) else {
             return;
         };
-        // It must not be needed for a majority: all others vote, and nothing is being changed. Nor may it be the one with all
-        // data while a witness leads.
-        let voters = voters(&inside);
+
+        // The other two nodes must be a majority without the victim. While a witness leads, the
+        // victim might be the only data node that is up to date.
+        let voters = voters(&handles);
         let others: Vec<usize> = (0..world.nodes.len())
-            .filter(|at| *at != leading && !world.nodes[*at].gone)
-            .filter(|at| voters.contains(&world.nodes[*at].id))
+            .filter(|index| *index != leader_index && !world.nodes[*index].is_lost)
+            .filter(|index| voters.contains(&world.nodes[*index].id))
             .collect();
-        if others.len() != 2 || voters.len() != 3 || !self.quiet() || world.nodes[leading].witness {
+        if others.len() != 2
+            || voters.len() != 3
+            || !self.is_membership_stable()
+            || world.nodes[leader_index].witness
+        {
             return;
         }
-        let at = others[self.rng.random_range(0..2)];
-        let id = world.nodes[at].id;
-        let witness = world.nodes[at].witness;
-        world.nodes[at].crash(false);
-        let dir = world.nodes[at].dir.clone();
-        let chance = self.rng.random();
-        let what = match self.rng.random_range(0..3) {
+
+        let index = others[self.rng.random_range(0..2)];
+        let id = world.nodes[index].id;
+        let witness = world.nodes[index].witness;
+        world.nodes[index].crash(false);
+
+        let dir = world.nodes[index].dir.clone();
+        let random_bits = self.rng.random();
+        let description = match self.rng.random_range(0..3) {
             0 => "its machine is lost",
-            1 if flip(store_files(&dir), chance) => "a bit of its store flips",
-            2 if flip(log_files(&dir), chance) => "a bit of its log flips",
-            _ => return self.back(world, at),
+            1 if flip_bit(store_files(&dir), random_bits) => "a bit of its store flips",
+            2 if flip_bit(log_files(&dir), random_bits) => "a bit of its log flips",
+            _ => return self.schedule_restart(world, index),
         };
-        world.trace.note(|| format!("fault: node {id}: {what}"));
-        self.changed = Some(Instant::now());
-        world.nodes[at].gone = true;
-        world.nodes[at].back_at = None;
-        let count = &mut world.coverage;
-        count.replaced += 1;
-        if what.ends_with("lost") {
-            world.clients.seen.lock().nodes.retain(|n| *n != id);
+        world
+            .trace
+            .record(|| format!("fault: node {id}: {description}"));
+
+        self.members_changed_at = Some(Instant::now());
+        world.nodes[index].is_lost = true;
+        world.nodes[index].restart_at = None;
+        let coverage = &mut world.coverage;
+        coverage.replaced += 1;
+        if description.ends_with("lost") {
+            world.clients.observed.lock().nodes.retain(|n| *n != id);
         } else {
-            count.rot += u64::from(what.contains("log"));
-            count.rot_stores += u64::from(what.contains("store"));
-            world.nodes[at].back_at = Some(Instant::now() + Duration::from_millis(500));
+            coverage.corrupt_logs += u64::from(description.contains("log"));
+            coverage.corrupt_stores += u64::from(description.contains("store"));
+            world.nodes[index].restart_at = Some(Instant::now() + Duration::from_millis(500));
         }
         world.add_node(witness);
     }
 
-    /// A member leaves, or one that left comes back as a learner and then as a voter.
-    pub(super) fn change(&mut self, world: &mut World) {
-        let Some((at, inside)) = self.leader(world) else {
+    /// Removes a follower, and then adds it again as a learner and promotes it.
+    pub(super) fn change_members(&mut self, world: &mut World) {
+        let Some((index, handles)) = self.leader(world) else {
             return;
         };
         let (id, witness) = {
             let others: Vec<_> = (0..world.nodes.len())
-                .filter(|other| *other != at && !world.nodes[*other].gone)
+                .filter(|other| *other != index && !world.nodes[*other].is_lost)
                 .map(|other| (world.nodes[other].id, world.nodes[other].witness))
                 .collect();
             others[self.rng.random_range(0..others.len())]
         };
+
         if world
             .nodes
             .iter()
-            .any(|n| n.gone && voters(&inside).contains(&n.id))
+            .any(|n| n.is_lost && voters(&handles).contains(&n.id))
         {
             return;
         }
-        // Another may be on its way out.
-        if voters(&inside).len() < 3 || !self.quiet() {
-            self.alone = true;
-            world.set_clocks_right();
+
+        // Another member may be leaving too, which would leave a single voter.
+        if voters(&handles).len() < 3 || !self.is_membership_stable() {
+            self.may_have_single_voter = true;
+            world.reset_clocks();
         }
-        self.changed = Some(Instant::now());
+
+        self.members_changed_at = Some(Instant::now());
         world
             .trace
-            .note(|| format!("fault: node {id} is removed, and added again"));
-        let done = self.done.clone();
-        world.nodes[at].spawn(async move {
-            let admin = Service(inside.group);
+            .record(|| format!("fault: node {id} is removed, and added again"));
+        let completed = self.completed.clone();
+        world.nodes[index].spawn(async move {
+            let admin = Service(handles.group);
             if admin.remove(Request::new(NodeRequest { id })).await.is_ok() {
-                done[1].fetch_add(1, Relaxed);
+                completed[1].fetch_add(1, Relaxed);
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 join(&admin, id, witness).await;
             }
@@ -112,7 +127,7 @@ impl Faults {
     }
 }
 
-fn added(id: u64, witness: bool) -> AddRequest {
+fn add_request(id: u64, witness: bool) -> AddRequest {
     let member = crate::node::member_of(id, witness);
     AddRequest {
         id,
@@ -123,9 +138,9 @@ fn added(id: u64, witness: bool) -> AddRequest {
     }
 }
 
-/// Makes a node a voter, whatever it is now; gives up after some seconds.
+/// Adds a node as a learner if necessary, and promotes it. Gives up after 40 attempts.
 async fn join(admin: &Service, id: u64, witness: bool) {
-    let add = added(id, witness);
+    let add = add_request(id, witness);
     for _ in 0..40 {
         let _ = admin.add_learner(Request::new(add.clone())).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -136,37 +151,40 @@ async fn join(admin: &Service, id: u64, witness: bool) {
     }
 }
 
-/// Has the leader make voters of all nodes that are none: who asked before may have been lost with its leader.
-pub fn mend_members(world: &World) {
-    let Some(at) = (0..world.nodes.len()).find(|at| leads(world, *at)) else {
+/// Asks the leader for the next step toward a full membership: replacing a lost voter or adding a
+/// missing one. It is called repeatedly, because a request can be lost with its leader.
+pub fn repair_membership(world: &World) {
+    let Some(index) = (0..world.nodes.len()).find(|index| leads(world, *index)) else {
         return;
     };
-    let Some(inside) = world.nodes[at].inside() else {
+    let Some(handles) = world.nodes[index].handles() else {
         return;
     };
-    let voters = voters(&inside);
+
+    let voters = voters(&handles);
     let lost = world
         .nodes
         .iter()
-        .find(|n| n.gone && voters.contains(&n.id))
+        .find(|n| n.is_lost && voters.contains(&n.id))
         .map(|n| (n.id, n.witness));
-    // In the place of one that is lost, one of its kind.
-    let lacking = world
+    // A witness is replaced by a witness, and a data node by a data node.
+    let missing = world
         .nodes
         .iter()
-        .filter(|n| !n.gone && !voters.contains(&n.id))
+        .filter(|n| !n.is_lost && !voters.contains(&n.id))
         .map(|n| (n.id, n.witness))
         .find(|(_, witness)| lost.is_none_or(|l| l.1 == *witness));
-    world.nodes[at].spawn(async move {
-        let admin = Service(inside.group);
-        match (lost, lacking) {
+
+    world.nodes[index].spawn(async move {
+        let admin = Service(handles.group);
+        match (lost, missing) {
             (Some((old_id, _)), Some((id, witness))) => {
                 let replace = ReplaceRequest {
                     old_id,
-                    node: Some(added(id, witness)),
+                    node: Some(add_request(id, witness)),
                     timeout_ms: 5000,
                 };
-                // One that is a learner since an earlier attempt is refused here.
+                // This fails if an earlier attempt has already added the node as a learner.
                 if admin.replace(Request::new(replace)).await.is_err() {
                     join(&admin, id, witness).await;
                 }
@@ -178,8 +196,8 @@ pub fn mend_members(world: &World) {
     });
 }
 
-fn voters(inside: &Inside) -> Vec<u64> {
-    let metrics = inside.group.raft.server_metrics();
+fn voters(handles: &NodeHandles) -> Vec<u64> {
+    let metrics = handles.group.raft.server_metrics();
     let m = metrics.borrow_watched();
     m.membership_config.voter_ids().collect()
 }
@@ -196,7 +214,7 @@ fn log_files(dir: &Path) -> Vec<PathBuf> {
     segments
 }
 
-/// What a node loads its data from.
+/// The files of a node's live store.
 fn store_files(dir: &Path) -> Vec<PathBuf> {
     let root = dir.join("store");
     let live = std::fs::read_to_string(root.join("live"));
@@ -204,17 +222,19 @@ fn store_files(dir: &Path) -> Vec<PathBuf> {
     rows.into_iter().filter(|file| file.exists()).collect()
 }
 
-/// Flips one bit of what is written in one of some files; false where there is none.
-fn flip(files: Vec<PathBuf>, chance: u64) -> bool {
+/// Flips one bit in the written part of one of `files`, chosen by `random_bits`. Returns false if
+/// there is no such file.
+fn flip_bit(files: Vec<PathBuf>, random_bits: u64) -> bool {
     if files.is_empty() {
         return false;
     }
-    let path = &files[chance as usize % files.len()];
+    let path = &files[random_bits as usize % files.len()];
     let Ok(mut bytes) = std::fs::read(path) else {
         return false;
     };
+
     let written = bytes.iter().rposition(|b| *b != 0).unwrap_or(0);
-    let at = (chance >> 8) as usize % (written + 1);
-    bytes[at] ^= 1 << (chance >> 61);
+    let index = (random_bits >> 8) as usize % (written + 1);
+    bytes[index] ^= 1 << (random_bits >> 61);
     std::fs::write(path, bytes).is_ok()
 }

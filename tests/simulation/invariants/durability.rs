@@ -1,4 +1,5 @@
-//! What asynchronous writes may lose. A write is lost if its mark is not in its key at the end.
+//! Limits on the loss of asynchronous writes. A write is lost if its mark is not in its key at the
+//! end.
 //!
 //! - `durable`: nothing is lost that a synchronous client, a subscriber or WAIT has confirmed.
 //! - `suffix`: an epoch loses only its last writes, in whole transactions and log entries.
@@ -14,11 +15,11 @@ use std::time::Instant;
 
 use super::gate::Gate;
 use super::{linearizable, marks};
+use crate::coverage::Coverage;
 use crate::ledger::{Access, Ledger};
 use crate::model::{NEVER, Op, Operation, Reply};
-use crate::world::Coverage;
 
-/// Findings per check. One fault usually affects many writes.
+/// The most violations that each check reports, because one fault usually affects many writes.
 const FINDINGS_MAX: usize = 3;
 
 struct Losses<'a> {
@@ -27,7 +28,7 @@ struct Losses<'a> {
     lost: BTreeSet<u64>,
 }
 
-pub fn look(ledger: &Ledger, gate: &Gate, coverage: &mut Coverage, wrong: &mut Vec<String>) {
+pub fn check(ledger: &Ledger, gate: &Gate, coverage: &mut Coverage, violations: &mut Vec<String>) {
     let mut copies: BTreeMap<u64, usize> = BTreeMap::new();
     for mark in ledger.final_values.values().flat_map(|value| marks(value)) {
         *copies.entry(mark).or_default() += 1;
@@ -41,7 +42,7 @@ pub fn look(ledger: &Ledger, gate: &Gate, coverage: &mut Coverage, wrong: &mut V
                 lost.insert(*mark);
                 coverage.lost_writes += u64::from(write.acknowledged);
             }
-            Some(count) if *count != keys => wrong.push(format!(
+            Some(count) if *count != keys => violations.push(format!(
                 "suffix: write {mark} to {keys} keys took effect {count} times"
             )),
             Some(_) => {}
@@ -59,7 +60,7 @@ pub fn look(ledger: &Ledger, gate: &Gate, coverage: &mut Coverage, wrong: &mut V
         losses.check_connections(),
         losses.check_histories(),
     ] {
-        wrong.extend(findings.into_iter().take(FINDINGS_MAX));
+        violations.extend(findings.into_iter().take(FINDINGS_MAX));
     }
 }
 
@@ -178,7 +179,8 @@ impl Losses<'_> {
         for access in accesses.filter(|access| self.lost_mark(access).is_none()) {
             let mut operation = access.operation.clone();
             if access.readonly {
-                // It may return any earlier state; `fresh.rs` limits the age.
+                // A READONLY read may return any earlier state. `staleness.rs` checks its
+                // staleness.
                 operation.call = 0;
             }
             let history = histories.entry(access.key.clone()).or_default();
@@ -186,7 +188,7 @@ impl Losses<'_> {
         }
 
         let mut findings = Vec::new();
-        linearizable::look(&histories, &mut findings);
+        linearizable::check(&histories, &mut findings);
         findings
     }
 }

@@ -1,53 +1,54 @@
-//! Election safety: a term has one leader.
+//! Election safety: a term has at most one leader.
 
 use std::collections::BTreeMap;
 
 use openraft::ServerState;
 use openraft::rt::WatchReceiver as _;
 
-use super::Seen;
+use super::RunningNode;
+use crate::coverage::Coverage;
 use crate::trace::Trace;
-use crate::world::Coverage;
 
-/// Who led in which term.
+/// The leader of each term so far.
 #[derive(Default)]
 pub struct Election {
     leaders: BTreeMap<u64, u64>,
 }
 
 impl Election {
-    /// Who leads now, and in which term.
-    pub fn leads(&self, id: u64) -> Option<u64> {
+    /// The newest term that has had a leader, if that leader is node `id`.
+    pub fn current_term_of(&self, id: u64) -> Option<u64> {
         let (term, leader) = self.leaders.last_key_value()?;
         (*leader == id).then_some(*term)
     }
 
-    pub fn look(
+    pub fn check(
         &mut self,
-        nodes: &[Seen],
+        nodes: &[RunningNode],
         coverage: &mut Coverage,
         trace: &Trace,
-        wrong: &mut Vec<String>,
+        violations: &mut Vec<String>,
     ) {
         for node in nodes {
-            let metrics = node.inside.group.raft.server_metrics();
-            let (leads, term) = {
+            let metrics = node.handles.group.raft.server_metrics();
+            let (is_leader, term) = {
                 let m = metrics.borrow_watched();
                 (m.state == ServerState::Leader, m.vote.leader_id.term)
             };
-            if !leads {
+            if !is_leader {
                 continue;
             }
+
             match self.leaders.get(&term) {
                 None => {
-                    // The first leader is no change, nor is one that is elected again.
+                    // Neither the first election nor a re-election counts as a change of leader.
                     let before = self.leaders.last_key_value().map(|(_, leader)| *leader);
                     coverage.leaders += u64::from(before.is_some_and(|b| b != node.id));
                     self.leaders.insert(term, node.id);
                     coverage.witness += u64::from(node.witness);
-                    trace.note(|| format!("node {} leads in term {term}", node.id));
+                    trace.record(|| format!("node {} leads in term {term}", node.id));
                 }
-                Some(other) if *other != node.id => wrong.push(format!(
+                Some(other) if *other != node.id => violations.push(format!(
                     "election safety: nodes {other} and {} lead in term {term}",
                     node.id
                 )),

@@ -1,11 +1,11 @@
-//! State equality: nodes that have applied the same entries hold the same data, by the digest of memory.
+//! State equality: nodes that have applied the same entries have the same digest of their data.
 
 use std::collections::BTreeMap;
 
-use super::Seen;
-use crate::world::Coverage;
+use super::RunningNode;
+use crate::coverage::Coverage;
 
-/// The digest after each entry, by whom it was first seen.
+/// The digest after each log index, with the node at which it was first observed.
 #[derive(Default)]
 pub struct Equal {
     digests: BTreeMap<u64, (u128, u64)>,
@@ -13,15 +13,20 @@ pub struct Equal {
 }
 
 impl Equal {
-    pub fn look(&mut self, nodes: &[Seen], coverage: &mut Coverage, wrong: &mut Vec<String>) {
-        for node in Seen::with_data(nodes) {
+    pub fn check(
+        &mut self,
+        nodes: &[RunningNode],
+        coverage: &mut Coverage,
+        violations: &mut Vec<String>,
+    ) {
+        for node in RunningNode::with_data(nodes) {
             let (index, digest, differed) = {
-                let mut core = node.inside.server.engine.lock();
-                let (index, digest) = core.committed_digest();
-                (index, digest, std::mem::take(&mut core.differed))
+                let mut engine = node.handles.server.engine.lock();
+                let (index, digest) = engine.committed_digest();
+                (index, digest, std::mem::take(&mut engine.differed))
             };
             if differed > 0 {
-                wrong.push(format!(
+                violations.push(format!(
                     "state equality: up to entry {index} node {} held something else than the leader after {differed} batches",
                     node.id
                 ));
@@ -29,19 +34,22 @@ impl Equal {
             if index == 0 {
                 continue;
             }
+
             let before = self.applied.insert(node.id, index).unwrap_or(0);
-            // The log is purged far behind what is applied: where it begins beyond what was applied a moment ago, what is in
-            // between came as a snapshot.
-            let purged = node.inside.group.log.purged().map_or(0, |p| p.index);
+            // Purging normally lags far behind applying. If the log is purged beyond the node's
+            // previous applied index, the node has installed a snapshot.
+            let purged = node.handles.group.log.purged().map_or(0, |p| p.index);
             coverage.snapshots += u64::from(before > 0 && index > before && purged > before);
-            let (known, by) = *self.digests.entry(index).or_insert((digest, node.id));
+
+            let (known, first_node) = *self.digests.entry(index).or_insert((digest, node.id));
             if known != digest {
-                wrong.push(format!(
-                    "state equality: after entry {index} nodes {by} and {} hold different data",
+                violations.push(format!(
+                    "state equality: after entry {index} nodes {first_node} and {} hold different data",
                     node.id
                 ));
             }
         }
+
         while self.digests.len() > 20_000 {
             self.digests.pop_first();
         }

@@ -1,24 +1,25 @@
 //! The commit gate: whatever a synchronous client or a subscriber receives was committed before.
 //! That is, its entry was durable on the disks of a majority of the voters.
 //!
-//! Values are known by marks, each of which is written once. What is heard in one step left its node in an earlier one.
+//! Each written value contains a unique number, its mark. A reply that a client receives in one
+//! round was sent in an earlier round, so it is checked against the state after the previous round.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::rt::WatchReceiver as _;
 
-use super::Seen;
+use super::RunningNode;
 use crate::node::Node;
 
-/// How far back a log is read again where its end was replaced.
-const BACK: u64 = 64;
-/// How far behind what is committed an entry that is not is forgotten: another one stands in its place.
-const FORGOTTEN: u64 = 500;
+/// How many entries are reread when the end of a log was replaced.
+const REREAD_ENTRIES: u64 = 64;
+/// An uncommitted entry this far behind the commit index was overwritten, and is no longer tracked.
+const TRACKED_ENTRIES: u64 = 500;
 
-/// The voters of each part of a membership.
+/// The voter sets of a membership: one, or two during a joint consensus.
 type Voters = Vec<BTreeSet<u64>>;
 
-/// What is committed, and what is in a log and may become so.
+/// The marks that are committed, and those in log entries that may still commit.
 #[derive(Default)]
 pub struct Gate {
     pub committed: BTreeSet<u64>,
@@ -27,19 +28,20 @@ pub struct Gate {
     /// The marks of every entry that was ever in a log, by its index and term.
     pub entries: BTreeMap<(u64, u64), Vec<u64>>,
     /// The entries that are not committed yet.
-    open: BTreeMap<(u64, u64), Vec<u64>>,
-    /// What each node's log ended with when it was read.
-    read: BTreeMap<u64, (u64, u64)>,
-    /// As the nodes had them after this step and the one before: a leader counts by those of its log.
+    uncommitted: BTreeMap<(u64, u64), Vec<u64>>,
+    /// The last index and term of each node's log when it was last read.
+    log_ends: BTreeMap<u64, (u64, u64)>,
+    /// The memberships that any node had in this round and in the previous one. A leader counts a
+    /// majority by the membership in its own log, so a majority of any of them suffices.
     voters: [BTreeSet<Voters>; 2],
 }
 
-/// A mark, as it stands in a value.
+/// Formats a mark for embedding in a value.
 pub fn mark(number: u64) -> String {
     format!("<{number}>")
 }
 
-/// The marks in some bytes.
+/// Extracts all marks from a value or a log entry.
 pub fn marks(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.split(|b| *b == b'<').skip(1).filter_map(|rest| {
         let end = rest.iter().take(20).position(|b| *b == b'>')?;
@@ -48,33 +50,39 @@ pub fn marks(bytes: &[u8]) -> impl Iterator<Item = u64> {
 }
 
 impl Gate {
-    /// Holds what was heard since the last step, and how, against what was committed by then; then sees what is by now.
-    pub fn look(
+    /// Checks that the marks that clients just received were already committed, and then updates
+    /// the set of committed marks.
+    pub fn check(
         &mut self,
-        seen: &[Seen],
+        running: &[RunningNode],
         nodes: &[Node],
-        heard: Vec<(u64, &'static str)>,
-        wrong: &mut Vec<String>,
+        received_marks: Vec<(u64, &'static str)>,
+        violations: &mut Vec<String>,
     ) {
-        for (mark, how) in heard {
-            self.confirmed.entry(mark).or_insert(how);
+        for (mark, source) in received_marks {
+            self.confirmed.entry(mark).or_insert(source);
             if self.committed.contains(&mark) {
                 continue;
             }
-            let has =
-                |(place, marks): (&(u64, u64), &Vec<u64>)| marks.contains(&mark).then_some(*place);
-            let place = self.open.iter().find_map(has);
-            let at: Vec<u64> = place.map_or_else(Vec::new, |p| holders(nodes, p).collect());
-            wrong.push(format!(
-                "gate: a client was told of value {mark} by {how} before it was committed: (index, term) {place:?}, durable at \
-                 nodes {at:?}"
+
+            let has = |(log_id, marks): (&(u64, u64), &Vec<u64>)| {
+                marks.contains(&mark).then_some(*log_id)
+            };
+            let log_id = self.uncommitted.iter().find_map(has);
+            let durable_at: Vec<u64> =
+                log_id.map_or_else(Vec::new, |p| holders(nodes, p).collect());
+            violations.push(format!(
+                "gate: a client was told of value {mark} by {source} before it was committed: (index, term) {log_id:?}, durable at \
+                 nodes {durable_at:?}"
             ));
         }
-        for node in seen {
-            self.read(node);
+
+        for node in running {
+            self.read_new_entries(node);
         }
-        let members = seen.iter().map(|node| {
-            let metrics = node.inside.group.raft.server_metrics();
+
+        let members = running.iter().map(|node| {
+            let metrics = node.handles.group.raft.server_metrics();
             let m = metrics.borrow_watched();
             m.membership_config.membership().get_joint_config().clone()
         });
@@ -83,58 +91,64 @@ impl Gate {
             self.voters.swap(0, 1);
             self.voters[0] = now;
         }
+
         let mut last = 0;
         let committed = &mut self.committed;
         let voters = &self.voters;
-        self.open.retain(|place, marks| {
-            let at: BTreeSet<u64> = holders(nodes, *place).collect();
-            let most = |part: &BTreeSet<u64>| 2 * part.intersection(&at).count() > part.len();
-            let done = voters
+        self.uncommitted.retain(|log_id, marks| {
+            let durable_at: BTreeSet<u64> = holders(nodes, *log_id).collect();
+            let has_majority =
+                |part: &BTreeSet<u64>| 2 * part.intersection(&durable_at).count() > part.len();
+            let is_committed = voters
                 .iter()
                 .flatten()
-                .any(|v| !v.is_empty() && v.iter().all(most));
-            if done {
+                .any(|v| !v.is_empty() && v.iter().all(has_majority));
+            if is_committed {
                 committed.extend(marks.iter());
-                last = last.max(place.0);
+                last = last.max(log_id.0);
             }
-            !done
+            !is_committed
         });
-        let old = (last.saturating_sub(FORGOTTEN), 0);
-        self.open = self.open.split_off(&old);
+
+        let old = (last.saturating_sub(TRACKED_ENTRIES), 0);
+        self.uncommitted = self.uncommitted.split_off(&old);
     }
 
-    /// Reads what is new in a node's log.
-    fn read(&mut self, node: &Seen) {
-        let log = &node.inside.group.log;
+    /// Collects the marks of the new entries in a node's log.
+    fn read_new_entries(&mut self, node: &RunningNode) {
+        let log = &node.handles.group.log;
         let Some(last) = log.last() else {
             return;
         };
-        let before = self.read.insert(node.id, (last.index, last.term));
+        let before = self.log_ends.insert(node.id, (last.index, last.term));
         if before == Some((last.index, last.term)) {
             return;
         }
+
         let from = match before {
             Some((index, term)) => {
-                let there = log.last_of_terms(index..index + 1);
-                if there.first().is_some_and(|id| id.term == term) {
+                let current = log.last_of_terms(index..index + 1);
+                if current.first().is_some_and(|id| id.term == term) {
                     index + 1
                 } else {
-                    index.min(last.index).saturating_sub(BACK)
+                    index.min(last.index).saturating_sub(REREAD_ENTRIES)
                 }
             }
-            None => last.index.saturating_sub(BACK),
+            None => last.index.saturating_sub(REREAD_ENTRIES),
         };
+
         let from = from.max(log.first_index().unwrap_or(u64::MAX));
         let entries = log.read_memory(from..last.index + 1, usize::MAX);
         for entry in entries.unwrap_or_default() {
-            let place = (entry.id.index, entry.id.term);
+            let log_id = (entry.id.index, entry.id.term);
             let marks = || marks(&entry.body).collect();
-            let marks = self.open.entry(place).or_insert_with(marks);
-            self.entries.entry(place).or_insert_with(|| marks.clone());
+            let marks = self.uncommitted.entry(log_id).or_insert_with(marks);
+            self.entries.entry(log_id).or_insert_with(|| marks.clone());
         }
     }
 }
 
+/// The IDs of the nodes on whose disks this entry is durable.
 fn holders(nodes: &[Node], (index, term): (u64, u64)) -> impl Iterator<Item = u64> {
     let holding = nodes.iter().filter(move |n| n.disk.holds(index, term));
     holding.map(|n| n.id)

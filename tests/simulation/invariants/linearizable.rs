@@ -1,17 +1,20 @@
-//! Every key's history is linearizable: there is an order of its operations that explains each reply.
+//! Every key's history is linearizable: there is an order of its operations that explains each
+//! reply.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::linearizability::{Verdict, check};
+use crate::linearizability::{self, Verdict};
 use crate::model::Operation;
 
-pub fn look(histories: &BTreeMap<String, Vec<Operation>>, wrong: &mut Vec<String>) {
+pub fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
     for (key, history) in histories {
-        // Time stands still here: what bounds the search is its memory.
-        match check(history, Instant::now() + Duration::from_secs(60)) {
+        // Simulated time does not advance here, so only the cache size limits the search.
+        match linearizability::check(history, Instant::now() + Duration::from_secs(60)) {
             Verdict::Linearizable => {}
-            Verdict::Undecided => wrong.push(format!("linearizable: {key} could not be decided")),
+            Verdict::Undecided => {
+                violations.push(format!("linearizable: {key} could not be decided"))
+            }
             Verdict::Violation(v) => {
                 let mut text = format!(
                     "linearizable: {key} is not linearizable: {} of {} replies explained, then held {:?}:",
@@ -22,7 +25,7 @@ pub fn look(histories: &BTreeMap<String, Vec<Operation>>, wrong: &mut Vec<String
                 for operation in v.blocked.iter().take(6) {
                     text += &format!("\n    {operation}");
                 }
-                wrong.push(text);
+                violations.push(text);
             }
         }
     }

@@ -1,18 +1,19 @@
-//! Gate and undo: a node that does not execute holds exactly what is committed, whatever it had executed ahead.
+//! Undo: a standby holds exactly the committed data, even if it executed uncommitted writes while
+//! it was the primary.
 
 use pontoon_engine::Role;
 
-use super::Seen;
-use crate::world::Coverage;
+use super::RunningNode;
+use crate::coverage::Coverage;
 
-pub fn look(nodes: &[Seen], coverage: &mut Coverage, wrong: &mut Vec<String>) {
-    for node in Seen::with_data(nodes) {
-        let mut core = node.inside.server.engine.lock();
-        coverage.undos += std::mem::take(&mut core.undone);
-        if core.role == Role::Standby && core.ks.digest() != core.committed_digest().1 {
-            wrong.push(format!(
+pub fn check(nodes: &[RunningNode], coverage: &mut Coverage, violations: &mut Vec<String>) {
+    for node in RunningNode::with_data(nodes) {
+        let mut engine = node.handles.server.engine.lock();
+        coverage.undos += std::mem::take(&mut engine.undone);
+        if engine.role == Role::Standby && engine.ks.digest() != engine.committed_digest().1 {
+            violations.push(format!(
                 "undo: node {} does not lead, and holds something else than what is committed up to entry {}",
-                node.id, core.applied.0
+                node.id, engine.applied.0
             ));
         }
     }

@@ -1,0 +1,110 @@
+//! Counts the faults and events of a run, so that a run which tested too little can fail.
+
+/// How often each event occurred in a run. A seed only tests the events that occurred in it.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Coverage {
+    /// Changes of leader.
+    pub leaders: u64,
+    pub truncations: u64,
+    pub snapshots: u64,
+    pub undos: u64,
+    pub losses: u64,
+    pub kills: u64,
+    pub power_cuts: u64,
+    pub pauses: u64,
+    pub partitions: u64,
+    pub resets: u64,
+    /// Disks that were slowed down.
+    pub disks: u64,
+    pub failed_syncs: u64,
+    pub clock_jumps: u64,
+    pub transfers: u64,
+    /// Members that were removed in order to be added again.
+    pub changes: u64,
+    /// Nodes that were lost and replaced under a new ID.
+    pub replaced: u64,
+    /// Bit flips in a log.
+    pub corrupt_logs: u64,
+    /// Bit flips in a store.
+    pub corrupt_stores: u64,
+    /// Duplicate appends and votes that were answered.
+    pub duplicate_appends: u64,
+    pub duplicate_votes: u64,
+    /// Terms in which a witness was the leader.
+    pub witness: u64,
+    pub acknowledged: u64,
+    pub unknown: u64,
+    /// Acknowledged transfers by EXEC and by script.
+    pub execs: u64,
+    pub scripts: u64,
+    /// READONLY reads that were answered.
+    pub standby_reads: u64,
+    /// Messages that the subscriber received.
+    pub messages: u64,
+    /// Hash fields that were seen with an expiry time, and that were seen to have expired.
+    pub expiring: u64,
+    pub expired: u64,
+    /// Asynchronous writes that were acknowledged before they were committed.
+    pub early_replies: u64,
+    /// Acknowledged asynchronous writes that were lost.
+    pub lost_writes: u64,
+    /// Idle connections that a running node closed after they had seen a lost write.
+    pub idle_closed: u64,
+    /// Asynchronous writes that WAIT, WAITAOF or CLIENT DURABILITY SYNC confirmed.
+    pub barriers: u64,
+}
+
+/// The events that must each occur in 90 % of the seeds of a long run.
+pub const REQUIRED_COVERAGE: [&str; 10] = [
+    "leaders",
+    "truncations",
+    "snapshots",
+    "undos",
+    "losses",
+    "expired",
+    "transfers",
+    "early-replies",
+    "lost-writes",
+    "barriers",
+];
+
+impl Coverage {
+    /// The counters by name.
+    pub fn list(&self) -> [(&'static str, u64); 33] {
+        [
+            ("execs", self.execs),
+            ("scripts", self.scripts),
+            ("looks", self.standby_reads),
+            ("messages", self.messages),
+            ("expiring", self.expiring),
+            ("expired", self.expired),
+            ("witness", self.witness),
+            ("leaders", self.leaders),
+            ("truncations", self.truncations),
+            ("snapshots", self.snapshots),
+            ("undos", self.undos),
+            ("losses", self.losses),
+            ("kills", self.kills),
+            ("cuts", self.power_cuts),
+            ("pauses", self.pauses),
+            ("partitions", self.partitions),
+            ("resets", self.resets),
+            ("disks", self.disks),
+            ("failed-syncs", self.failed_syncs),
+            ("jumps", self.clock_jumps),
+            ("transfers", self.transfers),
+            ("changes", self.changes),
+            ("replaced", self.replaced),
+            ("rot", self.corrupt_logs),
+            ("rot-stores", self.corrupt_stores),
+            ("appends-again", self.duplicate_appends),
+            ("votes-again", self.duplicate_votes),
+            ("acknowledged", self.acknowledged),
+            ("unknown", self.unknown),
+            ("early-replies", self.early_replies),
+            ("lost-writes", self.lost_writes),
+            ("idle-closed", self.idle_closed),
+            ("barriers", self.barriers),
+        ]
+    }
+}
