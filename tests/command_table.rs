@@ -1,5 +1,5 @@
-//! Compares the command table with what running servers report: Redis 7.2 for its commands, and
-//! Valkey 9.1 or Redis 8.8 for later commands and options. Always: every entry and every field.
+//! Compares every entry and field of the command table with what real servers report: Redis 7.2 for
+//! its commands, and Valkey 9.1 or Redis 8.8 for later commands and options.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use pontoon_engine::command::table::{
 };
 use pontoon_testkit::{ADDITIONS, EXTENSIONS};
 
-/// What Redis 7.2.6 replied to COMMAND and COMMAND DOCS.
+/// The replies of Redis 7.2.6 to COMMAND and COMMAND DOCS.
 const REFERENCE: &str = include_str!("compat/redis-7.2-commands.json");
 
-/// What Valkey 9.1 and Redis 8.8 replied: whole entries for the commands that Redis 7.2 lacks, and
-/// for the others only the fields that have grown since.
+/// The replies of Valkey 9.1 and Redis 8.8: whole entries for the commands that Redis 7.2 lacks,
+/// and for the others only the fields that have grown since.
 const LATER: &str = include_str!("compat/later-commands.json");
 
 /// Every command and subcommand of the reference by its full name.
@@ -59,6 +59,7 @@ fn key_spec(spec: &KeySpec) -> Value {
             json!({"type": "keynum", "keynumidx": count_at, "firstkey": first, "keystep": step})
         }
     };
+
     let flags: Vec<_> = key::names(spec.flags).collect();
     let mut value = json!({"flags": flags, "begin_search": begin, "find_keys": find});
     if !spec.notes.is_empty() {
@@ -67,17 +68,22 @@ fn key_spec(spec: &KeySpec) -> Value {
     value
 }
 
-/// Compares all but the names: Redis shows some arguments by another, and groups have one that nobody is shown.
+/// Compares everything but the names, because Redis displays some arguments under another name and
+/// never displays the names of groups.
 fn check_arguments(name: &str, arguments: &[Argument], expected: &Value) {
     let expected = expected.as_array().map(Vec::as_slice).unwrap_or_default();
     assert_eq!(arguments.len(), expected.len(), "{name}: arguments");
     for (argument, expected) in arguments.iter().zip(expected) {
-        let place = format!("{name}: {}", argument.name);
-        assert_eq!(argument.kind, expected["type"], "{place}: type");
-        assert_eq!(argument.token, expected["token"].as_str(), "{place}: token");
+        let context = format!("{name}: {}", argument.name);
+        assert_eq!(argument.kind, expected["type"], "{context}: type");
+        assert_eq!(
+            argument.token,
+            expected["token"].as_str(),
+            "{context}: token"
+        );
         let flags = expected["flags"].as_array().into_iter().flatten();
         let flags: Vec<_> = flags.filter_map(Value::as_str).collect();
-        assert_eq!(argument.flags, flags, "{place}: flags");
+        assert_eq!(argument.flags, flags, "{context}: flags");
         check_arguments(name, &argument.arguments, &expected["arguments"]);
     }
 }
@@ -91,6 +97,7 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
         strings(&expected["flags"]),
         "{name}: flags"
     );
+
     let categories: Vec<_> = spec
         .categories
         .names()
@@ -101,6 +108,7 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
         strings(&expected["acl_categories"]),
         "{name}: ACL categories"
     );
+
     assert_eq!(
         i64::from(spec.first_key),
         number("first_key"),
@@ -123,6 +131,7 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
         expected["key_specs"],
         "{name}: key specs"
     );
+
     assert_eq!(spec.group.name(), expected["group"], "{name}: group");
     assert_eq!(spec.since, expected["since"], "{name}: since");
     let documentation = strings(&expected["doc_flags"]);
@@ -136,6 +145,7 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
         documentation.contains("syscmd"),
         "{name}: syscmd"
     );
+
     check_arguments(name, &spec.arguments(), &expected["arguments"]);
     let subcommands = set(spec.subcommands().iter().map(|spec| spec.full_name));
     let expected_subcommands = expected
@@ -151,7 +161,7 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
 }
 
 #[test]
-fn the_table_is_redis() {
+fn the_table_matches_the_reference_servers() {
     let reference: Value = serde_json::from_str(REFERENCE).expect("the reference is JSON");
     let later: Value = serde_json::from_str(LATER).expect("the reference is JSON");
     let mut expected: BTreeMap<&str, Value> = entries(&reference)
@@ -159,18 +169,21 @@ fn the_table_is_redis() {
         .map(|(name, entry)| (name.as_str(), entry.clone()))
         .collect();
     assert_eq!(expected.len(), 241 + 129);
+
     let later = entries(&later);
     let added = later.iter().map(|(name, _)| name.as_str());
     assert_eq!(
         set(added.filter(|name| !expected.contains_key(name))),
         set(ADDITIONS.iter().copied())
     );
+
     for (name, fields) in later {
         let entry = expected.entry(name.as_str()).or_default();
         for (field, value) in fields.as_object().expect("an object") {
             entry[field] = value.clone();
         }
     }
+
     assert_eq!(
         COUNT,
         expected.len() + EXTENSIONS.len(),
@@ -202,9 +215,9 @@ fn a_wrong_entry_is_noticed() {
 }
 
 #[test]
-fn places_match_ids() {
-    for (place, spec) in SPECS.iter().enumerate() {
-        assert_eq!(spec.id as usize, place);
+fn indexes_match_ids() {
+    for (index, spec) in SPECS.iter().enumerate() {
+        assert_eq!(spec.id as usize, index);
         assert!(
             spec.subcommands()
                 .iter()

@@ -1,6 +1,7 @@
-//! The fuzzing corpus through the fuzz targets, then seeds changed at random for a bounded time.
+//! Runs the fuzz targets on their corpus, and then on random mutations of it for a limited time.
 //!
-//! No input may panic, or take memory by what it merely declares. How to fuzz further: `tests/fuzz/README.md`.
+//! No input may cause a panic, or an allocation based only on a length that it declares.
+//! `tests/fuzz/README.md` describes longer fuzzing runs.
 
 #[path = "fuzz/targets.rs"]
 mod targets;
@@ -13,13 +14,13 @@ use rand::{Rng, SeedableRng};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Bytes that an input of `len` may take in all, given back or not: a fixed part, and what honest
-/// compression makes of the input (LZF: 88 to 1), held a few times.
-fn allowance(len: usize) -> u64 {
+/// The total bytes that a target may allocate for an input of this length, freed or not. That
+/// allows several copies of the input at LZF's highest expansion, 88 to 1.
+fn allocation_limit(len: usize) -> u64 {
     (4 << 20) + 2048 * len as u64
 }
 
-/// The bytes that a seed's text stands for.
+/// Decodes the escapes in a seed file, and skips its comment lines.
 fn unescape(text: &str) -> Vec<u8> {
     let mut out = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -48,9 +49,9 @@ fn unescape(text: &str) -> Vec<u8> {
 }
 
 fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
-    let folder = format!("{}/tests/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
-    let mut seeds: Vec<_> = std::fs::read_dir(&folder)
-        .unwrap_or_else(|e| panic!("{folder}: {e}"))
+    let dir = format!("{}/tests/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
+    let mut seeds: Vec<_> = std::fs::read_dir(&dir)
+        .unwrap_or_else(|e| panic!("{dir}: {e}"))
         .map(|file| {
             let path = file.expect("a file").path();
             let text = std::fs::read_to_string(&path).expect("a seed is text");
@@ -58,11 +59,11 @@ fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
         })
         .collect();
     seeds.sort();
-    assert!(!seeds.is_empty(), "{folder} has seeds");
+    assert!(!seeds.is_empty(), "{dir} has seeds");
     seeds
 }
 
-/// Runs a target; the failure names the input.
+/// Runs a target and checks how much it allocated. A failure prints the input.
 fn run(target: targets::Target, name: &str, input: &[u8]) {
     let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts");
     let before = allocated.get();
@@ -70,10 +71,11 @@ fn run(target: targets::Target, name: &str, input: &[u8]) {
         eprintln!("the input, {name}: {}", input.escape_ascii());
         std::panic::resume_unwind(panic);
     }
-    let took = allocated.get() - before;
+
+    let used = allocated.get() - before;
     assert!(
-        took <= allowance(input.len()),
-        "{name} took {took} bytes: {}",
+        used <= allocation_limit(input.len()),
+        "{name} took {used} bytes: {}",
         input.escape_ascii()
     );
 }
@@ -90,20 +92,21 @@ fn corpus_is_replayed() {
     }
 }
 
-/// One to four changes that find the edges of formats.
-fn bend(dice: &mut StdRng, input: &mut Vec<u8>, other: &[u8]) {
+/// Applies one to four random mutations, which favor bytes that are special in the formats.
+fn mutate(rng: &mut StdRng, input: &mut Vec<u8>, other: &[u8]) {
     const EDGES: &[u8] = &[
         0, 1, 0x7f, 0x80, 0x81, 0xc0, 0xc3, 0xe0, 0xf0, 0xfe, 0xff, b'*', b'$', b'\\', b'[',
     ];
-    for _ in 0..dice.random_range(1..=4) {
-        let at = dice.random_range(0..=input.len());
-        match dice.random_range(0..5) {
-            0 if at < input.len() => input[at] = EDGES[dice.random_range(0..EDGES.len())],
-            1 if at < input.len() => input[at] = dice.random(),
-            2 => input.insert(at, dice.random()),
+
+    for _ in 0..rng.random_range(1..=4) {
+        let at = rng.random_range(0..=input.len());
+        match rng.random_range(0..5) {
+            0 if at < input.len() => input[at] = EDGES[rng.random_range(0..EDGES.len())],
+            1 if at < input.len() => input[at] = rng.random(),
+            2 => input.insert(at, rng.random()),
             3 => input.truncate(at),
             _ => {
-                let from = dice.random_range(0..=other.len());
+                let from = rng.random_range(0..=other.len());
                 input.splice(at..at, other[from..].iter().copied());
             }
         }
@@ -112,21 +115,24 @@ fn bend(dice: &mut StdRng, input: &mut Vec<u8>, other: &[u8]) {
 }
 
 #[test]
-fn changed_seeds_do_no_harm() {
+fn mutated_seeds_are_handled() {
     let seconds = std::env::var("FUZZ_SECONDS")
         .ok()
         .and_then(|s| s.parse().ok());
-    let each = Duration::from_secs_f64(seconds.unwrap_or(3.5) / targets::ALL.len() as f64);
+    let time_per_target =
+        Duration::from_secs_f64(seconds.unwrap_or(3.5) / targets::ALL.len() as f64);
+
     for (target, function) in targets::ALL {
         let seeds = seeds(target);
-        let end = Instant::now() + each;
-        let mut dice = StdRng::seed_from_u64(7);
+        let end = Instant::now() + time_per_target;
+        let mut rng = StdRng::seed_from_u64(7);
         let mut runs = 0_u64;
+
         while Instant::now() < end {
-            let (name, seed) = &seeds[dice.random_range(0..seeds.len())];
-            let other = &seeds[dice.random_range(0..seeds.len())].1;
+            let (name, seed) = &seeds[rng.random_range(0..seeds.len())];
+            let other = &seeds[rng.random_range(0..seeds.len())].1;
             let mut input = seed.clone();
-            bend(&mut dice, &mut input, other);
+            mutate(&mut rng, &mut input, other);
             run(*function, name, &input);
             runs += 1;
         }

@@ -1,18 +1,20 @@
-//! Sequences that are not drawn: what a server answers whose memory is full, WAIT, and errors that repeat an argument.
+//! Fixed sequences: behavior at `maxmemory`, WAIT, and errors that quote an argument.
 //!
-//! Always: each ends with the settings that it began with; where a difference ends it earlier, those are put back before the next.
+//! Invariant: each sequence restores the settings that it changes. If a difference stops it early,
+//! they are reset before the next sequence.
 
 use pontoon_engine::command::table::{self, Flags};
 
 use super::grammar::Grammar;
 use super::wire::Request;
 
-const FULL: &str = "SET s v
+const FILL_MEMORY: &str = "SET s v
 SET t v EX 1000
 RPUSH l a b
 XADD x 1-1 f v
 CONFIG SET maxmemory 1";
-/// What gives room, and what only reads, is done; a transaction takes nothing. Then each policy evicts what it may.
+/// Reads and commands that free memory succeed, but a transaction queues nothing. Then each
+/// eviction policy evicts the keys that it is allowed to.
 const WHILE_FULL: &str = "GET s
 LPOP l
 DEL x
@@ -40,8 +42,8 @@ WAIT 1 x
 MULTI
 WAIT 1 0
 EXEC";
-/// What is repeated ends at a zero byte.
-const REPEATED: &str = "FUNCTION LOAD a\0b x
+/// An argument that an error quotes is truncated at its first zero byte.
+const QUOTED_ARGUMENTS: &str = "FUNCTION LOAD a\0b x
 FUNCTION LIST a\0b
 CONFIG SET a\0b 1
 REPLCONF a\0b 1
@@ -68,21 +70,24 @@ fn lines(text: &str) -> impl Iterator<Item = Request> {
         .map(|line| -> Request { line.split(' ').map(Into::into).collect() })
 }
 
-/// All of them.
+/// Returns the fixed sequences.
 pub fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
-    // Each command that may need memory is refused before its arguments are looked at.
-    let grow = table::SPECS.iter().filter(|spec| spec.has(Flags::DENYOOM));
-    let grow = grow.filter(|spec| grammar.names().any(|name| name == spec.full_name));
-    let grow = grow.map(|spec| {
+    // A command that may allocate is refused before its arguments are parsed, so any will do.
+    let allocating = table::SPECS.iter().filter(|spec| spec.has(Flags::DENYOOM));
+    let allocating = allocating.filter(|spec| grammar.names().any(|name| name == spec.full_name));
+    let allocating = allocating.map(|spec| {
         let mut request: Request = spec.full_name.split('|').map(Into::into).collect();
         let words = usize::from(spec.arity.unsigned_abs());
         request.resize(words, b"s".to_vec());
         request
     });
-    let full = lines(FULL).chain(grow).chain(lines(WHILE_FULL));
+
+    let full = lines(FILL_MEMORY)
+        .chain(allocating)
+        .chain(lines(WHILE_FULL));
     [
         full.collect(),
         lines(WAITS).collect(),
-        lines(REPEATED).collect(),
+        lines(QUOTED_ARGUMENTS).collect(),
     ]
 }

@@ -1,11 +1,20 @@
-//! The commands and their arguments: of each command of the table the shapes that its requests have, from which a seeded
-//! generator draws: first a command, each as often as any other, then one of its shapes.
+//! Generates random requests. The generator chooses a command uniformly, and then one of its
+//! *shapes*, which is a pattern of these words:
 //!
-//! A shape is words: `k` key, `K` the family's own key, `f` field or member, `v` value, `i` integer, `w` integer of few digits, `u` small integer, `n` a time to live
-//! far from now, `s` score, `r` score bound, `l` lexicographic bound, `p` a payload of DUMP, `q` one of FUNCTION DUMP, `[a|b c]` at
-//! times one of the branches, `(a|b)` one of them, anything else itself. `@ a ; > b ; ~ c ; ! d` is a talk on a connection of its own:
-//! `a`, then `b` on the first connection, then `c`, which may block and is not waited for, then `d`, which ends the talk (see `Pair::talk`).
-//! Always: keys and fields are few, so that types and contents collide; the same seed draws the same requests.
+//! - `k`: a key; `K`: the key of the command's family; `f`: a field or member; `v`: a value.
+//! - `i`: an integer, possibly invalid; `w`: a short integer; `u`: a small unsigned one; `n`: a
+//!   TTL.
+//! - `s`: a score; `r`: a score bound; `l`: a lexicographic bound.
+//! - `p`: a DUMP payload; `q`: a FUNCTION DUMP payload.
+//! - `(a|b)`: one of the alternatives; `[a|b c]`: one of them, or nothing.
+//! - Any other word is literal.
+//!
+//! A shape that starts with `@` is a *scenario* on a second connection, whose steps are separated
+//! by `;`. A step with `>` runs on the main connection instead. One with `~` may block and is not
+//! awaited. One with `!` reads exactly one reply.
+//!
+//! Invariants: there are few keys and fields, so that types and contents collide. The same seed
+//! generates the same requests.
 
 mod hash_fields;
 mod redis_7_2;
@@ -23,10 +32,10 @@ use pontoon_testkit::{ADDITIONS, EXTENSIONS};
 
 use super::peer::Peer;
 use super::wire::Request;
-use redis_7_2::{FAMILIES, FURNISHED};
+use redis_7_2::{FAMILIES, SETUP};
 
 /// Commands in one sequence, between two flushes.
-const SEQUENCE: usize = 400;
+const SEQUENCE_LEN: usize = 400;
 
 const REDIS: &[Peer] = &[Peer::Redis88];
 const VALKEY: &[Peer] = &[Peer::Valkey91];
@@ -34,12 +43,12 @@ const BOTH: &[Peer] = &[Peer::Redis88, Peer::Valkey91];
 
 /// Shapes of commands or options that Redis 7.2 lacks.
 pub struct Addition {
-    /// The servers that they are drawn for.
+    /// The servers against which these shapes are used.
     peers: &'static [Peer],
     /// The family's key.
-    home: &'static str,
-    /// Run at the start of most sequences, so that the commands find something.
-    furnish: &'static [&'static str],
+    family_key: &'static str,
+    /// Requests that run at the start of most sequences, to give the commands data to work on.
+    setup: &'static [&'static str],
     shapes: &'static [&'static str],
 }
 
@@ -50,10 +59,10 @@ fn additions() -> impl Iterator<Item = &'static Addition> {
         .chain(string_additions::ADDITIONS)
 }
 
-/// Commands that are no request of their own: only ever within a talk, or with others.
-const TOGETHER: &[&str] = &["quit", "reset", "sync"];
+/// Commands that occur only as a later step of a scenario.
+const SCENARIO_ONLY: &[&str] = &["quit", "reset", "sync"];
 
-/// As Redis 7.0 writes them, which 7.2 reads too.
+/// DUMP payloads in Redis 7.0's format, which 7.2 also reads.
 const PAYLOADS: &[&[u8]] = &[
     b"\x00\x05\x68\x65\x6c\x6c\x6f\x0a\x00\x63\x72\xdf\x76\x65\x34\x20\x0a",
     b"\x12\x01\x02\x0b\x0b\x00\x00\x00\x02\x00\x01\x01\x02\x01\xff\x0a\x00\xdd\xe7\x1a\x28\xae\x39\x1b\x98",
@@ -107,20 +116,20 @@ struct Shapes {
     shapes: Vec<(&'static str, &'static str)>,
 }
 
-/// The command of the table that a request is of.
+/// The full name of a request's command, or `?` if it is unknown.
 pub fn command(request: &[Vec<u8>]) -> &'static str {
     let words: Vec<&[u8]> = request.iter().map(|w| &w[..]).collect();
     table::resolve(&words).map_or("?", |spec| spec.full_name)
 }
 
-/// Whether 7.2 brought this command.
+/// Whether this command was added in Redis 7.2.
 pub fn is_new(command: &str) -> bool {
     let new = |spec: &table::Spec| spec.full_name == command && spec.since > "7.0.9";
     table::SPECS.iter().any(new) && !ADDITIONS.contains(&command)
 }
 
-/// The command that a shape is counted for: of a talk the one that comes first in the table of those that have no shape
-/// of their own, else its first.
+/// The command that a shape belongs to. For a scenario, that is its step in [`SCENARIO_ONLY`] if it
+/// has one, and otherwise its first step.
 fn owner(shape: &str) -> &'static str {
     let first = |piece: &str| {
         let words = piece
@@ -129,13 +138,13 @@ fn owner(shape: &str) -> &'static str {
         command(&words.map(|w| w.as_bytes().to_vec()).collect::<Vec<_>>())
     };
     let mut pieces = shape.split(';').map(first);
-    match pieces.clone().find(|name| TOGETHER.contains(name)) {
+    match pieces.clone().find(|name| SCENARIO_ONLY.contains(name)) {
         Some(name) => name,
         None => pieces.next().unwrap_or("?"),
     }
 }
 
-/// Whether a request is of a command that writes.
+/// Whether a request is a write command.
 pub fn is_write(request: &[Vec<u8>]) -> bool {
     let words: Vec<&[u8]> = request.iter().map(|w| &w[..]).collect();
     table::resolve(&words).is_ok_and(|spec| spec.has(table::Flags::WRITE))
@@ -147,8 +156,8 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     all.filter(|name| !EXTENSIONS.contains(name) && !ADDITIONS.contains(name))
 }
 
-/// The commands of the table that no shape has.
-pub fn forgotten() -> Vec<&'static str> {
+/// The commands in the command table that no shape covers.
+pub fn uncovered_commands() -> Vec<&'static str> {
     let shapes = FAMILIES.iter().flat_map(|(_, shapes)| shapes.iter());
     let shapes = shapes.chain(additions().flat_map(|addition| addition.shapes));
     let drawn: Vec<&str> = shapes.flat_map(|s| s.split(';').map(owner)).collect();
@@ -156,19 +165,19 @@ pub fn forgotten() -> Vec<&'static str> {
     all.filter(|name| !drawn.contains(name)).collect()
 }
 
-/// Shapes, each with its family's key.
+/// A family's key and its shapes.
 type Family = (&'static str, &'static [&'static str]);
 
 fn by_command<'a>(families: impl Iterator<Item = &'a Family>) -> Vec<Shapes> {
     let mut all: Vec<Shapes> = Vec::new();
-    for (home, shapes) in families {
+    for (family_key, shapes) in families {
         for shape in *shapes {
             let name = owner(shape);
             match all.iter_mut().find(|s| s.name == name) {
-                Some(known) => known.shapes.push((home, shape)),
+                Some(known) => known.shapes.push((family_key, shape)),
                 None => all.push(Shapes {
                     name,
-                    shapes: vec![(home, shape)],
+                    shapes: vec![(family_key, shape)],
                 }),
             }
         }
@@ -176,101 +185,104 @@ fn by_command<'a>(families: impl Iterator<Item = &'a Family>) -> Vec<Shapes> {
     all
 }
 
-/// What is drawn for one server.
+/// The generator of requests for a comparison with one server.
 pub struct Grammar {
     commands: Vec<Shapes>,
-    /// The shapes that Redis 7.2 lacks, among those of their families. Half of the draws for a
-    /// later server come from here, because the rest has been compared with 7.2.
+    /// For each family with additions since Redis 7.2, its new and old shapes. Half of the requests
+    /// to a later server come from here, because the rest is compared with 7.2.
     additions: Vec<Vec<Shapes>>,
-    furnished: Vec<Family>,
+    setups: Vec<Family>,
 }
 
 impl Grammar {
     /// The commands that Pontoon and `peer` both have, optionally of one family only.
     pub fn new(peer: Peer, family: Option<&str>) -> anyhow::Result<Grammar> {
-        let is_wanted = |home: &str| family.is_none_or(|family| family == home);
+        let is_wanted = |family_key: &str| family.is_none_or(|family| family == family_key);
         let added = || additions().filter(|a| a.peers.contains(&peer));
-        let new: Vec<Family> = added().map(|a| (a.home, a.shapes)).collect();
+        let new: Vec<Family> = added().map(|a| (a.family_key, a.shapes)).collect();
         let all = FAMILIES.iter().chain(&new);
-        let commands = by_command(all.filter(|(home, _)| is_wanted(home)));
+        let commands = by_command(all.filter(|(family_key, _)| is_wanted(family_key)));
         ensure!(!commands.is_empty(), "--family must be one of {KEYS:?}");
+
         let additions = KEYS.iter().filter(|key| is_wanted(key)).filter_map(|key| {
-            let is_its = |family: &&Family| family.0 == *key;
-            new.iter().find(is_its)?;
-            let old = FAMILIES.iter().find(is_its);
-            let mut commands = by_command(new.iter().filter(is_its));
+            let is_in_family = |family: &&Family| family.0 == *key;
+            new.iter().find(is_in_family)?;
+            let old = FAMILIES.iter().find(is_in_family);
+            let mut commands = by_command(new.iter().filter(is_in_family));
             commands.extend(by_command(old.into_iter()));
             Some(commands)
         });
-        let furnished = FURNISHED.iter().copied();
+
+        let setups = SETUP.iter().copied();
         Ok(Grammar {
             commands,
             additions: additions.collect(),
-            furnished: furnished
-                .chain(added().map(|a| (a.home, a.furnish)))
+            setups: setups
+                .chain(added().map(|a| (a.family_key, a.setup)))
                 .collect(),
         })
     }
 
-    /// The commands that are drawn.
+    /// The names of the commands that can be generated.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.commands.iter().map(|command| command.name)
     }
 
-    /// Draws one sequence.
+    /// Generates one sequence.
     pub fn sequence(&self, rng: &mut StdRng) -> Vec<Request> {
-        let mut sequence = self.furnish(rng);
+        let mut sequence = self.setup(rng);
         // One family for the whole sequence, so that its commands build on each other.
         let focus = self.additions.choose(rng);
-        while sequence.len() < SEQUENCE {
+        while sequence.len() < SEQUENCE_LEN {
             let from = focus.filter(|_| rng.random_ratio(1, 2));
             sequence.extend(self.draw(from.unwrap_or(&self.commands), rng));
         }
         sequence
     }
 
-    /// Values for about two in three of the families' keys.
-    fn furnish(&self, rng: &mut StdRng) -> Vec<Request> {
+    /// Generates requests that populate about two thirds of the families' keys.
+    fn setup(&self, rng: &mut StdRng) -> Vec<Request> {
         let mut requests = Vec::new();
-        for (home, shapes) in &self.furnished {
+        for (family_key, shapes) in &self.setups {
             if rng.random_ratio(1, 3) {
                 continue;
             }
             for shape in *shapes {
                 let mut request = Request::new();
-                expand(shape, home, rng, &mut request);
+                expand(shape, family_key, rng, &mut request);
                 requests.push(request);
             }
         }
         requests
     }
 
-    /// Draws what belongs together: as a rule one request.
+    /// Generates one request, together with any requests that must precede or follow it.
     fn draw(&self, from: &[Shapes], rng: &mut StdRng) -> Vec<Request> {
         let drawn = &from[rng.random_range(0..from.len())];
-        let request = one(drawn, rng);
+        let request = generate_request(drawn, rng);
         match drawn.name {
-            "flushall" | "flushdb" => [vec![request], self.furnish(rng)].concat(),
+            "flushall" | "flushdb" => [vec![request], self.setup(rng)].concat(),
             "multi" => [vec![request], self.transaction(rng)].concat(),
-            _ => settled(request),
+            _ => with_expiry_barrier(request),
         }
     }
 
-    /// What follows a MULTI.
+    /// Generates the commands after a MULTI, up to its EXEC or DISCARD.
     fn transaction(&self, rng: &mut StdRng) -> Vec<Request> {
         let all = &self.commands;
         let mut group = Vec::new();
         for _ in 0..rng.random_range(0..6) {
-            let inner = one(&all[rng.random_range(0..all.len())], rng);
-            // Redis 7.0 would abort the transaction over what 7.2 added or relaxed.
+            let inner = generate_request(&all[rng.random_range(0..all.len())], rng);
+            // Redis 7.0 would abort the transaction on a command that 7.2 added or relaxed.
             let name = command(&inner);
             let newer = is_new(name) || name.starts_with("command|getkeys");
             // Redis 7.2 leaves the error of an AUTH out of EXEC's reply, which then never ends.
-            let apart = inner[0] == b"@" || ["multi", "auth"].contains(&name);
-            if !apart && !newer {
-                group.extend(settled(inner));
+            let is_excluded = inner[0] == b"@" || ["multi", "auth"].contains(&name);
+            if !is_excluded && !newer {
+                group.extend(with_expiry_barrier(inner));
             }
         }
+
         let end: &[u8] = if rng.random_ratio(1, 6) {
             b"DISCARD"
         } else {
@@ -281,25 +293,26 @@ impl Grammar {
     }
 }
 
-/// A request, behind a look at all keys where it would tell whether one that has expired was removed yet: each server does that in
-/// its own time, or when the key is looked for.
-fn settled(request: Request) -> Vec<Request> {
+/// Prefixes a request with an EXISTS of all keys, if its reply depends on whether expired keys have
+/// been removed yet. The lookup makes both servers remove them.
+fn with_expiry_barrier(request: Request) -> Vec<Request> {
     let counts = ["dbsize", "randomkey", "memory|usage"].contains(&command(&request));
     let tracks = request[0] == b"@" && request.iter().any(|word| word == b"TRACKING");
     if !counts && !tracks {
         return vec![request];
     }
-    let look = ["EXISTS"].iter().chain(KEYS).chain(&["lex"]);
-    vec![look.map(|w| w.as_bytes().to_vec()).collect(), request]
+    let lookup = ["EXISTS"].iter().chain(KEYS).chain(&["lex"]);
+    vec![lookup.map(|w| w.as_bytes().to_vec()).collect(), request]
 }
 
-fn one(command: &Shapes, rng: &mut StdRng) -> Request {
-    let (home, shape) = command.shapes[rng.random_range(0..command.shapes.len())];
+fn generate_request(command: &Shapes, rng: &mut StdRng) -> Request {
+    let (family_key, shape) = command.shapes[rng.random_range(0..command.shapes.len())];
     let mut request = Request::new();
-    expand(shape, home, rng, &mut request);
-    // A word too few or too many, at times; not where a count left out leaves the choice to chance, nor a user's name,
-    // nor where Redis would end.
-    let chance = [
+    expand(shape, family_key, rng, &mut request);
+
+    // Occasionally drop or add an argument, except where that would make the reply random, pause
+    // clients, change the user or shut Redis down.
+    let exempt = [
         "spop",
         "srandmember",
         "hrandfield",
@@ -308,20 +321,20 @@ fn one(command: &Shapes, rng: &mut StdRng) -> Request {
         "auth",
         "shutdown",
     ];
-    if shape.starts_with('@') || chance.contains(&command.name) {
+    if shape.starts_with('@') || exempt.contains(&command.name) {
         return request;
     }
     if rng.random_ratio(1, 80) && request.len() > 1 {
         request.pop();
     } else if rng.random_ratio(1, 80) && !shape.contains("RANK k f") {
-        // A third word of ZRANK is another error in 7.0, which tells when it is queued.
+        // Redis 7.0 rejects a third argument of ZRANK when it is queued, and 7.2 only later.
         request.push(b"x".to_vec());
     }
     request
 }
 
-/// What FUNCTION DUMP of a Redis 7.0 that has this library alone replies, which 7.2 reads too.
-fn dumped(library: &str) -> Vec<u8> {
+/// The FUNCTION DUMP payload for this library in Redis 7.0's format, which 7.2 also reads.
+fn function_payload(library: &str) -> Vec<u8> {
     let mut payload = vec![rdb::kind::FUNCTION];
     rdb::output::put_plain(&mut payload, library.as_bytes());
     payload.extend_from_slice(&[10, 0]);
@@ -330,12 +343,13 @@ fn dumped(library: &str) -> Vec<u8> {
     payload
 }
 
-fn expand(mut pattern: &str, home: &str, rng: &mut StdRng, request: &mut Request) {
+fn expand(mut pattern: &str, family_key: &str, rng: &mut StdRng, request: &mut Request) {
     loop {
         pattern = pattern.trim_start();
         if pattern.is_empty() {
             return;
         }
+
         let close = match pattern.as_bytes()[0] {
             b'[' => ']',
             b'(' => ')',
@@ -346,28 +360,29 @@ fn expand(mut pattern: &str, home: &str, rng: &mut StdRng, request: &mut Request
         if close == ' ' {
             request.push(match word {
                 "p" => PAYLOADS[rng.random_range(0..PAYLOADS.len())].to_vec(),
-                "q" => match terminal(word, home, rng) {
-                    LIBRARY => dumped(LIBRARY),
-                    damaged => damaged.into(),
+                "q" => match terminal(word, family_key, rng) {
+                    LIBRARY => function_payload(LIBRARY),
+                    corrupt => corrupt.into(),
                 },
-                _ => terminal(word, home, rng).as_bytes().to_vec(),
+                _ => terminal(word, family_key, rng).as_bytes().to_vec(),
             });
             pattern = rest;
             continue;
         }
+
         pattern = &rest[1..];
         let branches: Vec<&str> = word[1..].split('|').collect();
         let chosen = branches[rng.random_range(0..branches.len())];
         if close == ')' || rng.random_ratio(1, 2) {
-            expand(chosen, home, rng, request);
+            expand(chosen, family_key, rng, request);
         }
     }
 }
 
-fn terminal<'a>(word: &'a str, home: &'a str, rng: &mut StdRng) -> &'a str {
+fn terminal<'a>(word: &'a str, family_key: &'a str, rng: &mut StdRng) -> &'a str {
     let from: &[&'a str] = match word {
-        "k" if rng.random_ratio(1, 2) => return home,
-        "K" => return home,
+        "k" if rng.random_ratio(1, 2) => return family_key,
+        "K" => return family_key,
         "k" => KEYS,
         "f" => FIELDS,
         "v" => VALUES,
@@ -385,7 +400,8 @@ fn terminal<'a>(word: &'a str, home: &'a str, rng: &mut StdRng) -> &'a str {
         "LIBRARY2" => return LIBRARY2,
         other => return other,
     };
-    // The first ones more often than the last: few errors, many collisions.
+
+    // Favor the first choices, which gives few errors and many collisions.
     let at = rng
         .random_range(0..from.len())
         .min(rng.random_range(0..from.len()));

@@ -1,7 +1,7 @@
-//! Differences between Redis 7.0, as distributions have it, and 7.2, which Pontoon follows: each with the change that made it,
-//! by the subject that it has in 7.2's release notes, or else as a pull request, and its number.
+//! The differences between Redis 7.0, which distributions ship, and 7.2, which Pontoon follows.
+//! Each cites the title and number of the Redis pull request or release note that introduced it.
 //!
-//! Always: only these are passed over, and only where the other server is a 7.0.
+//! Invariant: they are accepted only if the other server is Redis 7.0.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,14 @@ use super::{grammar, same};
 const BELOW_DELETED: &[u8] =
     b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
 
-/// The consumers that read or claimed so far in a sequence: 7.2 made them by that, 7.0 only where they got something.
+/// The consumers that have read or claimed in this sequence. Redis 7.2 always creates such a
+/// consumer, and 7.0 only if it receives an entry.
 #[derive(Default)]
 pub struct Readers(BTreeSet<Vec<u8>>);
 
 impl Readers {
-    /// Takes note of a request, or of those of a talk.
-    pub fn note(&mut self, request: &[Vec<u8>]) {
+    /// Records the consumers that a request or a scenario names.
+    pub fn record(&mut self, request: &[Vec<u8>]) {
         for words in request.windows(4) {
             if matches!(&words[0][..], b"XREADGROUP" | b"XCLAIM" | b"XAUTOCLAIM") {
                 self.0.insert(words[3].clone());
@@ -27,7 +28,12 @@ impl Readers {
 }
 
 /// Whether 7.2 changed this reply.
-pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply, readers: &Readers) -> bool {
+pub fn changed_since_7_0(
+    request: &[Vec<u8>],
+    pontoon: &Reply,
+    redis: &Reply,
+    readers: &Readers,
+) -> bool {
     let is = |at: usize, word: &str| {
         request
             .get(at)
@@ -36,75 +42,89 @@ pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply, readers: &
     let ours = &pontoon.text[..];
     let theirs = &redis.text[..];
     let command = grammar::command(request);
-    // What 7.2 has more to tell of.
-    let tells = [
-        // "The way ACL users are stored internally no longer removes redundant rules" (#11224), "set sanitize-payload flag" (#11279).
+
+    // Commands whose replies have more content in 7.2.
+    let extended = [
+        // "The way ACL users are stored internally no longer removes redundant rules" (#11224),
+        // "set sanitize-payload flag" (#11279).
         "acl|getuser",
         "acl|list",
-        // "New user commands" (#11713, #11758, #11483, #10536), "Minor fixes to command metadata" (#11201, #10273).
+        // "New user commands" (#11713, #11758, #11483, #10536), "Minor fixes to command metadata"
+        // (#11201, #10273).
         "command|count",
         "command|info",
         "command|list",
-        // "New configuration options" (#11059), "memory optimization for small set type keys" (#11290).
+        // "New configuration options" (#11059), "memory optimization for small set type keys"
+        // (#11290).
         "config|get",
-        // "Stream consumers: add active-time", "XREADGROUP and X[AUTO]CLAIM create the consumer regardless" (#11099).
+        // "Stream consumers: add active-time", "XREADGROUP and X[AUTO]CLAIM create the consumer
+        // regardless" (#11099).
         "xinfo|consumers",
         "xinfo|groups",
     ];
-    if grammar::is_new(command) || tells.contains(&command) {
+    if grammar::is_new(command) || extended.contains(&command) {
         return true;
     }
+
     let refused = |r: &Reply| r.kind == b'-' || r.items.first().is_some_and(|i| i.kind == b'-');
-    let said = |r: &Reply| {
+    let message = |r: &Reply| {
         r.items
             .first()
             .map_or_else(|| r.text.clone(), |i| i.text.clone())
     };
-    // "Significant memory optimization of small list type keys" (#11303), "for small set type keys" (#11290).
+
+    // "Significant memory optimization of small list type keys" (#11303), "for small set type keys"
+    // (#11290).
     (is(0, "OBJECT") && ours == b"listpack" && [&b"quicklist"[..], b"hashtable"].contains(&theirs))
         // "LPOS with RANK set to LONG_MIN returning wrong result" (#12167): it is refused.
         || (is(0, "LPOS") && ours.starts_with(b"ERR value is out of range, value must between"))
-        // "Minor fixes to command metadata" (#11201): a command without arguments is looked at, too.
+        // "Minor fixes to command metadata" (#11201): the errors for missing arguments differ.
         || (command.starts_with("command|getkeys") && refused(pontoon) && refused(redis))
-        // "Significant memory optimization for small set type keys" (#11290): set-max-listpack-entries.
+        // "Significant memory optimization for small set type keys" (#11290):
+        // set-max-listpack-entries.
         || (command == "config|set" && ours == b"OK" && theirs.starts_with(b"ERR Unknown option"))
-        // "Unify ACL failure error message text and error codes" (#11160), here and in the next line.
+        // "Unify ACL failure error message text and error codes" (#11160), here and in the next
+        // line.
         || (command == "acl|dryrun" && ours.starts_with(b"User ") && theirs.starts_with(b"This user "))
-        || [pontoon, redis].iter().all(|r| refused(r) && said(r).starts_with(b"NOPERM "))
+        || [pontoon, redis].iter().all(|r| refused(r) && message(r).starts_with(b"NOPERM "))
         // "Fix misleading error message in XREADGROUP" (#11799): it names the command.
         || (ours.starts_with(b"ERR Unbalanced '") && theirs.starts_with(b"ERR Unbalanced XREAD"))
-        // "Fix XSETID with max_deleted_entry_id issue" (#11444). Of the ids that are drawn this one alone is below one that is deleted.
+        // "Fix XSETID with max_deleted_entry_id issue" (#11444). Only the ID 1-1 can be below a
+        // deleted one.
         || (command == "xsetid" && is(2, "1-1") && ours == BELOW_DELETED && (theirs == b"OK" || theirs.starts_with(b"ERR The ID specified")))
-        // As above (#11099), here and in the next line.
+        // Consumers are created eagerly (#11099), here and in the next line.
         || (command == "xgroup|createconsumer" && request.get(4).is_some_and(|c| readers.0.contains(c)) && ours == b"0" && theirs == b"1")
-        || (command == "xinfo|stream" && same::same(request, &busy(pontoon), &busy(redis)))
-        // "Significant speed optimization in double replies" (#10587): they are written as short as they can be.
+        || (command == "xinfo|stream" && same::same(request, &without_idle_consumers(pontoon), &without_idle_consumers(redis)))
+        // "Significant speed optimization in double replies" (#10587): doubles use the shortest
+        // form.
         || same_numbers(pontoon, redis)
 }
 
-/// Whether 7.0 did an XSETID that 7.2 refuses: their data differ from then on, and the sequence ends.
-pub fn parts_from_7_0(pontoon: &Reply, redis: &Reply) -> bool {
+/// Whether Redis 7.0 accepted an XSETID that 7.2 refuses. The data then differs, so the sequence
+/// must stop.
+pub fn diverges_from_7_0(pontoon: &Reply, redis: &Reply) -> bool {
     let mut of_exec = pontoon.items.iter().zip(&redis.items);
     (pontoon.text == BELOW_DELETED && redis.text == b"OK")
-        || of_exec.any(|(a, b)| parts_from_7_0(a, b))
+        || of_exec.any(|(a, b)| diverges_from_7_0(a, b))
 }
 
-/// What XINFO STREAM says of a stream, but for consumers without anything pending and when the others were active.
-fn busy(reply: &Reply) -> Reply {
+/// An XINFO STREAM reply without `active-time`, and without consumers that have nothing pending.
+fn without_idle_consumers(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
-    let place = |of: &Reply, name: &str| of.items.iter().position(|i| i.text == name.as_bytes());
+    let position_of =
+        |of: &Reply, name: &str| of.items.iter().position(|i| i.text == name.as_bytes());
     let pending = |consumer: &Reply| consumer.items.last().is_some_and(|p| !p.items.is_empty());
     reply
         .items
-        .retain(|item| place(item, "seen-time").is_none() || pending(item));
-    if let Some(at) = place(&reply, "active-time") {
+        .retain(|item| position_of(item, "seen-time").is_none() || pending(item));
+    if let Some(at) = position_of(&reply, "active-time") {
         reply.items.drain(at..at + 2);
     }
-    reply.items = reply.items.iter().map(busy).collect();
+    reply.items = reply.items.iter().map(without_idle_consumers).collect();
     reply
 }
 
-/// Whether the replies agree but for how a double is written.
+/// Whether the replies are equal except for the formatting of doubles.
 fn same_numbers(pontoon: &Reply, redis: &Reply) -> bool {
     let number = |r: &Reply| String::from_utf8_lossy(&r.text).parse::<f64>().ok();
     pontoon.kind == redis.kind

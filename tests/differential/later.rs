@@ -17,7 +17,7 @@ const OLDER: &[Peer] = &[Peer::Redis70, Peer::Redis72];
 
 /// One accepted difference.
 pub struct Rule {
-    /// What differs, for the summary of a run.
+    /// A description of the difference, for the summary of a run.
     pub name: &'static str,
     peers: &'static [Peer],
     /// The commands concerned; empty for any.
@@ -88,7 +88,7 @@ fn without_fields(reply: &Reply, names: &[&str]) -> Reply {
     }
 }
 
-/// A list of commands, or of their descriptions, with only those whose name passes.
+/// Filters a list of commands, or of their descriptions, by name.
 fn only_commands(reply: &Reply, keep: &impl Fn(&str) -> bool) -> Reply {
     let name = |item: &Reply| text(item.items.first().unwrap_or(item));
     let mut reply = reply.clone();
@@ -100,7 +100,7 @@ fn is_in_7_2(command: &str) -> bool {
     grammar::names().any(|name| name == command)
 }
 
-/// A coordinate to 14 decimals, however it is written.
+/// Rounds a coordinate to 14 decimals.
 fn coordinate(text: String) -> String {
     // A distance has four decimals and a geohash none. Both must match as text.
     let decimals = text.split_once('.').map_or(0, |(_, digits)| digits.len());
@@ -108,7 +108,7 @@ fn coordinate(text: String) -> String {
     number.map_or(text, |number| format!("{number:.14}"))
 }
 
-/// A score such as 6.8e+4 as 68000; every digit still counts.
+/// Rewrites a score such as 6.8e+4 as 68000, without rounding.
 fn without_exponent(text: String) -> String {
     let number = text.parse::<f64>().ok().filter(|_| text.contains('e'));
     number.map_or(text, |number| number.to_string())

@@ -10,8 +10,8 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 
 use crate::peer::Peer;
-use crate::planted::Plant;
-use crate::servers::{PATIENCE, Servers};
+use crate::planted::Injection;
+use crate::servers::{REPLY_TIMEOUT, Servers};
 use crate::wire::{Conn, Reply, Request, line};
 use crate::{grammar, known, later, same};
 
@@ -35,29 +35,29 @@ pub struct Difference {
 }
 
 #[derive(Default)]
-pub struct Tally {
+pub struct Stats {
     pub commands: u64,
     pub errors: u64,
     pub by_name: BTreeMap<&'static str, u64>,
-    /// Those that were done at least once, not refused or queued.
-    pub done: BTreeSet<&'static str>,
+    /// The commands that succeeded at least once, not counting `QUEUED`.
+    pub succeeded: BTreeSet<&'static str>,
 }
 
-impl Tally {
+impl Stats {
     fn count(&mut self, request: &[Vec<u8>], replies: &[Reply]) {
         let name = grammar::command(request);
         self.commands += 1;
         self.errors += u64::from(replies.iter().any(|r| r.kind == b'-'));
         *self.by_name.entry(name).or_default() += 1;
-        let is_done = |r: &Reply| r.kind != b'-' && r.text != b"QUEUED";
-        if replies.iter().any(is_done) {
-            self.done.insert(name);
+        let is_success = |r: &Reply| r.kind != b'-' && r.text != b"QUEUED";
+        if replies.iter().any(is_success) {
+            self.succeeded.insert(name);
         }
     }
 }
 
-/// What is put back before a sequence, so that each begins alike.
-const FRESH: &[&str] = &[
+/// Resets the connection and the settings, so that every sequence starts from the same state.
+const RESET_STATE: &[&str] = &[
     "DISCARD",
     "UNWATCH",
     "FUNCTION FLUSH",
@@ -68,7 +68,7 @@ const FRESH: &[&str] = &[
     "CLIENT UNPAUSE",
     "CONFIG SET hash-max-listpack-entries 128 hash-max-listpack-value 64 zset-max-listpack-entries 128",
     "CONFIG SET set-max-intset-entries 512 list-max-listpack-size -2",
-    // By itself: a 7.0 does not have it, and sets none of those beside it.
+    // Redis 7.0 lacks this setting, and would reject any others in the same command.
     "CONFIG SET set-max-listpack-entries 128",
 ];
 /// Deletes the data, and lifts the limit that a fixed sequence may have set.
@@ -81,7 +81,7 @@ const FLUSH_ALL: &[&str] = &[
 const FLUSH_USED: &[&str] = &["SELECT 1", "FLUSHDB", "SELECT 0", "FLUSHDB"];
 
 impl Pair<'_> {
-    fn both(&mut self, words: &[&str]) -> anyhow::Result<(Reply, Reply)> {
+    fn call_both(&mut self, words: &[&str]) -> anyhow::Result<(Reply, Reply)> {
         Ok((self.pontoon.words(words)?, self.redis.words(words)?))
     }
 
@@ -89,17 +89,18 @@ impl Pair<'_> {
     pub fn run(
         &mut self,
         sequence: &[Request],
-        plant: Option<&Plant>,
-        tally: &mut Tally,
+        injection: Option<&Injection>,
+        stats: &mut Stats,
     ) -> anyhow::Result<Option<Difference>> {
         let flush = if self.servers.nearly_full {
             FLUSH_USED
         } else {
             FLUSH_ALL
         };
-        for words in FRESH.iter().chain(flush) {
-            self.both(&words.split(' ').collect::<Vec<_>>())?;
+        for words in RESET_STATE.iter().chain(flush) {
+            self.call_both(&words.split(' ').collect::<Vec<_>>())?;
         }
+
         let mut queued: Vec<Request> = Vec::new();
         self.readers = known::Readers::default();
         self.diverged.set(false);
@@ -107,16 +108,17 @@ impl Pair<'_> {
             if self.diverged.get() {
                 return Ok(None);
             }
-            self.readers.note(request);
+            self.readers.record(request);
             if request[0] == b"@" {
-                if let Some(found) = self.talk(at, request, plant, tally)? {
+                if let Some(found) = self.run_scenario(at, request, injection, stats)? {
                     return Ok(Some(found));
                 }
                 continue;
             }
+
             let mut sent = request.clone();
-            if let Some(plant) = plant {
-                (plant.request)(&mut sent);
+            if let Some(injection) = injection {
+                (injection.request)(&mut sent);
             }
             let waiting = || {
                 format!(
@@ -125,11 +127,12 @@ impl Pair<'_> {
                 )
             };
             let mut pontoon = self.pontoon.call(&sent).with_context(waiting)?;
-            if let Some(plant) = plant {
-                (plant.reply)(request, &mut pontoon);
+            if let Some(injection) = injection {
+                (injection.reply)(request, &mut pontoon);
             }
             let redis = self.redis.call(request).with_context(waiting)?;
-            tally.count(request, std::slice::from_ref(&redis));
+
+            stats.count(request, std::slice::from_ref(&redis));
             if !self.agree(request, &queued, &pontoon, &redis) {
                 return Ok(Some(Difference {
                     at,
@@ -138,7 +141,8 @@ impl Pair<'_> {
                     redis,
                 }));
             }
-            if known::parts_from_7_0(&pontoon, &redis) {
+
+            if known::diverges_from_7_0(&pontoon, &redis) {
                 return Ok(None);
             }
             if redis.text == b"QUEUED" {
@@ -150,10 +154,11 @@ impl Pair<'_> {
         if self.diverged.get() {
             return Ok(None);
         }
-        self.both(&["DISCARD"])?;
+
+        self.call_both(&["DISCARD"])?;
         for db in ["1", "0"] {
-            self.both(&["SELECT", db])?;
-            let found = self.contents(sequence.len())?;
+            self.call_both(&["SELECT", db])?;
+            let found = self.compare_data(sequence.len())?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -161,85 +166,88 @@ impl Pair<'_> {
         Ok(None)
     }
 
-    /// Runs a multi-step exchange on a second pair of connections.
+    /// Runs a scenario (see `grammar.rs`) on a second pair of connections.
     ///
     /// A blocking command is awaited until it blocks or is served. If it is still blocked after the
     /// last step, CLIENT UNBLOCK times it out, so no reply depends on the machine's speed.
-    fn talk(
+    fn run_scenario(
         &mut self,
         at: usize,
         request: &Request,
-        plant: Option<&Plant>,
-        tally: &mut Tally,
+        injection: Option<&Injection>,
+        stats: &mut Stats,
     ) -> anyhow::Result<Option<Difference>> {
         let mut other = self.servers.try_connect(self.resp)?;
         let mut blocked: Option<(Request, [String; 2])> = None;
-        let pieces: Vec<&[Vec<u8>]> = request[1..].split(|w| w == b";").collect();
-        for (i, piece) in pieces.iter().copied().enumerate() {
-            let how = &piece[0][..];
-            let piece = if [&b">"[..], b"~", b"!"].contains(&how) {
-                &piece[1..]
+        let steps: Vec<&[Vec<u8>]> = request[1..].split(|w| w == b";").collect();
+
+        for (i, step) in steps.iter().copied().enumerate() {
+            let prefix = &step[0][..];
+            let step = if [&b">"[..], b"~", b"!"].contains(&prefix) {
+                &step[1..]
             } else {
-                piece
+                step
             };
-            let mut sent = piece.to_vec();
-            if let Some(plant) = plant {
-                (plant.request)(&mut sent);
+            let mut sent = step.to_vec();
+            if let Some(injection) = injection {
+                (injection.request)(&mut sent);
             }
-            let (mut ours, theirs) = match how {
+
+            let (mut ours, theirs) = match prefix {
                 b">" => (
                     vec![self.pontoon.call(&sent)?],
-                    vec![self.redis.call(piece)?],
+                    vec![self.redis.call(step)?],
                 ),
                 b"!" => (
                     vec![other.pontoon.call(&sent)?],
-                    vec![other.redis.call(piece)?],
+                    vec![other.redis.call(step)?],
                 ),
                 b"~" => {
                     let id = |r: Reply| String::from_utf8_lossy(&r.text).into_owned();
-                    let ids = <[Reply; 2]>::from(other.both(&["CLIENT", "ID"])?).map(id);
+                    let ids = <[Reply; 2]>::from(other.call_both(&["CLIENT", "ID"])?).map(id);
                     other.pontoon.send(&sent)?;
-                    other.redis.send(piece)?;
+                    other.redis.send(step)?;
                     wait_until_started(&mut self.pontoon, &ids[0])?;
                     wait_until_started(&mut self.redis, &ids[1])?;
-                    blocked = Some((piece.to_vec(), ids));
-                    tally.count(piece, &[]);
+                    blocked = Some((step.to_vec(), ids));
+                    stats.count(step, &[]);
                     continue;
                 }
-                _ => (
-                    other.pontoon.upto_mark(&sent)?,
-                    other.redis.upto_mark(piece)?,
-                ),
+                _ => (other.pontoon.call_all(&sent)?, other.redis.call_all(step)?),
             };
-            if let Some(plant) = plant {
-                ours.iter_mut().for_each(|r| (plant.reply)(piece, r));
+
+            if let Some(injection) = injection {
+                ours.iter_mut().for_each(|r| (injection.reply)(step, r));
             }
-            tally.count(piece, &theirs);
-            if let Some(found) = self.differs(at, piece, ours, theirs) {
+            stats.count(step, &theirs);
+            if let Some(found) = self.find_difference(at, step, ours, theirs) {
                 return Ok(Some(found));
             }
-            if how != b">" || i + 1 < pieces.len() {
+
+            if prefix != b">" || i + 1 < steps.len() {
                 continue;
             }
-            // What the first connection did may have been told, or have served who waits.
-            let piece = match blocked.take() {
+
+            // The last step may have sent a message to the second connection, or unblocked it.
+            let step = match blocked.take() {
                 Some((request, [ours, theirs])) => {
                     self.pontoon.words(&["CLIENT", "UNBLOCK", &ours])?;
                     self.redis.words(&["CLIENT", "UNBLOCK", &theirs])?;
                     request
                 }
-                None => piece.to_vec(),
+                None => step.to_vec(),
             };
-            let ours = other.pontoon.rest()?;
-            let theirs = other.redis.rest()?;
-            if let Some(found) = self.differs(at, &piece, ours, theirs) {
+
+            let ours = other.pontoon.drain_replies()?;
+            let theirs = other.redis.drain_replies()?;
+            if let Some(found) = self.find_difference(at, &step, ours, theirs) {
                 return Ok(Some(found));
             }
         }
         Ok(None)
     }
 
-    fn differs(
+    fn find_difference(
         &self,
         at: usize,
         request: &[Vec<u8>],
@@ -259,7 +267,8 @@ impl Pair<'_> {
         })
     }
 
-    fn contents(&mut self, at: usize) -> anyhow::Result<Option<Difference>> {
+    /// Compares the type, value, encoding and TTL of every key in the selected database.
+    fn compare_data(&mut self, at: usize) -> anyhow::Result<Option<Difference>> {
         let keys = self.redis.words(&["KEYS", "*"])?;
         let mut reads: Vec<Vec<String>> = vec![vec!["KEYS".into(), "*".into()]];
         for key in &keys.items {
@@ -274,6 +283,7 @@ impl Pair<'_> {
                 b"stream" => &["XRANGE", "-", "+"],
                 other => bail!("a key of type {}", other.escape_ascii()),
             };
+
             let mut words = vec![read[0].to_owned(), key.clone()];
             words.extend(read[1..].iter().map(|w| (*w).to_owned()));
             reads.extend([vec!["TYPE".into(), key.clone()], words]);
@@ -292,6 +302,7 @@ impl Pair<'_> {
             reads.push(vec!["OBJECT".into(), "ENCODING".into(), key.clone()]);
             reads.push(vec!["TTL".into(), key]);
         }
+
         for words in reads {
             let request: Request = words.into_iter().map(String::into_bytes).collect();
             let pontoon = self.pontoon.call(&request)?;
@@ -308,7 +319,8 @@ impl Pair<'_> {
         Ok(None)
     }
 
-    /// Whether the replies agree; those of EXEC each as its command's. What is new in the Redis that Pontoon follows is no difference.
+    /// Whether the replies are equivalent, or differ in an accepted way. The elements of an EXEC
+    /// reply are compared as replies to the `queued` commands.
     fn agree(
         &self,
         request: &[Vec<u8>],
@@ -326,12 +338,14 @@ impl Pair<'_> {
                     .zip(ours.iter().zip(theirs))
                     .all(|(q, (a, b))| self.agree(q, &[], a, b));
         }
+
         let is_7_0 = self.peer == Peer::Redis70;
         if same::same(request, pontoon, redis)
-            || (is_7_0 && known::since_7_0(request, pontoon, redis, &self.readers))
+            || (is_7_0 && known::changed_since_7_0(request, pontoon, redis, &self.readers))
         {
             return true;
         }
+
         let Some(rule) = later::rule(self.peer, request, pontoon, redis) else {
             return false;
         };
@@ -343,26 +357,27 @@ impl Pair<'_> {
         true
     }
 
-    /// The shortest sequence found that still differs, by leaving out ever smaller pieces.
+    /// Shrinks a failing sequence by removing ever smaller ranges of requests while it still fails.
     pub fn shrink(
         &mut self,
         mut sequence: Vec<Request>,
-        plant: Option<&Plant>,
+        injection: Option<&Injection>,
     ) -> anyhow::Result<(Vec<Request>, Option<Difference>)> {
-        let mut tally = Tally::default();
+        let mut stats = Stats::default();
         let mut size = sequence.len().div_ceil(2);
         loop {
             let mut from = 0;
             while from < sequence.len() {
                 let mut fewer = sequence.clone();
                 fewer.drain(from..(from + size).min(sequence.len()));
-                match self.run(&fewer, plant, &mut tally)? {
+                match self.run(&fewer, injection, &mut stats)? {
                     Some(_) => sequence = fewer,
                     None => from += size,
                 }
             }
+
             if size <= 1 {
-                let found = self.run(&sequence, plant, &mut tally)?;
+                let found = self.run(&sequence, injection, &mut stats)?;
                 return Ok((sequence, found));
             }
             size = size.div_ceil(2);
@@ -377,14 +392,14 @@ fn name(request: &[Vec<u8>]) -> String {
 
 /// Waits until the command of the client with that ID is blocked or has finished.
 fn wait_until_started(conn: &mut Conn, id: &str) -> anyhow::Result<()> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + REPLY_TIMEOUT;
     loop {
         let list = conn.words(&["CLIENT", "LIST", "ID", id])?.text;
         if !String::from_utf8_lossy(&list).contains("cmd=client") {
             return Ok(());
         }
         ensure!(
-            Instant::now() < until,
+            Instant::now() < deadline,
             "client {id} does not begin its command"
         );
     }

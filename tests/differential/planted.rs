@@ -1,24 +1,23 @@
-//! Differences planted between the wire and the comparison, to show that each would be found.
+//! Injected differences, which show that the comparison would find such bugs.
 //!
-//! Always: a plant changes only what Pontoon is sent or what it answered, never Redis's side.
+//! Invariant: an injection changes only Pontoon's requests or replies, never those of Redis.
 
 use super::wire::{Reply, Request};
 
-/// A planted difference.
-pub struct Plant {
+/// An injected difference.
+pub struct Injection {
     pub name: &'static str,
-    /// Changes what Pontoon is sent.
+    /// Changes a request before it is sent to Pontoon.
     pub request: fn(&mut Request),
-    /// Changes what it answered to this request.
+    /// Changes Pontoon's reply to a request.
     pub reply: fn(&[Vec<u8>], &mut Reply),
-    /// It changes requests, and no reply.
-    asks: bool,
+    changes_requests: bool,
 }
 
-impl Plant {
-    /// Whether it can make a difference in this sequence: what changes a rare request is in few of them.
-    pub fn concerns(&self, sequence: &[Request]) -> bool {
-        // The requests of a talk stand between these.
+impl Injection {
+    /// Whether this injection can affect the sequence. Most sequences lack a given rare request.
+    pub fn affects(&self, sequence: &[Request]) -> bool {
+        // These words separate the steps of a scenario.
         let is_mark = |word: &Vec<u8>| [&b"@"[..], b";", b"~", b">", b"!"].contains(&&word[..]);
         let changes = |request: &[Vec<u8>]| {
             let mut sent = request.to_vec();
@@ -27,113 +26,118 @@ impl Plant {
             }
             sent != request
         };
-        !self.asks || sequence.iter().any(|r| r.split(is_mark).any(changes))
+        !self.changes_requests || sequence.iter().any(|r| r.split(is_mark).any(changes))
     }
 }
 
-const fn asked(name: &'static str, request: fn(&mut Request)) -> Plant {
-    Plant {
+const fn in_request(name: &'static str, request: fn(&mut Request)) -> Injection {
+    Injection {
         name,
         request,
         reply: |_, _| {},
-        asks: true,
+        changes_requests: true,
     }
 }
 
-const fn answered(name: &'static str, reply: fn(&[Vec<u8>], &mut Reply)) -> Plant {
-    Plant {
+const fn in_reply(name: &'static str, reply: fn(&[Vec<u8>], &mut Reply)) -> Injection {
+    Injection {
         name,
         request: |_| {},
         reply,
-        asks: false,
+        changes_requests: false,
     }
 }
 
-fn is(request: &[Vec<u8>], name: &str) -> bool {
+fn is_command(request: &[Vec<u8>], name: &str) -> bool {
     request[0] == name.as_bytes()
 }
 
-fn without(request: &mut Request, name: &str, option: &str) {
-    if is(request, name) {
+fn remove_option(request: &mut Request, name: &str, option: &str) {
+    if is_command(request, name) {
         request.retain(|w| w != option.as_bytes());
     }
 }
 
-/// All of them.
-pub const PLANTS: &[Plant] = &[
-    asked("SET loses NX", |r| without(r, "SET", "NX")),
-    asked("SET loses KEEPTTL", |r| without(r, "SET", "KEEPTTL")),
-    asked("ZADD loses CH", |r| without(r, "ZADD", "CH")),
-    asked("ZADD loses GT", |r| without(r, "ZADD", "GT")),
-    asked("COPY loses REPLACE", |r| without(r, "COPY", "REPLACE")),
-    asked("ZRANGE loses REV", |r| without(r, "ZRANGE", "REV")),
-    asked("PERSIST does nothing", |r| {
-        if is(r, "PERSIST") {
+pub const INJECTIONS: &[Injection] = &[
+    in_request("SET loses NX", |r| remove_option(r, "SET", "NX")),
+    in_request("SET loses KEEPTTL", |r| remove_option(r, "SET", "KEEPTTL")),
+    in_request("ZADD loses CH", |r| remove_option(r, "ZADD", "CH")),
+    in_request("ZADD loses GT", |r| remove_option(r, "ZADD", "GT")),
+    in_request("COPY loses REPLACE", |r| {
+        remove_option(r, "COPY", "REPLACE")
+    }),
+    in_request("ZRANGE loses REV", |r| remove_option(r, "ZRANGE", "REV")),
+    in_request("PERSIST does nothing", |r| {
+        if is_command(r, "PERSIST") {
             r[0] = b"EXISTS".to_vec();
         }
     }),
-    asked("RPUSH pushes left", |r| {
-        if is(r, "RPUSH") {
+    in_request("RPUSH pushes left", |r| {
+        if is_command(r, "RPUSH") {
             r[0] = b"LPUSH".to_vec();
         }
     }),
-    answered("SCARD is one more", |q, r| {
-        if is(q, "SCARD") && r.kind == b':' {
+    in_reply("SCARD is one more", |q, r| {
+        if is_command(q, "SCARD") && r.kind == b':' {
             r.text = b"99".to_vec();
         }
     }),
-    answered("a status for a bulk string", |q, r| {
-        if is(q, "GET") && r.kind == b'$' {
+    in_reply("a status for a bulk string", |q, r| {
+        if is_command(q, "GET") && r.kind == b'$' {
             r.kind = b'+';
         }
     }),
-    answered("another error", |q, r| {
-        if is(q, "INCR") && r.kind == b'-' {
+    in_reply("another error", |q, r| {
+        if is_command(q, "INCR") && r.kind == b'-' {
             r.text = b"ERR wrong".to_vec();
         }
     }),
-    answered("an element less", |q, r| {
-        if is(q, "LRANGE") {
+    in_reply("an element less", |q, r| {
+        if is_command(q, "LRANGE") {
             r.items.pop();
         }
     }),
-    answered("nil for an empty list", |q, r| {
-        if is(q, "HGETALL") && r.kind == b'*' && r.items.is_empty() {
+    in_reply("nil for an empty list", |q, r| {
+        if is_command(q, "HGETALL") && r.kind == b'*' && r.items.is_empty() {
             r.text = b"-1".to_vec();
         }
     }),
-    answered("the time to live is kept from an hour ago", |q, r| {
-        if is(q, "TTL") && r.text.len() > 2 {
+    in_reply("the time to live is kept from an hour ago", |q, r| {
+        if is_command(q, "TTL") && r.text.len() > 2 {
             r.text = b"4600".to_vec();
         }
     }),
-    asked("XCLAIM loses JUSTID", |r| without(r, "XCLAIM", "JUSTID")),
-    // No reply tells of it: what is compared at the end does.
-    asked("XGROUP CREATE begins elsewhere", |r| {
-        if is(r, "XGROUP") && r.len() > 4 && r[1] == b"CREATE" {
+    in_request("XCLAIM loses JUSTID", |r| {
+        remove_option(r, "XCLAIM", "JUSTID")
+    }),
+    // The reply is unchanged, so this tests the comparison of the final data.
+    in_request("XGROUP CREATE begins elsewhere", |r| {
+        if is_command(r, "XGROUP") && r.len() > 4 && r[1] == b"CREATE" {
             r[4] = b"1-1".to_vec();
         }
     }),
-    asked("a waiting client is served from the wrong end", |r| {
-        if is(r, "BLPOP") {
+    in_request("a waiting client is served from the wrong end", |r| {
+        if is_command(r, "BLPOP") {
             r[0] = b"BRPOP".to_vec();
         }
     }),
-    asked("ACL SETUSER ignores a rule", |r| without(r, "ACL", "+@all")),
-    asked("CONFIG SET does nothing", |r| {
-        if is(r, "CONFIG") && r.get(1).is_some_and(|w| w == b"SET") && r.len() == 4 {
+    in_request("ACL SETUSER ignores a rule", |r| {
+        remove_option(r, "ACL", "+@all")
+    }),
+    in_request("CONFIG SET does nothing", |r| {
+        if is_command(r, "CONFIG") && r.get(1).is_some_and(|w| w == b"SET") && r.len() == 4 {
             r[3] = b"128".to_vec();
         }
     }),
-    answered("SCAN leaves one out", |q, r| {
-        if is(q, "SCAN")
+    in_reply("SCAN leaves one out", |q, r| {
+        if is_command(q, "SCAN")
             && let Some(keys) = r.items.get_mut(1)
         {
             keys.items.pop();
         }
     }),
-    answered("a function's library has another name", |q, r| {
-        if is(q, "FUNCTION") && r.text == b"lib1" {
+    in_reply("a function's library has another name", |q, r| {
+        if is_command(q, "FUNCTION") && r.text == b"lib1" {
             r.text = b"lib9".to_vec();
         }
     }),

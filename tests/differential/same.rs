@@ -1,14 +1,15 @@
-//! When two replies count as the same: as far as the command promises anything.
+//! Decides whether two replies are equivalent, comparing only what the command guarantees.
 //!
-//! Always: errors are compared to the letter; what is passed over is named here with its reason.
+//! Invariant: errors are compared exactly. Every exception is listed here with its reason.
 
 use pontoon_resp::number::format_significant;
 
 use crate::grammar;
 use crate::wire::Reply;
 
-/// Replies that tell of the process, of time or of chance: of these the type alone is compared, and whether it is an error.
-const OF_ITS_OWN: &[&str] = &[
+/// Commands whose replies depend on the process, the time or randomness. Only their type is
+/// compared.
+const NONDETERMINISTIC: &[&str] = &[
     "acl|genpass",
     "acl|help",
     "acl|log",
@@ -56,7 +57,7 @@ const OF_ITS_OWN: &[&str] = &[
     "xgroup|help",
     "xinfo|help",
 ];
-/// Replies without an order.
+/// Commands whose replies have no defined order.
 const UNORDERED: &[&str] = &[
     "acl|cat",
     "acl|list",
@@ -90,8 +91,8 @@ const UNORDERED: &[&str] = &[
     "punsubscribe",
     "sunsubscribe",
 ];
-/// Times and places in memory that stand within replies, behind these names.
-const BLURRED: &[&[u8]] = &[
+/// Fields of replies whose values depend on the time or on the implementation.
+const MASKED_FIELDS: &[&[u8]] = &[
     b"idle",
     b"inactive",
     b"seen-time",
@@ -100,8 +101,8 @@ const BLURRED: &[&[u8]] = &[
     b"radix-tree-nodes",
     b"notes",
 ];
-/// Later than this, milliseconds, a number is a time.
-const TIMES_FROM: i64 = 1_600_000_000_000;
+/// An integer above this is taken to be a Unix time in milliseconds.
+const TIMESTAMP_MIN: i64 = 1_600_000_000_000;
 
 fn number(reply: &Reply) -> Option<i64> {
     String::from_utf8_lossy(&reply.text).parse().ok()
@@ -136,8 +137,8 @@ fn sorted(reply: &Reply) -> Reply {
     reply
 }
 
-/// ZSCAN's reply with its scores as those of a skiplist are written.
-fn of_skiplist(reply: &Reply) -> Reply {
+/// Reformats the scores in a ZSCAN reply as Redis does for a skiplist.
+fn with_skiplist_scores(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     let found = reply.items.iter_mut().flat_map(|found| &mut found.items);
     for score in found.skip(1).step_by(2) {
@@ -148,25 +149,26 @@ fn of_skiplist(reply: &Reply) -> Reply {
     reply
 }
 
-/// Without what depends on the moment.
-fn blurred(reply: &Reply) -> Reply {
+/// Masks timestamps and the values of [`MASKED_FIELDS`].
+fn masked(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
-    if reply.kind == b':' && number(&reply).is_some_and(|n| n > TIMES_FROM) {
+    if reply.kind == b':' && number(&reply).is_some_and(|n| n > TIMESTAMP_MIN) {
         reply.text = b"a time".to_vec();
     }
-    let mut blur = false;
+
+    let mut mask_next = false;
     for item in &mut reply.items {
-        let known = BLURRED.contains(&&item.text[..]);
-        *item = blurred(item);
-        if std::mem::replace(&mut blur, known) && b":$".contains(&item.kind) {
+        let known = MASKED_FIELDS.contains(&&item.text[..]);
+        *item = masked(item);
+        if std::mem::replace(&mut mask_next, known) && b":$".contains(&item.kind) {
             item.text = b"some".to_vec();
         }
     }
     reply
 }
 
-/// Without what the two servers have for themselves: their own user's password, XPENDING's idle times.
-fn apart(command: &str, reply: &Reply) -> Reply {
+/// Removes the parts that always differ: the default user, with its password, and idle times.
+fn normalized(command: &str, reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     match command {
         "acl|list" => reply
@@ -193,11 +195,12 @@ fn clear_idle_times(reply: &mut Reply) {
     }
 }
 
-/// Whether Pontoon says what its entry in docs/compatibility.md says, and Redis what that row stands in for.
+/// Whether this is an intended difference that docs/compatibility.md lists.
 fn by_design(command: &str, pontoon: &Reply, redis: &Reply) -> bool {
     let ours = |text: &str| pontoon.text.starts_with(text.as_bytes());
     let theirs = |text: &str| String::from_utf8_lossy(&redis.text).contains(text);
     let saves = || theirs("in progress") || theirs("child process") || theirs("scheduled");
+
     match command {
         "asking" | "readonly" | "readwrite" => ours("OK") && theirs("cluster support disabled"),
         "bgrewriteaof" | "bgsave" => ours("Background") && saves(),
@@ -210,26 +213,26 @@ fn by_design(command: &str, pontoon: &Reply, redis: &Reply) -> bool {
         "script|debug" => {
             theirs("outside a pipeline") && (ours("OK") || ours("ERR Use SCRIPT DEBUG"))
         }
-        // This Redis has no AOF.
+        // The Redis server in this test has no append-only file.
         "waitaof" => pontoon.items.first().and_then(number) == Some(1) && redis.kind == b'*',
         _ => false,
     }
 }
 
-/// What a monitor is told of a command, without the time and the client's address: the database and the words.
-fn monitored(reply: &Reply) -> Option<(&str, &str)> {
+/// Parses a MONITOR line into its database and arguments, dropping the time and the address.
+fn parse_monitor_line(reply: &Reply) -> Option<(&str, &str)> {
     let text = std::str::from_utf8(&reply.text).ok()?;
     let (time, rest) = text.split_once(" [")?;
     let (client, words) = rest.split_once("] ")?;
-    let is_one = reply.kind == b'+' && time.parse::<f64>().is_ok();
-    is_one.then_some((client.split_once(' ')?.0, words))
+    let is_monitor_line = reply.kind == b'+' && time.parse::<f64>().is_ok();
+    is_monitor_line.then_some((client.split_once(' ')?.0, words))
 }
 
 /// Whether the replies agree.
 pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
     let command = grammar::command(request);
-    if let Some(told) = monitored(redis) {
-        return monitored(pontoon) == Some(told);
+    if let Some(line) = parse_monitor_line(redis) {
+        return parse_monitor_line(pontoon) == Some(line);
     }
     if by_design(command, pontoon, redis) {
         return true;
@@ -237,10 +240,11 @@ pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
     if pontoon.kind == b'-' || redis.kind == b'-' {
         return pontoon == redis;
     }
-    let pontoon = &apart(command, pontoon);
-    let redis = &apart(command, redis);
+
+    let pontoon = &normalized(command, pontoon);
+    let redis = &normalized(command, redis);
     match command {
-        _ if OF_ITS_OWN.contains(&command) => {
+        _ if NONDETERMINISTIC.contains(&command) => {
             pontoon.kind == redis.kind && (pontoon.text == b"-1") == (redis.text == b"-1")
         }
         "ttl" | "expiretime" | "pttl" | "pexpiretime" => match (number(pontoon), number(redis)) {
@@ -254,23 +258,23 @@ pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
             let mut fields = pontoon.items.iter().zip(&redis.items);
             pontoon.items.len() == redis.items.len() && fields.all(|(a, b)| same(&as_key, a, b))
         }
-        // Notes are in our own words.
-        "command|info" => sorted(&blurred(pontoon)) == sorted(&blurred(redis)),
+        // The notes of key specifications are worded differently.
+        "command|info" => sorted(&masked(pontoon)) == sorted(&masked(redis)),
         // SORT leaves a sorted set a skiplist in Redis, whose scores ZSCAN writes with 17 digits.
-        "zscan" if sorted(&of_skiplist(pontoon)) == sorted(redis) => true,
+        "zscan" if sorted(&with_skiplist_scores(pontoon)) == sorted(redis) => true,
         _ if UNORDERED.contains(&command) => sorted(pontoon) == sorted(redis),
-        "xinfo|consumers" => blurred(pontoon) == blurred(redis),
+        "xinfo|consumers" => masked(pontoon) == masked(redis),
         "xinfo|groups" => *pontoon == without_negative_lag(pontoon, redis),
-        "xinfo|stream" => blurred(pontoon) == blurred(&without_negative_lag(pontoon, redis)),
-        // Of a string it follows from the text and from what changed it; see docs/compatibility.md.
+        "xinfo|stream" => masked(pontoon) == masked(&without_negative_lag(pontoon, redis)),
+        // A string's encoding depends on how it was modified. See docs/compatibility.md.
         "object|encoding" if is_string_encoding(pontoon) => is_string_encoding(redis),
         // SORT, even SORT_RO, leaves a sorted set a skiplist in Redis.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"skiplist" => true,
-        // Redis makes a set by the number of arguments, those named twice included.
+        // Redis chooses a set's encoding by the number of arguments, including duplicates.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"hashtable" => true,
-        // In Redis a list that was a quicklist goes by its nodes, too.
+        // Whether Redis converts a quicklist back also depends on its number of nodes.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"quicklist" => true,
-        // How Redis shares objects.
+        // Redis's count depends on which objects it shares.
         "object|refcount" if number(pontoon).is_some() => number(redis).is_some(),
         _ => pontoon == redis,
     }

@@ -1,6 +1,6 @@
 //! Starts Pontoon and the other server, and connects to both.
 //!
-//! Both are real processes on loopback, and end when `Servers` is dropped.
+//! Both are real processes on loopback, and are stopped when `Servers` is dropped.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,11 +21,11 @@ use crate::wire::Conn;
 use crate::{filler, known};
 
 /// How long a server may take to start.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a reply may take.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Both processes; ended when dropped.
+/// The two servers. Dropping this stops them.
 pub struct Servers {
     pontoon: Child,
     redis: Child,
@@ -62,10 +62,13 @@ fn binary() -> PathBuf {
     std::env::var_os("PONTOON_BIN").map_or_else(built, PathBuf::from)
 }
 
-/// A port that neither the kernel gives to an outgoing connection nor `pontoon dev` to a node before it is used.
+/// A free port outside the ephemeral range and the range that `pontoon dev` assigns to nodes, so
+/// that it stays free until a server binds it.
 fn free_port() -> anyhow::Result<u16> {
-    let mut any = std::iter::repeat_with(|| rand::random_range(3_650..7_000_u16)).take(1_000);
-    any.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+    let mut candidates =
+        std::iter::repeat_with(|| rand::random_range(3_650..7_000_u16)).take(1_000);
+    candidates
+        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
         .context("a free port")
 }
 
@@ -91,6 +94,7 @@ impl Servers {
         let dir = tempfile::tempdir()?;
         let port = free_port()?;
         let redis_port = free_port()?;
+
         let mut redis = Command::new(redis_server);
         redis.args([
             "--bind",
@@ -100,11 +104,12 @@ impl Servers {
             "--port",
             &redis_port.to_string(),
         ]);
-        // It looks for clients whose time to wait is over only so often.
+        // Redis checks the timeouts of blocked clients only `hz` times per second.
         redis.args(["--hz", "500"]);
-        for opened in ["--enable-debug-command", "--enable-module-command"] {
-            redis.args([opened, "local"]);
+        for option in ["--enable-debug-command", "--enable-module-command"] {
+            redis.args([option, "local"]);
         }
+
         let mut pontoon = Command::new(binary());
         pontoon.args([
             "dev",
@@ -118,6 +123,7 @@ impl Servers {
         if nearly_full {
             pontoon.args(["--memory", filler::MEMORY_MIB]);
         }
+
         let quiet = |c: &mut Command| c.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let redis = quiet(redis.current_dir(dir.path())).context("redis-server")?;
         let pontoon = quiet(&mut pontoon).context("pontoon");
@@ -131,6 +137,7 @@ impl Servers {
             nearly_full,
             accepted: RefCell::default(),
         };
+
         let mut pontoon = servers.connect(2).context("not started in time")?.pontoon;
         if nearly_full {
             filler::fill(&mut pontoon)?;
@@ -140,28 +147,31 @@ impl Servers {
 
     /// Like `try_connect`, but waits out a start or an election.
     pub fn connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
-        let until = Instant::now() + START;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             match self.try_connect(resp) {
-                Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(100)),
+                Err(_) if Instant::now() < deadline => {
+                    std::thread::sleep(Duration::from_millis(100))
+                }
                 connected => return connected,
             }
         }
     }
 
-    /// A connection to each, let in, in this protocol.
+    /// Opens an authenticated connection to each server, with this RESP version.
     pub fn try_connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
         let tcp = |port| -> anyhow::Result<TcpStream> {
             let tcp = TcpStream::connect(("127.0.0.1", port))?;
             tcp.set_nodelay(true)?;
-            tcp.set_read_timeout(Some(PATIENCE))?;
+            tcp.set_read_timeout(Some(REPLY_TIMEOUT))?;
             Ok(tcp)
         };
-        let home = self.dir.path().join("p");
+
+        let dir_path = self.dir.path().join("p");
         let service: serde_json::Value =
-            serde_json::from_slice(&std::fs::read(home.join("service.json"))?)?;
+            serde_json::from_slice(&std::fs::read(dir_path.join("service.json"))?)?;
         let password = service["password"].as_str().context("no password")?;
-        let config = tls::trusting(tls::files::roots(&home.join("ca.pem"))?)?;
+        let config = tls::trusting(tls::files::roots(&dir_path.join("ca.pem"))?)?;
         let tls = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
         let port = if self.forwarded {
             standby_port(&service).context("no standby")?
@@ -171,17 +181,20 @@ impl Servers {
         let mut pontoon = Conn::new("pontoon", Box::new(StreamOwned::new(tls, tcp(port)?)));
         let reply = pontoon.words(&["AUTH", password])?;
         ensure!(reply.kind == b'+', "not let in: {reply:?}");
+
         let mut redis = Conn::new("redis", Box::new(tcp(self.redis_port)?));
         for conn in [&mut pontoon, &mut redis] {
             let reply = conn.words(&["HELLO", &resp.to_string()])?;
             ensure!(reply.kind != b'-', "HELLO: {reply:?}");
         }
+
         if self.forwarded {
             // The primary has no socket of a client that is forwarded to it.
             let info = pontoon.words(&["CLIENT", "INFO"])?;
             let is_forwarded = String::from_utf8_lossy(&info.text).contains(" fd=-1 ");
             ensure!(is_forwarded, "the session is not forwarded: {info:?}");
         }
+
         let info = redis.words(&["INFO", "server"])?.text;
         let peer = Peer::from_info(&String::from_utf8_lossy(&info))?;
         Ok(Pair {
@@ -201,13 +214,14 @@ impl Servers {
         admin
             .args(["admin", "digest", "--dir"])
             .arg(self.dir.path().join("p"));
-        let until = Instant::now() + START;
+
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            let said = admin.output()?;
-            print!("  {}", String::from_utf8_lossy(&said.stdout));
-            // It says neither yes nor no where a node is behind, or does not answer yet.
-            if matches!(said.status.code(), Some(0 | 3)) || Instant::now() >= until {
-                return Ok(said.status.success());
+            let output = admin.output()?;
+            print!("  {}", String::from_utf8_lossy(&output.stdout));
+            // Other exit codes mean that a node is lagging or unreachable, so retry.
+            if matches!(output.status.code(), Some(0 | 3)) || Instant::now() >= deadline {
+                return Ok(output.status.success());
             }
             std::thread::sleep(Duration::from_millis(100));
         }

@@ -1,6 +1,6 @@
-//! One connection to a server, over TLS or plain, and replies as they stood on the wire.
+//! A connection to a server, with or without TLS, and its replies as they appear on the wire.
 //!
-//! Always: a reply keeps its type byte, so that a status and a bulk string of the same text differ.
+//! Invariant: a reply keeps its type byte, so a status and a bulk string with the same text differ.
 
 use std::fmt;
 use std::io::{BufReader, Read, Write};
@@ -10,11 +10,11 @@ use anyhow::{Context, bail, ensure};
 /// A command and its arguments.
 pub type Request = Vec<Vec<u8>>;
 
-/// What a connection runs over.
+/// The transport of a connection.
 pub trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
-/// A reply: its type byte, its text, or its items (of a map: key, value, key, value).
+/// A reply: its type byte, and its text or items. A map's items alternate between keys and values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reply {
     pub kind: u8,
@@ -23,7 +23,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Several replies as one.
+    /// Wraps several replies in an array.
     pub fn of(items: Vec<Reply>) -> Reply {
         Reply {
             kind: b'*',
@@ -32,7 +32,7 @@ impl Reply {
         }
     }
 
-    /// Whether this text stands in it.
+    /// Whether the reply or any nested item equals `text`.
     fn has(&self, text: &[u8]) -> bool {
         self.text == text || self.items.iter().any(|item| item.has(text))
     }
@@ -50,13 +50,12 @@ impl fmt::Debug for Reply {
 
 /// A connection: one request at a time.
 pub struct Conn {
-    /// Whose it is, for errors.
+    /// The server's name, for error messages.
     server: &'static str,
     stream: BufReader<Box<dyn Stream>>,
 }
 
 impl Conn {
-    /// Talks over this stream.
     pub fn new(server: &'static str, stream: Box<dyn Stream>) -> Conn {
         Conn {
             server,
@@ -67,17 +66,14 @@ impl Conn {
     /// Sends a request and waits for its reply.
     ///
     /// # Errors
-    /// When the connection is gone or silent, or what comes is no reply.
+    /// On a disconnect, a timeout or a protocol error.
     pub fn call(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Reply> {
         self.send(request)?;
         self.reply()
             .with_context(|| format!("{}, after {}", self.server, line(request)))
     }
 
-    /// Sends a request; see [`Conn::upto_mark`] for its replies.
-    ///
-    /// # Errors
-    /// When the connection is gone.
+    /// Sends a request without waiting for a reply.
     pub fn send(&mut self, request: &[Vec<u8>]) -> anyhow::Result<()> {
         let mut bytes = format!("*{}\r\n", request.len()).into_bytes();
         for word in request {
@@ -85,38 +81,34 @@ impl Conn {
             bytes.extend_from_slice(word);
             bytes.extend_from_slice(b"\r\n");
         }
+
         let stream = self.stream.get_mut();
         stream.write_all(&bytes)?;
         stream.flush()?;
         Ok(())
     }
 
-    /// Sends a request and reads all replies to it: those before the reply to a PING that follows.
-    ///
-    /// # Errors
-    /// As [`Conn::call`].
-    pub fn upto_mark(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Vec<Reply>> {
+    /// Sends a request and reads all of its replies, however many there are.
+    pub fn call_all(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Vec<Reply>> {
         self.send(request)?;
-        // A reply was told to be left out: then there is none to the mark either.
-        let silent = |word: &[u8]| request.iter().any(|w| w.eq_ignore_ascii_case(word));
-        if request[0] == b"CLIENT" && (silent(b"SKIP") || silent(b"OFF")) && silent(b"REPLY") {
+        // After CLIENT REPLY SKIP or OFF, the marker PING would get no reply either.
+        let has_word = |word: &[u8]| request.iter().any(|w| w.eq_ignore_ascii_case(word));
+        if request[0] == b"CLIENT" && (has_word(b"SKIP") || has_word(b"OFF")) && has_word(b"REPLY")
+        {
             return Ok(Vec::new());
         }
-        self.rest()
+        self.drain_replies()
             .with_context(|| format!("{}, after {}", self.server, line(request)))
     }
 
-    /// Reads what comes before the reply to a PING.
-    ///
-    /// # Errors
-    /// As [`Conn::call`].
-    pub fn rest(&mut self) -> anyhow::Result<Vec<Reply>> {
+    /// Sends a PING as a marker, and returns everything that arrives before its reply.
+    pub fn drain_replies(&mut self) -> anyhow::Result<Vec<Reply>> {
         const MARK: &[u8] = b"the-mark";
         self.send(&[b"PING".to_vec(), MARK.to_vec()])?;
         let mut replies = Vec::new();
         loop {
             let reply = self.reply()?;
-            // A user who may not PING is told so.
+            // For a user who may not run PING, the error serves as the marker.
             let refused = reply.kind == b'-' && reply.text.ends_with(b"the 'ping' command");
             if refused || reply.has(MARK) {
                 return Ok(replies);
@@ -125,16 +117,13 @@ impl Conn {
         }
     }
 
-    /// Sends a request of these words.
-    ///
-    /// # Errors
-    /// As [`Conn::call`].
+    /// Like [`Conn::call`], with the arguments as strings.
     pub fn words(&mut self, words: &[&str]) -> anyhow::Result<Reply> {
         let request: Request = words.iter().map(|w| w.as_bytes().to_vec()).collect();
         self.call(&request)
     }
 
-    fn header(&mut self) -> anyhow::Result<Vec<u8>> {
+    fn read_line(&mut self) -> anyhow::Result<Vec<u8>> {
         let mut text = Vec::new();
         let mut byte = [0];
         while !text.ends_with(b"\r\n") {
@@ -146,30 +135,34 @@ impl Conn {
     }
 
     fn reply(&mut self) -> anyhow::Result<Reply> {
-        let head = self.header()?;
+        let head = self.read_line()?;
         let (&kind, text) = head.split_first().context("an empty line")?;
         let mut reply = Reply {
             kind,
             text: text.to_vec(),
             items: Vec::new(),
         };
+
         match kind {
             b'+' | b'-' | b':' | b',' | b'#' | b'_' | b'(' => return Ok(reply),
             b'$' | b'=' | b'*' | b'%' | b'~' | b'>' => {}
             other => bail!("a reply of type {:?}", char::from(other)),
         }
+
         let count: i64 = std::str::from_utf8(text)?.parse()?;
         if count < 0 {
             return Ok(reply);
         }
+
         reply.text.clear();
         if matches!(kind, b'$' | b'=') {
             (&mut self.stream)
                 .take(count.unsigned_abs())
                 .read_to_end(&mut reply.text)?;
-            ensure!(self.header()?.is_empty(), "no end after a bulk string");
+            ensure!(self.read_line()?.is_empty(), "no end after a bulk string");
             return Ok(reply);
         }
+
         let items = if kind == b'%' { count * 2 } else { count };
         for _ in 0..items {
             reply.items.push(self.reply()?);
@@ -178,7 +171,7 @@ impl Conn {
     }
 }
 
-/// A request as one line of redis-cli.
+/// Formats a request as a line for redis-cli.
 pub fn line(request: &[Vec<u8>]) -> String {
     let plain = |w: &Vec<u8>| {
         !w.is_empty()

@@ -1,6 +1,7 @@
-//! What is fuzzed: each target takes any bytes and must come back, without a panic and with little memory.
+//! The fuzz targets. Each must accept any input without panicking, hanging or using much memory.
 //!
-//! Shared by the cargo-fuzz targets beside it and by `tests/corpus.rs`, which replays the corpus in every test run.
+//! They are shared by the cargo-fuzz binaries and by `tests/corpus.rs`, which replays the corpus in
+//! every test run.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,10 +15,9 @@ use pontoon_resp::{Parser, Proto, ReplyBuffer, parse_value};
 use pontoon_script::{Ended, Host, Run, Vm};
 use pontoon_wal::record::{self, Found};
 
-/// A target: any bytes in.
 pub type Target = fn(&[u8]);
 
-/// All targets by name; a folder of the corpus each.
+/// All targets, by the name of their directory in the corpus.
 #[allow(
     dead_code,
     reason = "a fuzz target names its own; the replay goes through all"
@@ -33,7 +33,7 @@ pub const ALL: &[(&str, Target)] = &[
     ("lua", lua),
 ];
 
-/// Requests as a client sends them, whole and byte by byte, and replies as the tools read them.
+/// Parses the input as requests, both at once and byte by byte, and also as a reply.
 pub fn resp(data: &[u8]) {
     for authenticated in [false, true] {
         let whole = requests(data, data.len(), authenticated);
@@ -43,13 +43,15 @@ pub fn resp(data: &[u8]) {
     let _ = parse_value(data);
 }
 
-/// The lengths of each request's arguments, up to the first fault, where the bytes arrive in pieces of this size.
-fn requests(data: &[u8], piece: usize, authenticated: bool) -> Vec<Vec<usize>> {
+/// Feeds `data` to the parser in chunks. Returns the lengths of each request's arguments, up to the
+/// first protocol error.
+fn requests(data: &[u8], chunk_len: usize, authenticated: bool) -> Vec<Vec<usize>> {
     let mut parser = Parser::new();
     let mut found = Vec::new();
     let mut from = 0;
     let mut to = 0;
-    for bytes in data.chunks(piece.max(1)) {
+
+    for bytes in data.chunks(chunk_len.max(1)) {
         to += bytes.len();
         loop {
             match parser.next(&data[from..to], authenticated) {
@@ -66,7 +68,7 @@ fn requests(data: &[u8], piece: usize, authenticated: bool) -> Vec<Vec<usize>> {
     found
 }
 
-/// A value in DUMP's form; what is understood must survive being written again.
+/// Decodes a DUMP payload. A valid value must survive being encoded and decoded again.
 pub fn dump(data: &[u8]) {
     let limits = Limits::default();
     let _ = payload::open(data);
@@ -77,14 +79,14 @@ pub fn dump(data: &[u8]) {
     }
 }
 
-/// An RDB file.
+/// Reads the input as an RDB file.
 pub fn rdb_file(data: &[u8]) {
     if let Ok(mut reader) = rdb::Reader::new(data, Limits::default()) {
         while let Ok(Some(_)) = reader.next_record() {}
     }
 }
 
-/// A pattern, a line feed, a text.
+/// Splits the input at the first line feed, and matches the first part as a glob against the rest.
 pub fn globs(data: &[u8]) {
     let at = data.iter().position(|b| *b == b'\n').unwrap_or(data.len());
     let (pattern, text) = data.split_at(at);
@@ -95,7 +97,8 @@ pub fn globs(data: &[u8]) {
     glob::matches_nocase(pattern, text);
 }
 
-/// A pattern or format, a line feed, and data for every Lua function that is written in Rust.
+/// Passes the input to the Lua functions that are written in Rust. Its first line is the pattern or
+/// format, and the rest is the data.
 pub fn lua(data: &[u8]) {
     const SCRIPT: &[u8] = b"local format, data, all = ARGV[1], ARGV[2] or '', {}
         local function keep(ok, ...)
@@ -110,7 +113,7 @@ pub fn lua(data: &[u8]) {
         keep(pcall(string.gsub, data, format, function(s) collectgarbage() return s end, 3))
         return all";
 
-    /// Takes a command's name for its encoded reply.
+    /// A host that returns a command's name as the encoded reply, so that replies are fuzzed too.
     struct Mirror;
 
     impl Host for Mirror {
@@ -131,6 +134,7 @@ pub fn lua(data: &[u8]) {
         function: false,
         until: Instant::now() + Duration::from_millis(100),
     };
+
     let script = vm.compile(SCRIPT).expect("valid Lua");
     let mut out = ReplyBuffer::new(Proto::Resp3);
     if let Ended::Failed { text, .. } = vm.run(&script, &run, &mut Mirror, &mut out) {
@@ -138,7 +142,7 @@ pub fn lua(data: &[u8]) {
     }
 }
 
-/// Rules of a selector, as ACL SETUSER takes them.
+/// Parses the input as the rules of an ACL selector.
 pub fn acl_rules(data: &[u8]) {
     if let Ok(selector) = Selector::parse(data, false) {
         selector.describe(true);
@@ -148,7 +152,7 @@ pub fn acl_rules(data: &[u8]) {
     }
 }
 
-/// A log entry, and its mutations.
+/// Decodes the input as a log entry, and as a sequence of mutations.
 pub fn mutation(data: &[u8]) {
     if let Ok(entry::Entry::Batch(_, mutations)) = entry::decode(data) {
         codec::Reader::new(mutations)
@@ -158,13 +162,14 @@ pub fn mutation(data: &[u8]) {
     codec::Reader::new(data).take_while(Result::is_ok).count();
 }
 
-/// The head of a record in a segment of the log; the first twelve bytes are its salt and its place.
+/// Parses the input as a log record. Its first twelve bytes choose the salt and the offset.
 pub fn log_record(data: &[u8]) {
     let Some((front, rest)) = data.split_first_chunk::<12>() else {
         return;
     };
     let salt = u64::from_le_bytes(*front.first_chunk().expect("eight of twelve"));
     let at = record::place(u32::from(front[8]) * record::ALIGN);
+
     let mut bytes = rest.to_vec();
     bytes.resize(rest.len().max(record::HEAD as usize), 0);
     let (head, body) = bytes.split_at_mut(record::HEAD as usize);

@@ -8,8 +8,8 @@ use super::{Addition, BOTH, VALKEY};
 pub const ADDITIONS: &[Addition] = &[
     Addition {
         peers: BOTH,
-        home: "d",
-        furnish: &[
+        family_key: "d",
+        setup: &[
             "HPEXPIREAT K 9999999999000 FIELDS 2 f f",
             "HSETEX K EXAT 8888888888 FIELDS 1 f v",
         ],
@@ -47,8 +47,8 @@ pub const ADDITIONS: &[Addition] = &[
     // Redis refuses most of these forms, and accepts options after the fields.
     Addition {
         peers: VALKEY,
-        home: "d",
-        furnish: &[],
+        family_key: "d",
+        setup: &[],
         shapes: &[
             "HSETEX k (NX|XX|NX XX) [FNX|FXX] [EX 100000|EX x|KEEPTTL] FIELDS 1 f v",
             "HSETEX k (FNX FNX|KEEPTTL KEEPTTL|EX x EX 100000) FIELDS 1 f v",

@@ -1,7 +1,8 @@
 //! Request shapes for the commands of Redis 7.2.
 
-/// The forms by family, and the key that a family uses half of the time, so that types meet but most commands find their own.
-/// A command of many options stands more than once. Ranges by name are of `lex` alone, whose scores are equal: elsewhere they are undefined.
+/// The shapes by family, each with the key that the family uses half of the time. Most commands
+/// thus find the right type, but some do not. Lexicographic ranges use only the key `lex`, whose
+/// scores are all equal, because their result is otherwise undefined.
 pub const FAMILIES: &[(&str, &[&str])] = &[
     // Strings.
     (
@@ -264,7 +265,7 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
             "@ ~ XREAD BLOCK 600000 STREAMS k $ ; > XADD k 12-* f v",
         ],
     ),
-    // Places.
+    // Geospatial indexes.
     (
         "h",
         &[
@@ -328,7 +329,7 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
             "TIME",
         ],
     ),
-    // Messages.
+    // Publish/subscribe.
     (
         "a",
         &[
@@ -432,7 +433,7 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
             "@ AUTH (u1|u2) pw ; ACL WHOAMI ; GET k ; SET k v ; CONFIG GET x",
         ],
     ),
-    // An operator's, in forms that neither end nor turn a server.
+    // Administration, in forms that neither stop a server nor change its role.
     (
         "a",
         &[
@@ -461,7 +462,7 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
             "@ ! MONITOR ; > (SET k v|GET k|RPUSH k v v|CONFIG GET x|AUTH nobody v)",
         ],
     ),
-    // Neither server is a cluster.
+    // Cluster commands, although neither server is in cluster mode.
     (
         "a",
         &[
@@ -497,7 +498,7 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
             "CLUSTER SLOTS",
         ],
     ),
-    // Containers alone are errors.
+    // A container command without a subcommand is an error.
     (
         "a",
         &[
@@ -507,8 +508,9 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// What gives each family's key a value of its type, so that commands find something after a flush.
-pub const FURNISHED: &[(&str, &[&str])] = &[
+/// Requests that give each family's key a value of its type, so that commands have data after a
+/// flush.
+pub const SETUP: &[(&str, &[&str])] = &[
     ("a", &["SET K v [EX 1000]"]),
     ("c", &["RPUSH K v v v v"]),
     ("d", &["HSET K f v f v"]),

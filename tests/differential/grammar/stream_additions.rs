@@ -8,8 +8,8 @@ pub const ADDITIONS: &[Addition] = &[
     // Redis differs if a stream's last entry was deleted.
     Addition {
         peers: VALKEY,
-        home: "g",
-        furnish: &[],
+        family_key: "g",
+        setup: &[],
         shapes: &[
             "XREAD [COUNT u] [BLOCK 10] STREAMS k k + (+|0|$)",
             "@ ~ XREAD BLOCK 600000 STREAMS k + ; > XADD k 12-* f v",
@@ -17,8 +17,8 @@ pub const ADDITIONS: &[Addition] = &[
     },
     Addition {
         peers: BOTH,
-        home: "g",
-        furnish: &[],
+        family_key: "g",
+        setup: &[],
         shapes: &[
             "XREADGROUP GROUP g c STREAMS k +",
             "EVAL return(redis.pcall(unpack(ARGV))) 0 XREAD BLOCK 0 STREAMS k (0|$)",
@@ -27,8 +27,8 @@ pub const ADDITIONS: &[Addition] = &[
     },
     Addition {
         peers: REDIS,
-        home: "g",
-        furnish: &[
+        family_key: "g",
+        setup: &[
             "XADD K 5-0 f v",
             "XADD K 6-0 f v",
             "XGROUP CREATE K g2 (0|2-1|$)",
@@ -56,14 +56,14 @@ pub const ADDITIONS: &[Addition] = &[
     },
     Addition {
         peers: REDIS,
-        home: "a",
-        furnish: &[],
+        family_key: "a",
+        setup: &[],
         shapes: &["BITOP (DIFF|DIFF1|ANDOR|ONE) k k [k|k k]"],
     },
     Addition {
         peers: REDIS,
-        home: "f",
-        furnish: &[],
+        family_key: "f",
+        setup: &[],
         shapes: &[
             "ZUNION 2 k k [WEIGHTS s s] AGGREGATE COUNT WITHSCORES",
             "ZINTERSTORE k 2 k k AGGREGATE COUNT [WEIGHTS s s]",
@@ -71,14 +71,14 @@ pub const ADDITIONS: &[Addition] = &[
     },
     Addition {
         peers: VALKEY,
-        home: "f",
-        furnish: &[],
+        family_key: "f",
+        setup: &[],
         shapes: &["ZSCAN k 0 COUNT 1000 [MATCH x] (NOSCORES|NOSCORES|NOVALUES)"],
     },
     Addition {
         peers: VALKEY,
-        home: "h",
-        furnish: &["GEOADD K 1.5 2.5 x 3.2 0.7 y 2.1 2.2 z"],
+        family_key: "h",
+        setup: &["GEOADD K 1.5 2.5 x 3.2 0.7 y 2.1 2.2 z"],
         shapes: &[
             "GEOSEARCH k BYPOLYGON 3 u u u u u u [ASC|DESC] [WITHDIST|WITHHASH|COUNT 1 ANY]",
             "GEOSEARCH k BYPOLYGON 4 -1 -1 9 u 8 8 u 9 [WITHDIST|COUNT i]",

@@ -6,8 +6,8 @@ use super::{Addition, BOTH, REDIS, VALKEY};
 pub const ADDITIONS: &[Addition] = &[
     Addition {
         peers: BOTH,
-        home: "a",
-        furnish: &[],
+        family_key: "a",
+        setup: &[],
         shapes: &[
             "SET k (v|10) IFEQ (v|10) [GET|KEEPTTL|EX 1000|EX n|GET PX 1000000|x]",
             "SET k 10 [GET|NX|XX] IFEQ (v|10)",
@@ -21,8 +21,8 @@ pub const ADDITIONS: &[Addition] = &[
     // Redis lacks these, or words their errors differently, or accepts a second condition.
     Addition {
         peers: VALKEY,
-        home: "a",
-        furnish: &[],
+        family_key: "a",
+        setup: &[],
         shapes: &[
             "SET k v IFEQ v (NX|XX|IFEQ v)",
             "MSETEX (0|-1|x|2|3|2147483648) k v [k v]",
@@ -45,8 +45,8 @@ pub const ADDITIONS: &[Addition] = &[
     // SET with GET and a malformed digest is left out: Redis sends two replies to it.
     Addition {
         peers: REDIS,
-        home: "a",
-        furnish: &[],
+        family_key: "a",
+        setup: &[],
         shapes: &[
             "SET k (v|10) IFNE (v|10) [GET|KEEPTTL|EX 1000|EX n|IFEQ v]",
             "SET k (v|10) (IFDEQ|IFDNE) (d0698444ed39c832|D0698444ED39C832) [GET|KEEPTTL|EX 1000]",
