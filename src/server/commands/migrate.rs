@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -29,6 +28,7 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::{Dialect, ValueRef, payload};
 use pontoon_keyspace::types::{Hash, Limits};
 use pontoon_resp::{ReplyBuffer, put_request};
+use pontoon_resp_client::AsyncClient;
 
 use super::super::dispatch::{Exec, Handler};
 use crate::limits::MIGRATIONS_MAX;
@@ -40,7 +40,7 @@ static PERMITS: Semaphore = Semaphore::const_new(MIGRATIONS_MAX);
 /// Bytes per write. The timeout applies to each write separately.
 const WRITE_LEN: usize = 64 * 1024;
 /// The longest reply line that is accepted, in bytes.
-const LINE_MAX: u64 = 1024;
+const LINE_MAX: usize = 1024;
 /// The timeout if the request gives zero or a negative one.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
 /// A server's reply to a payload in a format that it does not support.
@@ -336,10 +336,10 @@ impl Job {
             return Err(CONNECT_FAILED);
         };
 
-        let mut stream = BufReader::new(stream);
-        self.write(&mut stream, &self.requests).await?;
+        let mut client = AsyncClient::new(stream, LINE_MAX, None);
+        self.write(&mut client, &self.requests).await?;
         for _ in 0..self.setup_replies {
-            if let Some(error) = self.read_error(&mut stream).await? {
+            if let Some(error) = self.read_error(&mut client).await? {
                 replies.record_error(&error);
             }
         }
@@ -349,7 +349,7 @@ impl Job {
         let mut retried = Vec::new();
         let mut requests = Vec::new();
         for item in &self.items {
-            match (self.read_error(&mut stream).await?, &item.expiring) {
+            match (self.read_error(&mut client).await?, &item.expiring) {
                 _ if !is_set_up => {}
                 (None, _) => replies.accepted.push(item),
                 (Some(error), Some(hash)) if error == WRONG_VERSION => {
@@ -362,9 +362,9 @@ impl Job {
             }
         }
 
-        self.write(&mut stream, &requests).await?;
+        self.write(&mut client, &requests).await?;
         for item in retried {
-            match self.read_error(&mut stream).await? {
+            match self.read_error(&mut client).await? {
                 None => replies.accepted.push(item),
                 Some(error) => replies.record_error(&error),
             }
@@ -374,11 +374,11 @@ impl Job {
 
     async fn write(
         &self,
-        stream: &mut BufReader<TcpStream>,
+        client: &mut AsyncClient<TcpStream>,
         bytes: &[u8],
     ) -> Result<(), CommandError> {
         for chunk in bytes.chunks(WRITE_LEN) {
-            let written = timeout(self.timeout, stream.write_all(chunk)).await;
+            let written = timeout(self.timeout, client.send_bytes(chunk)).await;
             if !matches!(written, Ok(Ok(()))) {
                 return Err(WRITE_FAILED);
             }
@@ -389,15 +389,12 @@ impl Job {
     /// Reads one reply, and returns its text if it is an error.
     async fn read_error(
         &self,
-        stream: &mut BufReader<TcpStream>,
+        client: &mut AsyncClient<TcpStream>,
     ) -> Result<Option<String>, CommandError> {
-        let mut line = String::new();
-        let mut limited = stream.take(LINE_MAX);
-        let read = timeout(self.timeout, limited.read_line(&mut line)).await;
-        if !matches!(read, Ok(Ok(_))) || !line.ends_with('\n') {
+        let Ok(Ok(line)) = timeout(self.timeout, client.read_line()).await else {
             return Err(READ_FAILED);
-        }
-        Ok(line.strip_prefix('-').map(|error| error.trim_end().into()))
+        };
+        Ok(line.strip_prefix('-').map(String::from))
     }
 
     /// Deletes the keys that the target accepted.
