@@ -13,23 +13,20 @@ pub fn listen(signals: &Signals, follow: bool) -> anyhow::Result<()> {
 
     let flags = signals.clone();
     let runtime = pontoon_term::runtime(1)?;
-    // Install the handler before the prompt, because an unhandled SIGUSR1 kills the process.
-    let mut usr1 = {
+    let (mut usr1, shutdown) = {
         let _guard = runtime.enter();
-        signal(SignalKind::user_defined1())?
+        let usr1 = signal(SignalKind::user_defined1())?;
+        (usr1, pontoon_term::shutdown_signal())
     };
 
+    let cut_over = flags.cut_over.clone();
+    runtime.spawn(async move {
+        usr1.recv().await;
+        cut_over.store(true, Relaxed);
+    });
     std::thread::spawn(move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = pontoon_term::shutdown_signal() => flags.stop.store(true, Relaxed),
-                _ = usr1.recv() => flags.cut_over.store(true, Relaxed),
-            }
-            // The import can still be stopped after a cut-over was requested.
-            if pontoon_term::shutdown_signal().await.is_ok() {
-                flags.stop.store(true, Relaxed);
-            }
-        });
+        let _ = runtime.block_on(shutdown);
+        flags.stop.store(true, Relaxed);
     });
 
     if follow && io::IsTerminal::is_terminal(&io::stdin()) {
