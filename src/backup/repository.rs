@@ -48,7 +48,7 @@ pub(super) enum PendingUpload {
 
 impl PendingUpload {
     /// Returns a blocking writer for the file's content.
-    pub fn writer(&self) -> io::Result<Box<dyn Write + Send>> {
+    pub(crate) fn writer(&self) -> io::Result<Box<dyn Write + Send>> {
         Ok(match self {
             PendingUpload::Local(file) => {
                 let file = file.as_file().try_clone()?;
@@ -58,7 +58,7 @@ impl PendingUpload {
         })
     }
 
-    pub async fn discard(self) {
+    pub(crate) async fn discard(self) {
         if let PendingUpload::Remote(upload) = self {
             upload.abort().await;
         }

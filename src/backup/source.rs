@@ -10,10 +10,12 @@ use crate::stall::STALL_TIMEOUT;
 pub type Client = AdminClient<Channel>;
 
 /// The largest message of a node: a log entry with its framing.
-pub const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
+pub(crate) const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
 
 /// Waits for a node's next message. A transfer may take any time as long as messages arrive.
-pub async fn receive<T>(message: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
+pub(crate) async fn receive<T>(
+    message: impl Future<Output = tonic::Result<T>>,
+) -> tonic::Result<T> {
     let received = tokio::time::timeout(STALL_TIMEOUT, message).await;
     received.unwrap_or_else(|_| {
         let minutes = STALL_TIMEOUT.as_secs() / 60;

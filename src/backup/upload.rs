@@ -45,7 +45,7 @@ struct State {
 impl Upload {
     /// Must be called within a runtime, which then sends the requests. The object may grow to at
     /// least `len_max` bytes.
-    pub fn new(store: Arc<dyn ObjectStore>, location: Path, len_max: u64) -> Upload {
+    pub(crate) fn new(store: Arc<dyn ObjectStore>, location: Path, len_max: u64) -> Upload {
         Upload(Arc::new(Mutex::new(State {
             store,
             location,
@@ -59,7 +59,7 @@ impl Upload {
     }
 
     /// Sends the rest and completes the object.
-    pub async fn finish(self) -> Result<(), Error> {
+    pub(crate) async fn finish(self) -> Result<(), Error> {
         let location = self.0.lock().location.to_string();
         let upload = self.clone();
         let done = tokio::task::spawn_blocking(move || upload.0.lock().finish()).await;
@@ -74,7 +74,7 @@ impl Upload {
     }
 
     /// Discards the uploaded chunks, which the store would otherwise keep without listing them.
-    pub async fn abort(self) {
+    pub(crate) async fn abort(self) {
         let aborting = self.0.lock().abort();
         if let Some(aborting) = aborting {
             let _ = aborting.await;

@@ -28,7 +28,7 @@ const CHECKED_KEYS: u32 = 1000;
 Examples:
   pontoon bench against ./pontoon-old
   pontoon bench against ./pontoon-old --mix get --pipeline 16 --pairs 3")]
-pub struct Args {
+pub(crate) struct Args {
     /// Path of the other binary
     binary: PathBuf,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub struct Args {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     compare::check_batch_len(&args.pipeline, args.data.value_size)?;
 
     let scratch = args.work_dir.scratch()?;

@@ -25,7 +25,7 @@ Examples:
   pontoon bench backup
   pontoon bench backup --plan hobbyist --before 5 --pairs 3 --output json
   pontoon bench backup --archive /dev/shm        keep the archive off the data disk")]
-pub struct Args {
+pub(crate) struct Args {
     /// Plan of the cluster
     #[arg(long, value_enum, default_value_t = Plan::Premium)]
     plan: Plan,
@@ -40,7 +40,7 @@ pub struct Args {
 const P99_RATIO_MAX: f64 = 1.5;
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let half_load = HalfLoad::measure(args.plan, &args.impact).await?;
     let leader = half_load.leader;
     let keys = args.impact.data.keys;

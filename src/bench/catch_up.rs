@@ -27,7 +27,7 @@ use super::{fill, poll_until};
 Examples:
   pontoon bench catch-up
   pontoon bench catch-up --before 600      also look for elections for ten minutes")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pontoon: cluster::ClusterArgs,
     #[command(flatten)]
@@ -48,7 +48,7 @@ pub struct Args {
 /// A standby has caught up when it has applied what was committed this long before.
 const LAG_MAX: Duration = Duration::from_millis(100);
 
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.work_dir.scratch()?;
     let dir = scratch.path.join("pontoon");
     let pontoon = &Pontoon::start(&dir, Plan::Premium, &args.pontoon).await?;

@@ -22,13 +22,13 @@ use pontoon_resp_client::{AsyncClient, info_field};
 use super::replies::Counter;
 
 /// The cipher suite as it is shown in reports.
-pub const CIPHER: &str = "TLS 1.3, TLS_AES_128_GCM_SHA256";
+pub(crate) const CIPHER: &str = "TLS 1.3, TLS_AES_128_GCM_SHA256";
 /// The timeout for connecting and for each read.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server's address and credentials.
 #[derive(Clone)]
-pub struct Target {
+pub(crate) struct Target {
     /// An address on this machine.
     pub addr: SocketAddr,
     /// Trusts the server's CA.
@@ -41,7 +41,7 @@ pub struct Target {
 ///
 /// # Errors
 /// When the file cannot be read.
-pub fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
+pub(crate) fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     let mut provider = tls::provider().as_ref().clone();
     provider
         .cipher_suites
@@ -54,14 +54,14 @@ pub fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
 }
 
 /// Encodes a request.
-pub fn request(words: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_request(&mut bytes, words);
     bytes
 }
 
 /// A connection that sends requests and waits for their replies.
-pub struct Client {
+pub(crate) struct Client {
     inner: AsyncClient<TlsStream<TcpStream>>,
 }
 
@@ -70,7 +70,7 @@ impl Client {
     ///
     /// # Errors
     /// When either fails or takes too long.
-    pub async fn connect(target: &Target) -> anyhow::Result<Client> {
+    pub(crate) async fn connect(target: &Target) -> anyhow::Result<Client> {
         let connect = async {
             let tcp = TcpStream::connect(target.addr).await?;
             tcp.set_nodelay(true)?;
@@ -100,7 +100,7 @@ impl Client {
     }
 
     /// Returns the socket and the TLS session, for a caller that does its own I/O.
-    pub fn into_parts(self) -> (TcpStream, rustls::ClientConnection) {
+    pub(crate) fn into_parts(self) -> (TcpStream, rustls::ClientConnection) {
         self.inner.into_stream().into_inner()
     }
 
@@ -108,7 +108,7 @@ impl Client {
     ///
     /// # Errors
     /// When the server replies with an error, or does not reply.
-    pub async fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
+    pub(crate) async fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
         match self.answers(&request(words), 1).await?.remove(0) {
             Value::Error(text) => bail!(text),
             reply => Ok(reply),
@@ -119,7 +119,11 @@ impl Client {
     ///
     /// # Errors
     /// When a reply does not arrive.
-    pub async fn answers(&mut self, requests: &[u8], count: usize) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn answers(
+        &mut self,
+        requests: &[u8],
+        count: usize,
+    ) -> anyhow::Result<Vec<Value>> {
         self.inner.send_bytes(requests).await?;
         Ok(self.inner.read_replies(count).await?)
     }
@@ -128,7 +132,7 @@ impl Client {
     ///
     /// # Errors
     /// When a reply is an error or does not arrive.
-    pub async fn ask_many(&mut self, requests: &[u8], count: u64) -> anyhow::Result<()> {
+    pub(crate) async fn ask_many(&mut self, requests: &[u8], count: u64) -> anyhow::Result<()> {
         self.inner.send_bytes(requests).await?;
 
         let mut counter = Counter::default();
@@ -145,14 +149,14 @@ impl Client {
         Ok(())
     }
 
-    pub async fn config_set(&mut self, name: &str, value: &str) -> anyhow::Result<()> {
+    pub(crate) async fn config_set(&mut self, name: &str, value: &str) -> anyhow::Result<()> {
         let words = ["CONFIG", "SET", name, value];
         let reply = self.ask(&words.map(str::as_bytes)).await;
         reply.map(drop).with_context(|| words.join(" "))
     }
 
     /// A numeric field of INFO that the server must have.
-    pub async fn info_number(&mut self, field: &str) -> anyhow::Result<u64> {
+    pub(crate) async fn info_number(&mut self, field: &str) -> anyhow::Result<u64> {
         let number = self.info(field).await?.and_then(|text| text.parse().ok());
         number.with_context(|| format!("INFO does not report {field}"))
     }
@@ -161,7 +165,7 @@ impl Client {
     ///
     /// # Errors
     /// When INFO fails.
-    pub async fn info(&mut self, field: &str) -> anyhow::Result<Option<String>> {
+    pub(crate) async fn info(&mut self, field: &str) -> anyhow::Result<Option<String>> {
         let reply = self.ask(&[b"INFO", b"everything"]).await?;
         Ok(info_field(&reply, field))
     }

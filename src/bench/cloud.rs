@@ -42,7 +42,7 @@ Examples:
   pontoon bench cloud --durability sync --load lone,incr
   pontoon bench cloud --round-trip 2 --sync-delay 0.5 --output json"
 )]
-pub struct Args {
+pub(crate) struct Args {
     /// Pontoon's durability mode
     #[arg(long, value_name = "MODE", default_value = "async", value_parser = ["async", "sync"], ignore_case = true)]
     durability: String,
@@ -126,7 +126,7 @@ fn parse_delay(text: &str) -> anyhow::Result<Duration> {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.common.work_dir.scratch()?;
     let program = &args.common.valkey_server;
     let mut valkey = Redis::start_without_log(program, &scratch.create_dir("valkey")?).await?;

@@ -18,7 +18,7 @@ use super::process::Process;
 
 /// The options for the nodes of a cluster.
 #[derive(Debug, Clone, clap::Args)]
-pub struct ClusterArgs {
+pub(crate) struct ClusterArgs {
     /// Memory of each node, in MiB
     #[arg(long, value_name = "MB", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
     pub memory: u64,
@@ -31,7 +31,7 @@ pub struct ClusterArgs {
 }
 
 /// A running `pontoon dev` cluster.
-pub struct Pontoon {
+pub(crate) struct Pontoon {
     dir: PathBuf,
     credentials: Arc<Credentials>,
     /// The supervisor. Dropping it shuts down the nodes and gateways.
@@ -40,7 +40,7 @@ pub struct Pontoon {
 
 /// Statistics of the nodes' logs and stores.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LogStats {
+pub(crate) struct LogStats {
     /// The number of log syncs at the primary since it started.
     pub leader_syncs: u64,
     /// The number of log syncs at all nodes.
@@ -50,18 +50,22 @@ pub struct LogStats {
 }
 
 /// How long the cluster may take to become available, or its stores to catch up.
-pub const READY_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Pontoon {
     /// Starts a cluster in `dir` and waits until it is healthy.
-    pub async fn start(dir: &Path, plan: Plan, options: &ClusterArgs) -> anyhow::Result<Pontoon> {
+    pub(crate) async fn start(
+        dir: &Path,
+        plan: Plan,
+        options: &ClusterArgs,
+    ) -> anyhow::Result<Pontoon> {
         Pontoon::start_binary(&std::env::current_exe()?, dir, plan, options).await
     }
 
     /// Like [`Pontoon::start`], with another build of Pontoon.
-    pub async fn start_binary(
+    pub(crate) async fn start_binary(
         binary: &Path,
         dir: &Path,
         plan: Plan,
@@ -96,23 +100,23 @@ impl Pontoon {
     }
 
     /// Waits until one node is the primary and all others are running as standbys.
-    pub async fn wait_healthy(&self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_healthy(&self) -> anyhow::Result<()> {
         wait_healthy(&self.dir, None).await
     }
 
     /// Reads the cluster's current status from the supervisor's status file.
-    pub fn status(&self) -> anyhow::Result<StatusFile> {
+    pub(crate) fn status(&self) -> anyhow::Result<StatusFile> {
         StatusFile::read(&self.dir)
     }
 
     /// The service endpoint.
-    pub fn gateway(&self) -> anyhow::Result<Target> {
+    pub(crate) fn gateway(&self) -> anyhow::Result<Target> {
         let status = self.status()?;
         self.target(SocketAddr::from(([127, 0, 0, 1], status.port)), &status)
     }
 
     /// The primary's node ID and direct address.
-    pub fn leader(&self) -> anyhow::Result<(u64, Target)> {
+    pub(crate) fn leader(&self) -> anyhow::Result<(u64, Target)> {
         let status = self.status()?;
         let node = status.nodes.iter().find(|n| n.role == "primary");
         let node = node.context("the Pontoon cluster has no primary")?;
@@ -128,7 +132,7 @@ impl Pontoon {
     }
 
     /// The process IDs of the nodes, and optionally of the gateways.
-    pub fn pids(&self, gateways: bool) -> anyhow::Result<Vec<u32>> {
+    pub(crate) fn pids(&self, gateways: bool) -> anyhow::Result<Vec<u32>> {
         let status = self.status()?;
         let nodes = status.nodes.iter().filter_map(|n| n.pid);
         let gateway_pids = status.gateways.iter().filter_map(|g| g.pid);
@@ -136,7 +140,7 @@ impl Pontoon {
     }
 
     /// Collects log and store statistics from every node.
-    pub async fn log_stats(&self) -> anyhow::Result<LogStats> {
+    pub(crate) async fn log_stats(&self) -> anyhow::Result<LogStats> {
         let mut log_stats = LogStats::default();
         for node in &self.status()?.nodes {
             let log = log_status(&self.credentials, node.id, &node.peer_addr).await?;
@@ -150,7 +154,7 @@ impl Pontoon {
     }
 
     /// Connects to a node's admin port.
-    pub async fn admin_client(&self, id: u64) -> anyhow::Result<grpc::Client> {
+    pub(crate) async fn admin_client(&self, id: u64) -> anyhow::Result<grpc::Client> {
         let status = self.status()?;
         let node = status.nodes.iter().find(|n| n.id == id);
         let node = node.with_context(|| format!("there is no node {id}"))?;
@@ -158,18 +162,22 @@ impl Pontoon {
     }
 
     /// Connects to the admin port at `addr`, for a node that the supervisor does not manage.
-    pub async fn admin_client_at(&self, id: u64, addr: &str) -> anyhow::Result<grpc::Client> {
+    pub(crate) async fn admin_client_at(
+        &self,
+        id: u64,
+        addr: &str,
+    ) -> anyhow::Result<grpc::Client> {
         Ok(grpc::connect(&self.credentials, addr, Some(id), REQUEST_TIMEOUT).await?)
     }
 
     /// Waits until the stores have written their backlog.
-    pub async fn wait_settled(&self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_settled(&self) -> anyhow::Result<()> {
         wait_settled(async || Ok(self.log_stats().await?.backlog_bytes)).await
     }
 }
 
 /// Requests the status of a node's log at its peer address.
-pub async fn log_status(
+pub(crate) async fn log_status(
     credentials: &Arc<Credentials>,
     id: u64,
     addr: &str,
@@ -183,7 +191,7 @@ pub async fn log_status(
 }
 
 /// Waits until the backlog of the stores is that of an idle cluster.
-pub async fn wait_settled(
+pub(crate) async fn wait_settled(
     backlog_bytes: impl AsyncFn() -> anyhow::Result<u64>,
 ) -> anyhow::Result<()> {
     let started = Instant::now();

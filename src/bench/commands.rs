@@ -41,7 +41,7 @@ const SETUP_PIPELINE: usize = 2000;
 Examples:
   pontoon bench commands
   pontoon bench commands --only lrem,setbit --elements 1000000 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pontoon: cluster::ClusterArgs,
     /// Elements of each collection; a large string has 100 times as many bytes
@@ -139,7 +139,7 @@ impl Row {
     }
 }
 
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let cases = select_cases(&args.only)?;
     let scratch = args.work_dir.scratch()?;
 

@@ -31,7 +31,7 @@ const BATCH_LEN_MAX: u64 = 16 * 1024 * 1024;
 
 /// The options of the throughput comparison.
 #[derive(Debug, clap::Args)]
-pub struct CompareArgs {
+pub(crate) struct CompareArgs {
     /// Pontoon's plan, which sets the number of nodes
     #[arg(long, value_enum, default_value = "hobbyist")]
     plan: Plan,
@@ -128,7 +128,7 @@ struct Sides {
 }
 
 /// Fails if the deepest pipeline exceeds `BATCH_LEN_MAX`.
-pub fn check_batch_len(pipelines: &[u64], value_size: u32) -> anyhow::Result<()> {
+pub(crate) fn check_batch_len(pipelines: &[u64], value_size: u32) -> anyhow::Result<()> {
     let widest = pipelines.iter().max().copied().unwrap_or(1) * u64::from(value_size);
     ensure!(
         widest <= BATCH_LEN_MAX,
@@ -138,7 +138,7 @@ pub fn check_batch_len(pipelines: &[u64], value_size: u32) -> anyhow::Result<()>
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &CompareArgs) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &CompareArgs) -> anyhow::Result<ExitStatus> {
     check_batch_len(&args.pipeline, args.data.value_size)?;
     let scratch = args.work_dir.scratch()?;
 

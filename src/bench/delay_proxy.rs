@@ -25,13 +25,13 @@ const CHUNK_LEN: usize = 256 * 1024;
 const CHUNKS_MAX: usize = 256;
 
 /// Stops accepting when dropped. A connection lasts until its ends close.
-pub struct DelayProxy {
+pub(crate) struct DelayProxy {
     pub addr: SocketAddr,
     _accepting: JoinSet<()>,
 }
 
 impl DelayProxy {
-    pub async fn start(to: SocketAddr, round_trip: Duration) -> io::Result<DelayProxy> {
+    pub(crate) async fn start(to: SocketAddr, round_trip: Duration) -> io::Result<DelayProxy> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let addr = listener.local_addr()?;
 

@@ -22,7 +22,7 @@ use super::workload::Workload;
 /// So many keys to choose from that a write practically never finds its key.
 const KEYS: u64 = 1_000_000_000_000;
 const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
-pub const POLICIES: [&str; 9] = [
+pub(crate) const POLICIES: [&str; 9] = [
     "allkeys-lru",
     "allkeys-lfu",
     "allkeys-s3fifo",
@@ -40,7 +40,7 @@ pub const POLICIES: [&str; 9] = [
 Examples:
   pontoon bench eviction
   pontoon bench eviction --policy allkeys-lfu --memory 1024 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pontoon: cluster::ClusterArgs,
     /// Eviction policies to measure; Valkey uses LRU in place of S3-FIFO
@@ -59,7 +59,7 @@ pub struct Args {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut rows = Vec::new();
     let mut version = String::new();
     for policy in &args.policy {

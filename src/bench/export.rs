@@ -23,7 +23,7 @@ Examples:
   pontoon bench export --plan hobbyist --before 5 --pairs 3
   pontoon bench export --plan hobbyist --memory 3072 \\
       --keys 2100000 --value-size 1024 --pairs 1        2 GiB of data")]
-pub struct Args {
+pub(crate) struct Args {
     /// Plan of the cluster
     #[arg(long, value_enum, default_value_t = Plan::Premium)]
     plan: Plan,
@@ -40,7 +40,7 @@ const P99_RATIO_MAX: f64 = 2.0;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let half_load = HalfLoad::measure(args.plan, &args.impact).await?;
     let (_, primary) = half_load.pontoon.leader()?;
 

@@ -29,7 +29,7 @@ use super::{poll_until, process};
 Examples:
   pontoon bench failover
   pontoon bench failover --count 20 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pontoon: cluster::ClusterArgs,
     /// Number of times to kill the primary
@@ -79,7 +79,7 @@ impl WriteTracker {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeouts = timeouts(&args.pontoon.settings)?;
     let scratch = args.work_dir.scratch()?;
     let dir = scratch.path.join("pontoon");

@@ -42,7 +42,7 @@ Examples:
   pontoon bench field-expiry
   pontoon bench field-expiry --hash-size 10 --spread 10
   pontoon bench field-expiry --redis-server redis-server --output json")]
-pub struct Args {
+pub(crate) struct Args {
     /// Pontoon's plan; the primary is measured
     #[arg(long, value_enum, default_value = "hobbyist")]
     plan: Plan,
@@ -95,7 +95,7 @@ struct Side {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.work_dir.scratch()?;
     let mut peer = Redis::start(&args.redis_server, &scratch.create_dir("peer")?, None).await?;
     let pontoon = Pontoon::start(&scratch.path.join("pontoon"), args.plan, &args.pontoon).await?;

@@ -14,11 +14,11 @@ const CONNECTIONS: u64 = 8;
 /// scattered order.
 const STRIDE: u64 = 1_000_000_007;
 /// The maximum number of keys. It is less than `STRIDE`, so that the two are always coprime.
-pub const KEYS_MAX: u64 = 100_000_000;
+pub(crate) const KEYS_MAX: u64 = 100_000_000;
 
 /// The options for the data that is loaded before a benchmark.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub struct DataArgs {
+pub(crate) struct DataArgs {
     /// Number of 16-byte keys to load beforehand
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     pub keys: u64,
@@ -29,7 +29,7 @@ pub struct DataArgs {
 
 /// The data type in which the keys and values are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// One string per key
     Strings,
     /// Fields of one hash
@@ -66,7 +66,7 @@ impl Kind {
     }
 
     /// The number of top-level keys after `data` has been loaded.
-    pub fn keys(self, data: DataArgs) -> u64 {
+    pub(crate) fn keys(self, data: DataArgs) -> u64 {
         match self {
             Kind::Strings | Kind::Hashes => data.keys,
             Kind::Hash | Kind::Set | Kind::Zset => 1,
@@ -75,12 +75,12 @@ impl Kind {
 }
 
 /// Sets each key once, as a string, in a scattered order.
-pub async fn fill(target: &Target, name: &str, data: DataArgs) -> anyhow::Result<()> {
+pub(crate) async fn fill(target: &Target, name: &str, data: DataArgs) -> anyhow::Result<()> {
     fill_as(Kind::Strings, target, name, data).await
 }
 
 /// Like [`fill`], for any data type.
-pub async fn fill_as(
+pub(crate) async fn fill_as(
     kind: Kind,
     target: &Target,
     name: &str,
@@ -91,7 +91,7 @@ pub async fn fill_as(
 }
 
 /// Sends one request for each number below `keys`, in a scattered order.
-pub async fn fill_with(
+pub(crate) async fn fill_with(
     target: &Target,
     name: &str,
     keys: u64,

@@ -9,7 +9,7 @@ const TOLERANCE: f64 = 0.05;
 
 /// The target for the median of a ratio of rates or times.
 #[derive(Debug, Clone, Copy)]
-pub enum Goal {
+pub(crate) enum Goal {
     AtLeast(f64),
     AtMost(f64),
 }
@@ -23,7 +23,7 @@ impl Goal {
     }
 
     /// Formats the target and the verdict, such as `at least 0.90: met`.
-    pub fn text(self, median: f64) -> String {
+    pub(crate) fn text(self, median: f64) -> String {
         let verdict = if self.is_met(median) { "met" } else { "missed" };
         match self {
             Goal::AtLeast(limit) => format!("at least {limit:.2}: {verdict}"),
@@ -31,7 +31,7 @@ impl Goal {
         }
     }
 
-    pub fn json(self, median: f64) -> Value {
+    pub(crate) fn json(self, median: f64) -> Value {
         let met = self.is_met(median);
         match self {
             Goal::AtLeast(limit) => json!({ "at_least": limit, "met": met }),

@@ -26,11 +26,11 @@ use super::workload::Workload;
 const LOAD_FRACTION: f64 = 0.5;
 const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the measured operation may take.
-pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The options for the cluster, its data and the load.
 #[derive(Debug, clap::Args)]
-pub struct ImpactArgs {
+pub(crate) struct ImpactArgs {
     #[command(flatten)]
     pontoon: cluster::ClusterArgs,
     #[command(flatten)]
@@ -52,7 +52,7 @@ pub struct ImpactArgs {
 }
 
 /// A cluster with its data loaded, and a write load at half of its measured peak rate.
-pub struct HalfLoad {
+pub(crate) struct HalfLoad {
     pub pontoon: Pontoon,
     /// The ID of the primary at the time the data was loaded.
     pub leader: u64,
@@ -65,7 +65,7 @@ pub struct HalfLoad {
 }
 
 /// Two measurements of the same load: before an operation and during it.
-pub struct Pair {
+pub(crate) struct Pair {
     before: Measurement,
     during: Measurement,
 }
@@ -78,13 +78,13 @@ impl Pair {
 }
 
 /// The ratios of the p99 latency during the operation to that before it.
-pub fn p99_ratio(pairs: &[Pair]) -> anyhow::Result<Spread> {
+pub(crate) fn p99_ratio(pairs: &[Pair]) -> anyhow::Result<Spread> {
     Spread::of_ratios(pairs.iter().map(Pair::p99)).context("no write was acknowledged")
 }
 
 impl HalfLoad {
     /// Starts a cluster, loads the data, and measures the peak write rate.
-    pub async fn measure(plan: Plan, args: &ImpactArgs) -> anyhow::Result<HalfLoad> {
+    pub(crate) async fn measure(plan: Plan, args: &ImpactArgs) -> anyhow::Result<HalfLoad> {
         let scratch = args.work_dir.scratch()?;
         let dir = scratch.path.join("pontoon");
         let pontoon = Pontoon::start(&dir, plan, &args.pontoon).await?;
@@ -122,7 +122,7 @@ impl HalfLoad {
     }
 
     /// Measures the load alone and then during `work`. Also returns the result of `work`.
-    pub async fn pair<T>(
+    pub(crate) async fn pair<T>(
         &self,
         label: &str,
         work: impl Future<Output = anyhow::Result<T>>,
@@ -135,7 +135,7 @@ impl HalfLoad {
     }
 
     /// Measures the load while `work` runs. Also returns the result of `work`.
-    pub async fn during<T>(
+    pub(crate) async fn during<T>(
         &self,
         label: &str,
         work: impl Future<Output = anyhow::Result<T>>,
@@ -157,7 +157,7 @@ impl HalfLoad {
 
     /// Formats the results as a table. `label` names the rows that were measured during the
     /// operation.
-    pub fn table(&self, label: &str, pairs: &[Pair]) -> String {
+    pub(crate) fn table(&self, label: &str, pairs: &[Pair]) -> String {
         let row = |name: &str, measurement: &Measurement| {
             let mut row = vec![name.to_string(), format!("{:.1}", measurement.seconds)];
             row.push(format!("{:.0}", measurement.rate()));
@@ -174,7 +174,7 @@ impl HalfLoad {
         table(&rows)
     }
 
-    pub fn json(&self, pairs: &[Pair], p99_ratio: Spread) -> Json {
+    pub(crate) fn json(&self, pairs: &[Pair], p99_ratio: Spread) -> Json {
         let pair = |p: &Pair| json!({ "before": json_of(&p.before), "during": json_of(&p.during) });
         let pairs: Vec<Json> = pairs.iter().map(pair).collect();
         json!({ "peak": json_of(&self.peak), "pairs": pairs, "p99_ratio": p99_ratio.json() })

@@ -26,7 +26,7 @@ use super::process::Process;
 Examples:
   pontoon bench join
   pontoon bench join --keys 100000 --before 5 --pairs 3 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     impact: impact::ImpactArgs,
 }
@@ -37,7 +37,7 @@ const P99_RATIO_MAX: f64 = 3.0;
 const FIRST_NEW_ID: u64 = 4;
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let half_load = HalfLoad::measure(Plan::Premium, &args.impact).await?;
     let leader = half_load.leader;
     let keys = args.impact.data.keys;

@@ -26,7 +26,7 @@ use super::workload::{CHANNEL, Random, Requests, Workload};
 
 /// The parameters of a load.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Shape {
+pub(crate) struct Shape {
     pub mix: Workload,
     pub connections: usize,
     /// The number of requests in a batch.
@@ -45,7 +45,7 @@ pub struct Shape {
 
 /// The results of a load's measured window.
 #[derive(Debug, Clone)]
-pub struct Measurement {
+pub(crate) struct Measurement {
     pub replies: u64,
     /// The length of the window.
     pub seconds: f64,
@@ -62,23 +62,23 @@ pub struct Measurement {
 
 impl Measurement {
     /// Replies per second.
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.replies as f64 / self.seconds
     }
 
     /// A percentile of the latency, in microseconds.
-    pub fn percentile(&self, percent: f64) -> f64 {
+    pub(crate) fn percentile(&self, percent: f64) -> f64 {
         self.latency.value_at_quantile(percent / 100.0) as f64
     }
 }
 
 /// A histogram for up to a minute in microseconds, with three significant digits.
-pub fn latency_histogram() -> Histogram<u64> {
+pub(crate) fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 60_000_000, 3).expect("sound bounds")
 }
 
 /// A load that runs on its own thread. Dropping it stops the load.
-pub struct Load {
+pub(crate) struct Load {
     /// Receives the start time of the warm-up, once all clients have connected.
     started: Option<oneshot::Receiver<Instant>>,
     done: oneshot::Receiver<anyhow::Result<Measurement>>,
@@ -95,7 +95,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECT_AT_ONCE: usize = 50;
 
 impl Load {
-    pub fn start(target: Target, shape: Shape, seed: u64) -> anyhow::Result<Load> {
+    pub(crate) fn start(target: Target, shape: Shape, seed: u64) -> anyhow::Result<Load> {
         let (started_sender, started) = oneshot::channel();
         let (result_sender, done) = oneshot::channel();
         let stop = Arc::new(AtomicBool::new(false));
@@ -130,12 +130,12 @@ impl Load {
     }
 
     /// Closes the measured window early. [`Load::wait`] returns the results.
-    pub fn finish(&self) {
+    pub(crate) fn finish(&self) {
         self.finish.store(true, Ordering::Relaxed);
     }
 
     /// Waits until all clients have connected, and returns the start time of the warm-up.
-    pub async fn wait_started(&mut self) -> anyhow::Result<Instant> {
+    pub(crate) async fn wait_started(&mut self) -> anyhow::Result<Instant> {
         let started = self
             .started
             .take()
@@ -150,7 +150,7 @@ impl Load {
     }
 
     /// Waits for the results. Fails if a connection or a request failed.
-    pub async fn wait(mut self) -> anyhow::Result<Measurement> {
+    pub(crate) async fn wait(mut self) -> anyhow::Result<Measurement> {
         (&mut self.done)
             .await
             .context("the load generator's thread exited")?

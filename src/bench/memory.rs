@@ -28,7 +28,7 @@ Examples:
   pontoon bench memory
   pontoon bench memory --kind hashes --plan hobbyist
   pontoon bench memory --keys 100000 --plan premium --output json")]
-pub struct Args {
+pub(crate) struct Args {
     /// Pontoon's plan; standbys are measured too
     #[arg(long, value_enum, default_value = "premium")]
     plan: Plan,
@@ -62,7 +62,7 @@ struct Side {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.work_dir.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");

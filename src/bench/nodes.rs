@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SETTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The size, simulated delays and settings of a cluster.
-pub struct Layout {
+pub(crate) struct Layout {
     pub nodes: u64,
     pub memory_mib: u64,
     /// The time added between the nodes; `None` connects them directly.
@@ -115,7 +115,7 @@ impl Member {
 }
 
 /// A running cluster.
-pub struct Nodes {
+pub(crate) struct Nodes {
     /// The first element is the most recently observed primary.
     running: Vec<(Member, Process)>,
     credentials: Arc<Credentials>,
@@ -123,7 +123,7 @@ pub struct Nodes {
 
 impl Nodes {
     /// Starts a cluster in `dir` and waits for its primary.
-    pub async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Nodes> {
+    pub(crate) async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Nodes> {
         let ids: Vec<u64> = (1..=layout.nodes).collect();
         certs::complete(dir, CLUSTER_ID, &ids, &[], certs::Renew::Ending)?;
 
@@ -161,11 +161,11 @@ impl Nodes {
         Ok(nodes)
     }
 
-    pub fn primary(&self) -> &Target {
+    pub(crate) fn primary(&self) -> &Target {
         &self.running[0].0.target
     }
 
-    pub fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.running
             .iter()
             .map(|(_, process)| process.pid())
@@ -173,7 +173,7 @@ impl Nodes {
     }
 
     /// Waits until a node is the primary. Fails if any node has exited.
-    pub async fn find_primary(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn find_primary(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
             for (_, process) in &mut self.running {
@@ -195,7 +195,7 @@ impl Nodes {
     }
 
     /// Fails if the primary has changed, because requests were then forwarded.
-    pub async fn check_primary(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn check_primary(&mut self) -> anyhow::Result<()> {
         let before = self.primary().addr;
         self.find_primary().await?;
         ensure!(
@@ -206,14 +206,14 @@ impl Nodes {
     }
 
     /// Kills the primary and waits until a standby is promoted.
-    pub async fn fail_over(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn fail_over(&mut self) -> anyhow::Result<()> {
         self.find_primary().await?;
         self.running.remove(0).1.kill();
         self.find_primary().await
     }
 
     /// Changes a replicated setting of a new cluster.
-    pub async fn config_set(&self, name: &str, value: &str) -> anyhow::Result<()> {
+    pub(crate) async fn config_set(&self, name: &str, value: &str) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
             let mut client = Client::connect(self.primary()).await?;
@@ -226,7 +226,7 @@ impl Nodes {
     }
 
     /// The status of each node's log.
-    pub async fn logs(&self) -> anyhow::Result<Vec<LogStatusReply>> {
+    pub(crate) async fn logs(&self) -> anyhow::Result<Vec<LogStatusReply>> {
         let requests = self.running.iter().map(|(member, _)| async move {
             log_status(&self.credentials, member.id, &member.peer_addr.to_string()).await
         });
@@ -234,7 +234,7 @@ impl Nodes {
     }
 
     /// The most bytes that any node has not yet written to its store.
-    pub async fn backlog_bytes(&self) -> anyhow::Result<u64> {
+    pub(crate) async fn backlog_bytes(&self) -> anyhow::Result<u64> {
         let logs = self.logs().await?;
         Ok(logs
             .iter()

@@ -24,14 +24,14 @@ use super::tls_stream::DirectTlsStream;
 use super::workload::Workload;
 
 /// A running no-op server. Dropping it stops the server.
-pub struct NoopServer {
+pub(crate) struct NoopServer {
     pub target: Target,
     _stop: oneshot::Sender<()>,
 }
 
 impl NoopServer {
     /// Starts a server that answers every request with a typical reply for `mix`.
-    pub fn start(mix: Workload, value_size: usize) -> anyhow::Result<NoopServer> {
+    pub(crate) fn start(mix: Workload, value_size: usize) -> anyhow::Result<NoopServer> {
         let dir = super::workdir::Scratch::temporary()?;
         certs::complete(&dir.path, "bench", &[], &[], certs::Renew::Ending)?;
         let certificate = Certificate::open(Pair {
@@ -116,7 +116,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const DURATION: Duration = Duration::from_secs(2);
 
 /// Measures the highest rate that the generator reaches for `shape`, against a no-op server.
-pub async fn generator_limit(shape: Shape) -> anyhow::Result<Measurement> {
+pub(crate) async fn generator_limit(shape: Shape) -> anyhow::Result<Measurement> {
     let server = NoopServer::start(shape.mix, shape.value_size)?;
     let shape = Shape {
         warm_up: WARM_UP,

@@ -18,7 +18,7 @@ use super::workload::Workload;
 
 /// The number and length of the runs.
 #[derive(Debug, clap::Args)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
@@ -34,7 +34,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    pub fn shape(&self, mix: Workload, pipeline: u64, keys: u64, value_size: u32) -> Shape {
+    pub(crate) fn shape(&self, mix: Workload, pipeline: u64, keys: u64, value_size: u32) -> Shape {
         Shape {
             mix,
             connections: self.connections as usize,
@@ -49,14 +49,14 @@ impl Schedule {
 }
 
 /// A running server of any kind.
-pub enum Server<'a> {
+pub(crate) enum Server<'a> {
     Pontoon(&'a Pontoon),
     Nodes(&'a Nodes),
     Peer(&'a mut Redis),
 }
 
 impl Server<'_> {
-    pub fn target(&self) -> anyhow::Result<Target> {
+    pub(crate) fn target(&self) -> anyhow::Result<Target> {
         match self {
             Server::Pontoon(pontoon) => Ok(pontoon.leader()?.1),
             Server::Nodes(nodes) => Ok(nodes.primary().clone()),
@@ -64,7 +64,7 @@ impl Server<'_> {
         }
     }
 
-    pub fn pids(&self) -> anyhow::Result<Vec<u32>> {
+    pub(crate) fn pids(&self) -> anyhow::Result<Vec<u32>> {
         match self {
             Server::Pontoon(pontoon) => pontoon.pids(false),
             Server::Nodes(nodes) => Ok(nodes.pids()),
@@ -73,7 +73,7 @@ impl Server<'_> {
     }
 
     /// Waits until the server has written its backlog or rewritten its log.
-    pub async fn wait_settled(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_settled(&mut self) -> anyhow::Result<()> {
         match self {
             Server::Pontoon(pontoon) => pontoon.wait_settled().await,
             Server::Nodes(nodes) => wait_settled(async || nodes.backlog_bytes().await).await,
@@ -91,7 +91,7 @@ struct Run {
 }
 
 /// The results of one load.
-pub struct Row {
+pub(crate) struct Row {
     pub load: String,
     /// The median figures of this binary, and of the other server.
     medians: [Run; 2],
@@ -101,7 +101,7 @@ pub struct Row {
 }
 
 impl Row {
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let [ours, other] = self.medians.each_ref().map(|run| {
             json!({
                 "rate": run.rate.round(),
@@ -121,7 +121,7 @@ impl Row {
 }
 
 /// The order of the two sides in a pair.
-pub fn order(pair: u32) -> [usize; 2] {
+pub(crate) fn order(pair: u32) -> [usize; 2] {
     if pair.is_multiple_of(2) {
         [0, 1]
     } else {
@@ -130,7 +130,7 @@ pub fn order(pair: u32) -> [usize; 2] {
 }
 
 /// Compares the first server with the second.
-pub async fn measure(
+pub(crate) async fn measure(
     load: String,
     servers: &mut [Server<'_>; 2],
     shape: Shape,
@@ -189,7 +189,7 @@ async fn run(server: &Server<'_>, shape: Shape, seed: u64) -> anyhow::Result<Run
 }
 
 /// Formats the rows as a table, with each of this binary's figures beside that of `other`.
-pub fn table(rows: &[Row], other: &str) -> String {
+pub(crate) fn table(rows: &[Row], other: &str) -> String {
     let header = [
         "", "rate/s", other, "ratio", "p50 ms", other, "p99 ms", other, "CPU us", other,
     ];

@@ -28,7 +28,7 @@ use super::workload::{TTL_SECONDS, value_of};
 Examples:
   pontoon bench per-key
   pontoon bench per-key --shape counter,hash --keys 500000 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     /// Shapes to measure [default: all]
     #[arg(long, value_enum, value_delimiter = ',')]
     shape: Vec<KeyShape>,
@@ -124,7 +124,7 @@ impl Usage {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let shapes = match args.shape.as_slice() {
         [] => KeyShape::value_variants(),
         chosen => chosen,

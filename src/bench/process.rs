@@ -19,7 +19,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A child process whose output goes to a file.
-pub struct Process {
+pub(crate) struct Process {
     name: String,
     child: Child,
     output_path: PathBuf,
@@ -27,7 +27,7 @@ pub struct Process {
 
 impl Process {
     /// Starts `program` and redirects its output to `output_path`.
-    pub fn start(
+    pub(crate) fn start(
         name: &str,
         program: &Path,
         args: &[String],
@@ -37,7 +37,11 @@ impl Process {
     }
 
     /// Like [`Process::start`], for a command that needs more than arguments.
-    pub fn spawn(name: &str, command: &mut Command, output_path: &Path) -> anyhow::Result<Process> {
+    pub(crate) fn spawn(
+        name: &str,
+        command: &mut Command,
+        output_path: &Path,
+    ) -> anyhow::Result<Process> {
         let file = File::create(output_path).with_context(|| output_path.display().to_string())?;
         let child = command
             .stdin(Stdio::null())
@@ -56,12 +60,12 @@ impl Process {
         })
     }
 
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// Fails if the process has exited. The error includes its last lines of output.
-    pub fn check(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn check(&mut self) -> anyhow::Result<()> {
         let Some(status) = self.child.try_wait()? else {
             return Ok(());
         };
@@ -73,18 +77,18 @@ impl Process {
         bail!("{} exited ({status}): {}", self.name, last.join(" | "));
     }
 
-    pub fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         signal_pid(self.child.id(), signal);
     }
 
     /// Kills the process and waits for it to exit.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
     /// Waits for the process to exit. Returns false if it is still running after `timeout`.
-    pub fn wait(&mut self, timeout: Duration) -> bool {
+    pub(crate) fn wait(&mut self, timeout: Duration) -> bool {
         let started = Instant::now();
         while started.elapsed() < timeout {
             if !matches!(self.child.try_wait(), Ok(None)) {
@@ -110,7 +114,7 @@ impl Drop for Process {
 
 /// Returns a free loopback address. No address is returned twice, because servers that start at the
 /// same time may not have bound theirs yet.
-pub fn unused_addr() -> anyhow::Result<SocketAddr> {
+pub(crate) fn unused_addr() -> anyhow::Result<SocketAddr> {
     static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     const ATTEMPTS_MAX: usize = 1000;
 
@@ -124,20 +128,20 @@ pub fn unused_addr() -> anyhow::Result<SocketAddr> {
 }
 
 /// Sends a signal to a process of a cluster that this benchmark started.
-pub fn signal_pid(pid: u32, signal: Signal) {
+pub(crate) fn signal_pid(pid: u32, signal: Signal) {
     if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
         let _ = kill_process(pid, signal);
     }
 }
 
 /// The current and the peak resident memory of a process, in bytes.
-pub fn resident(pid: u32) -> anyhow::Result<(u64, u64)> {
+pub(crate) fn resident(pid: u32) -> anyhow::Result<(u64, u64)> {
     Ok((status_bytes(pid, "VmRSS")?, status_bytes(pid, "VmHWM")?))
 }
 
 /// Resident bytes without mapped files, such as the binary, which the kernel shares and can
 /// reclaim.
-pub fn private(pid: u32) -> anyhow::Result<u64> {
+pub(crate) fn private(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "RssAnon")
 }
 
@@ -158,14 +162,14 @@ fn status_bytes(pid: u32, name: &str) -> anyhow::Result<u64> {
 }
 
 /// The total CPU time that these processes have used.
-pub fn cpu_seconds(pids: &[u32]) -> f64 {
+pub(crate) fn cpu_seconds(pids: &[u32]) -> f64 {
     let ticks: u64 = pids.iter().filter_map(|pid| cpu_ticks(*pid)).sum();
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
 /// The mean steal time per CPU since boot, or 0 if it is unknown. Steal time delays the replies of
 /// any server, so it helps to explain latency outliers.
-pub fn stolen_seconds() -> f64 {
+pub(crate) fn stolen_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     stolen_ticks(&stat) / rustix::param::clock_ticks_per_second() as f64
 }

@@ -12,14 +12,14 @@ use super::client::{Client, Target, tls_config};
 use super::process::{Process, unused_addr};
 
 /// The default name of the server binary.
-pub const PROGRAM: &str = "redis-server";
+pub(crate) const PROGRAM: &str = "redis-server";
 
 /// How long the server may take to start, or to finish rewriting its append-only file.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running Redis or Valkey server.
-pub struct Redis {
+pub(crate) struct Redis {
     dir: PathBuf,
     port: u16,
     target: Target,
@@ -31,7 +31,7 @@ impl Redis {
     /// Starts a server in `dir`, with the same kind of certificate as Pontoon, and waits until it
     /// is ready. If `primary` is given, the server is its asynchronous replica. A replica has no
     /// append-only file, so that it does not compete with the primary for the disk.
-    pub async fn start(
+    pub(crate) async fn start(
         program: &Path,
         dir: &Path,
         primary: Option<&Redis>,
@@ -72,7 +72,7 @@ impl Redis {
     }
 
     /// Starts a server without persistence.
-    pub async fn start_without_log(program: &Path, dir: &Path) -> anyhow::Result<Redis> {
+    pub(crate) async fn start_without_log(program: &Path, dir: &Path) -> anyhow::Result<Redis> {
         let redis = Redis::start(program, dir, None).await?;
         let mut client = Client::connect(&redis.target).await?;
         client.config_set("appendonly", "no").await?;
@@ -80,7 +80,7 @@ impl Redis {
     }
 
     /// Starts two asynchronous replicas, which stop with this server.
-    pub async fn add_replicas(&mut self, program: &Path) -> anyhow::Result<()> {
+    pub(crate) async fn add_replicas(&mut self, program: &Path) -> anyhow::Result<()> {
         for name in ["replica-1", "replica-2"] {
             let replica = Redis::start(program, &self.dir.join(name), Some(self)).await?;
             self.replicas.push(replica);
@@ -89,26 +89,26 @@ impl Redis {
     }
 
     /// The processes of the server and its replicas.
-    pub fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.replicas.iter().chain([self]).map(Redis::pid).collect()
     }
 
-    pub fn target(&self) -> &Target {
+    pub(crate) fn target(&self) -> &Target {
         &self.target
     }
 
     /// Kills the server and restarts it in the same directory, without waiting until it is ready.
-    pub fn restart(&mut self, program: &Path) -> anyhow::Result<()> {
+    pub(crate) fn restart(&mut self, program: &Path) -> anyhow::Result<()> {
         self.process.kill();
         self.process = spawn_server(program, &self.dir)?;
         Ok(())
     }
 
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.process.pid()
     }
 
-    pub async fn version(&self) -> anyhow::Result<String> {
+    pub(crate) async fn version(&self) -> anyhow::Result<String> {
         let mut client = Client::connect(&self.target).await?;
         // Valkey also reports the Redis version that it is compatible with.
         let valkey = client.info("valkey_version").await?;
@@ -117,7 +117,7 @@ impl Redis {
     }
 
     /// Waits until no rewrite of the append-only file is running or scheduled.
-    pub async fn wait_settled(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_settled(&mut self) -> anyhow::Result<()> {
         self.wait_for_info("the append-only file rewrite", |field| {
             ["aof_rewrite_in_progress", "aof_rewrite_scheduled"]
                 .contains(&field)

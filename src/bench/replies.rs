@@ -9,11 +9,11 @@ const LINE_MAX: usize = 128;
 /// A line that is not valid RESP2.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid RESP2 in a reply: {0:?}")]
-pub struct NotResp(String);
+pub(crate) struct NotResp(String);
 
 /// An incremental parser that counts complete replies.
 #[derive(Debug)]
-pub struct Counter {
+pub(crate) struct Counter {
     /// The remaining bytes of the current bulk string, including its CRLF.
     skip: u64,
     /// The number of values that the current reply still needs.
@@ -44,7 +44,7 @@ impl Counter {
     ///
     /// # Errors
     /// When the bytes are not valid RESP2. The connection is then unusable.
-    pub fn feed(&mut self, mut bytes: &[u8]) -> Result<u64, NotResp> {
+    pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> Result<u64, NotResp> {
         let mut completed = 0;
         while !bytes.is_empty() {
             if self.skip > 0 {
@@ -77,12 +77,12 @@ impl Counter {
     }
 
     /// The number of error replies so far, including those inside arrays.
-    pub fn errors(&self) -> u64 {
+    pub(crate) fn errors(&self) -> u64 {
         self.errors
     }
 
     /// The message of the first error reply.
-    pub fn first_error(&self) -> Option<&str> {
+    pub(crate) fn first_error(&self) -> Option<&str> {
         self.first_error.as_deref()
     }
 

@@ -30,7 +30,7 @@ use super::{fill, process};
 Examples:
   pontoon bench restart
   pontoon bench restart --keys 100000 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pontoon: cluster::ClusterArgs,
     #[command(flatten)]
@@ -60,7 +60,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.work_dir.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
@@ -126,13 +126,13 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 }
 
 /// GET requests for random keys, and the values that they must return after a restart.
-pub struct ExpectedValues {
+pub(crate) struct ExpectedValues {
     requests: Vec<u8>,
     values: Vec<Vec<u8>>,
 }
 
 impl ExpectedValues {
-    pub fn sample(data: fill::DataArgs, gets: u32, seed: u64) -> ExpectedValues {
+    pub(crate) fn sample(data: fill::DataArgs, gets: u32, seed: u64) -> ExpectedValues {
         let mut random = Random::new(seed);
         let mut requests = Vec::new();
         let mut values = Vec::new();
@@ -190,7 +190,7 @@ async fn restart_redis(
 }
 
 /// Kills the nodes, and returns the seconds until they serve the `expected` values again.
-pub async fn restart_pontoon(
+pub(crate) async fn restart_pontoon(
     pontoon: &Pontoon,
     target: &Target,
     expected: &ExpectedValues,

@@ -24,7 +24,7 @@ use super::workdir::WorkDir;
 Examples:
   pontoon bench scripts
   pontoon bench scripts --iterations 100000 --duration 3 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     pontoon: cluster::ClusterArgs,
     /// Iterations of the loop in each EVAL
@@ -69,7 +69,7 @@ const LOOPS: [(&str, &str); 4] = [
     ),
 ];
 
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.work_dir.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.create_dir("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 /// The median and range of repeated measurements.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Spread {
+pub(crate) struct Spread {
     /// The middle value, or the mean of the two middle values.
     pub median: f64,
     pub min: f64,
@@ -13,7 +13,7 @@ pub struct Spread {
 
 impl Spread {
     /// Returns `None` if there are no values or any value is not finite.
-    pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
+    pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
         let mut values: Vec<f64> = values.into_iter().collect();
         if values.is_empty() || values.iter().any(|v| !v.is_finite()) {
             return None;
@@ -35,27 +35,27 @@ impl Spread {
 
     /// The spread of the ratios within each pair. Comparing only adjacent runs cancels drift in the
     /// machine's speed.
-    pub fn of_ratios(pairs: impl IntoIterator<Item = (f64, f64)>) -> Option<Spread> {
+    pub(crate) fn of_ratios(pairs: impl IntoIterator<Item = (f64, f64)>) -> Option<Spread> {
         Spread::of(pairs.into_iter().map(|(ours, theirs)| ours / theirs))
     }
 
     /// Formats the spread like `1.23 (1.10 to 1.31)`.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         format!("{:.2} ({:.2} to {:.2})", self.median, self.min, self.max)
     }
 
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         json!({ "median": rounded(self.median), "least": rounded(self.min), "most": rounded(self.max) })
     }
 }
 
 /// Rounds to three decimals, to keep JSON reports readable.
-pub fn rounded(x: f64) -> f64 {
+pub(crate) fn rounded(x: f64) -> f64 {
     (x * 1000.0).round() / 1000.0
 }
 
 /// Formats a rate like `87`, `12.3k` or `431k`.
-pub fn rate(per_second: f64) -> String {
+pub(crate) fn rate(per_second: f64) -> String {
     match per_second {
         r if r >= 99_950.0 => format!("{:.0}k", r / 1000.0),
         r if r >= 1000.0 => format!("{:.1}k", r / 1000.0),
@@ -64,7 +64,7 @@ pub fn rate(per_second: f64) -> String {
 }
 
 /// Formats microseconds as milliseconds.
-pub fn ms(us: f64) -> String {
+pub(crate) fn ms(us: f64) -> String {
     format!("{:.2}", us / 1000.0)
 }
 

@@ -16,14 +16,14 @@ use super::process::Process;
 const EVENTS: &str = "syscalls:sys_enter_fdatasync,syscalls:sys_enter_fsync";
 
 /// A running `perf stat` that counts sync calls.
-pub struct SyncCounter {
+pub(crate) struct SyncCounter {
     process: Process,
     output_path: PathBuf,
 }
 
 impl SyncCounter {
     /// Starts counting the syncs of `pids`.
-    pub fn start(pids: &[u32], dir: &Path) -> anyhow::Result<SyncCounter> {
+    pub(crate) fn start(pids: &[u32], dir: &Path) -> anyhow::Result<SyncCounter> {
         let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
         let output_path = dir.join("perf.printed");
         let args = ["stat", "-x,", "-e", EVENTS, "-p", &pids.join(",")].map(String::from);
@@ -36,7 +36,7 @@ impl SyncCounter {
     }
 
     /// Stops counting and returns the number of syncs.
-    pub fn stop(mut self) -> anyhow::Result<u64> {
+    pub(crate) fn stop(mut self) -> anyhow::Result<u64> {
         self.process.signal(Signal::INT);
         self.process.wait(Duration::from_secs(5));
         let text = std::fs::read_to_string(&self.output_path)?;

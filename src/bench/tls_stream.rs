@@ -15,7 +15,7 @@ use super::replies::{Counter, NotResp};
 const CHUNK: usize = 32 * 1024;
 
 /// One established connection.
-pub struct DirectTlsStream<T> {
+pub(crate) struct DirectTlsStream<T> {
     tcp: TcpStream,
     tls: T,
     ciphertext: Box<[u8]>,
@@ -43,7 +43,7 @@ where
     T: DerefMut<Target = ConnectionCommon<D>>,
 {
     /// Takes over a connection whose handshake is done.
-    pub fn new(tcp: TcpStream, mut tls: T) -> Self {
+    pub(crate) fn new(tcp: TcpStream, mut tls: T) -> Self {
         // Only one batch is buffered at a time, and the caller limits its size.
         tls.set_buffer_limit(None);
         DirectTlsStream {
@@ -54,7 +54,7 @@ where
     }
 
     /// Encrypts and sends all of `bytes`.
-    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tls.writer().write_all(bytes)?;
         while self.tls.wants_write() {
             match self.tls.write_tls(&mut NonblockingWriter(&self.tcp)) {
@@ -68,7 +68,7 @@ where
     }
 
     /// Waits for data and returns the number of replies that it completed, which may be 0.
-    pub async fn receive(&mut self, counter: &mut Counter) -> io::Result<u64> {
+    pub(crate) async fn receive(&mut self, counter: &mut Counter) -> io::Result<u64> {
         // Data that arrived with the end of the handshake is already buffered in the TLS session.
         let completed = self.drain_plaintext(counter)?;
         if completed > 0 {

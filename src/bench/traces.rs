@@ -59,7 +59,7 @@ Examples:
   pontoon bench traces web07.trace.xz orm-busy.trace.xz
   pontoon bench traces keys.txt --requests 100000 --output json
   pontoon bench traces keys.txt.gz --policy allkeys-lfu --capacity 5000")]
-pub struct Args {
+pub(crate) struct Args {
     /// Traces, optionally compressed with gzip, or with xz if that program is installed
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
@@ -120,7 +120,7 @@ impl Side {
 }
 
 /// Runs the benchmark.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     // A bad file is reported before the first replay takes minutes.
     let mut traces = Vec::new();
     for path in &args.files {

@@ -7,7 +7,7 @@ use pontoon_term::Output;
 use super::workdir::WorkDir;
 
 #[derive(Debug, clap::Args)]
-pub struct ValkeyArgs {
+pub(crate) struct ValkeyArgs {
     #[command(flatten)]
     pub work_dir: WorkDir,
     /// Path of the server to compare with: Valkey or Redis

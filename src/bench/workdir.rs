@@ -11,13 +11,13 @@ const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// A directory with a unique name. Dropping it removes the directory and its contents.
 #[derive(Debug)]
-pub struct Scratch {
+pub(crate) struct Scratch {
     pub path: PathBuf,
 }
 
 /// The option for the location of temporary data.
 #[derive(Debug, clap::Args)]
-pub struct WorkDir {
+pub(crate) struct WorkDir {
     /// Directory for temporary data; it must not be on tmpfs
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
@@ -25,7 +25,7 @@ pub struct WorkDir {
 
 impl WorkDir {
     /// Creates a scratch directory in `--dir`. See [`Scratch::on_disk`].
-    pub fn scratch(&self) -> anyhow::Result<Scratch> {
+    pub(crate) fn scratch(&self) -> anyhow::Result<Scratch> {
         Scratch::on_disk(&self.dir)
     }
 }
@@ -35,7 +35,7 @@ impl Scratch {
     ///
     /// # Errors
     /// When `parent` is on tmpfs, where syncing costs nothing, or the directory cannot be created.
-    pub fn on_disk(parent: &Path) -> anyhow::Result<Scratch> {
+    pub(crate) fn on_disk(parent: &Path) -> anyhow::Result<Scratch> {
         std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
         let kind = statfs(parent)
             .with_context(|| parent.display().to_string())?
@@ -55,12 +55,12 @@ impl Scratch {
     }
 
     /// Creates a scratch directory in the system's temporary directory, which may be in memory.
-    pub fn temporary() -> anyhow::Result<Scratch> {
+    pub(crate) fn temporary() -> anyhow::Result<Scratch> {
         Scratch::within(&std::env::temp_dir())
     }
 
     /// Creates a scratch directory in `parent`, on any file system.
-    pub fn within(parent: &Path) -> anyhow::Result<Scratch> {
+    pub(crate) fn within(parent: &Path) -> anyhow::Result<Scratch> {
         use std::os::unix::fs::DirBuilderExt;
         let name = format!("pontoon-bench-{:016x}", rand::rng().random::<u64>());
         let path = parent.join(name);
@@ -72,7 +72,7 @@ impl Scratch {
     }
 
     /// Creates a subdirectory and returns its path.
-    pub fn create_dir(&self, name: &str) -> anyhow::Result<PathBuf> {
+    pub(crate) fn create_dir(&self, name: &str) -> anyhow::Result<PathBuf> {
         let path = self.path.join(name);
         std::fs::create_dir_all(&path).with_context(|| path.display().to_string())?;
         Ok(path)

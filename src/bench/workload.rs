@@ -9,14 +9,14 @@ use clap::ValueEnum;
 
 /// A fast pseudorandom number generator (SplitMix64). It must not be used for secrets.
 #[derive(Debug, Clone)]
-pub struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Random(seed)
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -25,12 +25,12 @@ impl Random {
     }
 
     /// Returns a number in `0..n`, with a bias of less than n / 2^64.
-    pub fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
     }
 
     /// Overwrites `bytes` with random data.
-    pub fn fill(&mut self, bytes: &mut [u8]) {
+    pub(crate) fn fill(&mut self, bytes: &mut [u8]) {
         // A copy of a variable length would call memcpy for every word.
         let (words, rest) = bytes.as_chunks_mut::<8>();
         for word in words {
@@ -44,7 +44,7 @@ impl Random {
 
 /// The mix of requests that clients send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Workload {
+pub(crate) enum Workload {
     /// SET of a random key
     Set,
     /// SET of a random 36-byte key, with a TTL
@@ -88,7 +88,7 @@ pub enum Workload {
 
 impl Workload {
     /// The workload's name on the command line.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Workload::Set => "set",
             Workload::SetTtl => "set-ttl",
@@ -113,7 +113,7 @@ impl Workload {
     }
 
     /// The number of additional connections that subscribe to [`CHANNEL`].
-    pub fn subscribers(self) -> usize {
+    pub(crate) fn subscribers(self) -> usize {
         match self {
             Workload::Publish => 100,
             _ => 0,
@@ -122,7 +122,7 @@ impl Workload {
 
     /// A canned reply of realistic size, for the no-op server. A workload with two commands uses
     /// the same reply for both.
-    pub fn reply(self, value_size: usize) -> Vec<u8> {
+    pub(crate) fn reply(self, value_size: usize) -> Vec<u8> {
         let text = |size: usize| {
             let head = format!("${size}\r\n");
             [head.as_bytes(), &vec![b'v'; size], b"\r\n"].concat()
@@ -166,11 +166,11 @@ const MULTI_LEN: usize = 10;
 /// The number of collections over which a workload is spread.
 const COLLECTIONS: u64 = 1000;
 /// The channel of [`Workload::Publish`].
-pub const CHANNEL: &[u8] = b"news";
+pub(crate) const CHANNEL: &[u8] = b"news";
 /// A TTL that outlasts every benchmark.
-pub const TTL_SECONDS: &[u8] = b"86400";
+pub(crate) const TTL_SECONDS: &[u8] = b"86400";
 /// The length of a key, in bytes.
-pub const KEY_LEN: usize = 16;
+pub(crate) const KEY_LEN: usize = 16;
 const LONG_KEY_LEN: usize = 36;
 
 /// Overwrites the twelve digits of the key at the start of `bytes` (`key:` and the number).
@@ -182,14 +182,14 @@ fn number_key(bytes: &mut [u8], mut number: u64) {
 }
 
 /// The name of the key with this number.
-pub fn key(number: u64) -> [u8; KEY_LEN] {
+pub(crate) fn key(number: u64) -> [u8; KEY_LEN] {
     let mut key = *b"key:000000000000";
     number_key(&mut key, number);
     key
 }
 
 /// The key with this number in [`Workload::SetTtl`].
-pub fn long_key(number: u64) -> [u8; LONG_KEY_LEN] {
+pub(crate) fn long_key(number: u64) -> [u8; LONG_KEY_LEN] {
     let mut key = [b'k'; LONG_KEY_LEN];
     number_key(&mut key[LONG_KEY_LEN - KEY_LEN..], number);
     key
@@ -263,13 +263,13 @@ impl Template {
 
 /// Generates the requests of one workload.
 #[derive(Debug)]
-pub struct Requests {
+pub(crate) struct Requests {
     /// The templates, each with its percentage of the requests.
     templates: Vec<(u64, Template)>,
 }
 
 impl Requests {
-    pub fn new(mix: Workload, value_size: usize, keys: u64) -> Self {
+    pub(crate) fn new(mix: Workload, value_size: usize, keys: u64) -> Self {
         let get = || Template::new(2).word(b"GET").key(b"key:", keys);
         let set = || {
             Template::new(3)
@@ -360,7 +360,7 @@ impl Requests {
     }
 
     /// Appends one request to `out`.
-    pub fn write(&self, out: &mut Vec<u8>, random: &mut Random) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>, random: &mut Random) {
         let mut draw = match self.templates.len() {
             1 => 0,
             _ => random.below(100),
@@ -376,7 +376,7 @@ impl Requests {
 
 /// The value of the key with this number. It is deterministic, so it can be verified later without
 /// being stored.
-pub fn value_of(number: u64, size: usize) -> Vec<u8> {
+pub(crate) fn value_of(number: u64, size: usize) -> Vec<u8> {
     let mut value = vec![0; size];
     Random::new(number.wrapping_mul(0xd134_2543_de82_ef95) ^ 0x5eed).fill(&mut value);
     value

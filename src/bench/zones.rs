@@ -23,7 +23,7 @@ use super::workload::Workload;
 Examples:
   pontoon bench zones
   pontoon bench zones --round-trip 10 --rate 5000 --output json")]
-pub struct Args {
+pub(crate) struct Args {
     /// Round-trip time added between the nodes, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=50))]
     round_trip: u64,
@@ -49,7 +49,7 @@ const CONNECTIONS: usize = 50;
 /// The target of each load, for its p50 as a ratio to the lone client's.
 const GOALS: [Option<Goal>; 3] = [None, Some(Goal::AtMost(1.2)), Some(Goal::AtMost(2.0))];
 
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.work_dir.scratch()?;
     let layout = Layout {
         round_trip: Some(Duration::from_millis(args.round_trip)),

@@ -234,7 +234,7 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
 /// given. An expiring certificate keeps its existing names.
 fn ensure_certificate(dir: &Path, names: &[String], within: Duration) -> anyhow::Result<()> {
     let cert = dir.join("console.pem");
-    let is_expiring = certs::ends_within(&cert, within);
+    let is_expiring = certs::expires_within(&cert, within);
     if is_expiring || !cert.exists() || !names.is_empty() {
         let mut names = names.to_vec();
         if is_expiring {

@@ -31,7 +31,7 @@ const OBSERVATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Which outages a monitor reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub(crate) enum Scope {
     All,
     /// For a service in Kubernetes. Its operator reports the other outages, and can tell them from
     /// a fault between the console and the cluster.
@@ -40,7 +40,7 @@ pub enum Scope {
 
 /// The state in which the console expects a service to be.
 #[derive(Clone)]
-pub enum Expectation {
+pub(crate) enum Expectation {
     /// The service should accept writes. The view is `None` while the console cannot watch the
     /// nodes.
     Running(Option<watch::Receiver<Topology>>),
@@ -51,19 +51,19 @@ pub enum Expectation {
 }
 
 impl Expectation {
-    pub fn running(watcher: Option<&Watcher>) -> Expectation {
+    pub(crate) fn running(watcher: Option<&Watcher>) -> Expectation {
         Expectation::Running(watcher.map(Watcher::view))
     }
 }
 
 /// The handle of one service's task, which ends when this is dropped.
-pub struct Monitor {
+pub(crate) struct Monitor {
     expectation: watch::Sender<Expectation>,
     lacks_majority: Arc<AtomicBool>,
 }
 
 impl Monitor {
-    pub fn start(console: Arc<Console>, id: String, scope: Scope) -> Monitor {
+    pub(crate) fn start(console: Arc<Console>, id: String, scope: Scope) -> Monitor {
         let (expectation, expected) = watch::channel(Expectation::Running(None));
         let lacks_majority = Arc::<AtomicBool>::default();
         tokio::spawn(run(console, id, scope, expected, lacks_majority.clone()));
@@ -74,12 +74,12 @@ impl Monitor {
     }
 
     /// Call this on every pass, and before stopping the service.
-    pub fn expect(&self, expectation: Expectation) {
+    pub(crate) fn expect(&self, expectation: Expectation) {
         self.expectation.send_replace(expectation);
     }
 
     /// Whether the service is down for lack of a majority, even if a node claims to be its primary.
-    pub fn lacks_majority(&self) -> bool {
+    pub(crate) fn lacks_majority(&self) -> bool {
         self.lacks_majority.load(Ordering::Relaxed)
     }
 }
@@ -115,7 +115,7 @@ async fn run(
         let reports = match expectation {
             Expectation::Running(_) if !is_tick && detector.has_seen_primary() => continue,
             Expectation::Running(view) => {
-                let restart_ms = console.board.last_restart_ms(&id);
+                let restart_ms = console.status_cache.last_restart_ms(&id);
                 let observation = view.map(|view| Observation::of(&view.borrow(), Instant::now()));
                 detector.observe(observation, restart_ms, now_ms())
             }

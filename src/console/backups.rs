@@ -39,7 +39,7 @@ use crate::limits;
 
 pub(crate) use choice::{Resolved, RestoreOption};
 pub use pontoon_backup::schedule::Base;
-pub(crate) use schedule::Troubles;
+pub(crate) use schedule::TaskFailures;
 pub use schedule::{Turns, keep, schedule};
 pub(crate) use target::RestoreChoice;
 pub use target::{PointInTime, RestoreTarget};
@@ -57,7 +57,7 @@ pub(crate) const FINAL_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of the master key's file.
 pub const MASTER_KEY: &str = "master.key";
 /// The per-service setting that is set if a restore may have brought back expired passwords.
-pub(super) const STRANGE: &str = "strange";
+pub(super) const STALE_PASSWORDS: &str = "strange";
 /// The per-service setting that names the newest full backup until it has been verified.
 const UNVERIFIED: &str = "unproven";
 
@@ -233,7 +233,7 @@ impl Console {
 
         let mut files = Vec::new();
         for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
-            let mut chain = self.read.of(&cluster).chain().await;
+            let mut chain = self.manifest_cache.of(&cluster).chain().await;
             if chain.last().is_none_or(|m| m.number < seen) {
                 chain = self.chain(id, &cluster, seen).await?;
             }
@@ -299,7 +299,7 @@ impl Console {
         let key = &self.archives.key;
         let repository = Repository::open(&url, key, cluster, create).await?;
         let repository = repository.of_console(self.archives.run);
-        Ok(repository.knowing(self.read.of(cluster)))
+        Ok(repository.knowing(self.manifest_cache.of(cluster)))
     }
 
     /// Removes the unfinished backup files that a killed console left in a service's archives.
@@ -314,9 +314,9 @@ impl Console {
             current.filter(|current| timelines.iter().all(|(recorded, _)| recorded != current));
         timelines.extend(current.map(|current| (current, 0)));
 
-        let _guard = self.backing_up.of(id).await;
+        let _guard = self.backup_locks.of(id).await;
         // Limit the concurrency, because all services do this when the console starts.
-        let _permit = self.backing_up.logs.acquire().await;
+        let _permit = self.backup_locks.logs.acquire().await;
 
         for (cluster, seen) in timelines {
             match self.open_repository(id, &cluster, false).await {

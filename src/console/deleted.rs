@@ -96,7 +96,7 @@ impl Console {
         }
 
         let archive = async {
-            let _turn = self.backing_up.of(id).await;
+            let _turn = self.backup_locks.of(id).await;
             self.archive(id, Base::No).await.map(drop)
         };
         let archived = tokio::time::timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;

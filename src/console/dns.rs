@@ -177,7 +177,10 @@ impl Resolver {
             (2, Some(first), Some(id)) if first == "replica" => (Target::Standbys, id),
             _ => return respond(ResponseCode::NXDomain, Vec::new()),
         };
-        let overview = self.console.upgrade().and_then(|c| c.board.overview(&id));
+        let overview = self
+            .console
+            .upgrade()
+            .and_then(|c| c.status_cache.overview(&id));
         let Some(overview) = overview else {
             return respond(ResponseCode::NXDomain, Vec::new());
         };

@@ -23,7 +23,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A service with its current status and durability.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DetailedOverview {
+pub(crate) struct DetailedOverview {
     #[serde(flatten)]
     pub overview: Overview,
     /// The durability mode and the lag, sampled every 5 seconds; null without a primary.

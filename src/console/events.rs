@@ -15,7 +15,7 @@ use crate::{Console, auth, now_ms};
 
 /// An entry in the event log, with its classification.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DetailedEvent {
+pub(crate) struct DetailedEvent {
     #[serde(flatten)]
     pub entry: Event,
     #[serde(flatten)]
@@ -24,13 +24,13 @@ pub struct DetailedEvent {
 
 /// An event that a monitor has found to be due.
 #[derive(Debug)]
-pub struct Report {
+pub(crate) struct Report {
     pub text: String,
     pub details: Details,
 }
 
 impl Report {
-    pub fn new(text: impl Into<String>, details: Details) -> Report {
+    pub(crate) fn new(text: impl Into<String>, details: Details) -> Report {
         Report {
             text: text.into(),
             details,
@@ -39,7 +39,11 @@ impl Report {
 }
 
 /// An event that no user requested.
-pub fn automatic<'a>(service: Option<&'a str>, kind: &'a str, text: &'a str) -> NewEvent<'a> {
+pub(crate) fn automatic<'a>(
+    service: Option<&'a str>,
+    kind: &'a str,
+    text: &'a str,
+) -> NewEvent<'a> {
     NewEvent {
         service,
         org: auth::MAIN,
@@ -81,7 +85,7 @@ impl Console {
             ..event
         };
 
-        let overview = event.service.and_then(|id| self.board.overview(id));
+        let overview = event.service.and_then(|id| self.status_cache.overview(id));
         if details.event == PROBLEM
             && overview.is_some_and(|overview| overview.health == Health::Down)
         {

@@ -267,7 +267,7 @@ impl Console {
                 let text = format!("cannot {what} {}: {error}", job.new.name);
                 console.note_fork_event(&job, &job.source, "problem", &text);
             }
-            console.ended(&setting(&id));
+            console.forget_task(&setting(&id));
         });
     }
 

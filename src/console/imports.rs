@@ -92,7 +92,7 @@ pub(super) struct UnappliedChanges {
 }
 
 impl UnappliedChanges {
-    pub fn observe(&mut self, info: &str) {
+    pub(crate) fn observe(&mut self, info: &str) {
         let field = |name: &str| {
             let mut fields = info.lines().filter_map(|line| line.split_once(':'));
             fields.find(|field| field.0 == name).map_or("", |f| f.1)
@@ -118,7 +118,7 @@ impl UnappliedChanges {
         }
     }
 
-    pub fn take_events(&mut self) -> Vec<String> {
+    pub(crate) fn take_events(&mut self) -> Vec<String> {
         std::mem::take(&mut self.events)
     }
 }
@@ -149,7 +149,7 @@ impl Console {
         self.store.set(&setting, source)?;
         let started = spawn_import(&connection, source, replace);
         if started.is_err() {
-            self.ended(&setting);
+            self.forget_task(&setting);
         }
         let (child, ca) = started?;
 
@@ -188,10 +188,10 @@ impl Console {
             }
         }
 
-        self.ended(&setting(id));
+        self.forget_task(&setting(id));
         jobs.remove(id);
         drop(jobs);
-        self.board.ring(id);
+        self.status_cache.wake(id);
     }
 
     /// Resumes an import that a console restart interrupted, or records why it cannot. The service
@@ -233,7 +233,7 @@ impl Console {
                 self.note(Some(id), "problem", &text);
                 // A user may have started another import in the meantime.
                 if self.imports.of(id).is_none() {
-                    self.ended(&setting(id));
+                    self.forget_task(&setting(id));
                 }
             }
         }

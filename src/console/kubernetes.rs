@@ -37,13 +37,13 @@ use pontoon_kube::names::CLIENT_PORT;
 use crate::provider::Deployment;
 use crate::{Console, Error, now_ms};
 use cluster::Cluster;
-pub use config::{Regions, take_regions};
+pub(crate) use config::{Regions, take_regions};
 use manifest::Resource;
-pub use manifest::check_plan;
+pub(crate) use manifest::check_plan;
 use tunnel::Tunnel;
 
 /// The Kubernetes regions, and the services in them.
-pub struct Kubernetes {
+pub(crate) struct Kubernetes {
     /// Holds a subdirectory with the admin certificate of each service.
     dir: PathBuf,
     clusters: Vec<Arc<Cluster>>,
@@ -51,7 +51,7 @@ pub struct Kubernetes {
 }
 
 /// One service in Kubernetes.
-pub struct Remote {
+pub(crate) struct Remote {
     id: String,
     /// `None` if the catalog no longer gives the service's region a cluster.
     cluster: Option<Arc<Cluster>>,
@@ -71,7 +71,7 @@ struct Observed {
 }
 
 impl Kubernetes {
-    pub fn new(dir: PathBuf, regions: Regions) -> Kubernetes {
+    pub(crate) fn new(dir: PathBuf, regions: Regions) -> Kubernetes {
         let cluster = |((cloud, region), config)| Arc::new(Cluster::new(cloud, region, config));
         Kubernetes {
             dir,
@@ -81,19 +81,19 @@ impl Kubernetes {
     }
 
     /// Starts to watch the clusters.
-    pub fn start(&self, console: &Arc<Console>) {
+    pub(crate) fn start(&self, console: &Arc<Console>) {
         for cluster in &self.clusters {
             tokio::spawn(cluster.clone().run(console.clone()));
         }
     }
 
     /// The service with this ID, if it is in Kubernetes.
-    pub fn of(&self, id: &str) -> Option<Arc<Remote>> {
+    pub(crate) fn of(&self, id: &str) -> Option<Arc<Remote>> {
         self.services.read().get(id).cloned()
     }
 
     /// A handle for a service, which need not exist any longer. It observes nothing by itself.
-    pub fn remote(&self, service: &Service) -> Arc<Remote> {
+    pub(crate) fn remote(&self, service: &Service) -> Arc<Remote> {
         Arc::new(Remote {
             id: service.id.clone(),
             cluster: self.cluster(&service.cloud, &service.region).cloned(),
@@ -104,12 +104,12 @@ impl Kubernetes {
     }
 
     /// Whether new services of this region are created in Kubernetes.
-    pub fn has_region(&self, cloud: &str, region: &str) -> bool {
+    pub(crate) fn has_region(&self, cloud: &str, region: &str) -> bool {
         self.cluster(cloud, region).is_some()
     }
 
     /// The progress of a fork that is not a service yet.
-    pub fn progress(&self, id: &str) -> Option<String> {
+    pub(crate) fn progress(&self, id: &str) -> Option<String> {
         let cache = self.clusters.iter().find_map(|cluster| cluster.cache(id))?;
         Some(cache.status.message.clone()).filter(|message| !message.is_empty())
     }
@@ -122,12 +122,12 @@ impl Kubernetes {
 
 impl Remote {
     /// The nodes and connection details, as they were last read.
-    pub fn deployment(&self) -> Option<Deployment> {
+    pub(crate) fn deployment(&self) -> Option<Deployment> {
         self.observed.borrow().deployment.clone()
     }
 
     /// Whether the service has a backup store, or will get its region's.
-    pub fn has_backups(&self) -> bool {
+    pub(crate) fn has_backups(&self) -> bool {
         let cluster = self.cluster.as_ref();
         cluster.is_some_and(|cluster| cluster.config().backup_store.is_some())
             || self.cache().is_ok_and(|cache| cache.has_backups())
@@ -154,7 +154,7 @@ impl Remote {
 }
 
 /// A service that is not in the database yet.
-pub fn new_service(
+pub(crate) fn new_service(
     id: &str,
     org: &str,
     (create, memory_mib, release): (&Create, u32, &str),
@@ -182,7 +182,7 @@ pub fn new_service(
 }
 
 /// Starts to monitor a service that is in the database.
-pub fn start_monitor(console: &Arc<Console>, service: Service) {
+pub(crate) fn start_monitor(console: &Arc<Console>, service: Service) {
     let kubernetes = &console.kubernetes;
     let remote = kubernetes.remote(&service);
     let id = service.id.clone();

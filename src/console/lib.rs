@@ -106,7 +106,7 @@ pub struct Console {
     catalog: Catalog,
     provider: Arc<dyn Provider>,
     kubernetes: Kubernetes,
-    board: reconciler::StatusCache,
+    status_cache: reconciler::StatusCache,
     changed: reconciler::Changed,
     login_throttle: auth::LoginThrottle,
     archives: Archives,
@@ -119,13 +119,13 @@ pub struct Console {
     /// The DNS server's configuration, if it is enabled.
     dns: Option<dns::Options>,
     /// Serializes and limits backups.
-    backing_up: backups::Turns,
+    backup_locks: backups::Turns,
     /// The forks that are being created.
     forks: forks::Forks,
     /// The pending ACME challenges.
     acme_challenges: Arc<acme::Challenges>,
     /// The cached manifests of archives.
-    read: backups::Read,
+    manifest_cache: backups::Read,
     /// Limits concurrent queries of services, whose replies can be large.
     query_permits: Semaphore,
     history: metrics_history::History,
@@ -194,7 +194,7 @@ impl Console {
             catalog,
             provider,
             kubernetes: Kubernetes::new(dir.join("kubernetes"), regions),
-            board: reconciler::StatusCache::default(),
+            status_cache: reconciler::StatusCache::default(),
             changed: watch::Sender::new(0),
             login_throttle: auth::LoginThrottle::new()?,
             archives,
@@ -203,10 +203,10 @@ impl Console {
             imports: Default::default(),
             reserved: Default::default(),
             dns,
-            backing_up: Default::default(),
+            backup_locks: Default::default(),
             forks: Default::default(),
             acme_challenges: Default::default(),
-            read: Default::default(),
+            manifest_cache: Default::default(),
             query_permits: Semaphore::new(limits::LOOKS_MAX),
             history: metrics_history::History::new(dir.join("metrics")),
             durabilities: parking_lot::Mutex::default(),
@@ -368,7 +368,7 @@ impl Console {
 
     /// Combines a service's desired state from the database with its cached status.
     fn overview_of(&self, service: Service) -> Overview {
-        match self.board.status(&service.id) {
+        match self.status_cache.status(&service.id) {
             Some(CachedStatus {
                 overview,
                 is_restoring,
@@ -474,7 +474,7 @@ impl Console {
     }
 
     /// Deletes the setting of a finished task, so that a restarted console does not resume it.
-    fn ended(&self, setting: &str) {
+    fn forget_task(&self, setting: &str) {
         if let Err(error) = self.store.unset(setting) {
             tracing::error!(%error, setting, "cannot mark a task as done; a restart repeats it");
         }

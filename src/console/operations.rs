@@ -226,7 +226,7 @@ impl Operations {
             };
             self.note(Some(id), kind, text);
         }
-        self.console.board.ring(id);
+        self.console.status_cache.wake(id);
         Ok(())
     }
 
@@ -263,7 +263,7 @@ impl Operations {
             self.console.store.rename(id, &name)?;
             let text = format!("service {} renamed to {name}", service.name);
             self.note(Some(id), "rename", &text);
-            self.console.board.ring(id);
+            self.console.status_cache.wake(id);
         }
         Ok(())
     }
@@ -274,7 +274,7 @@ impl Operations {
     /// When there is no such node, or the restart could cost the majority.
     pub async fn restart_node(&self, id: &str, node: u64) -> Result<(), Error> {
         self.authorize_change(id)?;
-        let guard = self.console.board.restarting(id);
+        let guard = self.console.status_cache.restarting(id);
         let _guard = guard.ok_or_else(|| {
             Error::Conflict("another node of this service is restarting; try again shortly".into())
         })?;
@@ -307,7 +307,7 @@ impl Operations {
             STATUS_UPDATE_TIMEOUT
         };
         self.note(Some(id), "restart", &format!("node {node} restarted"));
-        self.console.board.ring(id);
+        self.console.status_cache.wake(id);
 
         // Wait until the node is seen to be down, so that a second restart cannot pass the quorum
         // check on a stale status.
@@ -472,7 +472,7 @@ impl Operations {
     /// When there is no such service.
     pub fn samples(&self, id: &str) -> Result<Vec<Sample>, Error> {
         self.service(id)?;
-        Ok(self.console.board.samples(id))
+        Ok(self.console.status_cache.samples(id))
     }
 
     /// The end of a node's log, wherever the service runs.

@@ -13,7 +13,7 @@ use pontoon_common::time::stamp;
 use pontoon_control::model::{RecoveryOption, Service};
 use pontoon_control::planner::ServiceStatus;
 
-use super::backups::Troubles;
+use super::backups::TaskFailures;
 use super::provider::Deployment;
 use super::{Console, Error};
 
@@ -28,7 +28,7 @@ fn disks(observed: &ServiceStatus) -> impl Iterator<Item = RecoveryOption> {
 
 /// Whether the nodes' reported log indexes are final. Once the nodes with lost disks have stopped,
 /// the others cannot commit, so it suffices to wait for one more report from each.
-pub fn is_quiet(since: &mut Option<Instant>, deployment: &Deployment) -> bool {
+pub(crate) fn is_quiet(since: &mut Option<Instant>, deployment: &Deployment) -> bool {
     if deployment
         .nodes
         .iter()
@@ -41,7 +41,7 @@ pub fn is_quiet(since: &mut Option<Instant>, deployment: &Deployment) -> bool {
 }
 
 /// A node's last log index, if it responds.
-pub fn last_of(view: &Topology, id: u64) -> Option<u64> {
+pub(crate) fn last_of(view: &Topology, id: u64) -> Option<u64> {
     let node = view.nodes.get(&id).filter(|o| o.answers(Instant::now()))?;
     node.status.as_ref().map(|s| s.last_log)
 }
@@ -54,21 +54,21 @@ impl Console {
         id: &str,
         cluster: &str,
         observed: &mut ServiceStatus,
-        failures: &mut Troubles,
+        failures: &mut TaskFailures,
     ) -> Vec<RecoveryOption> {
         const UNREADABLE: &str = "cannot read the archive";
         let archive = match self.known_backups(id).await {
             // The last file may be a full backup from a lagging standby, so take the highest index
             // instead.
             Ok(files) => {
-                failures.news(UNREADABLE, Ok(()));
+                failures.record(UNREADABLE, Ok(()));
                 let newest = files.last().map(|b| b.timeline.clone());
                 let files = files.into_iter();
                 let of_newest = files.filter(|b| Some(&b.timeline) == newest.as_ref());
                 of_newest.max_by_key(|b| b.last)
             }
             Err(error) => {
-                if let Some(text) = failures.news(UNREADABLE, Err(error)) {
+                if let Some(text) = failures.record(UNREADABLE, Err(error)) {
                     tracing::warn!(service = id, "{text}");
                 }
                 None
@@ -87,7 +87,7 @@ impl Console {
     ///
     /// # Errors
     /// When the disk is unusable or its log ends at another index.
-    pub(super) async fn go_on_with(
+    pub(super) async fn recover_from_disk(
         &self,
         service: &Service,
         (node, last): (u64, u64),
@@ -112,7 +112,7 @@ impl Console {
 ///
 /// # Errors
 /// When there are no options, or none matches.
-pub fn chosen<'a>(
+pub(crate) fn chosen<'a>(
     options: &'a [RecoveryOption],
     confirm: &str,
 ) -> Result<&'a RecoveryOption, Error> {

@@ -6,12 +6,12 @@
 
 mod actions;
 mod liveness;
-pub mod observe;
+pub(crate) mod observe;
 mod outages;
 mod primary_change;
 mod reasons;
 mod restore_backoff;
-pub mod status;
+pub(crate) mod status;
 mod status_cache;
 #[cfg(test)]
 mod testing;
@@ -30,14 +30,14 @@ use pontoon_control::planner::{self, Action, ServiceSpec, ServiceStatus};
 use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::tls::peer::Credentials;
 
-use super::backups::{self, Troubles};
+use super::backups::{self, TaskFailures};
 use super::metrics_history;
 use super::provider::{Deployment, NodeTemplate};
 use super::{Console, Error, alerts, dns, now_ms, quorum_loss};
 use crate::availability::{self, Expectation, Scope};
 use observe::{any_node_reports, committed, node_conditions, node_of, observe, role_of};
 use status::{colocation_warnings, connection_of, limits_of};
-pub use status_cache::{CachedStatus, StatusCache};
+pub(crate) use status_cache::{CachedStatus, StatusCache};
 
 /// The interval between passes if no node reports a change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,9 +52,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Spawns the reconciler and the backup task of a service.
-pub fn start(console: Arc<Console>, service: Service) {
+pub(crate) fn start(console: Arc<Console>, service: Service) {
     let id = service.id.clone();
-    let wakeup = console.board.register(&id);
+    let wakeup = console.status_cache.register(&id);
     tokio::spawn(backups::keep(console.clone(), id));
 
     tokio::spawn(async move {
@@ -68,7 +68,7 @@ pub fn start(console: Arc<Console>, service: Service) {
             primary_heard: Instant::now(),
             served: false,
             last_problem: String::new(),
-            failures: Troubles::default(),
+            failures: TaskFailures::default(),
             last_replacement: None,
             password_checked_on: None,
             sampler: metrics_history::Sampler::default(),
@@ -90,7 +90,7 @@ pub fn start(console: Arc<Console>, service: Service) {
 }
 
 /// Waits until `time` has passed, `wakeup` is notified, or a node reports a change.
-pub async fn wait(wakeup: &Notify, watcher: Option<&Watcher>, time: Duration) {
+pub(crate) async fn wait(wakeup: &Notify, watcher: Option<&Watcher>, time: Duration) {
     let changed = async {
         match watcher.map(Watcher::view) {
             Some(mut view) => {
@@ -161,7 +161,7 @@ impl Console {
                 tracing::warn!(service = id, %error, "cannot save the metric history");
             }
             sampler.has_failed_to_save = saved.is_err();
-            self.board.push_sample(id, sample);
+            self.status_cache.push_sample(id, sample);
         }
 
         for text in sampler.unapplied.take_events() {
@@ -184,7 +184,7 @@ struct Reconciler {
     /// The last reported failure or alarm, which is not reported again.
     last_problem: String,
     /// Failures that are retried on every pass, and logged only when they start or change.
-    failures: Troubles,
+    failures: TaskFailures,
     last_replacement: Option<Instant>,
     /// The primary that is known to accept the published password.
     password_checked_on: Option<u64>,
@@ -449,7 +449,7 @@ impl Reconciler {
 
     /// Logs the failure of a step that every pass retries, unless it failed the same way last time.
     fn debug_once(&mut self, what: &'static str, result: Result<(), Error>) {
-        if let Some(text) = self.failures.news(what, result) {
+        if let Some(text) = self.failures.record(what, result) {
             tracing::debug!(service = self.service.id, "{text}");
         }
     }
@@ -562,7 +562,7 @@ async fn with_timeout<T>(
 }
 
 /// A counter that increases whenever the status cache or the event log changes.
-pub type Changed = watch::Sender<u64>;
+pub(crate) type Changed = watch::Sender<u64>;
 
 pub(super) async fn connect(
     deployment: &Deployment,

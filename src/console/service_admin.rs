@@ -28,7 +28,7 @@ const PASSWORD_NOT_FOUND: &str =
 
 impl Console {
     /// Opens an admin session at the primary of a service.
-    pub(crate) async fn talk(&self, id: &str) -> Result<AdminSession, Error> {
+    pub(crate) async fn admin_session(&self, id: &str) -> Result<AdminSession, Error> {
         let (deployment, node) = self.primary(id)?;
         let credentials = Credentials::open(&deployment.cluster, deployment.operator.clone())
             // During a restore, the certificates do not match the cluster's name yet.

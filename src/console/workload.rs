@@ -41,7 +41,7 @@ impl Console {
         }
 
         self.store.set_json(&record_name(id), &pending)?;
-        create().inspect_err(|_| self.ended(&record_name(id)))
+        create().inspect_err(|_| self.forget_task(&record_name(id)))
     }
 
     /// Applies the pending settings, if any, of a service that has a primary.
@@ -55,7 +55,7 @@ impl Console {
         let error = result.err().map(|error| error.to_string());
         if error.is_none() {
             self.store.unset(&name)?;
-            self.board.ring(id);
+            self.status_cache.wake(id);
         } else if error != pending.error {
             self.store.set_json(&name, &Pending { error, ..pending })?;
         }

@@ -115,7 +115,7 @@ impl AsyncWrites {
     }
 
     /// Notes that the pending batch was proposed, and returns the time of its first write.
-    pub fn proposed(&mut self) -> Option<u64> {
+    pub(crate) fn proposed(&mut self) -> Option<u64> {
         self.era.is_due = false;
         self.era.started_us.take()
     }

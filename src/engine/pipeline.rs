@@ -29,18 +29,18 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn set_round_trip(&mut self, round_trip: Duration) {
+    pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
         let extra = round_trip.div_duration_f64(ENTRY_TIME) as u64;
         // Batches start small after a pause, so half of the limit is left for them.
         self.extra = extra.min(IN_FLIGHT_ENTRIES_MAX as u64 / 2);
     }
 
-    pub fn overlaps(&self) -> bool {
+    pub(crate) fn overlaps(&self) -> bool {
         self.extra > 0
     }
 
     /// Whether `next` may follow the batches in flight.
-    pub fn admits(
+    pub(crate) fn admits(
         &self,
         in_flight: impl ExactSizeIterator<Item = BatchSize>,
         next: BatchSize,

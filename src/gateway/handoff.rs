@@ -21,10 +21,10 @@ use crate::limits;
 
 /// Resolves when a connection that was handed off closes. No value is ever sent: the sender is
 /// dropped instead.
-pub type Closed = oneshot::Receiver<std::convert::Infallible>;
+pub(crate) type Closed = oneshot::Receiver<std::convert::Infallible>;
 
 /// The handoff channels to the nodes of one cluster, opened on first use.
-pub struct Handoff {
+pub(crate) struct Handoff {
     cluster: String,
     by_node: tokio::sync::Mutex<HashMap<u64, Arc<NodeChannel>>>,
 }
@@ -60,7 +60,7 @@ impl Drop for ConnectionPermit<'_> {
 }
 
 impl Handoff {
-    pub fn new(cluster: String) -> Handoff {
+    pub(crate) fn new(cluster: String) -> Handoff {
         Handoff {
             cluster,
             by_node: Default::default(),
@@ -68,7 +68,7 @@ impl Handoff {
     }
 
     /// Passes a client's socket to a node. Returns `None` if the connection must be proxied.
-    pub async fn hand_off(&self, node: u64, client: &TcpStream) -> Option<Closed> {
+    pub(crate) async fn hand_off(&self, node: u64, client: &TcpStream) -> Option<Closed> {
         let channel = self.channel_to(node).await?;
 
         let (on_close, closed) = oneshot::channel();

@@ -36,7 +36,7 @@ struct Direction {
 ///
 /// # Errors
 /// When either socket fails. The caller then drops both.
-pub async fn copy_bidirectional<A, B>(client: &mut A, node: &mut B) -> io::Result<()>
+pub(crate) async fn copy_bidirectional<A, B>(client: &mut A, node: &mut B) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,

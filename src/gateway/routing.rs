@@ -15,14 +15,14 @@ const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One of the gateway's listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     Primary,
     Replica,
 }
 
 /// The ids and client addresses of the nodes to try, in order. Consecutive values of `turn` spread
 /// replica connections over the standbys.
-pub fn targets(
+pub(crate) fn targets(
     topology: &Topology,
     endpoint: Endpoint,
     turn: usize,
@@ -75,11 +75,11 @@ fn unreplicated(topology: &Topology, id: u64) -> Option<u64> {
 /// Since when each node with replica connections has been cut off from the primary. Such a node
 /// refuses reads, and a connection pool would keep using it.
 #[derive(Default)]
-pub struct CutOff(BTreeMap<u64, Instant>);
+pub(crate) struct CutOff(BTreeMap<u64, Instant>);
 
 impl CutOff {
     /// Returns the nodes in `connected` that have been cut off for at least [`CUT_OFF_TIMEOUT`].
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         topology: &Topology,
         connected: impl Iterator<Item = u64>,

@@ -7,15 +7,15 @@
 //!
 //! Invariant: every change of a table drops the unpacked copies, so none is ever stale.
 
-pub mod defrag;
+pub(crate) mod defrag;
 mod eviction;
-pub mod record;
+pub(crate) mod record;
 pub(crate) mod slab;
 mod strings;
-pub mod table;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
-pub mod times;
+pub(crate) mod times;
 
 use std::sync::OnceLock;
 
@@ -28,7 +28,7 @@ use crate::value::Entry;
 
 /// The tables of all databases. There are none in the classic layout.
 #[derive(Default)]
-pub struct Compact {
+pub(crate) struct Compact {
     tables: Vec<CompactTable>,
     /// The first record that was unpacked since the last change. Most commands read only one key.
     unpacked: OnceLock<Unpacked>,
@@ -46,12 +46,12 @@ struct Unpacked {
 
 impl Compact {
     #[inline]
-    pub fn table(&self, db: u32) -> Option<&CompactTable> {
+    pub(crate) fn table(&self, db: u32) -> Option<&CompactTable> {
         self.tables.get(db as usize)
     }
 
     #[inline]
-    pub fn tables(&self) -> &[CompactTable] {
+    pub(crate) fn tables(&self) -> &[CompactTable] {
         &self.tables
     }
 
@@ -67,7 +67,7 @@ impl Compact {
     }
 
     #[inline]
-    pub fn drop_unpacked(&mut self) {
+    pub(crate) fn drop_unpacked(&mut self) {
         if self.unpacked.get().is_some() {
             self.unpacked.take();
             self.more_unpacked.take();
@@ -75,7 +75,7 @@ impl Compact {
     }
 
     /// A key as an entry, which for a record is a copy that lives until the next change.
-    pub fn entry(&self, db: u32, handle: Handle) -> &Entry {
+    pub(crate) fn entry(&self, db: u32, handle: Handle) -> &Entry {
         let record = match self.tables[db as usize].at(handle) {
             KeyRef::Entry(entry) => return entry,
             KeyRef::Record(record) => record,
@@ -99,7 +99,7 @@ impl Compact {
     }
 
     /// Inserts an entry whose key is absent.
-    pub fn insert(&mut self, db: u32, hash: u64, entry: Entry, seed: &Seed) {
+    pub(crate) fn insert(&mut self, db: u32, hash: u64, entry: Entry, seed: &Seed) {
         self.drop_unpacked();
         let table = &mut self.tables[db as usize];
         with_item(entry, &mut self.buffer, |item| {
@@ -107,14 +107,14 @@ impl Compact {
         });
     }
 
-    pub fn remove(&mut self, db: u32, hash: u64, key: &[u8], seed: &Seed) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, db: u32, hash: u64, key: &[u8], seed: &Seed) -> Option<Entry> {
         let handle = self.tables[db as usize].find(hash, key)?;
         let unpacked = self.take_unpacked(db, handle);
         self.table_mut(db).remove(hash, handle, seed).or(unpacked)
     }
 
     /// Changes a key, and moves it to the slab in which it then belongs.
-    pub fn change<R>(
+    pub(crate) fn change<R>(
         &mut self,
         db: u32,
         key: &[u8],

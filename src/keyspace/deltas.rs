@@ -340,7 +340,7 @@ pub(crate) struct KeyDeltas {
 
 impl KeyDeltas {
     /// Starts with a key's first delta row. Returns `None` if the row is malformed.
-    pub fn new(row: &[u8], value: &[u8]) -> Option<KeyDeltas> {
+    pub(crate) fn new(row: &[u8], value: &[u8]) -> Option<KeyDeltas> {
         let (_, prefix) = row.split_last()?;
         let (slot, escaped) = prefix.strip_prefix(&[DELTA])?.split_first_chunk()?;
 
@@ -363,7 +363,7 @@ impl KeyDeltas {
     }
 
     /// Adds a row, unless it is malformed or belongs to another key.
-    pub fn add(&mut self, row: &[u8], value: &[u8]) -> bool {
+    pub(crate) fn add(&mut self, row: &[u8], value: &[u8]) -> bool {
         let Some(&[index]) = row.strip_prefix(&self.prefix[..]) else {
             return false;
         };
@@ -379,12 +379,12 @@ impl KeyDeltas {
     }
 
     /// The key of the row that these deltas override.
-    pub fn key_row(&self) -> &[u8] {
+    pub(crate) fn key_row(&self) -> &[u8] {
         &self.key_row
     }
 
     /// The value of the key's row with the deltas applied. Returns `None` if it holds no string.
-    pub fn merge(&self, row_value: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn merge(&self, row_value: &[u8]) -> Option<Vec<u8>> {
         let (expire_at, Kind::Str(string)) = rows::read_key(row_value)? else {
             return None;
         };

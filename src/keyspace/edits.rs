@@ -79,7 +79,7 @@ pub(crate) struct ElementLog {
 const ABSENT: u8 = u8::MAX;
 
 impl ElementLog {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 }

@@ -16,14 +16,14 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    pub fn empty(slot: u32) -> Contents {
+    pub(crate) fn empty(slot: u32) -> Contents {
         Contents {
             db: Db::new(slot),
             compact: CompactTable::default(),
         }
     }
 
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.db.table.len() + self.compact.len()
     }
 }

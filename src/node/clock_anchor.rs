@@ -26,7 +26,7 @@ struct SavedAnchor {
 }
 
 /// The anchor that was saved during boot `boot`. An unreadable file counts as missing.
-pub fn read(dir: &Path, boot: &str) -> Option<ClockAnchor> {
+pub(crate) fn read(dir: &Path, boot: &str) -> Option<ClockAnchor> {
     let saved: SavedAnchor = serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()?;
     (saved.boot == boot).then_some(saved.course)
 }
@@ -40,7 +40,7 @@ fn write(dir: &Path, boot: String, anchor: ClockAnchor) -> std::io::Result<()> {
 }
 
 /// Saves the anchor periodically until the engine is dropped. Logs only the first failure.
-pub async fn save_periodically(engine: Weak<Engine>, dir: PathBuf, boot: String) {
+pub(crate) async fn save_periodically(engine: Weak<Engine>, dir: PathBuf, boot: String) {
     let mut warned = false;
     loop {
         tokio::time::sleep(SAVE_INTERVAL).await;

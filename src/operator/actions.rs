@@ -38,7 +38,7 @@ const SPREAD_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The operator's memory of its recent steps.
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     replaced_at: Option<Instant>,
     retiring: Option<(u64, Instant)>,
     spread_blocked_since: Option<Instant>,
@@ -59,7 +59,7 @@ fn request_error(status: tonic::Status) -> anyhow::Error {
 
 impl Pass<'_> {
     /// Builds the planner's view of the nodes.
-    pub fn summarize(&mut self) {
+    pub(crate) fn summarize(&mut self) {
         let scheduling = self.cache.spec.scheduling.clone().unwrap_or_default();
         let replace_after = scheduling.replace_after_seconds;
         let replace_after =
@@ -76,7 +76,7 @@ impl Pass<'_> {
     }
 
     /// Takes one step towards the spec.
-    pub async fn step(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn step(&mut self) -> anyhow::Result<()> {
         let (data, witnesses) = self.plan.shape();
         let is_off = self.cache.spec.stopped == Some(true);
         let spec = ServiceSpec {
@@ -193,7 +193,7 @@ impl Pass<'_> {
     }
 
     /// Records a change to the state, and then an event about it.
-    pub async fn commit(&mut self, reason: &str, text: String) -> anyhow::Result<()> {
+    pub(crate) async fn commit(&mut self, reason: &str, text: String) -> anyhow::Result<()> {
         self.save().await?;
         self.ctx.note(self.cache, reason, text).await;
         Ok(())

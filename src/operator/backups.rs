@@ -41,11 +41,11 @@ use pontoon_kube::names::reason;
 use pontoon_kube::spec::Point;
 use pontoon_kube::status::BackupReport;
 
-pub use collect::collect;
-pub use error::RestoreError;
-pub use record::GRACE_MS;
-pub use report::Archiving;
-pub use restore::source_of;
+pub(crate) use collect::collect;
+pub(crate) use error::RestoreError;
+pub(crate) use record::GRACE_MS;
+pub(crate) use report::Archiving;
+pub(crate) use restore::source_of;
 
 use crate::context::Context;
 use crate::observe::Cluster;
@@ -62,7 +62,7 @@ use verify::Unverified;
 
 /// The backups of one cache. Dropping it aborts its tasks.
 #[derive(Default)]
-pub struct Backups {
+pub(crate) struct Backups {
     uid: Option<String>,
     generation: Option<i64>,
     /// The cluster that the running jobs belong to.
@@ -120,7 +120,7 @@ impl Activity {
 impl Backups {
     /// Starts what is due, and reports the state. `cluster` is `None` while the cache is stopped,
     /// not yet created or being restored.
-    pub async fn reconcile(
+    pub(crate) async fn reconcile(
         &mut self,
         ctx: &Arc<Context>,
         cache: &Arc<Cache>,
@@ -180,7 +180,7 @@ impl Backups {
 
     /// Takes over the backups of the cluster if its `Cache` resource was created again, as after
     /// `kubectl delete --cascade=orphan` or a restore of the namespace.
-    pub async fn adopt(
+    pub(crate) async fn adopt(
         &mut self,
         ctx: &Arc<Context>,
         cache: &Arc<Cache>,
@@ -215,13 +215,18 @@ impl Backups {
     }
 
     /// Whether the cache has any full backup. Sends no request.
-    pub fn exist(&self, ctx: &Context, cache: &Cache) -> bool {
+    pub(crate) fn exist(&self, ctx: &Context, cache: &Cache) -> bool {
         let stored = self.stored(ctx, cache);
         stored.is_some_and(|stored| stored.record.has_backups())
     }
 
     /// The last log index of that cluster that is known to be archived. Sends no request.
-    pub fn archived_to(&self, ctx: &Context, cache: &Cache, cluster_id: &str) -> Option<u64> {
+    pub(crate) fn archived_to(
+        &self,
+        ctx: &Context,
+        cache: &Cache,
+        cluster_id: &str,
+    ) -> Option<u64> {
         let stored = self.stored(ctx, cache)?;
         let (_, window) = stored.record.furthest(cluster_id)?;
         Some(window.to_index)
@@ -232,7 +237,7 @@ impl Backups {
     ///
     /// # Errors
     /// When no backup reaches `point`, or that cannot be checked now.
-    pub async fn prepare_restore(
+    pub(crate) async fn prepare_restore(
         &mut self,
         ctx: &Arc<Context>,
         cache: &Arc<Cache>,

@@ -28,7 +28,7 @@ const CA_NOTICE_S: i64 = 120;
 const CA_LINGER_S: i64 = 600;
 
 /// The key of `NAME-keys` with the last value of the annotation that requests a renewal.
-pub const RENEWAL: &str = "renewal";
+pub(crate) const RENEWAL: &str = "renewal";
 
 const CERT: &str = "tls.crt";
 const KEY: &str = "tls.key";
@@ -43,7 +43,7 @@ const PREVIOUS_CA: &str = "previous-ca.crt";
 const PHASE_ENDS: &str = "ca-change-at";
 
 /// The admin certificate in use, with the files that it was loaded from.
-pub struct AdminCredentials {
+pub(crate) struct AdminCredentials {
     certificate: String,
     credentials: Arc<Credentials>,
     _files: TempDir,
@@ -66,7 +66,7 @@ fn pair_in(dir: &TempDir) -> Pair {
 }
 
 /// Creates the CA in the Secret `NAME-keys`, unless there is one.
-pub fn ensure_authority(keys: &mut OwnSecret, cache: &str) -> anyhow::Result<()> {
+pub(crate) fn ensure_authority(keys: &mut OwnSecret, cache: &str) -> anyhow::Result<()> {
     if keys.get(CA).is_empty() {
         let dir = stage(&[])?;
         let authority = Authority::create(dir.path(), &format!("Pontoon {cache}"))?;
@@ -180,7 +180,7 @@ fn may_serve(server: &mut OwnSecret, ca: &str, now: i64) -> bool {
 }
 
 /// The CAs that clients must trust.
-pub fn bundle(server: &OwnSecret) -> String {
+pub(crate) fn bundle(server: &OwnSecret) -> String {
     let all = [CA, NEXT_CA, PREVIOUS_CA].map(|key| server.get(key).trim());
     let present = all.into_iter().filter(|pem| !pem.is_empty());
     present.flat_map(|pem| [pem, "\n"]).collect()
@@ -188,7 +188,7 @@ pub fn bundle(server: &OwnSecret) -> String {
 
 impl Pass<'_> {
     /// The hosts in the URI and in the replica URI.
-    pub fn hosts(&self) -> (String, String) {
+    pub(crate) fn hosts(&self) -> (String, String) {
         let names = names(self.cache);
         let options = self.cache.spec.service.clone().unwrap_or_default();
         let host = |chosen: Option<String>, service: String| {
@@ -221,7 +221,7 @@ impl Pass<'_> {
     }
 
     /// Issues the certificates of the nodes and the admin, and returns the admin's.
-    pub async fn ensure_peer_certificates(
+    pub(crate) async fn ensure_peer_certificates(
         &mut self,
         keys: &OwnSecret,
     ) -> anyhow::Result<Arc<Credentials>> {
@@ -270,7 +270,7 @@ impl Pass<'_> {
 
     /// Puts the certificate for clients into `server`, and returns the text of an event if it
     /// replaced another. If the user's Secret is unusable, the current certificate stays.
-    pub async fn choose_server_certificate(
+    pub(crate) async fn choose_server_certificate(
         &mut self,
         server: &mut OwnSecret,
         keys: &OwnSecret,
@@ -310,7 +310,7 @@ impl Pass<'_> {
 }
 
 /// Whether a certificate of another CA is waiting to be served.
-pub fn is_changing_ca(server: &OwnSecret) -> bool {
+pub(crate) fn is_changing_ca(server: &OwnSecret) -> bool {
     !server.get(NEXT_CA).is_empty()
 }
 

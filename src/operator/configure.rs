@@ -36,7 +36,7 @@ fn uri(password: &str, host: &str) -> String {
 
 impl Pass<'_> {
     /// The content of a Secret that the spec names.
-    pub async fn user_secret(&mut self, name: &str) -> anyhow::Result<Data> {
+    pub(crate) async fn user_secret(&mut self, name: &str) -> anyhow::Result<Data> {
         let copies = &mut self.memory.user_secrets;
         copies.retain(|_, (read_at, _)| read_at.elapsed() < USER_SECRET_TTL);
         if let Some((_, data)) = copies.get(name) {
@@ -49,7 +49,7 @@ impl Pass<'_> {
     }
 
     /// Creates or updates every Secret. Returns `NAME-keys` and the admin's credentials.
-    pub async fn ensure_secrets(&mut self) -> anyhow::Result<(OwnSecret, Arc<Credentials>)> {
+    pub(crate) async fn ensure_secrets(&mut self) -> anyhow::Result<(OwnSecret, Arc<Credentials>)> {
         let ctx = self.ctx;
         let cache = self.cache;
         let names = names(self.cache);
@@ -121,14 +121,14 @@ impl Pass<'_> {
     }
 
     /// An admin session at the primary.
-    pub async fn session(&self) -> anyhow::Result<AdminSession> {
+    pub(crate) async fn session(&self) -> anyhow::Result<AdminSession> {
         let (cluster, id, address) = self.observed.primary_address()?;
         Ok(AdminSession::open(&cluster.credentials, address, id, CONNECT_TIMEOUT).await?)
     }
 
     /// Makes the primary accept exactly the current passwords. Saving `keys` triggers the next
     /// pass, which publishes the new password.
-    pub async fn apply_passwords(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
+    pub(crate) async fn apply_passwords(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
         let overlap_s = self.cache.spec.password_overlap_seconds;
         let overlap_s = overlap_s.unwrap_or(PASSWORD_OVERLAP_SECONDS);
         let passwords = Passwords::read(keys);
@@ -156,7 +156,7 @@ impl Pass<'_> {
 
     /// Applies the settings that changed in the spec, and all of them to a new cluster. A value
     /// that the primary rejects does not keep the others from being applied.
-    pub async fn apply_settings(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn apply_settings(&mut self) -> anyhow::Result<()> {
         let wanted = self.cache.spec.config();
         let applied = self.state.settings.clone();
         let is_new = self.state.configured != self.state.cluster;

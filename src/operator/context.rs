@@ -20,7 +20,7 @@ use pontoon_kube::names::{Names, OPERATOR};
 use crate::metrics::Metrics;
 use crate::owned::Kind;
 use crate::reconcile::Memory;
-pub use crate::watches::Stores;
+pub(crate) use crate::watches::Stores;
 use crate::watches::Wakes;
 use crate::{Options, limits};
 
@@ -35,7 +35,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 type MemoryEntry = (ObjectRef<Cache>, Arc<tokio::sync::Mutex<Memory>>);
 
 /// The operator's shared state.
-pub struct Context {
+pub(crate) struct Context {
     pub client: kube::Client,
     pub options: Options,
     pub stores: Stores,
@@ -46,7 +46,7 @@ pub struct Context {
 }
 
 /// The names of a cache's objects.
-pub fn names(cache: &Cache) -> Names<'_> {
+pub(crate) fn names(cache: &Cache) -> Names<'_> {
     Names {
         cache: cache.metadata.name.as_deref().unwrap_or_default(),
         namespace: cache.metadata.namespace.as_deref().unwrap_or_default(),
@@ -54,12 +54,12 @@ pub fn names(cache: &Cache) -> Names<'_> {
 }
 
 /// The wall-clock time in Unix seconds.
-pub fn now_s() -> i64 {
+pub(crate) fn now_s() -> i64 {
     Timestamp::now().as_second()
 }
 
 impl Context {
-    pub fn new(
+    pub(crate) fn new(
         client: kube::Client,
         options: Options,
         stores: Stores,
@@ -77,13 +77,13 @@ impl Context {
     }
 
     /// Requests a pass over a cache.
-    pub fn wake(&self, cache: &Cache) {
+    pub(crate) fn wake(&self, cache: &Cache) {
         // If the queue is full, the cache's next regular pass will do.
         let _ = self.wakes.try_send(ObjectRef::from_obj(cache));
     }
 
     /// The in-memory state that is kept for a cache between passes.
-    pub fn memory(&self, cache: &Cache) -> Arc<tokio::sync::Mutex<Memory>> {
+    pub(crate) fn memory(&self, cache: &Cache) -> Arc<tokio::sync::Mutex<Memory>> {
         let mut memories = self.memories.lock();
         let entry = memories.entry(cache.uid().unwrap_or_default());
         let (_, memory) = entry.or_insert_with(|| (ObjectRef::from_obj(cache), Arc::default()));
@@ -91,7 +91,7 @@ impl Context {
     }
 
     /// Periodically drops the in-memory state and the metrics of deleted caches. Never returns.
-    pub async fn forget_deleted(&self) {
+    pub(crate) async fn forget_deleted(&self) {
         loop {
             tokio::time::sleep(FORGET_INTERVAL).await;
             self.memories.lock().retain(|uid, (cache, _)| {
@@ -110,7 +110,7 @@ impl Context {
     }
 
     /// The API of a kind in the cache's namespace.
-    pub fn api<K>(&self, cache: &Cache) -> Api<K>
+    pub(crate) fn api<K>(&self, cache: &Cache) -> Api<K>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     {
@@ -118,13 +118,13 @@ impl Context {
     }
 
     /// Reads a Secret in the cache's namespace from the API server.
-    pub async fn secret(&self, cache: &Cache, name: &str) -> anyhow::Result<Option<Secret>> {
+    pub(crate) async fn secret(&self, cache: &Cache, name: &str) -> anyhow::Result<Option<Secret>> {
         let secret = self.api::<Secret>(cache).get_opt(name).await;
         secret.with_context(|| format!("cannot read the Secret {name}"))
     }
 
     /// Records a normal event.
-    pub async fn note(&self, cache: &Cache, reason: &str, text: String) {
+    pub(crate) async fn note(&self, cache: &Cache, reason: &str, text: String) {
         let Names {
             cache: name,
             namespace,
@@ -134,12 +134,18 @@ impl Context {
     }
 
     /// Records a warning event.
-    pub async fn warn(&self, cache: &Cache, reason: &str, text: String) {
+    pub(crate) async fn warn(&self, cache: &Cache, reason: &str, text: String) {
         self.warn_with_cause(cache, reason, RECONCILE, text).await;
     }
 
     /// Records a warning event whose `action` field has a cause that programs can read.
-    pub async fn warn_with_cause(&self, cache: &Cache, reason: &str, cause: &str, text: String) {
+    pub(crate) async fn warn_with_cause(
+        &self,
+        cache: &Cache,
+        reason: &str,
+        cause: &str,
+        text: String,
+    ) {
         let Names {
             cache: name,
             namespace,

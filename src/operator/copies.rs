@@ -19,12 +19,12 @@ fn namespace_in(uri: &str) -> Option<String> {
 }
 
 impl Pass<'_> {
-    pub fn is_copy(&self) -> bool {
+    pub(crate) fn is_copy(&self) -> bool {
         !["", names(self.cache).namespace].contains(&self.state.namespace.as_str())
     }
 
     /// Finds the cluster's namespace if the state is new, rebuilt, or from an earlier release.
-    pub async fn locate_cluster(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn locate_cluster(&mut self) -> anyhow::Result<()> {
         let names = names(self.cache);
         if self.state.cluster.is_empty() {
             self.state.namespace = names.namespace.into();
@@ -45,7 +45,7 @@ impl Pass<'_> {
     }
 
     /// Recognizes a copy that an earlier release started, by the peers that its nodes connect to.
-    pub fn note_foreign_peers(&mut self) {
+    pub(crate) fn note_foreign_peers(&mut self) {
         if self.observed.primary().is_some() {
             return;
         }
@@ -64,7 +64,7 @@ impl Pass<'_> {
     }
 
     /// Says why a copy is stopped, and how to start it.
-    pub fn copy_advice(&self) -> String {
+    pub(crate) fn copy_advice(&self) -> String {
         let state = &self.state;
         let data_nodes = self
             .observed

@@ -10,7 +10,7 @@ use crate::reconcile::Pass;
 
 impl Pass<'_> {
     /// Starts over with new nodes if the creation cannot finish. Returns whether the state changed.
-    pub async fn restart_creation(&mut self) -> anyhow::Result<bool> {
+    pub(crate) async fn restart_creation(&mut self) -> anyhow::Result<bool> {
         if self.state.has_served || self.observed.primary().is_some() || !self.should_run() {
             return Ok(false);
         }

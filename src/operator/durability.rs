@@ -16,7 +16,7 @@ const LAG_STEP_MS: u64 = 10;
 
 impl Pass<'_> {
     /// Reads the primary's durability status. If that times out, the next pass tries again.
-    pub async fn observe_durability(&mut self) {
+    pub(crate) async fn observe_durability(&mut self) {
         let ask = async {
             let mut session = self.session().await.ok()?;
             DurabilityStatus::from_info(&info(&mut session, "persistence").await?)
@@ -25,7 +25,7 @@ impl Pass<'_> {
         self.observed.durability = node_status.ok().flatten();
     }
 
-    pub fn durability_report(&self) -> Option<DurabilityReport> {
+    pub(crate) fn durability_report(&self) -> Option<DurabilityReport> {
         let observed = self.observed.durability.as_ref()?;
         Some(DurabilityReport {
             mode: observed.mode.clone(),
@@ -36,7 +36,7 @@ impl Pass<'_> {
 
     /// Call this for a cluster's first primary, which would report restored data as a loss in a
     /// crash.
-    pub fn ignore_earlier_losses(&mut self) {
+    pub(crate) fn ignore_earlier_losses(&mut self) {
         self.state.reported_loss = AsyncLoss {
             term: self.endpoints.term,
             after_ms: (now_s() + 1).cast_unsigned() * 1000,
@@ -44,13 +44,13 @@ impl Pass<'_> {
     }
 
     /// The loss that no event has reported yet.
-    pub fn new_loss(&self) -> Option<AsyncLoss> {
+    pub(crate) fn new_loss(&self) -> Option<AsyncLoss> {
         let loss = self.observed.durability.as_ref()?.loss;
         loss.filter(|loss| self.state.has_served && *loss > self.state.reported_loss)
     }
 
     /// Records the event for a loss.
-    pub async fn report_loss(
+    pub(crate) async fn report_loss(
         &mut self,
         loss: AsyncLoss,
         reason: &str,
@@ -65,7 +65,7 @@ impl Pass<'_> {
     }
 
     /// Reports a loss without a failover, as after the crash of a cache's only node.
-    pub async fn note_loss(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn note_loss(&mut self) -> anyhow::Result<()> {
         let Some(loss) = self.new_loss() else {
             return Ok(());
         };

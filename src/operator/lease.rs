@@ -25,7 +25,7 @@ const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One replica's part in the election.
-pub struct Election {
+pub(crate) struct Election {
     api: Api<Lease>,
     identity: String,
     /// The Lease as last read or written, and since when it has had that version.
@@ -35,7 +35,7 @@ pub struct Election {
 }
 
 impl Election {
-    pub fn new(client: kube::Client, options: &Options) -> Election {
+    pub(crate) fn new(client: kube::Client, options: &Options) -> Election {
         Election {
             api: Api::namespaced(client, &options.namespace),
             identity: options.identity.clone(),
@@ -45,7 +45,7 @@ impl Election {
     }
 
     /// Returns once this replica holds the Lease.
-    pub async fn acquire(&mut self) {
+    pub(crate) async fn acquire(&mut self) {
         tracing::info!(identity = self.identity, "waiting for the Lease");
         let mut logged = String::new();
         loop {
@@ -62,7 +62,7 @@ impl Election {
     }
 
     /// Renews the Lease until it is lost, and returns why.
-    pub async fn hold(&mut self) -> anyhow::Error {
+    pub(crate) async fn hold(&mut self) -> anyhow::Error {
         loop {
             sleep(RETRY_INTERVAL).await;
             let is_late = |e: &Self| e.renewed.is_none_or(|at| at.elapsed() > RENEW_DEADLINE);
@@ -76,7 +76,7 @@ impl Election {
     }
 
     /// Lets another replica take over at once.
-    pub async fn release(&mut self) {
+    pub(crate) async fn release(&mut self) {
         if self.renewed.take().is_none() {
             return;
         }

@@ -8,11 +8,11 @@ use kube::ResourceExt;
 
 use pontoon_kube::spec::Scheduling;
 
-pub const HOSTNAME: &str = "kubernetes.io/hostname";
-pub const ZONE: &str = "topology.kubernetes.io/zone";
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
+pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Drops the fields that the operator does not read. The list of images is by far the largest.
-pub fn trim(machine: &mut Node) {
+pub(crate) fn trim(machine: &mut Node) {
     machine.metadata.annotations = None;
     let mut conditions = machine.status.take().and_then(|status| status.conditions);
     if let Some(conditions) = &mut conditions {
@@ -25,11 +25,11 @@ pub fn trim(machine: &mut Node) {
 }
 
 /// Whether two versions of a machine differ only in ways that do not concern a cache.
-pub fn same(old: &Node, new: &Node) -> bool {
+pub(crate) fn same(old: &Node, new: &Node) -> bool {
     (old.labels(), &old.spec, is_ready(old)) == (new.labels(), &new.spec, is_ready(new))
 }
 
-pub fn is_ready(machine: &Node) -> bool {
+pub(crate) fn is_ready(machine: &Node) -> bool {
     let conditions = machine.status.iter().filter_map(|s| s.conditions.as_ref());
     let mut conditions = conditions.flatten();
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
@@ -37,7 +37,7 @@ pub fn is_ready(machine: &Node) -> bool {
 
 /// The machines that a new pod may be scheduled on, leaving their free capacity aside. Empty if the
 /// spec has constraints that only the scheduler can evaluate.
-pub fn eligible(machines: &[Arc<Node>], scheduling: &Scheduling) -> Vec<String> {
+pub(crate) fn eligible(machines: &[Arc<Node>], scheduling: &Scheduling) -> Vec<String> {
     if scheduling.affinity.is_some() || scheduling.topology_spread_constraints.is_some() {
         return Vec::new();
     }
@@ -69,7 +69,7 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 
 /// The label that identifies the only machine from which a volume can be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MachinePin {
+pub(crate) struct MachinePin {
     key: String,
     pub value: String,
 }
@@ -78,7 +78,7 @@ impl MachinePin {
     /// The machine that a local volume is pinned to. Storage drivers use labels of their own, which
     /// are recognized by naming the machine that the pod last ran on. A zonal volume has no pin,
     /// because a zone without machines has not lost its disks.
-    pub fn of(volume: &PersistentVolume, last_machine: &str) -> Option<MachinePin> {
+    pub(crate) fn of(volume: &PersistentVolume, last_machine: &str) -> Option<MachinePin> {
         let required = volume
             .spec
             .as_ref()?
@@ -104,7 +104,7 @@ impl MachinePin {
     }
 
     /// Whether the machine has been deleted, as opposed to being unreachable.
-    pub fn is_machine_deleted(&self, machines: &[Arc<Node>]) -> bool {
+    pub(crate) fn is_machine_deleted(&self, machines: &[Arc<Node>]) -> bool {
         !machines.iter().any(|machine| {
             machine.name_any() == self.value || machine.labels().get(&self.key) == Some(&self.value)
         })

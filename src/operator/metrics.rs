@@ -27,7 +27,7 @@ type CacheGauge = Family<[(&'static str, String); 2], Gauge>;
 
 /// The operator's metrics.
 #[derive(Default)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     pub readiness: Arc<Readiness>,
     pub leader: Gauge,
     pub reconciles: Counter,
@@ -40,7 +40,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// A Kubernetes client whose requests are counted.
-    pub async fn counting_client(&self) -> anyhow::Result<kube::Client> {
+    pub(crate) async fn counting_client(&self) -> anyhow::Result<kube::Client> {
         // The client uses the process's default provider, which may be installed already.
         let _ = (*pontoon_net::tls::provider()).clone().install_default();
         let mut config = kube::Config::infer()
@@ -61,7 +61,7 @@ impl Metrics {
     }
 
     /// Exports the conditions of a cache, or stops exporting them.
-    pub fn report(&self, names: Names<'_>, status: Option<&CacheStatus>) {
+    pub(crate) fn report(&self, names: Names<'_>, status: Option<&CacheStatus>) {
         let labels = [
             ("namespace", names.namespace.to_string()),
             ("cache", names.cache.to_string()),
@@ -110,7 +110,7 @@ impl Metrics {
     }
 
     /// Serves the probes and metrics forever.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
+    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
         let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
         let readiness = self.readiness.clone();
         let readyz = || async move {

@@ -24,7 +24,7 @@ use crate::reconcile::Pass;
 use crate::state::{KEPT, NAMESPACE, NodeRecord, VOLUME};
 
 /// The watched objects that have the cache's label.
-pub fn labelled<K>(store: &Store<K>, cache: &Cache) -> Vec<Arc<K>>
+pub(crate) fn labelled<K>(store: &Store<K>, cache: &Cache) -> Vec<Arc<K>>
 where
     K: Resource<DynamicType = ()> + Clone,
 {
@@ -54,7 +54,7 @@ impl Pass<'_> {
     }
 
     /// A machine by its name.
-    pub fn machine(&self, name: &str) -> Option<Arc<Node>> {
+    pub(crate) fn machine(&self, name: &str) -> Option<Arc<Node>> {
         self.ctx.stores.machines.get(&ObjectRef::new(name))
     }
 
@@ -64,7 +64,7 @@ impl Pass<'_> {
     }
 
     /// Finds the pod and the claim of each node.
-    pub async fn find_nodes(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn find_nodes(&mut self) -> anyhow::Result<()> {
         let ctx = self.ctx;
         let cache = self.cache;
         let names = names(self.cache);
@@ -108,7 +108,7 @@ impl Pass<'_> {
     }
 
     /// Works out which nodes have lost their data, and which differ from the spec.
-    pub async fn diagnose_nodes(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn diagnose_nodes(&mut self) -> anyhow::Result<()> {
         let volume = self.volume();
         // The store needs as much space again while it compacts.
         let needed_mib = self
@@ -175,7 +175,7 @@ impl Pass<'_> {
     }
 
     /// Deletes the objects of nodes that have left the state.
-    pub async fn remove_leftovers(&self) -> anyhow::Result<()> {
+    pub(crate) async fn remove_leftovers(&self) -> anyhow::Result<()> {
         let ctx = self.ctx;
         let cache = self.cache;
         let state = &self.state;
@@ -227,7 +227,7 @@ impl Pass<'_> {
     }
 
     /// Creates each node's missing claim and pod, and deletes pods that are stuck or unwanted.
-    pub async fn ensure_nodes(&self) -> anyhow::Result<()> {
+    pub(crate) async fn ensure_nodes(&self) -> anyhow::Result<()> {
         let mut result = Ok(());
         for node in &self.state.nodes {
             result = result.and(
@@ -323,7 +323,7 @@ impl Pass<'_> {
     }
 
     /// A node's role. A primary that has been deposed and does not know it yet is `unknown`.
-    pub fn role(&self, id: u64) -> &str {
+    pub(crate) fn role(&self, id: u64) -> &str {
         let is_primary = self
             .observed
             .primary()

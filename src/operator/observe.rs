@@ -29,7 +29,7 @@ use crate::context::now_s;
 use crate::state::State;
 
 /// How long a node may take to accept a connection and report its status.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For this long after a restart, a container is expected to exit as it did before.
 const RESTART_GRACE_S: i64 = 15;
 /// How long a pod may be unready before it is recreated with a changed spec, which may fix it.
@@ -39,7 +39,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// A cluster and the status that its nodes reported in this pass.
 #[derive(Clone)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub id: String,
     pub credentials: Arc<Credentials>,
     pub topology: Topology,
@@ -47,7 +47,7 @@ pub struct Cluster {
 
 /// Why a node's data is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Loss {
+pub(crate) enum Loss {
     ClaimDeleted,
     MachineDeleted(String),
     Empty,
@@ -56,7 +56,7 @@ pub enum Loss {
 
 impl Loss {
     /// Describes the loss, to complete the sentence "node N ...".
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         match self {
             Loss::ClaimDeleted => "lost its volume, which was deleted".into(),
             Loss::MachineDeleted(name) => format!("lost its volume with the machine {name}"),
@@ -68,7 +68,7 @@ impl Loss {
 
 /// The pod and claim of one node, and the conclusions drawn from them.
 #[derive(Debug, Clone, Default)]
-pub struct NodeObjects {
+pub(crate) struct NodeObjects {
     pub pod: Option<Arc<Pod>>,
     pub claim: Option<Arc<PersistentVolumeClaim>>,
     /// The pod's machine is not ready, or has been deleted.
@@ -97,40 +97,40 @@ impl NodeObjects {
         conditions.iter().find(|condition| condition.type_ == kind)
     }
 
-    pub fn annotation(&self, key: &str) -> Option<&String> {
+    pub(crate) fn annotation(&self, key: &str) -> Option<&String> {
         self.pod.as_ref()?.annotations().get(key)
     }
 
-    pub fn machine(&self) -> Option<&String> {
+    pub(crate) fn machine(&self) -> Option<&String> {
         self.pod.as_ref()?.spec.as_ref()?.node_name.as_ref()
     }
 
-    pub fn is_terminating(&self) -> bool {
+    pub(crate) fn is_terminating(&self) -> bool {
         self.pod
             .as_ref()
             .is_some_and(|pod| pod.metadata.deletion_timestamp.is_some())
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         let state = self
             .container()
             .and_then(|container| container.state.as_ref());
         state.is_some_and(|state| state.running.is_some())
     }
 
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.condition("Ready").is_some_and(|c| c.status == "True") && !self.is_terminating()
     }
 
     /// Whether the pod has not been ready for longer than an election or an ordinary start takes.
-    pub fn is_long_unready(&self) -> bool {
+    pub(crate) fn is_long_unready(&self) -> bool {
         let unready = self.condition("Ready").filter(|c| c.status == "False");
         let since = unready.and_then(|condition| condition.last_transition_time.as_ref());
         since.is_some_and(|since| now_s() - since.0.as_second() > UNREADY_GRACE_S)
     }
 
     /// The pod has ended for good, as when its machine ran short of memory or shut down.
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         let phase = self
             .pod
             .as_ref()
@@ -139,7 +139,7 @@ impl NodeObjects {
     }
 
     /// Why the container is not being started, as for a missing image.
-    pub fn obstacle(&self) -> Option<&ContainerStateWaiting> {
+    pub(crate) fn obstacle(&self) -> Option<&ContainerStateWaiting> {
         let waiting = self.container()?.state.as_ref()?.waiting.as_ref();
         waiting.filter(|w| {
             !matches!(
@@ -150,7 +150,7 @@ impl NodeObjects {
     }
 
     /// Why the scheduler cannot place the pod.
-    pub fn unschedulable(&self) -> Option<String> {
+    pub(crate) fn unschedulable(&self) -> Option<String> {
         let condition = self
             .condition("PodScheduled")
             .filter(|c| c.status == "False")?;
@@ -165,7 +165,7 @@ impl NodeObjects {
         )
     }
 
-    pub fn claim_phase(&self) -> &str {
+    pub(crate) fn claim_phase(&self) -> &str {
         let phase = self
             .claim
             .as_ref()
@@ -173,18 +173,18 @@ impl NodeObjects {
         phase.unwrap_or_default()
     }
 
-    pub fn is_bound(&self) -> bool {
+    pub(crate) fn is_bound(&self) -> bool {
         self.claim_phase() == "Bound"
     }
 
-    pub fn claim_is_terminating(&self) -> bool {
+    pub(crate) fn claim_is_terminating(&self) -> bool {
         self.claim
             .as_ref()
             .is_some_and(|claim| claim.metadata.deletion_timestamp.is_some())
     }
 
     /// How the container last exited, unless it has been running for a while since.
-    pub fn exit(&self) -> Option<&ContainerStateTerminated> {
+    pub(crate) fn exit(&self) -> Option<&ContainerStateTerminated> {
         let container = self.container()?;
         let state = container.state.as_ref()?;
         let started = state.running.as_ref().and_then(|r| r.started_at.as_ref());
@@ -196,7 +196,7 @@ impl NodeObjects {
     }
 
     /// The loss of data that the pod or claim of an unreachable node proves, if any.
-    pub fn evident_loss(&self, has_data: bool) -> Option<Loss> {
+    pub(crate) fn evident_loss(&self, has_data: bool) -> Option<Loss> {
         let is_gone = self.claim.is_none()
             || !self.is_running() && (self.claim_is_terminating() || self.claim_phase() == "Lost");
         match self.exit().map(|exit| exit.exit_code) {
@@ -208,7 +208,7 @@ impl NodeObjects {
     }
 
     /// Why the node is unreachable according to Kubernetes, to complete the sentence "node N ...".
-    pub fn unavailable_reason(&self) -> String {
+    pub(crate) fn unavailable_reason(&self) -> String {
         if let Some(loss) = &self.loss {
             loss.text()
         } else if let Some(why) = self.unschedulable() {
@@ -256,7 +256,7 @@ impl NodeObjects {
 
 /// Everything that one pass has observed.
 #[derive(Default)]
-pub struct Observed {
+pub(crate) struct Observed {
     /// An entry for each node in the state.
     pub objects: BTreeMap<u64, NodeObjects>,
     pub cluster: Option<Cluster>,
@@ -269,7 +269,7 @@ pub struct Observed {
 /// Since when each node has been unreachable or down. A restart of the operator resets this, which
 /// only delays a replacement.
 #[derive(Default)]
-pub struct Timers {
+pub(crate) struct Timers {
     unreachable_since: HashMap<u64, Instant>,
     down_since: HashMap<u64, Instant>,
 }
@@ -297,7 +297,7 @@ fn track_duration(
 
 impl Observed {
     /// Asks every running node for its status. `published_term` is that of the Service's primary.
-    pub async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         cluster: &str,
         credentials: Arc<Credentials>,
@@ -357,7 +357,7 @@ impl Observed {
     }
 
     /// The status that a node reported in this pass.
-    pub fn node_status(&self, id: u64) -> Option<&StatusReply> {
+    pub(crate) fn node_status(&self, id: u64) -> Option<&StatusReply> {
         self.cluster
             .as_ref()?
             .topology
@@ -368,12 +368,12 @@ impl Observed {
     }
 
     /// The status of the node that serves as the primary.
-    pub fn primary(&self) -> Option<&StatusReply> {
+    pub(crate) fn primary(&self) -> Option<&StatusReply> {
         self.node_status(self.cluster.as_ref()?.topology.primary?.0)
     }
 
     /// The cluster, and the ID and peer address of its primary.
-    pub fn primary_address(&self) -> anyhow::Result<(&Cluster, u64, &str)> {
+    pub(crate) fn primary_address(&self) -> anyhow::Result<(&Cluster, u64, &str)> {
         let found = self.cluster.as_ref().zip(self.primary());
         let (cluster, primary) = found.context("the cache has no primary")?;
         Ok((
@@ -384,7 +384,12 @@ impl Observed {
     }
 
     /// Builds the planner's view of the nodes.
-    pub fn summarize(&mut self, state: &State, timers: &mut Timers, replace_after: Duration) {
+    pub(crate) fn summarize(
+        &mut self,
+        state: &State,
+        timers: &mut Timers,
+        replace_after: Duration,
+    ) {
         let now = Instant::now();
         timers
             .unreachable_since
@@ -459,7 +464,7 @@ impl Observed {
 
     /// Marks one node for replacement that needs another volume, or that shares its machine while
     /// one of `eligible` is free.
-    pub fn mark_move(&mut self, state: &State, plan: Plan, eligible: &[String]) {
+    pub(crate) fn mark_move(&mut self, state: &State, plan: Plan, eligible: &[String]) {
         let nodes = &mut self.service.nodes;
         let objects = &self.objects;
         let voters = || nodes.iter().filter(|node| node.voter);

@@ -22,11 +22,11 @@ use pontoon_kube::names::{OPERATOR, label};
 use crate::context::{Context, names};
 
 /// The annotation with a digest of an object's desired content.
-pub const DIGEST: &str = "pontoon.dev/digest";
+pub(crate) const DIGEST: &str = "pontoon.dev/digest";
 
 /// The kinds of objects that the operator writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub(crate) enum Kind {
     ConfigMap,
     EndpointSlice,
     Event,
@@ -43,7 +43,7 @@ pub enum Kind {
 
 impl Kind {
     /// The kinds that are watched without a Rust type.
-    pub const WATCHED: [Kind; 8] = [
+    pub(crate) const WATCHED: [Kind; 8] = [
         Kind::ConfigMap,
         Kind::EndpointSlice,
         Kind::NetworkPolicy,
@@ -54,7 +54,7 @@ impl Kind {
         Kind::ServiceAccount,
     ];
 
-    pub fn resource(self) -> ApiResource {
+    pub(crate) fn resource(self) -> ApiResource {
         let erase = match self {
             Kind::ConfigMap => ApiResource::erase::<core::ConfigMap>,
             Kind::EndpointSlice => ApiResource::erase::<discovery::v1::EndpointSlice>,
@@ -74,10 +74,10 @@ impl Kind {
 }
 
 /// The content of a Secret.
-pub type Data = BTreeMap<String, String>;
+pub(crate) type Data = BTreeMap<String, String>;
 
 /// The metadata of an object of the cache.
-pub fn metadata(cache: &Cache, name: &str) -> Value {
+pub(crate) fn metadata(cache: &Cache, name: &str) -> Value {
     json!({
         "name": name,
         "labels": {
@@ -91,13 +91,13 @@ pub fn metadata(cache: &Cache, name: &str) -> Value {
 }
 
 /// A short digest, to detect that a value has changed.
-pub fn digest(value: &Value) -> String {
+pub(crate) fn digest(value: &Value) -> String {
     let hash = xxhash_rust::xxh3::xxh3_64(value.to_string().as_bytes());
     format!("{hash:016x}")
 }
 
 /// The text values of a Secret.
-pub fn data_of(secret: &core::Secret) -> Data {
+pub(crate) fn data_of(secret: &core::Secret) -> Data {
     let text = |value: &ByteString| match pontoon_common::input::decode(&value.0) {
         // Only UTF-16 is converted, so that the operator reads back exactly what it wrote.
         Ok(decoded) if value.0.contains(&0) => decoded,
@@ -108,7 +108,7 @@ pub fn data_of(secret: &core::Secret) -> Data {
 }
 
 /// Whether an error only means that a watched copy was outdated, so that the next pass will do.
-pub fn is_conflict(error: &anyhow::Error) -> bool {
+pub(crate) fn is_conflict(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 409)
 }
 
@@ -156,7 +156,12 @@ impl Context {
 
     /// Checks that an object belongs to the cache. One that has the cache's labels and no owner,
     /// as after `kubectl delete --cascade=orphan` or a restore of the namespace, is adopted.
-    pub async fn own(&self, cache: &Cache, kind: Kind, meta: &ObjectMeta) -> anyhow::Result<()> {
+    pub(crate) async fn own(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        meta: &ObjectMeta,
+    ) -> anyhow::Result<()> {
         let name = meta.name.as_deref().unwrap_or_default();
         let has_label = |key: &str, value: &str| {
             let label = meta.labels.as_ref().and_then(|labels| labels.get(key));
@@ -181,7 +186,7 @@ impl Context {
     }
 
     /// Reads an object from the API server, whoever it belongs to.
-    pub async fn fetch(
+    pub(crate) async fn fetch(
         &self,
         cache: &Cache,
         kind: Kind,
@@ -192,13 +197,18 @@ impl Context {
     }
 
     /// The watched copy of an object of one of [`Kind::WATCHED`].
-    pub fn watched(&self, cache: &Cache, kind: Kind, name: &str) -> Option<Arc<DynamicObject>> {
+    pub(crate) fn watched(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        name: &str,
+    ) -> Option<Arc<DynamicObject>> {
         let key = ObjectRef::new_with(name, kind.resource()).within(names(cache).namespace);
         self.stores.others[&kind].get(&key)
     }
 
     /// An object of the cache, of one of [`Kind::WATCHED`].
-    pub async fn get(
+    pub(crate) async fn get(
         &self,
         cache: &Cache,
         kind: Kind,
@@ -215,7 +225,7 @@ impl Context {
     }
 
     /// Creates or updates an object to match `wanted`. Fields that others have set are kept.
-    pub async fn apply(
+    pub(crate) async fn apply(
         &self,
         cache: &Cache,
         kind: Kind,
@@ -240,7 +250,7 @@ impl Context {
     }
 
     /// Creates an object, or replaces it if `object` has a resource version.
-    pub async fn create(
+    pub(crate) async fn create(
         &self,
         cache: &Cache,
         kind: Kind,
@@ -262,7 +272,7 @@ impl Context {
     }
 
     /// Changes some fields of an object, if it still exists.
-    pub async fn patch(
+    pub(crate) async fn patch(
         &self,
         cache: &Cache,
         kind: Kind,
@@ -280,7 +290,7 @@ impl Context {
 
     /// Deletes this very object, not a later one of the same name. With `force`, a pod is removed
     /// without waiting for its machine.
-    pub async fn delete(
+    pub(crate) async fn delete(
         &self,
         cache: &Cache,
         kind: Kind,
@@ -309,7 +319,7 @@ impl Context {
     }
 
     /// Evicts a pod. False if its disruption budget does not allow that now.
-    pub async fn evict(&self, cache: &Cache, pod: &core::Pod) -> anyhow::Result<bool> {
+    pub(crate) async fn evict(&self, cache: &Cache, pod: &core::Pod) -> anyhow::Result<bool> {
         let name = pod.name_any();
         // kube's own `evict` misspells `deleteOptions`, so its preconditions have no effect.
         let eviction = json!({
@@ -330,7 +340,7 @@ impl Context {
     }
 
     /// A Secret of the cache. It is empty if it does not exist yet.
-    pub async fn own_secret(&self, cache: &Cache, name: &str) -> anyhow::Result<OwnSecret> {
+    pub(crate) async fn own_secret(&self, cache: &Cache, name: &str) -> anyhow::Result<OwnSecret> {
         let key = ObjectRef::new(name).within(names(cache).namespace);
         let secret = match self.stores.secrets.get(&key) {
             None => self.secret(cache, name).await?.map(Arc::new),
@@ -360,7 +370,7 @@ fn to_dynamic(kind: Kind, mut object: Value) -> anyhow::Result<DynamicObject> {
 
 /// A Secret of a cache, as it is read, changed and saved within one pass.
 #[derive(Default)]
-pub struct OwnSecret {
+pub(crate) struct OwnSecret {
     metadata: Value,
     stored: Data,
     data: Data,
@@ -368,20 +378,20 @@ pub struct OwnSecret {
 
 impl OwnSecret {
     /// The value of a key; empty if there is none.
-    pub fn get(&self, key: &str) -> &str {
+    pub(crate) fn get(&self, key: &str) -> &str {
         self.data.get(key).map_or("", String::as_str)
     }
 
-    pub fn set(&mut self, key: &str, value: impl ToString) {
+    pub(crate) fn set(&mut self, key: &str, value: impl ToString) {
         self.data.insert(key.into(), value.to_string());
     }
 
-    pub fn remove(&mut self, key: &str) {
+    pub(crate) fn remove(&mut self, key: &str) {
         self.data.remove(key);
     }
 
     /// Writes the changes, unless somebody else has changed the Secret since it was read.
-    pub async fn save(&mut self, ctx: &Context, cache: &Cache) -> anyhow::Result<()> {
+    pub(crate) async fn save(&mut self, ctx: &Context, cache: &Cache) -> anyhow::Result<()> {
         if self.data != self.stored {
             let secret = json!({ "metadata": self.metadata, "stringData": self.data });
             let written = ctx.create(cache, Kind::Secret, secret).await?;

@@ -16,7 +16,7 @@ const KEY: &str = "passwords.json";
 /// The passwords of one cache.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Passwords {
+pub(crate) struct Passwords {
     /// The password that clients are given.
     pub published: String,
     /// The password that they will be given once the cluster accepts it.
@@ -30,7 +30,7 @@ pub struct Passwords {
 }
 
 /// The password in a user's Secret.
-pub fn from_secret(data: &Data) -> anyhow::Result<String> {
+pub(crate) fn from_secret(data: &Data) -> anyhow::Result<String> {
     let text = data.get("password").context("it has no key password")?;
     // Strip the byte order mark and the line ending that editors and `echo` add.
     let password = text
@@ -45,18 +45,18 @@ pub fn from_secret(data: &Data) -> anyhow::Result<String> {
 }
 
 impl Passwords {
-    pub fn read(keys: &OwnSecret) -> Passwords {
+    pub(crate) fn read(keys: &OwnSecret) -> Passwords {
         // If the record is unreadable, a new password is generated.
         serde_json::from_str(keys.get(KEY)).unwrap_or_default()
     }
 
-    pub fn write(&self, keys: &mut OwnSecret) {
+    pub(crate) fn write(&self, keys: &mut OwnSecret) {
         keys.set(KEY, serde_json::json!(self));
     }
 
     /// Notes the password that the user chose or, without one, generates one when `rotation` has a
     /// new value.
-    pub fn request(&mut self, chosen: Option<String>, rotation: Option<&String>) {
+    pub(crate) fn request(&mut self, chosen: Option<String>, rotation: Option<&String>) {
         let rotates = rotation.is_some_and(|rotation| *rotation != self.rotation);
         self.rotation = rotation.unwrap_or(&self.rotation).clone();
         let needs_one = rotates || self.published.is_empty();
@@ -69,17 +69,22 @@ impl Passwords {
         self.pending = Some(wanted).filter(|wanted| *wanted != self.published);
     }
 
-    pub fn is_applied_to(&self, cluster: &str) -> bool {
+    pub(crate) fn is_applied_to(&self, cluster: &str) -> bool {
         self.applied_to == cluster
     }
 
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
 
     /// The next step, if one is due: the passwords that `cluster` must accept, and the record to
     /// keep once it does.
-    pub fn next(&self, cluster: &str, overlap_s: u32, now: i64) -> Option<(Vec<String>, Self)> {
+    pub(crate) fn next(
+        &self,
+        cluster: &str,
+        overlap_s: u32,
+        now: i64,
+    ) -> Option<(Vec<String>, Self)> {
         let mut next = self.clone();
         next.previous.retain(|(_, expiry)| now < *expiry);
         let has_expired = next.previous.len() < self.previous.len();
@@ -105,7 +110,7 @@ impl Passwords {
     }
 
     /// The text of the event for a step that led from `self` to `next`, if there is one.
-    pub fn change(&self, next: &Passwords, overlap_s: u32) -> Option<String> {
+    pub(crate) fn change(&self, next: &Passwords, overlap_s: u32) -> Option<String> {
         if self.published != next.published {
             Some(format!(
                 "password changed; the previous one stays valid for {overlap_s} s"

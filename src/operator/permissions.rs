@@ -16,7 +16,7 @@ use crate::reconcile::Pass;
 
 impl Pass<'_> {
     /// Creates the ServiceAccount, its rights and the NetworkPolicy.
-    pub async fn ensure_access(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn ensure_access(&mut self) -> anyhow::Result<()> {
         let name = names(self.cache).nodes();
         for (kind, mut object) in [
             (Kind::ServiceAccount, json!({})),

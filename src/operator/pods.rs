@@ -21,9 +21,9 @@ use crate::owned::{self, DIGEST};
 use crate::state::{NAMESPACE, NodeRecord, State, VOLUME};
 
 /// The annotation of a pod that may not share a machine while another one is free.
-pub const STRICT_SPREAD: &str = "pontoon.dev/strict-spread";
+pub(crate) const STRICT_SPREAD: &str = "pontoon.dev/strict-spread";
 /// The annotation of a pod with its memory limit in MiB.
-pub const MEMORY: &str = "pontoon.dev/memory-mib";
+pub(crate) const MEMORY: &str = "pontoon.dev/memory-mib";
 /// A witness holds no data.
 const WITNESS_MEMORY_MIB: u64 = 256;
 /// The memory request of a verification. Its limit is a node's memory, which only huge elements
@@ -161,7 +161,7 @@ fn set_launch(pod: &mut Value, launch: Value) {
 }
 
 /// The pod that verifies the newest full backup in `source`, which has `backup_len` bytes.
-pub fn verification(
+pub(crate) fn verification(
     options: &Options,
     cache: &Cache,
     name: &str,
@@ -199,7 +199,7 @@ pub fn verification(
 }
 
 /// Builds the objects of one node.
-pub struct Template<'a> {
+pub(crate) struct Template<'a> {
     pub options: &'a Options,
     pub cache: &'a Cache,
     pub state: &'a State,
@@ -225,7 +225,7 @@ impl Template<'_> {
     }
 
     /// The node's claim.
-    pub fn claim(&self) -> Value {
+    pub(crate) fn claim(&self) -> Value {
         let volume = &self.node.volume;
         let mut metadata = self.metadata();
         metadata["annotations"][VOLUME] = json!(json!(volume).to_string());
@@ -284,7 +284,7 @@ impl Template<'_> {
     }
 
     /// Differs from a running pod's digest if that pod must be restarted.
-    pub fn digest(&self) -> String {
+    pub(crate) fn digest(&self) -> String {
         let spec = &self.cache.spec;
         let mut parts = vec![self.stable_spec(), json!(self.state.restart)];
         // Left out while unused, so that the pods of earlier releases keep their digest.
@@ -296,7 +296,7 @@ impl Template<'_> {
 
     /// The node's pod. With `strict`, it stays pending rather than share a machine while another is
     /// free. That suits a new volume only: an existing one may be tied to a shared machine.
-    pub fn pod(&self, strict: bool) -> Value {
+    pub(crate) fn pod(&self, strict: bool) -> Value {
         let names = names(self.cache);
         let mut spec = self.stable_spec();
         let launch = NodeLaunch {

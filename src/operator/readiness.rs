@@ -30,16 +30,16 @@ impl Health {
 
 /// The health of each watch, by the kind of its objects.
 #[derive(Default)]
-pub struct Readiness(Mutex<BTreeMap<String, Health>>);
+pub(crate) struct Readiness(Mutex<BTreeMap<String, Health>>);
 
 impl Readiness {
     /// The watch has started to list its objects.
-    pub fn note_listing(&self, kind: &str) {
+    pub(crate) fn note_listing(&self, kind: &str) {
         self.0.lock().insert(kind.into(), Health::default());
     }
 
     /// The watch has listed its objects or has seen a change.
-    pub fn note_current(&self, kind: &str) {
+    pub(crate) fn note_current(&self, kind: &str) {
         let health = Health {
             has_listed: true,
             ..Health::default()
@@ -47,7 +47,7 @@ impl Readiness {
         self.0.lock().insert(kind.into(), health);
     }
 
-    pub fn note_failure(&self, kind: &str) {
+    pub(crate) fn note_failure(&self, kind: &str) {
         let mut watches = self.0.lock();
         let health = watches.entry(kind.into()).or_default();
         health.failures = health.recent_failures().saturating_add(1);
@@ -55,7 +55,7 @@ impl Readiness {
     }
 
     /// The kinds whose watch does not work.
-    pub fn failing(&self) -> Vec<String> {
+    pub(crate) fn failing(&self) -> Vec<String> {
         let watches = self.0.lock();
         let failing = watches
             .iter()

@@ -43,7 +43,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The in-memory state of a cache between passes. Losing it only costs time.
 #[derive(Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     /// The state as last read or written, which is newer than the watched copy.
     stored: Option<Stored>,
     /// The passes that have failed in a row.
@@ -67,7 +67,7 @@ pub struct Memory {
 }
 
 /// One pass over one cache. Its methods are spread over this crate's files by topic.
-pub struct Pass<'a> {
+pub(crate) struct Pass<'a> {
     pub ctx: &'a Arc<Context>,
     pub cache: &'a Arc<Cache>,
     pub memory: &'a mut Memory,
@@ -86,7 +86,7 @@ pub struct Pass<'a> {
 }
 
 /// Makes one pass, and returns when the next is due. Failures are reported in the status.
-pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, Infallible> {
+pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, Infallible> {
     if cache.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
     }
@@ -233,17 +233,17 @@ impl Pass<'_> {
     }
 
     /// Whether the nodes should have pods.
-    pub fn should_run(&self) -> bool {
+    pub(crate) fn should_run(&self) -> bool {
         !self.state.stopped && !self.is_copy()
     }
 
     /// Whether a node's pod cannot be scheduled or created.
-    pub fn is_blocked(&self, objects: &NodeObjects) -> bool {
+    pub(crate) fn is_blocked(&self, objects: &NodeObjects) -> bool {
         objects.unschedulable().is_some() || objects.pod.is_none() && self.memory.is_refused
     }
 
     /// The size and storage class for a new node's claim.
-    pub fn volume(&self) -> Volume {
+    pub(crate) fn volume(&self) -> Volume {
         Volume {
             disk_mib: self.cache.spec.size(self.plan).disk_mib,
             storage_class: self.cache.spec.storage_class_name.clone(),
@@ -251,7 +251,7 @@ impl Pass<'_> {
     }
 
     /// Writes the state, if it has changed.
-    pub async fn save(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn save(&mut self) -> anyhow::Result<()> {
         // If this fails or is interrupted, the next pass reads what was really written.
         let mut stored = self
             .memory

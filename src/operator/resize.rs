@@ -17,7 +17,7 @@ fn fits(memory_mib: u64, bytes: u64) -> bool {
 
 impl Pass<'_> {
     /// Adopts the memory size in the spec, unless it is less than the data needs.
-    pub fn adopt_memory(&mut self) {
+    pub(crate) fn adopt_memory(&mut self) {
         self.note_needed_memory();
         let wanted = self.cache.spec.size(self.plan).memory_mib;
         let has_data = self.state.nodes.iter().any(|node| node.has_data());

@@ -39,7 +39,7 @@ fn describe(restore: &Restore) -> String {
 
 impl Pass<'_> {
     /// Gives a new cache its first node, which restores `from`. False while it has to wait.
-    pub async fn create_from(&mut self, from: &RestoreFrom) -> anyhow::Result<bool> {
+    pub(crate) async fn create_from(&mut self, from: &RestoreFrom) -> anyhow::Result<bool> {
         let restore = match backups::source_of(self.ctx, self.cache, from).await {
             Ok(restore) => restore,
             Err(RestoreError::Retry(why)) => {
@@ -64,7 +64,7 @@ impl Pass<'_> {
     }
 
     /// The request in the spec, if it is for the current cluster and has not failed.
-    pub fn restore_request(&self) -> Option<&RestoreInPlace> {
+    pub(crate) fn restore_request(&self) -> Option<&RestoreInPlace> {
         let request = self.cache.spec.restore_in_place.as_ref()?;
         let is_due = request.cluster_id == self.state.cluster
             && self.state.failed_request.as_ref() != Some(request)
@@ -74,7 +74,7 @@ impl Pass<'_> {
 
     /// Tells the planner how far the archive reaches, and whether the survivors' logs can still
     /// grow.
-    pub fn observe_archive(&mut self) {
+    pub(crate) fn observe_archive(&mut self) {
         let service = &mut self.observed.service;
         let memory = &mut *self.memory;
         service.archived = memory.backups.exist(self.ctx, self.cache);
@@ -101,7 +101,7 @@ impl Pass<'_> {
 
     /// Starts the requested restore or, without a request, one from the volume of `survivor` or
     /// from the newest backup.
-    pub async fn start_restore(&mut self, survivor: Option<u64>) -> anyhow::Result<()> {
+    pub(crate) async fn start_restore(&mut self, survivor: Option<u64>) -> anyhow::Result<()> {
         let request = self.restore_request().cloned();
         let survivor = request.as_ref().map_or(survivor, |request| request.node);
         let origin = match (survivor, &request) {
@@ -231,7 +231,7 @@ impl Pass<'_> {
     }
 
     /// Forgets the kept volumes that have expired or are in use again.
-    pub fn expire_kept_volumes(&mut self) {
+    pub(crate) fn expire_kept_volumes(&mut self) {
         if !self.state.has_served {
             return;
         }
@@ -242,7 +242,7 @@ impl Pass<'_> {
 
     /// The survivor of a cluster with two voters, as during the replacement of a single node. Each
     /// commit needed both, so it has every committed write.
-    pub fn complete_survivor(&self) -> Option<u64> {
+    pub(crate) fn complete_survivor(&self) -> Option<u64> {
         let voters = self.observed.service.nodes.iter().filter(|node| node.voter);
         let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|node| node.lost);
         let ([_], [survivor]) = (&lost[..], &left[..]) else {
@@ -303,7 +303,7 @@ impl Pass<'_> {
     }
 
     /// Notes that the restored node serves, and returns the text of the event.
-    pub fn finish_restore(&mut self) -> String {
+    pub(crate) fn finish_restore(&mut self) -> String {
         self.state.previous = None;
         let restored = self.endpoints.restored;
         let time = restored.filter(|r| r.time_ms > 0).map(|r| stamp(r.time_ms));
@@ -328,7 +328,7 @@ impl Pass<'_> {
     /// Returns to the previous cluster if a requested restore has failed, or was withdrawn while it
     /// could not start. Any other restore has nothing to return to, and Kubernetes keeps retrying
     /// its pod. True if the state changed.
-    pub async fn undo_failed_restore(&mut self) -> anyhow::Result<bool> {
+    pub(crate) async fn undo_failed_restore(&mut self) -> anyhow::Result<bool> {
         if !self.state.is_restoring() {
             return Ok(false);
         }
@@ -415,7 +415,7 @@ impl Pass<'_> {
 
     /// Describes the user's options when the majority is lost and the operator cannot safely
     /// choose.
-    pub fn majority_alarm(&self) -> String {
+    pub(crate) fn majority_alarm(&self) -> String {
         let service = &self.observed.service;
         let cluster = &self.state.cluster;
         let survivors = service.nodes.iter().filter(|n| !n.lost && !n.witness);

@@ -20,7 +20,7 @@ use crate::reconcile::Pass;
 
 /// The observed state of the Services and their slices.
 #[derive(Debug, Clone, Default)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     /// The addresses of the two load balancers.
     pub external: Option<String>,
     pub external_replica: Option<String>,
@@ -47,7 +47,7 @@ fn port(name: &str, port: u16) -> Value {
 
 impl Pass<'_> {
     /// Creates the Services and their slices.
-    pub async fn ensure_services(&mut self) -> anyhow::Result<Endpoints> {
+    pub(crate) async fn ensure_services(&mut self) -> anyhow::Result<Endpoints> {
         let ctx = self.ctx;
         let cache = &**self.cache;
         let names = names(self.cache);
@@ -231,7 +231,7 @@ impl Pass<'_> {
     }
 
     /// One budget for all voters. A node counts from the moment that it could be promoted.
-    pub async fn ensure_budget(&self) -> anyhow::Result<()> {
+    pub(crate) async fn ensure_budget(&self) -> anyhow::Result<()> {
         let names = names(self.cache);
         let counts = |id: u64, has_data: bool| {
             has_data || !self.state.has_served || self.observed.node_status(id).is_some()

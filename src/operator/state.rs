@@ -27,16 +27,16 @@ use crate::owned::{self, Kind};
 const VERSION: u32 = 1;
 const KEY: &str = "state.json";
 /// The annotation of a claim that holds its [`Volume`], as JSON.
-pub const VOLUME: &str = "pontoon.dev/volume";
+pub(crate) const VOLUME: &str = "pontoon.dev/volume";
 /// The annotation of a claim with [`State::namespace`].
-pub const NAMESPACE: &str = "pontoon.dev/namespace";
+pub(crate) const NAMESPACE: &str = "pontoon.dev/namespace";
 /// The annotation of the claim of a [`KeptVolume`], which holds that as JSON.
-pub const KEPT: &str = "pontoon.dev/kept";
+pub(crate) const KEPT: &str = "pontoon.dev/kept";
 
 /// The recorded state of a cache.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct State {
+pub(crate) struct State {
     version: u32,
     /// The ID of the current cluster.
     pub cluster: String,
@@ -74,7 +74,7 @@ pub struct State {
 /// A node that the operator has decided to run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct NodeRecord {
+pub(crate) struct NodeRecord {
     pub id: u64,
     pub witness: bool,
     pub origin: Origin,
@@ -89,7 +89,7 @@ pub struct NodeRecord {
 /// The size and storage class of a node's claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Volume {
+pub(crate) struct Volume {
     pub disk_mib: u64,
     pub storage_class: Option<String>,
 }
@@ -97,7 +97,7 @@ pub struct Volume {
 /// A cluster that is being replaced.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Previous {
+pub(crate) struct Previous {
     pub cluster: String,
     pub nodes: Vec<NodeRecord>,
     /// Its [`State::namespace`].
@@ -111,7 +111,7 @@ pub struct Previous {
 /// A volume of a cluster that a restore has replaced.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct KeptVolume {
+pub(crate) struct KeptVolume {
     pub cluster: String,
     pub node: NodeRecord,
     /// When it is deleted, in Unix milliseconds.
@@ -120,7 +120,7 @@ pub struct KeptVolume {
 
 /// A setting from the spec that has been applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AppliedSetting {
+pub(crate) struct AppliedSetting {
     pub value: String,
     /// The value to return to when the setting is removed from the spec.
     pub original: String,
@@ -128,14 +128,14 @@ pub struct AppliedSetting {
 
 impl NodeRecord {
     /// Whether its volume holds data that cannot be recreated.
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         matches!(self.origin, Origin::Existing | Origin::Recover { .. })
     }
 }
 
 impl State {
     /// Starts a new cluster without nodes.
-    pub fn start_cluster(&mut self) {
+    pub(crate) fn start_cluster(&mut self) {
         self.cluster = format!("c-{:012x}", rand::random::<u64>() >> 16);
         self.has_served = false;
         self.primary = None;
@@ -143,7 +143,7 @@ impl State {
     }
 
     /// Starts a new, empty cluster with the nodes of a plan.
-    pub fn bootstrap(&mut self, plan: Plan, volume: &Volume) {
+    pub(crate) fn bootstrap(&mut self, plan: Plan, volume: &Volume) {
         self.start_cluster();
         self.add_node(false, Origin::Bootstrap, volume, None);
         for position in 2..=plan.nodes() {
@@ -152,7 +152,7 @@ impl State {
     }
 
     /// Adds a node under a new ID, and returns that ID.
-    pub fn add_node(
+    pub(crate) fn add_node(
         &mut self,
         witness: bool,
         origin: Origin,
@@ -171,36 +171,38 @@ impl State {
         self.last_id
     }
 
-    pub fn node(&self, id: u64) -> Option<&NodeRecord> {
+    pub(crate) fn node(&self, id: u64) -> Option<&NodeRecord> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    pub fn kept_volume(&self, id: u64) -> Option<&KeptVolume> {
+    pub(crate) fn kept_volume(&self, id: u64) -> Option<&KeptVolume> {
         self.kept.iter().find(|kept| kept.node.id == id)
     }
 
     /// Whether a node's volume is still needed, if only to undo a restore.
-    pub fn keeps_volume(&self, id: u64) -> bool {
+    pub(crate) fn keeps_volume(&self, id: u64) -> bool {
         let previous = self.previous.iter().flat_map(|previous| &previous.nodes);
         self.nodes.iter().chain(previous).any(|node| node.id == id)
             || self.kept_volume(id).is_some()
     }
 
     /// Whether the only node is restoring a backup or recovering its volume.
-    pub fn is_restoring(&self) -> bool {
+    pub(crate) fn is_restoring(&self) -> bool {
         let restores =
             |origin: &Origin| matches!(origin, Origin::Restore(_) | Origin::Recover { .. });
         self.nodes.iter().any(|node| restores(&node.origin))
     }
 
-    pub fn members(&self) -> Vec<Member> {
+    pub(crate) fn members(&self) -> Vec<Member> {
         let member = |&NodeRecord { id, witness, .. }: &NodeRecord| Member { id, witness };
         self.nodes.iter().map(member).collect()
     }
 
     /// Rebuilds a lost state from the cache's claims, so that an empty cluster never replaces one
     /// that has data. The cluster is that of the newest claim that is not a [`KeptVolume`].
-    pub fn from_claims<'a>(claims: impl Iterator<Item = &'a PersistentVolumeClaim>) -> State {
+    pub(crate) fn from_claims<'a>(
+        claims: impl Iterator<Item = &'a PersistentVolumeClaim>,
+    ) -> State {
         let record = |claim: &PersistentVolumeClaim| {
             let node = NodeRecord {
                 id: claim.labels().get(label::NODE)?.parse().ok()?,
@@ -259,7 +261,7 @@ impl State {
 
 /// The state as it is in the ConfigMap.
 #[derive(Debug, Clone, Default)]
-pub struct Stored {
+pub(crate) struct Stored {
     pub state: State,
     /// `None` if the ConfigMap does not exist.
     resource_version: Option<String>,
@@ -267,7 +269,7 @@ pub struct Stored {
 
 impl Stored {
     /// Reads the state, from the API server if `live` or if the watched copy is missing.
-    pub async fn load(ctx: &Context, cache: &Cache, live: bool) -> anyhow::Result<Stored> {
+    pub(crate) async fn load(ctx: &Context, cache: &Cache, live: bool) -> anyhow::Result<Stored> {
         let name = names(cache).state();
         let object = match ctx.watched(cache, Kind::ConfigMap, &name) {
             Some(watched) if !live => Some((*watched).clone()),
@@ -294,12 +296,12 @@ impl Stored {
         })
     }
 
-    pub fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.resource_version.is_some()
     }
 
     /// Writes `state` if it differs from what is stored.
-    pub async fn save(
+    pub(crate) async fn save(
         &mut self,
         ctx: &Context,
         cache: &Cache,
@@ -322,10 +324,10 @@ impl Stored {
 }
 
 #[cfg(test)]
-pub mod testing {
+pub(crate) mod testing {
     use super::Volume;
 
-    pub const VOLUME_OF_1_GIB: Volume = Volume {
+    pub(crate) const VOLUME_OF_1_GIB: Volume = Volume {
         disk_mib: 1024,
         storage_class: None,
     };

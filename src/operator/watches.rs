@@ -32,10 +32,10 @@ use crate::readiness::Readiness;
 use crate::{Options, machines};
 
 /// The sender of requests to reconcile a cache.
-pub type Wakes = mpsc::Sender<ObjectRef<Cache>>;
+pub(crate) type Wakes = mpsc::Sender<ObjectRef<Cache>>;
 
 /// The watched objects. They may lag behind the API server.
-pub struct Stores {
+pub(crate) struct Stores {
     pub caches: Store<Cache>,
     pub machines: Store<Node>,
     pub pods: Store<Pod>,
@@ -53,7 +53,7 @@ enum Affected {
 }
 
 /// Starts the watches, and returns once each has listed its objects. Every cache is then woken.
-pub async fn start(
+pub(crate) async fn start(
     client: &Client,
     options: &Options,
     wakes: &Wakes,

@@ -54,7 +54,7 @@ impl Peer {
 
 /// The known IP addresses of the other nodes.
 #[derive(Clone)]
-pub struct AddressBook {
+pub(crate) struct AddressBook {
     peers: watch::Sender<BTreeMap<NodeId, Peer>>,
     is_ipv4: bool,
 }
@@ -62,7 +62,7 @@ pub struct AddressBook {
 impl AddressBook {
     /// Creates the book for a pod with the address `own`. Only addresses of the same family are
     /// used.
-    pub fn new(own: IpAddr) -> AddressBook {
+    pub(crate) fn new(own: IpAddr) -> AddressBook {
         AddressBook {
             peers: watch::Sender::default(),
             is_ipv4: own.is_ipv4(),
@@ -70,7 +70,7 @@ impl AddressBook {
     }
 
     /// The address at which node `id` was last reached.
-    pub fn verified(&self, id: NodeId) -> Option<IpAddr> {
+    pub(crate) fn verified(&self, id: NodeId) -> Option<IpAddr> {
         self.peers.borrow().get(&id)?.verified
     }
 
@@ -156,7 +156,7 @@ impl AddressBook {
 }
 
 /// A transport that reads addresses from the book, or writes them to it.
-pub struct WithBook<T>(pub T, pub AddressBook);
+pub(crate) struct WithBook<T>(pub T, pub AddressBook);
 
 impl Dial for WithBook<Arc<dyn Dial>> {
     fn dial(

@@ -13,7 +13,7 @@ use pontoon_kube::launch::{ArchiveSource, Verified, path};
 
 use crate::{pod, termination};
 
-pub async fn open(source: &ArchiveSource) -> Result<Repository, Error> {
+pub(crate) async fn open(source: &ArchiveSource) -> Result<Repository, Error> {
     let mut credentials = StoreCredentials::from_dir(Path::new(path::STORE_CREDENTIALS))?;
     if let Some(identity) = WorkloadIdentity::of(&credentials, &source.store) {
         let token = Path::new(path::IDENTITY).join(identity.scheme);

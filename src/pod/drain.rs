@@ -20,7 +20,7 @@ const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(3);
 const SWITCHOVER_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub async fn drain(shared: &Shared, group: &Arc<Group>) {
+pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
     // The other pods may be terminating too, and then could not commit what this one acknowledged.
     pontoon_engine::durability::stop_early_replies(&group.engine);
 

@@ -27,7 +27,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs for as long as the node does.
-pub async fn run(shared: &Shared, group: &Arc<Group>, restored: Option<Restored>) {
+pub(crate) async fn run(shared: &Shared, group: &Arc<Group>, restored: Option<Restored>) {
     let keep_connections = async {
         loop {
             group.connect_to_members().await;

@@ -17,7 +17,7 @@ use pontoon_kube::names::{CLIENT_PORT, METRICS_PORT, Names, PEER_PORT};
 
 /// A node's pod.
 #[derive(Debug, Clone)]
-pub struct Pod {
+pub(crate) struct Pod {
     pub launch: NodeLaunch,
     pub ip: IpAddr,
     pub machine: String,
@@ -32,7 +32,7 @@ fn variable(name: &str) -> anyhow::Result<String> {
 }
 
 /// Reads the operator's instructions.
-pub fn launch<T: DeserializeOwned>() -> anyhow::Result<T> {
+pub(crate) fn launch<T: DeserializeOwned>() -> anyhow::Result<T> {
     let text = variable(env::LAUNCH)?;
     serde_json::from_str(&text).with_context(|| format!("{} is invalid", env::LAUNCH))
 }
@@ -51,7 +51,7 @@ fn refuse_copy(launch: &NodeLaunch) -> anyhow::Result<()> {
 }
 
 impl Pod {
-    pub fn from_env() -> anyhow::Result<Pod> {
+    pub(crate) fn from_env() -> anyhow::Result<Pod> {
         let launch = launch()?;
         refuse_copy(&launch)?;
 
@@ -65,7 +65,7 @@ impl Pod {
         })
     }
 
-    pub fn names(&self) -> Names<'_> {
+    pub(crate) fn names(&self) -> Names<'_> {
         Names {
             cache: &self.launch.cache,
             namespace: &self.launch.namespace,
@@ -73,17 +73,17 @@ impl Pod {
     }
 
     /// The path of `file` in one of the mount points of [`path`].
-    pub fn file(&self, mount: &str, file: &str) -> PathBuf {
+    pub(crate) fn file(&self, mount: &str, file: &str) -> PathBuf {
         self.root.join(mount.trim_start_matches('/')).join(file)
     }
 
     /// The data directory. Its name includes the node's ID, which the data does not record, so a
     /// node never adopts another node's log from a reused volume.
-    pub fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.file(path::VOLUME, &format!("node-{}", self.launch.id))
     }
 
-    pub fn listen_addr(&self, port: u16) -> SocketAddr {
+    pub(crate) fn listen_addr(&self, port: u16) -> SocketAddr {
         match self.ip {
             IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
             IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
@@ -91,7 +91,7 @@ impl Pod {
     }
 
     /// The validated configuration of the node. Reads the password file.
-    pub fn config(&self, bootstrap: bool) -> anyhow::Result<config::Node> {
+    pub(crate) fn config(&self, bootstrap: bool) -> anyhow::Result<config::Node> {
         let launch = &self.launch;
         let names = self.names();
         let members = launch.members.iter().map(|member| config::Member {
@@ -137,14 +137,14 @@ impl Pod {
 }
 
 #[cfg(test)]
-pub mod testing {
+pub(crate) mod testing {
     use pontoon_kube::launch::{Member, Origin};
     use tempfile::TempDir;
 
     use super::*;
 
     /// Node 1 of a Business cache, with its mount points in a temporary directory.
-    pub fn example(origin: Origin) -> (Pod, TempDir) {
+    pub(crate) fn example(origin: Origin) -> (Pod, TempDir) {
         let root = tempfile::tempdir().unwrap();
         let member = |id| Member {
             id,

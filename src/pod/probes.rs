@@ -29,7 +29,7 @@ const RESPONSE_LEN_MAX: u64 = 4096;
 
 /// The body of a successful readiness probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ready {
+pub(crate) struct Ready {
     pub cluster: String,
     pub id: u64,
     pub machine: String,
@@ -60,13 +60,13 @@ impl Observations {
 }
 
 /// The node's health, as the probes report it.
-pub struct Health {
+pub(crate) struct Health {
     observations: Mutex<Observations>,
     identity: Ready,
 }
 
 impl Health {
-    pub fn new(pod: &Pod) -> Health {
+    pub(crate) fn new(pod: &Pod) -> Health {
         Health {
             observations: Mutex::new(Observations {
                 caught_up_at: None,
@@ -82,15 +82,15 @@ impl Health {
     }
 
     /// Records that the node is a voter and has applied everything that the primary committed.
-    pub fn note_caught_up(&self) {
+    pub(crate) fn note_caught_up(&self) {
         self.observations.lock().caught_up_at = Some(Instant::now());
     }
 
-    pub fn note_alive(&self) {
+    pub(crate) fn note_alive(&self) {
         self.observations.lock().alive_at = Instant::now();
     }
 
-    pub fn note_terminating(&self) {
+    pub(crate) fn note_terminating(&self) {
         self.observations.lock().is_terminating = true;
     }
 }
@@ -115,7 +115,7 @@ async fn livez(State(health): State<Arc<Health>>) -> (StatusCode, &'static str) 
 }
 
 /// Serves `/readyz` and `/livez`.
-pub async fn serve(listener: TcpListener, health: Arc<Health>) {
+pub(crate) async fn serve(listener: TcpListener, health: Arc<Health>) {
     let routes = Router::new()
         .route("/readyz", get(readyz))
         .route("/livez", get(livez));
@@ -123,7 +123,7 @@ pub async fn serve(listener: TcpListener, health: Arc<Health>) {
 }
 
 /// Probes the readiness of another pod; `None` if it is not ready. The caller bounds the time.
-pub async fn probe(addr: SocketAddr) -> std::io::Result<Option<Ready>> {
+pub(crate) async fn probe(addr: SocketAddr) -> std::io::Result<Option<Ready>> {
     let mut tcp = TcpStream::connect(addr).await?;
     tcp.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await?;
     let mut response = String::new();

@@ -45,7 +45,7 @@ const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 type Progress = Mutex<String>;
 
 /// Carries out a restore or a recovery, if the volume needs one.
-pub async fn prepare(
+pub(crate) async fn prepare(
     pod: &Pod,
     config: &config::Node,
     slices: &Slices,

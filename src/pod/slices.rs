@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use pontoon_kube::launch::Restored;
 
-pub use self::decision::Backend;
+pub(crate) use self::decision::Backend;
 use self::decision::Claim;
 use self::writer::{Observed, Writer};
 use crate::pod::Pod;
@@ -34,14 +34,14 @@ impl Slice {
 }
 
 #[derive(Default)]
-pub struct Slices {
+pub(crate) struct Slices {
     primary: Slice,
     replica: Slice,
 }
 
 impl Slices {
     /// Starts the writers on the current runtime. Sends no request itself.
-    pub fn start(&self, pod: &Arc<Pod>) -> anyhow::Result<()> {
+    pub(crate) fn start(&self, pod: &Arc<Pod>) -> anyhow::Result<()> {
         let mut config = kube::Config::incluster()
             .context("cannot read the credentials of the pod's service account")?;
         config.default_retry = false;
@@ -64,7 +64,7 @@ impl Slices {
     }
 
     /// The term that the primary's slice has for this cluster. Waits for the API server.
-    pub async fn published_term(&self) -> u64 {
+    pub(crate) async fn published_term(&self) -> u64 {
         tracing::info!("volume is empty; checking whether the cluster has had a primary");
         let mut observed = self.primary.observed.subscribe();
         let observed = observed.wait_for(Option::is_some).await;
@@ -72,30 +72,30 @@ impl Slices {
     }
 
     /// Whether either slice routes clients to this pod, as far as is known.
-    pub fn list_this_pod(&self) -> bool {
+    pub(crate) fn list_this_pod(&self) -> bool {
         let lists = |slice: &Slice| slice.observed.borrow().is_some_and(|o| o.lists_this_pod);
         self.both().into_iter().any(lists)
     }
 
     /// The standby that the operator is about to remove.
-    pub fn retiring(&self) -> Option<u64> {
+    pub(crate) fn retiring(&self) -> Option<u64> {
         self.replica.observed.borrow().and_then(|o| o.retiring)
     }
 
-    pub fn claim_for_restore(&self, progress: String) {
+    pub(crate) fn claim_for_restore(&self, progress: String) {
         let progress = Some(progress);
         self.primary.set(Claim::Restoring { progress });
         self.replica.set(Claim::Restoring { progress: None });
     }
 
-    pub fn claim_own_address(&self) {
+    pub(crate) fn claim_own_address(&self) {
         self.both()
             .into_iter()
             .for_each(|s| s.set(Claim::OwnAddress));
     }
 
     /// Routes the primary Service to `own`, which is the primary in `term`.
-    pub fn claim_primary(&self, term: u64, own: Backend, restored: Option<Restored>) {
+    pub(crate) fn claim_primary(&self, term: u64, own: Backend, restored: Option<Restored>) {
         self.primary.set(Claim::Primary {
             term,
             backends: vec![own],
@@ -104,7 +104,7 @@ impl Slices {
     }
 
     /// Routes the replica Service to `backends`, as the primary in `term`.
-    pub fn claim_replicas(&self, term: u64, backends: Vec<Backend>) {
+    pub(crate) fn claim_replicas(&self, term: u64, backends: Vec<Backend>) {
         self.replica.set(Claim::Primary {
             term,
             backends,
@@ -113,7 +113,7 @@ impl Slices {
     }
 
     /// The IDs of the nodes that this primary routes the replica Service to.
-    pub fn replicas(&self) -> Vec<u64> {
+    pub(crate) fn replicas(&self) -> Vec<u64> {
         match &*self.replica.claim.borrow() {
             Claim::Primary { backends, .. } => backends.iter().map(|b| b.id).collect(),
             _ => Vec::new(),
@@ -121,7 +121,7 @@ impl Slices {
     }
 
     /// Stops writing both slices.
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         self.both().into_iter().for_each(|s| s.set(Claim::Nothing));
     }
 }

@@ -8,7 +8,7 @@ const MESSAGE_LEN_MAX: usize = 4096;
 
 /// A failure that the operator acts on.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     #[error("the volume is corrupt: {0}")]
     VolumeCorrupt(String),
     #[error("the volume no longer holds this node's data: {0}")]

@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The work that a volume needs before the node can run.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Preparation<'a> {
+pub(crate) enum Preparation<'a> {
     Nothing,
     Restore(&'a Restore),
     Recover { from: &'a str },
@@ -45,11 +45,11 @@ fn marker(pod: &Pod) -> PathBuf {
 }
 
 /// Whether an earlier container of this pod had data.
-pub fn has_run(pod: &Pod) -> bool {
+pub(crate) fn has_run(pod: &Pod) -> bool {
     marker(pod).exists()
 }
 
-pub fn mark_as_run(pod: &Pod) -> io::Result<()> {
+pub(crate) fn mark_as_run(pod: &Pod) -> io::Result<()> {
     std::fs::write(marker(pod), "")
 }
 
@@ -60,7 +60,7 @@ fn has_data(dir: &Path) -> io::Result<bool> {
 
 /// Inspects the volume. `published_term` resolves to the term that the primary's EndpointSlice has
 /// for this cluster.
-pub async fn inspect(
+pub(crate) async fn inspect(
     pod: &Pod,
     published_term: impl Future<Output = u64>,
 ) -> anyhow::Result<Preparation<'_>> {
@@ -117,7 +117,7 @@ fn deleted(dir: &Path) -> Option<Failure> {
 
 /// Resolves when the data directory of a running node has been deleted. The node would otherwise
 /// keep acknowledging writes to files that no longer exist.
-pub async fn wait_for_loss(pod: &Pod) -> Failure {
+pub(crate) async fn wait_for_loss(pod: &Pod) -> Failure {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let dir = pod.data_dir();
@@ -128,7 +128,7 @@ pub async fn wait_for_loss(pod: &Pod) -> Failure {
 }
 
 /// Replaces the error that stopped the node with a [`Failure`] if the volume is the cause.
-pub fn explain(pod: &Pod, error: anyhow::Error) -> anyhow::Error {
+pub(crate) fn explain(pod: &Pod, error: anyhow::Error) -> anyhow::Error {
     let failure = if let Some(lost) = error.downcast_ref::<pontoon_raft::LogLost>() {
         let reason = format!(
             "the log is empty, but node {} knows it as a member",
@@ -143,7 +143,7 @@ pub fn explain(pod: &Pod, error: anyhow::Error) -> anyhow::Error {
 }
 
 /// The point at which this cluster was restored or recovered, if that happened on this volume.
-pub fn restored(pod: &Pod) -> anyhow::Result<Option<Restored>> {
+pub(crate) fn restored(pod: &Pod) -> anyhow::Result<Option<Restored>> {
     let file = pod.data_dir().join(RECORD);
     let context = || format!("cannot read {}", file.display());
     let text = match std::fs::read(&file) {
@@ -155,7 +155,7 @@ pub fn restored(pod: &Pod) -> anyhow::Result<Option<Restored>> {
 }
 
 /// Durably records in the data directory `dir` how `cluster` was created.
-pub fn record(dir: &Path, cluster: &str, restored: Restored) -> anyhow::Result<()> {
+pub(crate) fn record(dir: &Path, cluster: &str, restored: Restored) -> anyhow::Result<()> {
     let cluster = cluster.into();
     let text = serde_json::to_vec(&Record { cluster, restored })?;
     let file = dir.join(RECORD);

@@ -45,10 +45,10 @@ impl Drop for BackupGuard {
 }
 
 /// A streaming gRPC response.
-pub type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
+pub(crate) type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
 /// Streams a checkpoint of the store that includes every entry applied before this call.
-pub async fn stream_checkpoint(
+pub(crate) async fn stream_checkpoint(
     group: &Arc<Group>,
 ) -> Result<ResponseStream<SnapshotChunk>, Status> {
     if group.is_witness() {
@@ -107,7 +107,7 @@ pub async fn stream_checkpoint(
 }
 
 /// Streams the committed entries from index `from` on.
-pub async fn stream_entries(
+pub(crate) async fn stream_entries(
     group: &Arc<Group>,
     from: u64,
 ) -> Result<ResponseStream<LogEntries>, Status> {

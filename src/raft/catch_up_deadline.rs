@@ -20,7 +20,7 @@ pub(super) struct CatchUpDeadline {
 
 impl CatchUpDeadline {
     /// A limit on the total time.
-    pub fn fixed(limit: Duration, now: Instant) -> Self {
+    pub(crate) fn fixed(limit: Duration, now: Instant) -> Self {
         CatchUpDeadline {
             limit,
             since: now,
@@ -32,7 +32,7 @@ impl CatchUpDeadline {
 
     /// A limit on the time without progress. The leader sees none while a snapshot is verified and
     /// loaded, so the limit grows with `snapshot_bytes`.
-    pub fn following_progress(snapshot_bytes: u64, now: Instant) -> Self {
+    pub(crate) fn following_progress(snapshot_bytes: u64, now: Instant) -> Self {
         let loading = Duration::from_secs_f64(snapshot_bytes as f64 / SNAPSHOT_RATE_MIN);
         CatchUpDeadline {
             follows_progress: true,
@@ -41,7 +41,7 @@ impl CatchUpDeadline {
     }
 
     /// Records the bytes of a snapshot that were sent, and the entries that the learner lacks.
-    pub fn observe(&mut self, sent: u64, lag: Option<u64>, now: Instant) {
+    pub(crate) fn observe(&mut self, sent: u64, lag: Option<u64>, now: Instant) {
         let lag = lag.unwrap_or(u64::MAX);
         if self.follows_progress && (sent > self.most_sent || lag < self.least_lag) {
             self.since = now;
@@ -50,7 +50,7 @@ impl CatchUpDeadline {
         self.least_lag = self.least_lag.min(lag);
     }
 
-    pub fn has_passed(&self, now: Instant) -> bool {
+    pub(crate) fn has_passed(&self, now: Instant) -> bool {
         now.duration_since(self.since) >= self.limit
     }
 }

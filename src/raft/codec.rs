@@ -14,11 +14,11 @@ use pontoon_wal::{KIND_BLANK, KIND_MEMBERSHIP, KIND_NORMAL};
 use super::types::{Entry, LogId, Payload, Vote};
 
 /// Bytes of an encoded log id.
-pub const LOG_ID_LEN: usize = 16;
+pub(crate) const LOG_ID_LEN: usize = 16;
 /// Bytes of an encoded vote.
-pub const VOTE_LEN: usize = 17;
+pub(crate) const VOTE_LEN: usize = 17;
 /// Bytes of an encoded entry before its body: log id, then kind.
-pub const ENTRY_HEADER_LEN: usize = LOG_ID_LEN + 1;
+pub(crate) const ENTRY_HEADER_LEN: usize = LOG_ID_LEN + 1;
 
 /// Why bytes could not be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -74,20 +74,20 @@ fn decode_flag(buf: &mut impl Buf, what: &'static str) -> Result<bool, Error> {
 }
 
 /// Appends `id` as term and index, [`LOG_ID_LEN`] bytes.
-pub fn encode_log_id(id: &LogId, out: &mut impl BufMut) {
+pub(crate) fn encode_log_id(id: &LogId, out: &mut impl BufMut) {
     out.put_u64_le(id.leader_id.term);
     out.put_u64_le(id.index);
 }
 
 /// Takes a log id off the front of `buf`.
-pub fn decode_log_id(buf: &mut impl Buf) -> Result<LogId, Error> {
+pub(crate) fn decode_log_id(buf: &mut impl Buf) -> Result<LogId, Error> {
     ensure_remaining(buf, LOG_ID_LEN, "a log id")?;
     let term = buf.get_u64_le();
     Ok(LogId::new_term_index(term, buf.get_u64_le()))
 }
 
 /// Appends a presence byte, then the log id if there is one.
-pub fn encode_log_id_option(id: &Option<LogId>, out: &mut impl BufMut) {
+pub(crate) fn encode_log_id_option(id: &Option<LogId>, out: &mut impl BufMut) {
     out.put_u8(id.is_some() as u8);
     if let Some(id) = id {
         encode_log_id(id, out);
@@ -95,21 +95,21 @@ pub fn encode_log_id_option(id: &Option<LogId>, out: &mut impl BufMut) {
 }
 
 /// Takes what [`encode_log_id_option`] wrote off the front of `buf`.
-pub fn decode_log_id_option(buf: &mut impl Buf) -> Result<Option<LogId>, Error> {
+pub(crate) fn decode_log_id_option(buf: &mut impl Buf) -> Result<Option<LogId>, Error> {
     decode_flag(buf, "an optional log id")?
         .then(|| decode_log_id(buf))
         .transpose()
 }
 
 /// Appends `vote` as term, node and whether it is committed, [`VOTE_LEN`] bytes.
-pub fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
+pub(crate) fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
     out.put_u64_le(vote.leader_id.term);
     out.put_u64_le(vote.leader_id.voted_for);
     out.put_u8(vote.committed as u8);
 }
 
 /// Takes a vote off the front of `buf`.
-pub fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
+pub(crate) fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
     ensure_remaining(buf, VOTE_LEN, "a vote")?;
     let term = buf.get_u64_le();
     let node = buf.get_u64_le();
@@ -121,7 +121,7 @@ pub fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
 }
 
 /// An entry's kind and body, as the log stores them. A normal body is shared, not copied.
-pub fn entry_parts(entry: &Entry) -> (u8, Bytes) {
+pub(crate) fn entry_parts(entry: &Entry) -> (u8, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, Bytes::new()),
         EntryPayload::Normal(payload) => (KIND_NORMAL, payload.0.clone()),
@@ -136,14 +136,14 @@ pub fn entry_parts(entry: &Entry) -> (u8, Bytes) {
 }
 
 /// Converts a Raft entry to an entry of the write-ahead log.
-pub fn log_entry(entry: &Entry) -> wal::Entry {
+pub(crate) fn log_entry(entry: &Entry) -> wal::Entry {
     let (kind, body) = entry_parts(entry);
     let id = log_id(&entry.log_id);
     wal::Entry { id, kind, body }
 }
 
 /// Converts a Raft log id to an id of the write-ahead log.
-pub fn log_id(id: &LogId) -> wal::Id {
+pub(crate) fn log_id(id: &LogId) -> wal::Id {
     wal::Id {
         term: id.leader_id.term,
         index: id.index,
@@ -151,7 +151,7 @@ pub fn log_id(id: &LogId) -> wal::Id {
 }
 
 /// The inverse of [`entry_parts`].
-pub fn entry_from_parts(id: LogId, kind: u8, body: Bytes) -> Result<Entry, Error> {
+pub(crate) fn entry_from_parts(id: LogId, kind: u8, body: Bytes) -> Result<Entry, Error> {
     let payload = match kind {
         KIND_BLANK if body.is_empty() => EntryPayload::Blank,
         KIND_BLANK => return Err(Error::BlankBody(body.len())),
@@ -173,7 +173,7 @@ pub fn entry_from_parts(id: LogId, kind: u8, body: Bytes) -> Result<Entry, Error
 
 /// Appends `entry` as log id, kind and body. The length is not included, so the caller must frame
 /// it.
-pub fn encode_entry(entry: &Entry, out: &mut impl BufMut) {
+pub(crate) fn encode_entry(entry: &Entry, out: &mut impl BufMut) {
     let (kind, body) = entry_parts(entry);
     encode_log_id(&entry.log_id, out);
     out.put_u8(kind);
@@ -181,7 +181,7 @@ pub fn encode_entry(entry: &Entry, out: &mut impl BufMut) {
 }
 
 /// Bytes that [`encode_entry`] would append, without encoding a normal body.
-pub fn entry_len(entry: &Entry) -> usize {
+pub(crate) fn entry_len(entry: &Entry) -> usize {
     ENTRY_HEADER_LEN
         + match &entry.payload {
             EntryPayload::Blank => 0,
@@ -191,7 +191,7 @@ pub fn entry_len(entry: &Entry) -> usize {
 }
 
 /// Decodes an entry that fills all of `buf`. A normal entry's body is not copied.
-pub fn decode_entry(mut buf: Bytes) -> Result<Entry, Error> {
+pub(crate) fn decode_entry(mut buf: Bytes) -> Result<Entry, Error> {
     ensure_remaining(&buf, ENTRY_HEADER_LEN, "an entry")?;
     let id = decode_log_id(&mut buf)?;
     let kind = buf.get_u8();

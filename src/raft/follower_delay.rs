@@ -94,7 +94,7 @@ struct Delayed {
 
 impl FollowerDelay {
     /// Decides from the load of the last `interval` whether one of `followers` may be delayed.
-    pub fn review(&self, followers: Option<[NodeId; 2]>, interval: Duration) {
+    pub(crate) fn review(&self, followers: Option<[NodeId; 2]>, interval: Duration) {
         let mut state = self.state.lock();
         let batches = std::mem::take(&mut state.batches);
         let changes = std::mem::take(&mut state.changes);
@@ -110,24 +110,24 @@ impl FollowerDelay {
         }
     }
 
-    pub fn suspend(&self, duration: Duration) {
+    pub(crate) fn suspend(&self, duration: Duration) {
         self.state.lock().restart_race(Instant::now() + duration);
         self.ended.notify_waiters();
     }
 
-    pub fn count_batch(&self, changes: u64) {
+    pub(crate) fn count_batch(&self, changes: u64) {
         let mut state = self.state.lock();
         state.batches += 1;
         state.changes += changes;
     }
 
     /// Each call must be followed by one of [`FollowerDelay::entry_finished`].
-    pub fn entry_proposed(&self) {
+    pub(crate) fn entry_proposed(&self) {
         self.state.lock().in_flight.push_back(Instant::now());
     }
 
     /// Records that the oldest entry in flight was committed or rejected.
-    pub fn entry_finished(&self) {
+    pub(crate) fn entry_finished(&self) {
         let state = &mut *self.state.lock();
         let Some(proposed) = state.in_flight.pop_front() else {
             return;
@@ -145,7 +145,7 @@ impl FollowerDelay {
     }
 
     /// Records that a follower has synced the log up to `index`.
-    pub fn acknowledged(&self, follower: NodeId, index: u64) {
+    pub(crate) fn acknowledged(&self, follower: NodeId, index: u64) {
         let mut state = self.state.lock();
         let Some([lower, higher]) = state.followers else {
             // A later term may use the same indexes again.
@@ -176,7 +176,7 @@ impl FollowerDelay {
     }
 
     /// Waits until the next append may go to a follower that was just sent the end of the log.
-    pub async fn hold(&self, follower: NodeId) {
+    pub(crate) async fn hold(&self, follower: NodeId) {
         let deadline = Instant::now() + DELAY;
         loop {
             let ended = self.ended.notified();

@@ -125,7 +125,7 @@ pub(super) struct RoleWatch {
 
 impl RoleWatch {
     /// Waits until the role may have changed, but at most for `timeout`.
-    pub async fn changed(&mut self, timeout: Duration) {
+    pub(crate) async fn changed(&mut self, timeout: Duration) {
         tokio::select! {
             Ok(()) = self.raft.changed() => {}
             Ok(()) = self.engine.changed() => {}

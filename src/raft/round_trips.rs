@@ -14,17 +14,17 @@ use super::types::NodeId;
 const SAMPLES_MAX: usize = 300;
 
 #[derive(Default)]
-pub struct RoundTrips(Mutex<HashMap<NodeId, VecDeque<Duration>>>);
+pub(crate) struct RoundTrips(Mutex<HashMap<NodeId, VecDeque<Duration>>>);
 
 impl RoundTrips {
-    pub fn record(&self, follower: NodeId, round_trip: Duration) {
+    pub(crate) fn record(&self, follower: NodeId, round_trip: Duration) {
         let mut all = self.0.lock();
         let samples = all.entry(follower).or_default();
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_front(round_trip);
     }
 
-    pub fn of(&self, follower: NodeId) -> Duration {
+    pub(crate) fn of(&self, follower: NodeId) -> Duration {
         let all = self.0.lock();
         let samples = all.get(&follower).into_iter().flatten();
         samples.min().copied().unwrap_or_default()

@@ -20,11 +20,11 @@ use super::snapshot_stream::SnapshotDir;
 use super::types::{Config, LogId, SnapshotMeta, StoredMembership};
 
 /// Raft's snapshot type.
-pub type Snapshot = openraft::alias::SnapshotOf<Config, SnapshotDir>;
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<Config, SnapshotDir>;
 
 /// The directory of snapshots. Each is a subdirectory named after its last log index.
 #[derive(Clone)]
-pub struct Snapshots {
+pub(crate) struct Snapshots {
     dir: PathBuf,
     store: Arc<Store>,
     /// The snapshot that this process built last.
@@ -81,7 +81,7 @@ const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Snapshots {
     /// Opens the snapshots in `dir`, and creates the directory if necessary.
-    pub fn open(dir: &Path, store: Arc<Store>) -> io::Result<Snapshots> {
+    pub(crate) fn open(dir: &Path, store: Arc<Store>) -> io::Result<Snapshots> {
         std::fs::create_dir_all(dir)?;
         // A partial snapshot from before a crash would pin the store's obsolete files.
         if let Err(e) = delete_scheduler::remove_dir_all(&dir.join(BUILDING))
@@ -100,7 +100,7 @@ impl Snapshots {
 
     /// Deletes the snapshots that end before index `first`. The log cannot continue them, so a
     /// follower could not catch up from one. Raft builds a new snapshot when it starts.
-    pub fn drop_before(&self, first: u64) -> io::Result<()> {
+    pub(crate) fn drop_before(&self, first: u64) -> io::Result<()> {
         while let Some(dir) = self.newest()? {
             let index = dir.file_name().and_then(|n| n.to_str()?.parse().ok());
             if index.is_none_or(|i: u64| i >= first) {
@@ -112,12 +112,12 @@ impl Snapshots {
     }
 
     /// A builder for the next snapshot.
-    pub fn builder(&self) -> Builder {
+    pub(crate) fn builder(&self) -> Builder {
         Builder(self.clone())
     }
 
     /// The newest snapshot, which is rebuilt if it is corrupt. `None` if there has never been one.
-    pub async fn current(&self) -> io::Result<Option<Snapshot>> {
+    pub(crate) async fn current(&self) -> io::Result<Option<Snapshot>> {
         let Some(pin) = self.pin_newest()? else {
             return self.rebuild_if_discarded().await;
         };

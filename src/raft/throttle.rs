@@ -198,7 +198,7 @@ impl Drop for Throttle {
 /// Decides whether to throttle a follower that is far behind. At full speed, catching up would
 /// saturate the CPUs and disks of both nodes for seconds.
 #[derive(Default)]
-pub struct CatchUp {
+pub(crate) struct CatchUp {
     /// The commit index and the last index sent, at the time when the follower was found far
     /// behind.
     start: Option<(u64, u64)>,
@@ -208,14 +208,14 @@ pub struct CatchUp {
 
 impl CatchUp {
     /// Whether the follower was far behind at the last request with entries.
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.start.is_some()
     }
 
     /// Whether a request that ends with entry `last` may be throttled. That requires that entries
     /// commit without this follower, and that it receives two for each new one. If nothing commits,
     /// either no client writes or the commits are waiting for this follower.
-    pub fn may_throttle(&mut self, last: u64, committed: u64) -> bool {
+    pub(crate) fn may_throttle(&mut self, last: u64, committed: u64) -> bool {
         let before = std::mem::replace(&mut self.committed, committed);
         if committed < last.saturating_add(CATCH_UP_LAG_MIN) {
             self.start = None;

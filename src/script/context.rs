@@ -10,7 +10,7 @@ use crate::interrupt::Watchdog;
 /// The largest capacity, in bytes, of a scratch buffer that is kept for reuse.
 const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
-pub struct Context {
+pub(crate) struct Context {
     pub watchdog: Watchdog,
     /// Whether the script has called `redis.setresp(3)`.
     pub resp3: Cell<bool>,
@@ -22,7 +22,7 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(kill: Arc<AtomicBool>) -> Context {
+    pub(crate) fn new(kill: Arc<AtomicBool>) -> Context {
         Context {
             watchdog: Watchdog::new(kill),
             resp3: Cell::new(false),

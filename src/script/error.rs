@@ -8,8 +8,8 @@ pub(crate) const SANDBOX: &str = "@sandbox";
 pub(crate) const COUNTED: &str = "ignore_error_stats_update";
 
 /// Boxed, so that a result fits in a register.
-pub type Error = Box<Raised>;
-pub type Result<T, E = Error> = std::result::Result<T, E>;
+pub(crate) type Error = Box<Raised>;
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug)]
 pub(crate) enum Raised {
@@ -23,7 +23,7 @@ pub(crate) enum Raised {
 
 /// A message that starts with the position of the call in the script.
 #[cold]
-pub fn text(lua: &Lua, text: impl Into<String>) -> Error {
+pub(crate) fn text(lua: &Lua, text: impl Into<String>) -> Error {
     // If the caller is a C function such as pcall, there is no position.
     let mut frames = (1..4).map_while(|level| lua.frame(level));
     let caller = frames.find(|frame| frame.source != SANDBOX);
@@ -35,7 +35,7 @@ pub fn text(lua: &Lua, text: impl Into<String>) -> Error {
 /// The error for invalid argument `at`, counted from 1. As in Lua, a method's receiver is not
 /// counted, and the function is named as at the call site.
 #[cold]
-pub fn argument(lua: &Lua, at: usize, reason: &str) -> Error {
+pub(crate) fn argument(lua: &Lua, at: usize, reason: &str) -> Error {
     let (name, is_method) = lua
         .frame(0)
         .map_or((None, false), |f| (f.name, f.is_method));
@@ -48,7 +48,7 @@ pub fn argument(lua: &Lua, at: usize, reason: &str) -> Error {
 
 /// An error table with the code `ERR`.
 #[cold]
-pub fn table(text: &str) -> Error {
+pub(crate) fn table(text: &str) -> Error {
     Box::new(Raised::Table {
         err: format!("ERR {text}").into_bytes(),
         counted: false,
@@ -56,12 +56,12 @@ pub fn table(text: &str) -> Error {
 }
 
 #[cold]
-pub fn out_of_memory() -> Error {
+pub(crate) fn out_of_memory() -> Error {
     Box::new(Raised::Text("not enough memory".into()))
 }
 
 /// Puts an error's value on top of the stack.
-pub fn push(lua: &Lua, error: &Raised) -> Result<()> {
+pub(crate) fn push(lua: &Lua, error: &Raised) -> Result<()> {
     if !matches!(error, Raised::OnStack) {
         lua.clear();
     }
@@ -82,7 +82,7 @@ pub(crate) fn push_table(lua: &Lua, err: &[u8], counted: bool) -> Result<()> {
 }
 
 /// An error's text, for callers outside Lua.
-pub fn message(lua: &Lua, error: &Raised) -> String {
+pub(crate) fn message(lua: &Lua, error: &Raised) -> String {
     let lossy = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
     match error {
         Raised::Text(text) => text.clone(),

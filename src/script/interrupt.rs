@@ -28,7 +28,7 @@ const SLOW_INSTRUCTIONS: u16 = 20;
 const SLOW_GAP: Duration = Duration::from_millis(5);
 
 /// Decides when the running script must stop.
-pub struct Watchdog {
+pub(crate) struct Watchdog {
     kill: Arc<AtomicBool>,
     /// The deadline, and the error for missing it. `None` between runs.
     deadline: Cell<Option<(Instant, &'static str)>>,
@@ -41,7 +41,7 @@ pub struct Watchdog {
 
 impl Watchdog {
     /// Scripts stop soon after `kill` is raised.
-    pub fn new(kill: Arc<AtomicBool>) -> Watchdog {
+    pub(crate) fn new(kill: Arc<AtomicBool>) -> Watchdog {
         Watchdog {
             kill,
             deadline: Cell::new(None),
@@ -53,7 +53,7 @@ impl Watchdog {
     }
 
     /// Starts a run, which fails with the message `timeout_error` after `until`.
-    pub fn start(&self, until: Instant, timeout_error: &'static str) {
+    pub(crate) fn start(&self, until: Instant, timeout_error: &'static str) {
         self.finish();
         self.deadline.set(Some((until, timeout_error)));
         self.checked_at.set(Instant::now());
@@ -65,14 +65,14 @@ impl Watchdog {
     }
 
     /// Ends a run. Returns the error with which it was stopped, if it was.
-    pub fn finish(&self) -> Option<&'static str> {
+    pub(crate) fn finish(&self) -> Option<&'static str> {
         self.deadline.set(None);
         self.interval.set(INSTRUCTIONS);
         self.stopping.take()
     }
 
     /// The number of instructions until the next check.
-    pub fn interval(&self) -> u16 {
+    pub(crate) fn interval(&self) -> u16 {
         self.interval.get()
     }
 
@@ -100,7 +100,7 @@ impl Watchdog {
 
 /// Reports work on `steps` bytes or items. Fails if the script must stop.
 #[inline]
-pub fn spend(lua: &Lua, steps: usize) -> Result<()> {
+pub(crate) fn spend(lua: &Lua, steps: usize) -> Result<()> {
     let watchdog = &lua.context().watchdog;
     watchdog
         .spent

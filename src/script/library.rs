@@ -25,7 +25,7 @@ pub fn is_name(name: &[u8]) -> bool {
 }
 
 /// `redis.register_function`, which adds a function to the library that is being loaded.
-pub fn register_function(lua: &Lua) -> Result<()> {
+pub(crate) fn register_function(lua: &Lua) -> Result<()> {
     let mut loading = lua.context().loading.borrow_mut();
     let Some(functions) = &mut *loading else {
         return Err(error::table(

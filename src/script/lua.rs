@@ -35,7 +35,7 @@ use crate::Host;
 use crate::context::Context;
 use crate::error::{self, Result};
 
-pub use stack::{Function, Lua, Table, Value};
+pub(crate) use stack::{Function, Lua, Table, Value};
 
 /// A function that scripts can call. Its results are the values that it leaves on the stack.
 pub(crate) type Native = fn(&Lua) -> Result<()>;
@@ -82,7 +82,7 @@ impl Drop for Reference {
 }
 
 /// A Lua state with the base, string, table and math libraries.
-pub struct State {
+pub(crate) struct State {
     main: *mut lua_State,
     shared: NonNull<Shared>,
 }
@@ -92,7 +92,7 @@ pub struct State {
 unsafe impl Send for State where Context: Send {}
 
 impl State {
-    pub fn new(context: Context) -> State {
+    pub(crate) fn new(context: Context) -> State {
         let shared = NonNull::from(Box::leak(Box::new(Shared {
             used: Cell::new(0),
             allocated: Cell::new(0),
@@ -142,17 +142,17 @@ impl State {
         unsafe { self.shared.as_ref() }
     }
 
-    pub fn context(&self) -> &Context {
+    pub(crate) fn context(&self) -> &Context {
         &self.shared().context
     }
 
     /// Bytes that Lua has allocated, garbage included.
-    pub fn used_memory(&self) -> usize {
+    pub(crate) fn used_memory(&self) -> usize {
         self.shared().used.get()
     }
 
     /// A wrapping count of allocated bytes, which the collector does not reduce.
-    pub fn allocated(&self) -> usize {
+    pub(crate) fn allocated(&self) -> usize {
         self.shared().allocated.get()
     }
 
@@ -161,7 +161,7 @@ impl State {
     }
 
     /// Runs `f` with an empty stack. Native functions can reach `host` meanwhile.
-    pub fn enter<T>(&mut self, host: Option<&mut dyn Host>, f: impl FnOnce(&Lua) -> T) -> T {
+    pub(crate) fn enter<T>(&mut self, host: Option<&mut dyn Host>, f: impl FnOnce(&Lua) -> T) -> T {
         let shared = self.shared();
         // SAFETY: only the lifetime changes. The pointer is read only under `f`, and every call
         // replaces it first.
@@ -185,14 +185,14 @@ impl State {
     }
 
     /// Lets the collector free the values of dropped references.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         for index in self.shared().dropped.lock().drain(..) {
             // SAFETY: each index came from `luaL_ref` on this state, and is freed once.
             unsafe { ffi::luaL_unref(self.main, ffi::LUA_REGISTRYINDEX, index) };
         }
     }
 
-    pub fn collect_garbage(&mut self) {
+    pub(crate) fn collect_garbage(&mut self) {
         // SAFETY: by rules 1 and 2, the collector does not throw.
         unsafe { ffi::lua_gc(self.main, ffi::LUA_GCCOLLECT, 0) };
     }

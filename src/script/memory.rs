@@ -9,7 +9,7 @@ use crate::limits::SCRIPT_MEMORY_KEPT;
 const ALLOWANCE_MIN: usize = 8 * 1024 * 1024;
 
 /// The limit for a script that is about to run in a VM of `used` bytes.
-pub fn limit(used: usize) -> usize {
+pub(crate) fn limit(used: usize) -> usize {
     // Leave a margin, because Lua counts neither allocator rounding nor the old block of a table
     // that is being resized.
     let allowance = (memory::recently_free() / 3 * 2).max(ALLOWANCE_MIN);

@@ -46,7 +46,7 @@ type MatchEnd = Result<Option<usize>>;
 
 impl<'a> Matcher<'a> {
     /// `pattern` must not include the leading `^`. As in Lua 5.1, it ends at its first NUL.
-    pub fn new(lua: &'a Lua, text: &'a [u8], pattern: &'a [u8]) -> Self {
+    pub(crate) fn new(lua: &'a Lua, text: &'a [u8], pattern: &'a [u8]) -> Self {
         let end = pattern.iter().position(|&b| b == 0);
         Matcher {
             lua,
@@ -69,7 +69,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The first match that starts at `from`, or later unless `anchor` is set.
-    pub fn search(&mut self, from: usize, anchor: bool) -> Result<Option<(usize, usize)>> {
+    pub(crate) fn search(&mut self, from: usize, anchor: bool) -> Result<Option<(usize, usize)>> {
         // Most positions fail at the first item, which is cheap to test alone.
         let first = if anchor { None } else { self.required_item() };
         for at in from..self.text.len() + 1 {
@@ -126,7 +126,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    pub fn slice(&self, (from, end): (usize, usize)) -> &'a [u8] {
+    pub(crate) fn slice(&self, (from, end): (usize, usize)) -> &'a [u8] {
         &self.text[from..end]
     }
 

@@ -11,7 +11,7 @@ use crate::lua::{Lua, Native, Table, Value};
 const LUA_PRECISION: usize = 14;
 
 impl<'a> Value<'a> {
-    pub fn type_name(self) -> &'static str {
+    pub(crate) fn type_name(self) -> &'static str {
         match self {
             Value::Nil => "nil",
             Value::Boolean(_) => "boolean",
@@ -28,7 +28,7 @@ impl<'a> Value<'a> {
         !matches!(self, Value::Nil | Value::Boolean(false))
     }
 
-    pub fn as_bytes(self) -> Option<&'a [u8]> {
+    pub(crate) fn as_bytes(self) -> Option<&'a [u8]> {
         match self {
             Value::String(text) => Some(text),
             _ => None,
@@ -36,7 +36,7 @@ impl<'a> Value<'a> {
     }
 
     #[inline]
-    pub fn as_integer(self) -> Option<i64> {
+    pub(crate) fn as_integer(self) -> Option<i64> {
         match self {
             Value::Number(n) => integer(n),
             _ => None,
@@ -60,14 +60,14 @@ impl<'a> Value<'a> {
 
 impl Table<'_> {
     /// A copy of a field that holds a string.
-    pub fn text(self, name: &str) -> Result<Option<Vec<u8>>> {
+    pub(crate) fn text(self, name: &str) -> Result<Option<Vec<u8>>> {
         self.field(name, |value| Ok(value.as_bytes().map(<[u8]>::to_vec)))
     }
 }
 
 /// The number as an integer, if it is one.
 #[inline]
-pub fn integer(n: f64) -> Option<i64> {
+pub(crate) fn integer(n: f64) -> Option<i64> {
     Some(n as i64).filter(|&whole| whole as f64 == n && whole != i64::MAX)
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn write_number(n: f64, precision: usize, out: &mut Vec<u8>) {
 
 impl Lua {
     #[inline]
-    pub fn string(&self, at: usize) -> Result<Cow<'_, [u8]>> {
+    pub(crate) fn string(&self, at: usize) -> Result<Cow<'_, [u8]>> {
         let text = self.argument(at).to_text();
         text.ok_or_else(|| self.wrong_type(at, "string"))
     }
@@ -120,7 +120,7 @@ impl Lua {
     }
 
     #[inline]
-    pub fn number(&self, at: usize) -> Result<f64> {
+    pub(crate) fn number(&self, at: usize) -> Result<f64> {
         let number = self.try_number(at)?;
         number.ok_or_else(|| self.wrong_type(at, "number"))
     }
@@ -135,7 +135,7 @@ impl Lua {
     }
 
     #[inline]
-    pub fn table(&self, at: usize) -> Result<Table<'_>> {
+    pub(crate) fn table(&self, at: usize) -> Result<Table<'_>> {
         match self.argument(at) {
             Value::Table(table) => Ok(table),
             _ => Err(self.wrong_type(at, "table")),
@@ -166,14 +166,14 @@ impl Lua {
 
     /// Stores the value that `push` pushes as a field of the table on top of the stack.
     #[inline]
-    pub fn set_field(&self, name: &str, push: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(crate) fn set_field(&self, name: &str, push: impl FnOnce() -> Result<()>) -> Result<()> {
         self.push_string(name.as_bytes())?;
         push()?;
         self.set()
     }
 
     /// Pushes a table with one field.
-    pub fn push_record(&self, name: &str, push: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(crate) fn push_record(&self, name: &str, push: impl FnOnce() -> Result<()>) -> Result<()> {
         self.push_table(0, 1)?;
         self.set_field(name, push)
     }

@@ -36,7 +36,7 @@ pub(crate) struct ClientDurability {
 }
 
 impl ClientDurability {
-    pub fn choice(&self) -> Choice {
+    pub(crate) fn choice(&self) -> Choice {
         match self.choice.load(Relaxed) {
             1 => Choice::Sync,
             2 => Choice::Async,
@@ -44,16 +44,16 @@ impl ClientDurability {
         }
     }
 
-    pub fn choose(&self, choice: Choice) {
+    pub(crate) fn choose(&self, choice: Choice) {
         self.choice.store(choice as u8, Relaxed);
     }
 
     /// Whether the client may have seen writes that would be lost with this primary.
-    pub fn is_exposed(&self) -> bool {
+    pub(crate) fn is_exposed(&self) -> bool {
         self.exposed.load(Relaxed)
     }
 
-    pub fn set_exposed(&self, exposed: bool) {
+    pub(crate) fn set_exposed(&self, exposed: bool) {
         self.exposed.store(exposed, Relaxed);
     }
 }

@@ -123,7 +123,7 @@ pub(crate) struct Unapplied {
 }
 
 impl Unapplied {
-    pub fn read(core: &EngineState) -> Unapplied {
+    pub(crate) fn read(core: &EngineState) -> Unapplied {
         let parse = |row: &[u8]| {
             let (count, last) = std::str::from_utf8(row).ok()?.split_once(' ')?;
             let count = count.parse().ok()?;

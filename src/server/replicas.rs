@@ -93,7 +93,7 @@ pub(crate) struct Position {
 impl Position {
     /// The position in the stream that this node sends, or else in the one that it receives. With
     /// neither, it is the `applied` log index.
-    pub fn of(server: &Server, core: &EngineState, applied: u64) -> Position {
+    pub(crate) fn of(server: &Server, core: &EngineState, applied: u64) -> Position {
         let link = server.follow.link();
         let stream = if core.record.on {
             Some((server.replicas.stream.lock().id.clone(), core.record.offset))
@@ -116,7 +116,7 @@ impl Position {
     }
 
     /// The offset shown for a standby: behind this one by the log entries that the standby lacks.
-    pub fn of_standby(&self, matched: u64) -> u64 {
+    pub(crate) fn of_standby(&self, matched: u64) -> u64 {
         if self.in_bytes {
             self.offset
                 .saturating_sub(self.applied.saturating_sub(matched))

@@ -28,7 +28,7 @@ use super::forward::Dial;
 use super::{Clients, ClusterView, Options, Peer, RaftStats, Server, Session};
 use crate::limits::SCRIPT_RUN_MAX;
 
-pub use node::{DirectDial, TestNode, line, run, send};
+pub(crate) use node::{DirectDial, TestNode, line, run, send};
 
 /// A dialer for a server without other nodes.
 struct NoRelay;
@@ -44,10 +44,10 @@ impl Dial for NoRelay {
 }
 
 /// The port that the server reports.
-pub const PORT: u16 = 6379;
+pub(crate) const PORT: u16 = 6379;
 
 /// A primary with 16 databases and no password. `change` adjusts its options.
-pub fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
+pub(crate) fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
     server_with_raft_stats(
         change,
         Arc::new(|| RaftStats {
@@ -59,7 +59,7 @@ pub fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
 }
 
 /// Like [`server`], with the given statistics of the log, the store and Raft.
-pub fn server_with_raft_stats(
+pub(crate) fn server_with_raft_stats(
     change: impl FnOnce(&mut Options),
     raft_stats: Arc<dyn Fn() -> RaftStats + Send + Sync>,
 ) -> Arc<Server> {
@@ -111,7 +111,7 @@ pub fn server_with_raft_stats(
 }
 
 /// A client of a server.
-pub struct Shell {
+pub(crate) struct Shell {
     pub server: Arc<Server>,
     pub session: Session,
     proto: Proto,
@@ -129,12 +129,12 @@ impl Default for Shell {
 
 impl Shell {
     /// A client of a new server.
-    pub fn new() -> Shell {
+    pub(crate) fn new() -> Shell {
         Shell::of(&server(|_| {}))
     }
 
     /// A client of an existing server.
-    pub fn of(server: &Arc<Server>) -> Shell {
+    pub(crate) fn of(server: &Arc<Server>) -> Shell {
         let n = server.clients.len();
         let client = server
             .clients
@@ -159,7 +159,7 @@ impl Shell {
 
     /// Splits a line like redis-cli, runs it, and renders the reply. Without a reply, the result is
     /// a placeholder such as `(none)`, `(held)` or `(blocked)`.
-    pub fn run(&mut self, line: &str) -> String {
+    pub(crate) fn run(&mut self, line: &str) -> String {
         let words = resp::words(line.as_bytes()).expect("a line that can be read");
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let mut out = ReplyBuffer::new(self.proto);
@@ -203,7 +203,7 @@ impl Shell {
     }
 
     /// Runs a command inline, and returns whether it must restart on the worker thread.
-    pub fn is_long(&mut self, name: &str) -> bool {
+    pub(crate) fn is_long(&mut self, name: &str) -> bool {
         let mut out = ReplyBuffer::new(self.proto);
         let mut core = self.server.engine.lock();
         core.tick();
@@ -213,7 +213,7 @@ impl Shell {
     }
 
     /// The blocked command's reply, which must be committed, or `(waits)` if there is none yet.
-    pub fn served(&mut self) -> String {
+    pub(crate) fn served(&mut self) -> String {
         let waiting = self.waiting.as_ref().expect("a command that waits");
         let Some(delivery) = waiting.parcel.take(Waker::noop()) else {
             return "(waits)".into();
@@ -231,7 +231,7 @@ impl Shell {
 
     /// The request with which the blocked command resumes at the next primary, given the time
     /// `left`. `None` if it got a reply instead.
-    pub fn unserved(&mut self, left: Option<Duration>) -> Option<String> {
+    pub(crate) fn unserved(&mut self, left: Option<Duration>) -> Option<String> {
         let waiting = self.waiting.take().expect("a command that waits");
         let delivery = waiting.parcel.take(Waker::noop()).expect("its wait ended");
         let request = delivery.unserved?.request(left);
@@ -239,7 +239,7 @@ impl Shell {
     }
 
     /// Renders encoded replies as text.
-    pub fn render(reply: &[u8]) -> String {
+    pub(crate) fn render(reply: &[u8]) -> String {
         let mut replies = Vec::new();
         let mut rest = reply;
         while let Some((value, used)) = parse_value(rest).expect("a reply that can be read") {
@@ -253,7 +253,7 @@ impl Shell {
     }
 
     /// Commits the pending batches of all clients.
-    pub fn commit(&self) {
+    pub(crate) fn commit(&self) {
         loop {
             let mut core = self.server.engine.lock();
             let Some(proposal) = core.take_proposal() else {
@@ -267,7 +267,7 @@ impl Shell {
     }
 
     /// Runs a line and gives the text of its bulk or verbatim reply.
-    pub fn text(&mut self, line: &str) -> String {
+    pub(crate) fn text(&mut self, line: &str) -> String {
         let reply = self.run(line);
         let body = reply.strip_prefix("=txt:").unwrap_or(&reply);
         body.trim_matches('"')
@@ -277,7 +277,7 @@ impl Shell {
     }
 
     /// A field of INFO.
-    pub fn info(&mut self, section: &str, name: &str) -> String {
+    pub(crate) fn info(&mut self, section: &str, name: &str) -> String {
         let text = self.text(&format!("info {section}"));
         text.lines()
             .find_map(|l| l.strip_prefix(name)?.strip_prefix(':'))
@@ -286,7 +286,7 @@ impl Shell {
     }
 
     /// Runs each line and asserts its reply.
-    pub fn check(&mut self, pairs: &[(&str, &str)]) {
+    pub(crate) fn check(&mut self, pairs: &[(&str, &str)]) {
         for (line, reply) in pairs {
             assert_eq!(self.run(line), *reply, "{line}");
         }

@@ -29,7 +29,7 @@ const PREFIX: &str = "data-";
 
 /// Returns the current directory under `root`, or `None` if no store was ever created. Completes or
 /// cleans up any step that a crash interrupted.
-pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
+pub(crate) fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
     fs::create_dir_all(root).map_err(|e| Error::io(root, "create the directory", &e))?;
     let pointer = match fs::read_to_string(root.join(POINTER)) {
         Ok(text) => Some(text),
@@ -96,7 +96,7 @@ pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
 }
 
 /// Creates the first directory. `initialize` must fill it completely and durably.
-pub fn create(
+pub(crate) fn create(
     root: &Path,
     initialize: impl FnOnce(&Path) -> Result<(), Error>,
 ) -> Result<PathBuf, Error> {
@@ -105,7 +105,7 @@ pub fn create(
 
 /// Starts a replacement: syncs `received` and renames it to the next `data-N`. Returns the new
 /// path, which is not current yet.
-pub fn adopt(root: &Path, received: &Path, live: &Path) -> Result<PathBuf, Error> {
+pub(crate) fn adopt(root: &Path, received: &Path, live: &Path) -> Result<PathBuf, Error> {
     sync_tree(received)?;
     let next = live
         .file_name()
@@ -121,7 +121,7 @@ pub fn adopt(root: &Path, received: &Path, live: &Path) -> Result<PathBuf, Error
 }
 
 /// Makes `dir`, which is directly under `root`, the current directory.
-pub fn set_pointer(root: &Path, dir: &Path) -> Result<(), Error> {
+pub(crate) fn set_pointer(root: &Path, dir: &Path) -> Result<(), Error> {
     let name = dir
         .file_name()
         .and_then(|name| name.to_str())
@@ -138,7 +138,7 @@ pub fn set_pointer(root: &Path, dir: &Path) -> Result<(), Error> {
 }
 
 /// Removes a file or a directory tree, if it exists.
-pub fn remove(root: &Path, path: &Path) -> Result<(), Error> {
+pub(crate) fn remove(root: &Path, path: &Path) -> Result<(), Error> {
     let result = if path.is_dir() {
         delete_scheduler::remove_dir_all(path)
     } else {
@@ -153,13 +153,13 @@ pub fn remove(root: &Path, path: &Path) -> Result<(), Error> {
 }
 
 /// Syncs every file in `dir`, the directory itself, and its entry in its parent.
-pub fn sync_tree(dir: &Path) -> Result<(), Error> {
+pub(crate) fn sync_tree(dir: &Path) -> Result<(), Error> {
     sync_files(dir, |_| true)
 }
 
 /// Like [`sync_tree`], but skips hard links to the store's files. Those are already on disk, and a
 /// large store has thousands.
-pub fn sync_checkpoint(dir: &Path) -> Result<(), Error> {
+pub(crate) fn sync_checkpoint(dir: &Path) -> Result<(), Error> {
     sync_files(dir, |file| file.nlink() == 1)
 }
 

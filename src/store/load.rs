@@ -12,7 +12,7 @@ use super::rocks::FIRST_ROW;
 use super::{Error, Store};
 
 /// See [`Store::load`].
-pub fn load<F>(
+pub(crate) fn load<F>(
     db: &dyn Directory,
     threads: usize,
     cuts: &[Vec<u8>],

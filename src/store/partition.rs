@@ -13,7 +13,11 @@ const CUT_LEN_MAX: usize = 64;
 
 /// The first keys of all parts but the first. `bytes_before` estimates the size of the rows that
 /// sort before a key.
-pub fn cuts(total: u64, threads: usize, bytes_before: impl Fn(&[u8]) -> u64) -> Vec<Vec<u8>> {
+pub(crate) fn cuts(
+    total: u64,
+    threads: usize,
+    bytes_before: impl Fn(&[u8]) -> u64,
+) -> Vec<Vec<u8>> {
     // More parts than threads, so that the threads finish at about the same time.
     let parts = (total / PART_BYTES_MIN)
         .min(PARTS_MAX)

@@ -37,23 +37,23 @@ pub(super) struct CompactionGuard {
 impl CompactionGuard {
     /// The owner of `db` must wait for its background work before it drops it. Otherwise a
     /// compaction could hold the last reference, and would wait for itself.
-    pub fn enforce(&self, db: &Arc<DB>, reserve: Reserve) {
+    pub(crate) fn enforce(&self, db: &Arc<DB>, reserve: Reserve) {
         let _ = self.target.set((Arc::downgrade(db), reserve));
     }
 
-    pub fn has_cancelled(&self) -> bool {
+    pub(crate) fn has_cancelled(&self) -> bool {
         self.cancelled.load(Relaxed)
     }
 
     /// Runs a requested compaction.
-    pub fn run_requested(&self, compact: impl FnOnce()) {
+    pub(crate) fn run_requested(&self, compact: impl FnOnce()) {
         self.requested.fetch_add(1, Relaxed);
         compact();
         self.requested.fetch_sub(1, Relaxed);
     }
 
     /// Called by a compaction for each row that it is about to write.
-    pub fn before_row(&self, bytes: usize) {
+    pub(crate) fn before_row(&self, bytes: usize) {
         thread_local!(static UNCHECKED: Cell<usize> = const { Cell::new(0) });
         let unchecked = UNCHECKED.get() + bytes;
         if unchecked < CHECK_BYTES {
@@ -66,7 +66,7 @@ impl CompactionGuard {
 
     /// Checks the reserve during compactions of tombstones, which never call [`Self::before_row`].
     /// Also deletes the output of cancelled compactions.
-    pub fn poll(&self, db: &DB) {
+    pub(crate) fn poll(&self, db: &DB) {
         if db.property_int_value("rocksdb.num-running-compactions") != Ok(Some(0)) {
             self.check(0);
         } else if self.has_cancelled() && !self.cleaned_up.swap(true, Relaxed) {

@@ -36,16 +36,16 @@ use super::{Error, Position, RowOp, current, error, partition};
 use crate::limits;
 
 /// The version of the rows' layout in RocksDB.
-pub const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 1;
 /// RocksDB's `format_version`. Pinned, because a newer RocksDB may default to one that the previous
 /// release cannot read, and SST files travel between releases in snapshots and backups.
 const SST_FORMAT_VERSION: i32 = 7;
 /// The row that holds [`FORMAT`].
-pub const FORMAT_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'f'];
+pub(crate) const FORMAT_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'f'];
 /// The row that holds the position.
-pub const POSITION_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'p'];
+pub(crate) const POSITION_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'p'];
 /// The lowest key that callers may use.
-pub const FIRST_ROW: [u8; 1] = [pontoon_common::write_batch::RESERVED + 1];
+pub(crate) const FIRST_ROW: [u8; 1] = [pontoon_common::write_batch::RESERVED + 1];
 
 /// The number of runs that triggers a compaction. More runs make writes cheaper, but slow loading
 /// and use more disk space.
@@ -66,7 +66,7 @@ const SYNC_BYTES: u64 = 1024 * 1024;
 /// The readahead for each run during a compaction, in bytes.
 const COMPACTION_READAHEAD: usize = 256 * 1024;
 /// The readahead for each run during a load, in bytes.
-pub const LOAD_READAHEAD: usize = 512 * 1024;
+pub(crate) const LOAD_READAHEAD: usize = 512 * 1024;
 
 /// The size of an index as a fraction of its file, for keys of up to about 50 bytes.
 const INDEX_SIZE_DIVISOR: u64 = 256;
@@ -98,7 +98,7 @@ impl Default for Context {
 }
 
 /// An open RocksDB directory.
-pub struct Db {
+pub(crate) struct Db {
     db: Arc<DB>,
     dir: PathBuf,
     options: rocksdb::Options,
@@ -113,7 +113,7 @@ pub struct Db {
 
 impl Db {
     /// See [`Backend::create`].
-    pub fn create(dir: &Path) -> Result<(), Error> {
+    pub(crate) fn create(dir: &Path) -> Result<(), Error> {
         let mut options = options(Arc::default());
         options.create_if_missing(true);
         options.set_error_if_exists(true);
@@ -126,7 +126,7 @@ impl Db {
     }
 
     /// See [`Backend::open`].
-    pub fn open(dir: &Path) -> Result<(Self, Option<Position>), Error> {
+    pub(crate) fn open(dir: &Path) -> Result<(Self, Option<Position>), Error> {
         let context: Arc<Context> = Arc::default();
         let options = options(Arc::clone(&context));
         check_present(dir)?;
@@ -217,7 +217,7 @@ impl Db {
 
     /// Verifies every checksum of every file in `dir`, including those of overwritten and deleted
     /// rows.
-    pub fn verify(dir: &Path) -> Result<Position, Error> {
+    pub(crate) fn verify(dir: &Path) -> Result<Position, Error> {
         let (db, position) = Self::open_complete(dir)?;
         let mut read_options = db.scan_options();
         // The option is deprecated as an optimization, but is needed here to read the deleted rows.

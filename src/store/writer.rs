@@ -46,13 +46,13 @@ const IDLE_BYTES: usize = 256 * 1024;
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A callback that receives the result of a request.
-pub type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
+pub(crate) type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
 /// Submitted changes, and the position after them.
 type Unwritten = (WriteBuffer, Option<Position>);
 
 /// A request to the writer.
-pub enum Request {
+pub(crate) enum Request {
     /// Write all that was submitted before.
     Flush(Reply<Option<Position>>),
     /// Flush, then create a checkpoint in this new directory.
@@ -85,7 +85,7 @@ impl Queue {
 }
 
 /// The state that the store's handle shares with its thread.
-pub struct Shared {
+pub(crate) struct Shared {
     pub root: PathBuf,
     pub window_bytes: usize,
     interval: Duration,
@@ -110,7 +110,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(options: &super::Options, fatal: FatalHook) -> Self {
+    pub(crate) fn new(options: &super::Options, fatal: FatalHook) -> Self {
         Self {
             root: options.dir.clone(),
             window_bytes: options.window_bytes,
@@ -134,7 +134,7 @@ impl Shared {
     }
 
     /// Queues the rows of one entry, or discards them if the store has stopped.
-    pub fn submit(&self, rows: WriteBatch, position: Position) {
+    pub(crate) fn submit(&self, rows: WriteBatch, position: Position) {
         let mut queue = self.queue.lock();
         if queue.stopped.is_some() {
             return;
@@ -167,7 +167,7 @@ impl Shared {
     }
 
     /// Queues a request, or answers it with the reason why the store has stopped.
-    pub fn request(&self, mut request: Request) {
+    pub(crate) fn request(&self, mut request: Request) {
         let mut queue = self.queue.lock();
         match &queue.stopped {
             Some(reason) => {
@@ -188,27 +188,27 @@ impl Shared {
     }
 
     /// Bytes submitted and not yet on disk.
-    pub fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.backlog.load(Ordering::Relaxed)
     }
 
     /// Whether no more should be proposed for now.
-    pub fn over_limit(&self) -> bool {
+    pub(crate) fn over_limit(&self) -> bool {
         self.backlog() > self.backlog_limit
     }
 
     /// Whether the disk is nearly full.
-    pub fn is_crowded(&self) -> bool {
+    pub(crate) fn is_crowded(&self) -> bool {
         (self.disk_room)() == 0
     }
 
     /// Whether a full compaction would leave the disk nearly full.
-    pub fn lacks_room(&self, db: &dyn Directory) -> bool {
+    pub(crate) fn lacks_room(&self, db: &dyn Directory) -> bool {
         (self.disk_room)() <= db.disk_bytes()
     }
 
     /// Returns the open directory, or the reason why the store has stopped.
-    pub fn db(&self) -> Result<Arc<dyn Directory>, Error> {
+    pub(crate) fn db(&self) -> Result<Arc<dyn Directory>, Error> {
         self.db.read().clone().ok_or_else(|| {
             let reason = self.queue.lock().stopped.clone();
             Error::Stopped(reason.unwrap_or_else(|| "it was closed".into()))
@@ -217,7 +217,7 @@ impl Shared {
 
     /// The writer thread: opens the store, passes the result to `opened`, and writes until it is
     /// closed.
-    pub fn run(&self, opened: impl FnOnce(Result<Option<Position>, Error>)) {
+    pub(crate) fn run(&self, opened: impl FnOnce(Result<Option<Position>, Error>)) {
         // Threads that RocksDB starts while opening inherit this.
         background::lower_priority(NICENESS);
         let result = self.start();
@@ -234,7 +234,7 @@ impl Shared {
     }
 
     /// Opens the store and publishes its position. On failure, marks the store as stopped.
-    pub fn start(&self) -> Result<Option<Position>, Error> {
+    pub(crate) fn start(&self) -> Result<Option<Position>, Error> {
         let opened = self.open();
         match &opened {
             Ok(position) => drop(self.durable.send_replace(position.clone())),
@@ -244,7 +244,7 @@ impl Shared {
     }
 
     /// Stops the store and closes its directory. An error is passed to the fatal hook.
-    pub fn finish(&self, result: Result<(), Error>) {
+    pub(crate) fn finish(&self, result: Result<(), Error>) {
         if let Err(error) = result {
             tracing::error!("{error}");
             self.stop(&error.to_string());
@@ -279,7 +279,7 @@ impl Shared {
 
     /// Writes the queued changes and handles the next requests. Returns `false` once the store is
     /// closed.
-    pub fn process_queue(&self) -> Result<bool, Error> {
+    pub(crate) fn process_queue(&self) -> Result<bool, Error> {
         let (mut buffer, last, requests) = self.take_work();
         let discarded = matches!(
             requests.first(),
@@ -319,7 +319,7 @@ impl Shared {
     }
 
     /// Writes all that was submitted, on this thread.
-    pub fn write_now(&self) -> Result<(), Error> {
+    pub(crate) fn write_now(&self) -> Result<(), Error> {
         if let Some(reason) = &self.queue.lock().stopped {
             return Err(Error::Stopped(reason.clone()));
         }
@@ -327,7 +327,7 @@ impl Shared {
     }
 
     /// Whether a request is queued or a flush is due.
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.time_until_work(&self.queue.lock()).is_none()
     }
 

@@ -74,7 +74,11 @@ pub fn complete(
      -> anyhow::Result<()> {
         let file = dir.join(format!("{name}.pem"));
         let lacks_name = (lacks_name && name == "server") || (is_foreign && name == "gateway");
-        if !file.exists() || lacks_name || renew == Renew::All || ends_within(&file, RENEW_BEFORE) {
+        if !file.exists()
+            || lacks_name
+            || renew == Renew::All
+            || expires_within(&file, RENEW_BEFORE)
+        {
             issued()?.write(dir, &name)?;
             written.push(name);
         }
@@ -100,7 +104,7 @@ pub fn complete(
 }
 
 /// Whether the first certificate in `file` expires within `time`.
-pub fn ends_within(file: &Path, time: Duration) -> bool {
+pub fn expires_within(file: &Path, time: Duration) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let then = now.unwrap_or_default() + time;
     files::ends(file).is_some_and(|end| end < then.as_secs() as i64)
@@ -196,12 +200,12 @@ mod tests {
         assert!(names.iter().all(|n| kept.contains(n)), "{kept:?}");
 
         // A renewed certificate has its full lifetime.
-        assert!(!ends_within(&file("server.pem"), RENEW_BEFORE));
-        assert!(!ends_within(
+        assert!(!expires_within(&file("server.pem"), RENEW_BEFORE));
+        assert!(!expires_within(
             &file("server.pem"),
             LEAF_VALID - Duration::from_secs(60)
         ));
-        assert!(ends_within(
+        assert!(expires_within(
             &file("server.pem"),
             LEAF_VALID + Duration::from_secs(60)
         ));

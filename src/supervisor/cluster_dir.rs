@@ -28,7 +28,7 @@ use super::status_file::{node_dir, node_name};
 use crate::{Error, certs, limits, replaced, replica_port};
 
 /// The file of the key with which the gateway signs its PROXY headers.
-pub const PROXY_KEY: &str = "proxy.key";
+pub(crate) const PROXY_KEY: &str = "proxy.key";
 const LOCK: &str = "lock";
 
 /// A cluster directory that this process has locked.
@@ -212,7 +212,7 @@ impl ClusterDir {
     ///
     /// # Errors
     /// When no port is free.
-    pub fn beside(&mut self) -> anyhow::Result<Node> {
+    pub fn prepare_node(&mut self) -> anyhow::Result<Node> {
         self.spec.new_node(&self.dir, false, true)
     }
 
@@ -345,7 +345,7 @@ pub(crate) fn remove_node_files(dir: &Path, id: u64) {
 }
 
 /// The TOML configuration of `node`, with its certificates in `config_dir` and its data in `data`.
-pub fn config_text(
+pub(crate) fn config_text(
     spec: &Spec,
     node: &Node,
     config_dir: &Path,
@@ -428,7 +428,7 @@ pub fn config_text(
 ///
 /// # Errors
 /// When there is no cluster, the binary is invalid, or a node of these sizes would not start.
-pub fn set_plan(
+pub(crate) fn set_plan(
     dir: &Path,
     plan: Plan,
     sizes: (u64, Option<u64>, Option<u64>),
@@ -510,7 +510,7 @@ pub fn hold_for_fork(dir: &Path, port: u16) -> anyhow::Result<ClusterDir> {
 }
 
 /// See [`ClusterDir::corrupt_marker`].
-pub fn corrupt_marker(dir: &Path, node: &Node) -> PathBuf {
+pub(crate) fn corrupt_marker(dir: &Path, node: &Node) -> PathBuf {
     let own = node_dir(dir, node.id);
     let holder = match node.home {
         Some(_) => own,
@@ -577,7 +577,7 @@ pub(crate) fn try_lock(dir: &Path) -> anyhow::Result<Option<DirLock>> {
 }
 
 /// The pid that the holder of the lock recorded in the lock file.
-pub fn lock_holder(dir: &Path) -> Option<u32> {
+pub(crate) fn lock_holder(dir: &Path) -> Option<u32> {
     std::fs::read_to_string(dir.join(LOCK))
         .ok()?
         .trim()
@@ -586,7 +586,7 @@ pub fn lock_holder(dir: &Path) -> Option<u32> {
 }
 
 /// Whether a process holds the lock of `dir`.
-pub fn held(dir: &Path) -> bool {
+pub(crate) fn held(dir: &Path) -> bool {
     lock_file::held(&dir.join(LOCK))
 }
 

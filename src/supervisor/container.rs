@@ -55,15 +55,15 @@ use super::status_file::node_dir;
 use crate::certs;
 use crate::limits;
 
-pub use cleanup::{stop_containers, sweep};
+pub(crate) use cleanup::{stop_containers, sweep};
 pub use fetch_volume::fetch;
-pub use placement::{has_refused, without_refusals};
+pub(crate) use placement::{has_refused, without_refusals};
 
 /// The marker file in a node's directory that records that its volume is lost.
-pub const LOST_MARKER: &str = "gone";
+pub(crate) const LOST_MARKER: &str = "gone";
 /// The file in a node's directory with the time since which its Docker host has been unreachable,
 /// in Unix milliseconds.
-pub const UNREACHABLE_MARKER: &str = "away";
+pub(crate) const UNREACHABLE_MARKER: &str = "away";
 /// The user of the image.
 const UID: u64 = 10_001;
 /// The container's directory for the configuration and certificates.
@@ -505,7 +505,7 @@ fn locate(dir: &Path, id: u64) -> anyhow::Result<Option<(Spec, NodePlacement, Pa
 ///
 /// # Errors
 /// When its Docker host is unreachable or lacks the image.
-pub async fn check_restartable(dir: &Path, id: u64) -> anyhow::Result<()> {
+pub(crate) async fn check_restartable(dir: &Path, id: u64) -> anyhow::Result<()> {
     let Some((spec, home, file)) = locate(dir, id)? else {
         return Ok(());
     };
@@ -665,7 +665,7 @@ fn mark_unreachable(path: &Path, since_ms: u64) {
 }
 
 /// Since when a node's Docker host has been unreachable, in Unix milliseconds.
-pub fn unreachable_since(node_dir: &Path) -> Option<u64> {
+pub(crate) fn unreachable_since(node_dir: &Path) -> Option<u64> {
     std::fs::read_to_string(node_dir.join(UNREACHABLE_MARKER))
         .ok()?
         .trim()

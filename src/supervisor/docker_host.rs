@@ -28,7 +28,7 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The content of the Docker hosts file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DockerHosts {
+pub(crate) struct DockerHosts {
     /// The default image of the nodes.
     pub image: String,
     /// The hosts, in order of preference.
@@ -36,7 +36,7 @@ pub struct DockerHosts {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DockerHost {
+pub(crate) struct DockerHost {
     /// The name by which nodes refer to the host, so it must not change.
     pub name: String,
     /// Its failure domain, such as a rack or a building. The default is the host's name.
@@ -67,13 +67,13 @@ impl DockerHosts {
     ///
     /// # Errors
     /// When there is none.
-    pub fn get(&self, name: &str) -> anyhow::Result<&DockerHost> {
+    pub(crate) fn get(&self, name: &str) -> anyhow::Result<&DockerHost> {
         let found = self.all.iter().find(|e| e.name == name);
         found.with_context(|| format!("Docker host {name:?} is no longer in the hosts file"))
     }
 
     /// The image for a cluster's or node's `program`: the file's default if that is empty.
-    pub fn image_of<'a>(&'a self, program: &'a str) -> &'a str {
+    pub(crate) fn image_of<'a>(&'a self, program: &'a str) -> &'a str {
         match program {
             "" => &self.image,
             program => program,
@@ -84,7 +84,7 @@ impl DockerHosts {
     ///
     /// # Errors
     /// When there is no such host. The error gives the reason for each.
-    pub fn available(mut self, program: &str) -> anyhow::Result<DockerHosts> {
+    pub(crate) fn available(mut self, program: &str) -> anyhow::Result<DockerHosts> {
         let image = self.image_of(program);
         // Use a new thread, because the caller may be inside a runtime, which cannot be nested.
         let results = std::thread::scope(|scope| {
@@ -123,7 +123,7 @@ impl DockerHosts {
     ///
     /// # Errors
     /// When there is no host.
-    pub fn pick<'a>(
+    pub(crate) fn pick<'a>(
         &self,
         placements: impl Iterator<Item = &'a NodePlacement>,
     ) -> anyhow::Result<NodePlacement> {
@@ -148,7 +148,7 @@ impl DockerHosts {
 
 impl DockerHost {
     /// Checks that the host is reachable and has `image`.
-    pub async fn check_image(&self, image: &str) -> anyhow::Result<()> {
+    pub(crate) async fn check_image(&self, image: &str) -> anyhow::Result<()> {
         let found = self.connect().await?.inspect_image(image).await;
         if let Err(Error::DockerResponseServerError {
             status_code: 404, ..
@@ -167,7 +167,7 @@ impl DockerHost {
     ///
     /// # Errors
     /// When the host is unreachable or incompatible.
-    pub async fn connect(&self) -> anyhow::Result<Docker> {
+    pub(crate) async fn connect(&self) -> anyhow::Result<Docker> {
         let connect = async {
             let client = match (&self.ca, &self.cert, &self.key) {
                 (Some(ca), Some(cert), Some(key)) => Docker::connect_with_ssl(

@@ -59,7 +59,7 @@ impl Identity {
 
 /// How to start a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProcessSpec {
+pub(crate) struct ProcessSpec {
     /// Its name in logs, such as `node 2` or `gateway 1`.
     pub name: String,
     /// Its binary; `None` for the supervisor's own.
@@ -70,7 +70,7 @@ pub struct ProcessSpec {
 }
 
 /// A handle to a running process.
-pub struct Running {
+pub(crate) struct Running {
     pub identity: Identity,
     handle: Handle,
 }
@@ -94,7 +94,7 @@ const OUTPUT_LEN_MAX: u64 = 1024 * 1024;
 impl Running {
     /// Starts a process in its own process group, so that a Ctrl-C for the supervisor does not
     /// reach it.
-    pub fn start(spec: &ProcessSpec) -> anyhow::Result<Running> {
+    pub(crate) fn start(spec: &ProcessSpec) -> anyhow::Result<Running> {
         if let Some(parent) = spec.output.parent() {
             std::fs::create_dir_all(parent)?;
         }
@@ -149,7 +149,7 @@ impl Running {
     }
 
     /// Adopts a running process that is not a child; `None` if it has exited.
-    pub fn find(identity: &Identity) -> Option<Running> {
+    pub(crate) fn find(identity: &Identity) -> Option<Running> {
         let fd = pidfd_open(pid_of(identity)?, PidfdFlags::NONBLOCK).ok()?;
         // Check the identity after opening the pidfd, which keeps referring to the same process.
         if !identity.is_running() {
@@ -163,7 +163,7 @@ impl Running {
     }
 
     /// Waits for the process to exit. The status is known only for a child.
-    pub async fn wait(&mut self) -> Option<ExitStatus> {
+    pub(crate) async fn wait(&mut self) -> Option<ExitStatus> {
         match &mut self.handle {
             Handle::Child(child) => child.wait().await.ok(),
             // Only a parent can wait for a process, so poll.
@@ -189,7 +189,7 @@ impl Running {
     }
 
     /// Sends SIGTERM, and SIGKILL after `timeout`. Returns false if the process had to be killed.
-    pub async fn stop(&mut self, timeout: Duration) -> bool {
+    pub(crate) async fn stop(&mut self, timeout: Duration) -> bool {
         self.signal(Signal::TERM);
         // A process that SIGSTOP has paused handles SIGTERM only after it is resumed.
         self.signal(Signal::CONT);
@@ -203,7 +203,7 @@ impl Running {
 
     /// Whether the process has the arguments and binary of `spec`, and that binary has not been
     /// replaced.
-    pub fn matches(&self, spec: &ProcessSpec) -> bool {
+    pub(crate) fn matches(&self, spec: &ProcessSpec) -> bool {
         let proc = PathBuf::from(format!("/proc/{}", self.identity.pid));
         let same_program = match (
             std::fs::read_link(proc.join("exe")),

@@ -176,7 +176,7 @@ mod tests {
         tidy(dir);
         assert!(list(dir).unwrap().is_empty() && node_dir(dir, 1).exists());
 
-        let node = cluster.beside().unwrap();
+        let node = cluster.prepare_node().unwrap();
         cluster.become_restored(node, "new").unwrap();
         let old = list(dir).unwrap().remove(0);
         assert_eq!(old.unarchived_nodes(), [1]);

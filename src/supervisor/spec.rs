@@ -31,7 +31,7 @@ use ports::{check_console, service_port_at};
 pub(crate) use ports::{ephemeral_ports, free_port, neighbor_ports};
 
 /// Checks a node's configuration before it is written.
-pub type ConfigCheck = fn(&pontoon_config::Node) -> anyhow::Result<()>;
+pub(crate) type ConfigCheck = fn(&pontoon_config::Node) -> anyhow::Result<()>;
 
 /// The options from the command line. `None` keeps the saved value, or the default of a new
 /// cluster.
@@ -489,7 +489,7 @@ pub(super) fn edit<T>(
 ///
 /// # Errors
 /// When the cluster does not exist or has not formed.
-pub fn add_node(dir: &Path, witness: bool) -> anyhow::Result<(Spec, Node)> {
+pub(crate) fn add_node(dir: &Path, witness: bool) -> anyhow::Result<(Spec, Node)> {
     edit(dir, |spec| {
         ensure!(spec.formed, Error::NotFormed { dir: dir.into() });
         let count = spec.nodes.len();
@@ -529,7 +529,7 @@ fn validate_program(program: Option<&Path>, is_image: bool) -> anyhow::Result<St
 ///
 /// # Errors
 /// When there is no such node.
-pub fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
+pub(crate) fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
     edit(dir, |spec| {
         let node = spec.nodes.iter_mut().find(|n| n.id == id);
         let node = node.ok_or_else(|| Error::NoSuchNode {
@@ -548,7 +548,7 @@ pub fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// When it is the only node, or there is no such node.
-pub fn remove_node(dir: &Path, id: u64) -> anyhow::Result<()> {
+pub(crate) fn remove_node(dir: &Path, id: u64) -> anyhow::Result<()> {
     edit(dir, |spec| {
         ensure!(
             spec.nodes.iter().any(|n| n.id == id),

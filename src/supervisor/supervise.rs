@@ -25,32 +25,32 @@ const STABLE_UPTIME: Duration = Duration::from_secs(30);
 
 /// The desired state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Control {
+pub(crate) enum Control {
     /// Keep it running. A change of the number restarts it.
     Run(u64),
     Stop,
 }
 
 /// The specification for the next start of a process.
-pub type SharedSpec = Arc<Mutex<ProcessSpec>>;
+pub(crate) type SharedSpec = Arc<Mutex<ProcessSpec>>;
 
 /// A change in the state of a process, with its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     Started(String, Identity),
     Exited(String),
 }
 
 /// Computes the delay before each restart of a process.
 #[derive(Debug, Default)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
     /// The delay after a process that ran for `uptime`: none at first, then 100 ms, doubling up to
     /// a limit.
-    pub fn next(&mut self, uptime: Duration) -> Duration {
+    pub(crate) fn next(&mut self, uptime: Duration) -> Duration {
         if uptime >= STABLE_UPTIME {
             self.failures = 0;
         }
@@ -65,7 +65,7 @@ impl Backoff {
 
 /// Keeps the process `shared` running until `control` stops it. `adopted` is an adopted process.
 /// The process is not started while `data_loss` returns a reason.
-pub async fn supervise(
+pub(crate) async fn supervise(
     shared: SharedSpec,
     data_loss: impl Fn() -> Option<&'static str>,
     mut adopted: Option<Running>,

@@ -27,7 +27,7 @@ pub(super) struct Extent {
 
 impl Extent {
     /// Whether this is known to be a single entry with a body of more than `max` bytes.
-    pub fn is_entry_above(&self, max: usize) -> bool {
+    pub(crate) fn is_entry_above(&self, max: usize) -> bool {
         let len = self.end - self.start;
         len > EXTENT_LEN && (len - record::HEAD - record::ALIGN) as usize >= max
     }
@@ -42,7 +42,7 @@ pub(super) struct Extents {
 
 impl Extents {
     /// Adds the next entry.
-    pub fn push(&mut self, index: u64, slot: Slot) {
+    pub(crate) fn push(&mut self, index: u64, slot: Slot) {
         let end = slot.offset + record::total(slot.len);
         match self.extents.back_mut() {
             Some(last) if last.segment == slot.segment && end - last.start <= EXTENT_LEN => {
@@ -60,7 +60,7 @@ impl Extents {
     }
 
     /// Drops the extents that hold no entry of `range`.
-    pub fn retain(&mut self, range: Range<u64>) {
+    pub(crate) fn retain(&mut self, range: Range<u64>) {
         if range.is_empty() {
             self.extents.clear();
         } else {
@@ -80,7 +80,7 @@ impl Extents {
 
     /// The extents that hold at least the first `max` bytes of `range`, each with its part of that
     /// range. All entries of `range` must exist.
-    pub fn select(&self, range: Range<u64>, max: usize) -> Vec<(Extent, Range<u64>)> {
+    pub(crate) fn select(&self, range: Range<u64>, max: usize) -> Vec<(Extent, Range<u64>)> {
         let mut selected: Vec<(Extent, Range<u64>)> = Vec::new();
         let mut next = range.start;
 
@@ -103,7 +103,7 @@ impl Extents {
     }
 
     /// The bytes of all bodies from the extent of the entry `index` on. The entry must exist.
-    pub fn body_bytes_from(&self, index: u64) -> u64 {
+    pub(crate) fn body_bytes_from(&self, index: u64) -> u64 {
         self.body_bytes - self.extents[self.position(index)].body_bytes_before
     }
 }

@@ -67,7 +67,7 @@ pub(super) struct LogIndex {
 
 impl LogIndex {
     /// Index of the first entry, if there is one.
-    pub fn first(&self) -> Option<u64> {
+    pub(crate) fn first(&self) -> Option<u64> {
         (self.len > 0).then_some(self.first)
     }
 
@@ -80,7 +80,7 @@ impl LogIndex {
     }
 
     /// The id of the last entry, or of the last purged entry if the log is empty.
-    pub fn last(&self) -> Option<Id> {
+    pub(crate) fn last(&self) -> Option<Id> {
         match self.runs.back() {
             None => self.state.purged,
             Some(run) => Some(Id {
@@ -91,7 +91,7 @@ impl LogIndex {
     }
 
     /// The index that the next entry must have. A new log accepts any index, and returns `None`.
-    pub fn next(&self) -> Option<u64> {
+    pub(crate) fn next(&self) -> Option<u64> {
         if self.len == 0 && self.state.purged.is_none() {
             None
         } else {
@@ -118,14 +118,14 @@ impl LogIndex {
     }
 
     /// Adds an entry that is already on disk. Only recovery calls this, while `recent` is empty.
-    pub fn push_stored(&mut self, id: Id, slot: Slot) {
+    pub(crate) fn push_stored(&mut self, id: Id, slot: Slot) {
         debug_assert!(self.recent.is_empty());
         self.push_id(id);
         self.extents.push(id.index, slot);
     }
 
     /// Adds an entry that is not written yet, and returns its ticket.
-    pub fn push(&mut self, entry: &Entry) -> u64 {
+    pub(crate) fn push(&mut self, entry: &Entry) -> u64 {
         self.push_id(entry.id);
         self.next_ticket += 1;
         let recent = CachedEntry {
@@ -140,7 +140,7 @@ impl LogIndex {
 
     /// Records where the entry with this ticket was written, unless it has been truncated or
     /// purged.
-    pub fn set_slot(&mut self, index: u64, ticket: u64, slot: Slot) {
+    pub(crate) fn set_slot(&mut self, index: u64, ticket: u64, slot: Slot) {
         if let Some(position) = index.checked_sub(self.recent_first())
             && let Some(recent) = self.recent.get_mut(position as usize)
             && recent.ticket == ticket
@@ -150,7 +150,7 @@ impl LogIndex {
     }
 
     /// Evicts the oldest cached bodies until they use at most `max` bytes. Unwritten entries stay.
-    pub fn evict(&mut self, max: usize) {
+    pub(crate) fn evict(&mut self, max: usize) {
         while self.recent_cost > max
             && let Some(slot) = self.recent[0].slot
         {
@@ -170,7 +170,7 @@ impl LogIndex {
     }
 
     /// Removes entries from `from` on.
-    pub fn truncate(&mut self, from: u64) {
+    pub(crate) fn truncate(&mut self, from: u64) {
         let keep = from.saturating_sub(self.first).min(self.len);
         let keep_recent = self.recent.len().saturating_sub((self.len - keep) as usize);
         for recent in self.recent.drain(keep_recent..) {
@@ -190,7 +190,7 @@ impl LogIndex {
 
     /// Removes entries up to `id`, which may be beyond the last. An id below an earlier one is
     /// ignored.
-    pub fn purge(&mut self, id: Id) {
+    pub(crate) fn purge(&mut self, id: Id) {
         if self.state.purged.is_some_and(|p| p.index >= id.index) {
             return;
         }
@@ -217,7 +217,7 @@ impl LogIndex {
     }
 
     /// Locates the existing entries of `range`: at least one, and all within its first `max` bytes.
-    pub fn select(&self, range: Range<u64>, max: usize) -> Selection {
+    pub(crate) fn select(&self, range: Range<u64>, max: usize) -> Selection {
         let start = range.start.max(self.first);
         let end = range.end.min(self.first + self.len);
         let recent_first = self.recent_first();
@@ -236,7 +236,7 @@ impl LogIndex {
     }
 
     /// The approximate size of the entries after `index`, in bytes.
-    pub fn bytes_after(&self, index: u64) -> u64 {
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let start = index.saturating_add(1).max(self.first);
         let Some(position) = start.checked_sub(self.recent_first()) else {
             return self.extents.body_bytes_from(start) + self.recent_cost as u64;
@@ -246,7 +246,7 @@ impl LogIndex {
     }
 
     /// The id of the last entry of each term in `range`, ascending.
-    pub fn last_of_terms(&self, range: Range<u64>) -> Vec<Id> {
+    pub(crate) fn last_of_terms(&self, range: Range<u64>) -> Vec<Id> {
         let end = (self.first + self.len).min(range.end);
         let start = range.start.max(self.first);
         let mut out = Vec::new();
@@ -264,7 +264,7 @@ impl LogIndex {
     }
 
     /// The approximate memory used by the cached entries, in bytes.
-    pub fn recent_cost(&self) -> usize {
+    pub(crate) fn recent_cost(&self) -> usize {
         self.recent_cost
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    pub fn new(max: usize) -> Collector {
+    pub(crate) fn new(max: usize) -> Collector {
         Collector {
             entries: Vec::new(),
             bytes_left: max,
@@ -31,7 +31,7 @@ impl Collector {
     }
 
     /// Returns whether all of `entries` fit.
-    pub fn extend(&mut self, entries: impl IntoIterator<Item = Entry>) -> bool {
+    pub(crate) fn extend(&mut self, entries: impl IntoIterator<Item = Entry>) -> bool {
         for entry in entries {
             if !self.entries.is_empty() && entry.body.len() > self.bytes_left {
                 return false;

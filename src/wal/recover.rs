@@ -38,7 +38,7 @@ pub(super) struct Recovered {
 
 impl Recovered {
     /// An empty log with a newly created first segment.
-    pub fn new(file: File, header: Header) -> Recovered {
+    pub(crate) fn new(file: File, header: Header) -> Recovered {
         let segments = VecDeque::from([Segment {
             header,
             last_index: None,
@@ -283,7 +283,7 @@ pub(super) struct Replay {
 
 impl Replay {
     /// Replays a segment up to its last complete record.
-    pub fn replay_segment(
+    pub(crate) fn replay_segment(
         &mut self,
         path: &Path,
         header: &Header,

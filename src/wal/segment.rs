@@ -13,11 +13,11 @@ use super::disk::Disk;
 use super::error::Error;
 
 /// The offset of the first record. The segment header has a page of its own.
-pub const FIRST_RECORD: u32 = 4096;
+pub(crate) const FIRST_RECORD: u32 = 4096;
 /// The smallest segment size that may be configured, in bytes.
-pub const LEN_MIN: u32 = 64 * 1024;
+pub(crate) const LEN_MIN: u32 = 64 * 1024;
 /// The largest segment size, in bytes. Sums of 32-bit offsets and lengths must not overflow.
-pub const LEN_MAX: u32 = 1 << 30;
+pub(crate) const LEN_MAX: u32 = 1 << 30;
 
 const MAGIC: &[u8; 8] = b"PONTLOG\n";
 /// The version of the format that this code writes, and the only one so far that it reads.
@@ -51,7 +51,7 @@ impl Header {
         page
     }
 
-    pub fn decode(page: &[u8], path: &Path) -> Result<Header, Error> {
+    pub(crate) fn decode(page: &[u8], path: &Path) -> Result<Header, Error> {
         let damage = |offset, what: &str| Err(Error::damage(path, offset, what));
         if page.len() < FIRST_RECORD as usize {
             return damage(page.len() as u64, "the file ends within its header");

@@ -81,7 +81,7 @@ impl State {
 }
 
 impl SegmentManager {
-    pub fn new(spare: Option<(File, Header)>, next_seq: u32) -> SegmentManager {
+    pub(crate) fn new(spare: Option<(File, Header)>, next_seq: u32) -> SegmentManager {
         let next_seq = spare.as_ref().map_or(next_seq, |(_, h)| h.seq + 1);
         let obsolete = VecDeque::new();
         let state = State {
@@ -104,7 +104,7 @@ impl SegmentManager {
     }
 
     /// Returns the next segment. If it is not ready, waits for it and counts a stall.
-    pub fn take(&self, shared: &Shared) -> io::Result<(File, Header)> {
+    pub(crate) fn take(&self, shared: &Shared) -> io::Result<(File, Header)> {
         let mut state = self.state.lock();
         if state.spare.is_none() {
             shared.counters.stalls.fetch_add(1, Ordering::Relaxed);
@@ -161,7 +161,7 @@ impl SegmentManager {
     }
 
     /// Schedules these segments for deletion.
-    pub fn delete(&self, seqs: Vec<u32>) {
+    pub(crate) fn delete(&self, seqs: Vec<u32>) {
         if !seqs.is_empty() {
             self.state.lock().obsolete.extend(seqs);
             self.wake.notify_one();
@@ -169,11 +169,11 @@ impl SegmentManager {
     }
 
     /// Whether the last attempt to create a segment failed for lack of disk space.
-    pub fn is_out_of_space(&self) -> bool {
+    pub(crate) fn is_out_of_space(&self) -> bool {
         self.state.lock().is_out_of_space()
     }
 
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state.lock().closing = true;
         self.wake.notify_all();
         self.ready.notify_all();

@@ -20,9 +20,9 @@ pub(super) struct State {
 
 impl State {
     /// The maximum encoded size, in bytes.
-    pub const LEN_MAX: usize = 3 + limits::LOG_VOTE_LEN + 3 * 17;
+    pub(crate) const LEN_MAX: usize = 3 + limits::LOG_VOTE_LEN + 3 * 17;
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(Self::LEN_MAX);
         out.put_u8(self.vote.is_some() as u8);
         let vote = self.vote.as_deref().unwrap_or_default();
@@ -39,7 +39,7 @@ impl State {
     }
 
     /// Returns `None` if `buf` is not a valid encoding.
-    pub fn decode(mut buf: &[u8]) -> Option<State> {
+    pub(crate) fn decode(mut buf: &[u8]) -> Option<State> {
         let has_vote = buf.try_get_u8().ok()? == 1;
         let len = buf.try_get_u16_le().ok()? as usize;
         let vote = buf.get(..len)?;

@@ -38,7 +38,7 @@ impl Default for Counters {
 }
 
 impl Counters {
-    pub fn record_sync(&self, duration: Duration) {
+    pub(crate) fn record_sync(&self, duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.slowest_sync
             .lock()

@@ -63,7 +63,13 @@ pub(super) struct Batch {
 }
 
 impl Writer {
-    pub fn new(shared: Arc<Shared>, file: File, active: Segment, pos: u32, state: State) -> Writer {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        file: File,
+        active: Segment,
+        pos: u32,
+        state: State,
+    ) -> Writer {
         let path = segment::path(&shared.dir, active.header.seq);
         Writer {
             shared,
@@ -86,7 +92,7 @@ impl Writer {
     }
 
     /// Writes batches until the log is closed or a write fails.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
             while let Some(batch) = wait_for_batch(&self.shared) {
                 self.process_batch(batch)?;
@@ -100,7 +106,7 @@ impl Writer {
         }
     }
 
-    pub fn process_batch(&mut self, batch: Batch) -> io::Result<()> {
+    pub(crate) fn process_batch(&mut self, batch: Batch) -> io::Result<()> {
         let Batch {
             mut ops,
             pending_committed,

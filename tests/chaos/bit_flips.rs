@@ -19,7 +19,7 @@ const VOTE_LEN: usize = 64;
 const LAST_RECORD_TAIL: usize = 24;
 
 /// A flipped bit: its location, and the byte before and after.
-pub struct BitFlip {
+pub(crate) struct BitFlip {
     pub location: &'static str,
     pub path: PathBuf,
     offset: u64,
@@ -29,7 +29,7 @@ pub struct BitFlip {
 
 impl BitFlip {
     /// Where a bit may flip.
-    pub const KINDS: [&str; 5] = [
+    pub(crate) const KINDS: [&str; 5] = [
         "a closed segment",
         "a vote",
         "a table",
@@ -39,7 +39,11 @@ impl BitFlip {
 
     /// Flips a bit in the data directory, at the location `wanted` if that exists and otherwise in
     /// the last segment. Returns `None` if the log is empty.
-    pub fn flip(data: &Path, wanted: &str, rng: &mut StdRng) -> anyhow::Result<Option<BitFlip>> {
+    pub(crate) fn flip(
+        data: &Path,
+        wanted: &str,
+        rng: &mut StdRng,
+    ) -> anyhow::Result<Option<BitFlip>> {
         let mut segments = files(&data.join("log"), "log")?;
         segments.sort();
 
@@ -85,7 +89,7 @@ impl BitFlip {
 
     /// Whether the corruption is still present in a place where recovery should have detected it. A
     /// bit in an SST file may never be read, so it is restored instead.
-    pub fn missed(&self) -> anyhow::Result<bool> {
+    pub(crate) fn missed(&self) -> anyhow::Result<bool> {
         let Ok(file) = OpenOptions::new().read(true).write(true).open(&self.path) else {
             return Ok(false);
         };

@@ -20,7 +20,7 @@ use crate::order;
 
 /// The results and statistics of the checks.
 #[derive(Debug, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// Empty if the run passed.
     pub violations: Vec<String>,
     pub keys: usize,
@@ -46,7 +46,7 @@ const CHECK_TIME_PER_OPERATION: Duration = Duration::from_micros(200);
 ///
 /// # Errors
 /// When the data cannot be read. Violations are returned in the findings instead.
-pub fn run_all(cluster: &Cluster, load: &Shared) -> anyhow::Result<Findings> {
+pub(crate) fn run_all(cluster: &Cluster, load: &Shared) -> anyhow::Result<Findings> {
     let mut findings = Findings::default();
     check_data_with_retry(
         cluster,
@@ -81,7 +81,7 @@ pub fn run_all(cluster: &Cluster, load: &Shared) -> anyhow::Result<Findings> {
 
 /// Fails unless every kind of operation succeeded at least once, because its checks would otherwise
 /// pass trivially.
-pub fn check_coverage(load: &Shared) -> anyhow::Result<()> {
+pub(crate) fn check_coverage(load: &Shared) -> anyhow::Result<()> {
     let (exchanges, audits) = load.transactions();
     let missing = match (exchanges, audits) {
         (0, _) => Some("exchange took place"),

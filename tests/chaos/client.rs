@@ -18,7 +18,7 @@ use pontoon_resp::{Value, parse_value};
 
 /// The address and credentials of a server.
 #[derive(Clone)]
-pub struct Target {
+pub(crate) struct Target {
     pub addr: SocketAddr,
     pub password: String,
     pub tls: Arc<ClientConfig>,
@@ -28,12 +28,12 @@ pub struct Target {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A TLS configuration that trusts only this CA.
-pub fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
+pub(crate) fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     Ok(Arc::new(tls::trusting(tls::files::roots(ca)?)?))
 }
 
 /// An authenticated connection.
-pub struct Client {
+pub(crate) struct Client {
     stream: StreamOwned<ClientConnection, TcpStream>,
     input: Vec<u8>,
     /// How long one reply may take.
@@ -41,9 +41,9 @@ pub struct Client {
 }
 
 /// A request: a command and its arguments.
-pub type Request = Vec<Vec<u8>>;
+pub(crate) type Request = Vec<Vec<u8>>;
 
-pub fn request<const N: usize>(words: [&[u8]; N]) -> Request {
+pub(crate) fn request<const N: usize>(words: [&[u8]; N]) -> Request {
     words.iter().map(|w| w.to_vec()).collect()
 }
 
@@ -52,7 +52,7 @@ impl Client {
     ///
     /// # Errors
     /// When either step fails. No other command has been sent.
-    pub fn connect(target: &Target, timeout: Duration) -> anyhow::Result<Client> {
+    pub(crate) fn connect(target: &Target, timeout: Duration) -> anyhow::Result<Client> {
         let tcp = TcpStream::connect_timeout(&target.addr, CONNECT_TIMEOUT)?;
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(Some(CONNECT_TIMEOUT))?;
@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// The certificate that the server presented.
-    pub fn peer_certificate(&self) -> Option<Vec<u8>> {
+    pub(crate) fn peer_certificate(&self) -> Option<Vec<u8>> {
         let chain = self.stream.conn.peer_certificates()?;
         Some(chain.first()?.to_vec())
     }
@@ -86,7 +86,7 @@ impl Client {
     ///
     /// # Errors
     /// When the connection fails. The server may still have received the requests.
-    pub fn send(&mut self, requests: &[Request]) -> anyhow::Result<()> {
+    pub(crate) fn send(&mut self, requests: &[Request]) -> anyhow::Result<()> {
         let mut bytes = Vec::new();
         for request in requests {
             bytes.extend_from_slice(format!("*{}\r\n", request.len()).as_bytes());
@@ -106,7 +106,7 @@ impl Client {
     ///
     /// # Errors
     /// On a disconnect, a timeout or a protocol error. The connection is then unusable.
-    pub fn receive(&mut self) -> anyhow::Result<Value> {
+    pub(crate) fn receive(&mut self) -> anyhow::Result<Value> {
         let deadline = Instant::now() + self.timeout;
         let mut chunk = [0; 16 * 1024];
         loop {
@@ -131,7 +131,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::receive`]. The outcome of every request is then unknown.
-    pub fn call(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Value>> {
+    pub(crate) fn call(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Value>> {
         self.send(requests)?;
         requests.iter().map(|_| self.receive()).collect()
     }
@@ -139,7 +139,7 @@ impl Client {
 
 /// The outcome of a command that returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ErrorOutcome {
+pub(crate) enum ErrorOutcome {
     /// The command was not executed.
     NotExecuted,
     /// The command may have taken effect, or may still do so.
@@ -148,7 +148,7 @@ pub enum ErrorOutcome {
     Unexpected,
 }
 
-pub fn classify_error(error: &str) -> ErrorOutcome {
+pub(crate) fn classify_error(error: &str) -> ErrorOutcome {
     match error.split(' ').next().unwrap_or_default() {
         "UNKNOWNOUTCOME" => ErrorOutcome::Unknown,
         "CLUSTERDOWN" | "LOADING" | "EXECABORT" | "MISCONF" | "STALE" | "UNBLOCKED" => {

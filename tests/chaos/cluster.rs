@@ -17,7 +17,7 @@ use crate::client::{Client, Target, request, tls_config};
 
 /// The contents of `service.json`.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Service {
+pub(crate) struct Service {
     pub host: String,
     pub port: u16,
     pub password: String,
@@ -32,7 +32,7 @@ pub struct Service {
 
 /// A node's entry in `service.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Node {
+pub(crate) struct Node {
     pub id: u64,
     pub pid: Option<u32>,
     pub role: String,
@@ -48,20 +48,20 @@ pub struct Node {
 
 impl Service {
     /// Reads the current status of the cluster in `dir`.
-    pub fn read(dir: &Path) -> anyhow::Result<Service> {
+    pub(crate) fn read(dir: &Path) -> anyhow::Result<Service> {
         let file = std::fs::read(dir.join("service.json"))?;
         Ok(serde_json::from_slice(&file)?)
     }
 
     /// The service endpoint, at its IPv4 address.
-    pub fn endpoint(&self) -> anyhow::Result<Target> {
+    pub(crate) fn endpoint(&self) -> anyhow::Result<Target> {
         let mut addrs = (self.host.as_str(), self.port).to_socket_addrs()?;
         let addr = addrs.find(SocketAddr::is_ipv4);
         self.target_at(addr.context("an address of the service")?)
     }
 
     /// The service's credentials with another address, such as a node's.
-    pub fn target_at(&self, addr: SocketAddr) -> anyhow::Result<Target> {
+    pub(crate) fn target_at(&self, addr: SocketAddr) -> anyhow::Result<Target> {
         Ok(Target {
             addr,
             password: self.password.clone(),
@@ -72,7 +72,7 @@ impl Service {
 
 /// The options with which a cluster is started.
 #[derive(Debug, Clone, Default)]
-pub struct Setup {
+pub(crate) struct Setup {
     /// The plan; `None` is Premium.
     pub plan: Option<&'static str>,
     /// Configuration settings for every node, as `key=value`.
@@ -85,7 +85,7 @@ pub struct Setup {
 }
 
 /// A running cluster.
-pub struct Cluster {
+pub(crate) struct Cluster {
     bin: PathBuf,
     pub dir: PathBuf,
     dev: Child,
@@ -94,13 +94,13 @@ pub struct Cluster {
 }
 
 /// The memory of each node.
-pub const MEMORY_MIB: u64 = 256;
+pub(crate) const MEMORY_MIB: u64 = 256;
 /// How long a cluster may take to become healthy, or to stop.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls `ready` until it returns a value. Fails after `timeout`.
-pub fn wait_for<T>(
+pub(crate) fn wait_for<T>(
     what: &str,
     timeout: Duration,
     mut ready: impl FnMut() -> Option<T>,
@@ -120,7 +120,7 @@ pub fn wait_for<T>(
 }
 
 /// Repeats `attempt` until it succeeds. After `timeout`, fails with the last attempt's error.
-pub fn retry<T>(
+pub(crate) fn retry<T>(
     what: &str,
     timeout: Duration,
     mut attempt: impl FnMut() -> anyhow::Result<T>,
@@ -137,7 +137,7 @@ impl Cluster {
     ///
     /// # Errors
     /// When the cluster does not become healthy. The error includes the end of its logs.
-    pub fn start(bin: &Path, dir: &Path, setup: &Setup) -> anyhow::Result<Cluster> {
+    pub(crate) fn start(bin: &Path, dir: &Path, setup: &Setup) -> anyhow::Result<Cluster> {
         // Avoid the ephemeral ports and those that `pontoon dev` assigns to nodes, so that the port
         // stays free until the gateway binds it.
         let mut candidates =
@@ -183,24 +183,24 @@ impl Cluster {
     }
 
     /// Reads `service.json`.
-    pub fn service(&self) -> anyhow::Result<Service> {
+    pub(crate) fn service(&self) -> anyhow::Result<Service> {
         Service::read(&self.dir)
     }
 
     /// The service endpoint.
-    pub fn endpoint(&self) -> anyhow::Result<Target> {
+    pub(crate) fn endpoint(&self) -> anyhow::Result<Target> {
         self.service()?.endpoint()
     }
 
     /// The ID and direct address of each node.
-    pub fn direct(&self) -> anyhow::Result<Vec<(u64, Target)>> {
+    pub(crate) fn direct(&self) -> anyhow::Result<Vec<(u64, Target)>> {
         let service = self.service()?;
         let target = |n: &Node| Ok((n.id, service.target_at(n.client_addr)?));
         service.nodes.iter().map(target).collect()
     }
 
     /// The running primary, if there is one.
-    pub fn primary(&self) -> Option<Node> {
+    pub(crate) fn primary(&self) -> Option<Node> {
         let nodes = self.service().ok()?.nodes;
         nodes
             .into_iter()
@@ -209,7 +209,7 @@ impl Cluster {
 
     /// Waits until one node is the primary, all others follow it, and the service endpoint is
     /// available. Returns the nodes.
-    pub fn wait_healthy(&self) -> anyhow::Result<Vec<Node>> {
+    pub(crate) fn wait_healthy(&self) -> anyhow::Result<Vec<Node>> {
         let healthy_nodes = || {
             let nodes = self.service().ok()?.nodes;
             let count = |role| {
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Waits for a primary other than the process `old`. The same node counts if it has restarted.
-    pub fn wait_other_primary(&self, old: &Node, timeout: Duration) -> anyhow::Result<Node> {
+    pub(crate) fn wait_other_primary(&self, old: &Node, timeout: Duration) -> anyhow::Result<Node> {
         let other = || {
             self.primary()
                 .filter(|n| (n.id, n.pid) != (old.id, old.pid))
@@ -247,17 +247,17 @@ impl Cluster {
 
     /// Runs `pontoon admin` and parses its JSON output. Exit code 3, a negative result, is not an
     /// error.
-    pub fn admin(&self, args: &[&str]) -> anyhow::Result<serde_json::Value> {
+    pub(crate) fn admin(&self, args: &[&str]) -> anyhow::Result<serde_json::Value> {
         self.run("admin", args)
     }
 
     /// Like [`Cluster::admin`], for `pontoon dev`.
-    pub fn dev(&self, args: &[&str]) -> anyhow::Result<serde_json::Value> {
+    pub(crate) fn dev(&self, args: &[&str]) -> anyhow::Result<serde_json::Value> {
         self.run("dev", args)
     }
 
     /// The offset of a node's wall clock from ours in seconds, rounded to whole minutes.
-    pub fn clock_skew(&self, node: u64) -> anyhow::Result<i64> {
+    pub(crate) fn clock_skew(&self, node: u64) -> anyhow::Result<i64> {
         let status = self.admin(&["status", "--timeout-ms", "1000"])?;
         let nodes = status["nodes"].as_array().context("nodes")?;
         let entry = nodes.iter().find(|n| n["id"] == node);
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     /// Renews all certificates of the cluster.
-    pub fn renew_certificates(&self) -> anyhow::Result<()> {
+    pub(crate) fn renew_certificates(&self) -> anyhow::Result<()> {
         let id = self.service()?.cluster_id;
         self.run("certs", &["--cluster-id", &id, "--renew"])
             .map(drop)
@@ -295,12 +295,12 @@ impl Cluster {
     }
 
     /// The supervisor's process ID.
-    pub fn supervisor(&self) -> u32 {
+    pub(crate) fn supervisor(&self) -> u32 {
         self.dev.id()
     }
 
     /// The last lines of the supervisor's and the nodes' logs, for error messages.
-    pub fn last_lines(&self) -> String {
+    pub(crate) fn last_lines(&self) -> String {
         let mut text = String::new();
         let mut files = vec![self.dir.join("dev.log")];
         for id in 1..=3 {
@@ -317,7 +317,7 @@ impl Cluster {
     }
 
     /// Shuts the cluster down cleanly.
-    pub fn stop(mut self) -> anyhow::Result<()> {
+    pub(crate) fn stop(mut self) -> anyhow::Result<()> {
         signal(self.dev.id(), Signal::TERM);
         let exited = wait_for("the end of pontoon dev", READY_TIMEOUT, || {
             self.dev.try_wait().ok()?
@@ -352,14 +352,14 @@ impl Drop for Cluster {
 }
 
 /// Sends a signal to a process of the cluster, and ignores a process that has exited.
-pub fn signal(pid: u32, signal: Signal) {
+pub(crate) fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, signal);
     }
 }
 
 /// Suspends a process, and waits until all of its threads have stopped.
-pub fn suspend(pid: u32) -> anyhow::Result<()> {
+pub(crate) fn suspend(pid: u32) -> anyhow::Result<()> {
     signal(pid, Signal::STOP);
     let is_stopped = |task: std::io::Result<std::fs::DirEntry>| {
         let stat = std::fs::read_to_string(task.ok()?.path().join("stat")).ok()?;
@@ -373,7 +373,7 @@ pub fn suspend(pid: u32) -> anyhow::Result<()> {
 }
 
 /// Whether a process has exited, even if it has not been reaped yet.
-pub fn has_exited(pid: u32) -> bool {
+pub(crate) fn has_exited(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     match stat.rsplit_once(')') {
         Some((_, rest)) => rest.trim_start().starts_with('Z'),

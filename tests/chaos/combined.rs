@@ -41,7 +41,7 @@ const SEGMENT_SETTING: &str = "log_segment_bytes=4194304";
 
 /// The parameters of a combined-fault run.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub business: bool,
     pub linearizable: bool,
     pub minutes: u64,
@@ -49,7 +49,7 @@ pub struct Plan {
 
 impl Plan {
     /// The name of the service plan, for `pontoon dev`.
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         if self.business { "business" } else { "premium" }
     }
 }
@@ -58,7 +58,7 @@ impl Plan {
 type FaultCounts = BTreeMap<&'static str, BTreeMap<&'static str, usize>>;
 
 /// The state that all fault threads share.
-pub struct Nemesis<'a> {
+pub(crate) struct Nemesis<'a> {
     pub cluster: &'a Cluster,
     pub net: &'a Net,
     pub load: &'a Shared,
@@ -80,7 +80,7 @@ pub struct Nemesis<'a> {
 ///
 /// # Errors
 /// When a check fails, or too little was tested.
-pub fn run(
+pub(crate) fn run(
     bin: &Path,
     other: Option<&Path>,
     plan: Plan,
@@ -263,7 +263,7 @@ fn wait_recovered(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         let now = Instant::now();
         now >= self.deadline || now >= self.planned_end && self.quotas_met()
     }
@@ -335,7 +335,7 @@ impl<'a> Nemesis<'a> {
     }
 
     /// Sleeps, but returns early if the run is over.
-    pub fn sleep_ms(&self, ms: u64) {
+    pub(crate) fn sleep_ms(&self, ms: u64) {
         let end = Instant::now() + Duration::from_millis(ms);
         while !self.is_over() {
             let left = end.saturating_duration_since(Instant::now());

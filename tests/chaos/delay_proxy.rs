@@ -18,7 +18,7 @@ const CHUNKS_MAX: usize = 256;
 const CHUNK_LEN: usize = 16 * 1024;
 
 /// A set of listeners that share one delay.
-pub struct DelayProxy {
+pub(crate) struct DelayProxy {
     runtime: Runtime,
     delay: Duration,
     delivered: Arc<AtomicU64>,
@@ -26,7 +26,7 @@ pub struct DelayProxy {
 
 impl DelayProxy {
     /// Creates a proxy without any listeners.
-    pub fn new(delay: Duration) -> anyhow::Result<DelayProxy> {
+    pub(crate) fn new(delay: Duration) -> anyhow::Result<DelayProxy> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -39,7 +39,7 @@ impl DelayProxy {
     }
 
     /// Starts proxying to `to`, and returns the port of the new listener.
-    pub fn add_listener(&self, to: SocketAddr) -> anyhow::Result<u16> {
+    pub(crate) fn add_listener(&self, to: SocketAddr) -> anyhow::Result<u16> {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let port = listener.local_addr()?.port();
         let delay = self.delay;
@@ -69,7 +69,7 @@ impl DelayProxy {
     }
 
     /// The number of bytes that were delivered.
-    pub fn delivered(&self) -> u64 {
+    pub(crate) fn delivered(&self) -> u64 {
         self.delivered.load(Relaxed)
     }
 }

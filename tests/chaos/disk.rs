@@ -31,19 +31,19 @@ const UNSYNCED: &str = "unsynced";
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether this process may mount.
-pub fn can_mount() -> bool {
+pub(crate) fn can_mount() -> bool {
     rustix::process::geteuid().is_root()
 }
 
 /// The disks of one cluster, each as an image and its mount point.
-pub struct Disks {
+pub(crate) struct Disks {
     mounts: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Disks {
     /// Creates an image in `images` for each node, and mounts it at the node's data directory in
     /// `dir`.
-    pub fn create(dir: &Path, images: &Path, nodes: u64) -> anyhow::Result<Disks> {
+    pub(crate) fn create(dir: &Path, images: &Path, nodes: u64) -> anyhow::Result<Disks> {
         let mut disks = Disks { mounts: Vec::new() };
         for id in 1..=nodes {
             let image = images.join(format!("disk-{id}"));
@@ -59,7 +59,7 @@ impl Disks {
     }
 
     /// Cuts the power of these nodes' disks. Unsynced data is lost, and further I/O fails.
-    pub fn cut(&self, nodes: &[u64], flag: u8) -> anyhow::Result<()> {
+    pub(crate) fn cut(&self, nodes: &[u64], flag: u8) -> anyhow::Result<()> {
         ensure!(matches!(flag, 1 | 2), "flag {flag} is no power cut");
         let mut command = Command::new("python3");
         command.args(["-c", SHUTDOWN_SCRIPT]);
@@ -78,7 +78,7 @@ impl Disks {
 
     /// Remounts a node's disk after a power cut. The node must have exited. Returns whether the
     /// unsynced marker was lost, which proves that the cut worked.
-    pub fn restore(&self, node: u64) -> anyhow::Result<bool> {
+    pub(crate) fn restore(&self, node: u64) -> anyhow::Result<bool> {
         let (image, mount) = self.disk_of(node)?;
         // A killed process's last threads may hold its files for a moment after it is gone.
         wait_for("a disk that nobody uses", UNMOUNT_TIMEOUT, || {
@@ -94,7 +94,7 @@ impl Disks {
     }
 
     /// Fills a node's disk to the last block.
-    pub fn fill(&self, node: u64) -> anyhow::Result<()> {
+    pub(crate) fn fill(&self, node: u64) -> anyhow::Result<()> {
         let path = self.disk_of(node)?.1.join(FILLER);
         let file = std::fs::File::options()
             .create(true)
@@ -118,7 +118,7 @@ impl Disks {
     }
 
     /// Frees the space that [`Disks::fill`] took.
-    pub fn empty(&self, node: u64) -> anyhow::Result<()> {
+    pub(crate) fn empty(&self, node: u64) -> anyhow::Result<()> {
         Ok(std::fs::remove_file(self.disk_of(node)?.1.join(FILLER))?)
     }
 

@@ -23,7 +23,7 @@ const PROBES: usize = 4;
 
 /// The kinds of single fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub(crate) enum Fault {
     KillLeader,
     KillStandby,
     KillAll,
@@ -40,7 +40,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub fn inject(self, injector: &mut FaultInjector<'_>) -> anyhow::Result<FaultReport> {
+    pub(crate) fn inject(self, injector: &mut FaultInjector<'_>) -> anyhow::Result<FaultReport> {
         let mut ms =
             |range: std::ops::Range<u64>| Duration::from_millis(injector.rng.random_range(range));
         match self {
@@ -76,7 +76,7 @@ impl Fault {
         }
     }
 
-    pub fn needs_disks(self) -> bool {
+    pub(crate) fn needs_disks(self) -> bool {
         matches!(
             self,
             Fault::CutLeader | Fault::CutAll | Fault::CutAny | Fault::Fill
@@ -86,7 +86,7 @@ impl Fault {
 
 /// The result of injecting one fault.
 #[derive(Debug)]
-pub struct FaultReport {
+pub(crate) struct FaultReport {
     pub description: String,
     /// Whether the fault had its intended effect.
     pub effective: bool,
@@ -105,7 +105,7 @@ pub struct FaultReport {
 
 /// The nodes whose disks lose power.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Victims {
+pub(crate) enum Victims {
     Leader,
     All,
     /// One, two or all nodes, chosen at random.
@@ -113,7 +113,7 @@ pub enum Victims {
 }
 
 /// Injects single faults into a cluster under load.
-pub struct FaultInjector<'a> {
+pub(crate) struct FaultInjector<'a> {
     pub cluster: &'a Cluster,
     pub load: &'a Shared,
     pub disks: Option<&'a Disks>,
@@ -143,7 +143,7 @@ impl FaultInjector<'_> {
     }
 
     /// Kills the leader with SIGKILL.
-    pub fn kill_leader(&mut self) -> anyhow::Result<FaultReport> {
+    pub(crate) fn kill_leader(&mut self) -> anyhow::Result<FaultReport> {
         let (leader, _) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;
 
@@ -165,7 +165,7 @@ impl FaultInjector<'_> {
     }
 
     /// Kills a standby. Writes must continue meanwhile.
-    pub fn kill_standby(&mut self) -> anyhow::Result<FaultReport> {
+    pub(crate) fn kill_standby(&mut self) -> anyhow::Result<FaultReport> {
         let (leader, standbys) = self.healthy_nodes()?;
         let victim = &standbys[self.rng.random_range(0..standbys.len())];
         let pid = pid_of(victim)?;
@@ -198,7 +198,7 @@ impl FaultInjector<'_> {
     }
 
     /// Kills all nodes at once.
-    pub fn kill_all(&mut self) -> anyhow::Result<FaultReport> {
+    pub(crate) fn kill_all(&mut self) -> anyhow::Result<FaultReport> {
         let (leader, standbys) = self.healthy_nodes()?;
         let in_flight = self.in_flight()?;
         let injected_at = self.load.clock.now();
@@ -225,7 +225,7 @@ impl FaultInjector<'_> {
 
     /// Pauses the leader, and queues reads in its sockets once its successor has acknowledged
     /// writes. The old leader must not answer them with stale data when it resumes.
-    pub fn pause_leader(&mut self, length: Duration) -> anyhow::Result<FaultReport> {
+    pub(crate) fn pause_leader(&mut self, length: Duration) -> anyhow::Result<FaultReport> {
         let (leader, _) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;
         let target = self.cluster.direct()?;
@@ -326,7 +326,7 @@ impl FaultInjector<'_> {
 
     /// Pauses both standbys until the leader has uncommitted writes. The leader is then killed, or
     /// else paused until the standbys have elected a successor.
-    pub fn hold_uncommitted(&mut self, kill: bool) -> anyhow::Result<FaultReport> {
+    pub(crate) fn hold_uncommitted(&mut self, kill: bool) -> anyhow::Result<FaultReport> {
         let (leader, standbys) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;
         let target = self.cluster.direct()?;
@@ -413,7 +413,7 @@ impl FaultInjector<'_> {
     }
 
     /// Transfers leadership to a random standby.
-    pub fn transfer(&mut self) -> anyhow::Result<FaultReport> {
+    pub(crate) fn transfer(&mut self) -> anyhow::Result<FaultReport> {
         let (leader, standbys) = self.healthy_nodes()?;
         let to = &standbys[self.rng.random_range(0..standbys.len())];
 
@@ -441,7 +441,7 @@ impl FaultInjector<'_> {
     }
 
     /// Cuts the power of some nodes' disks, which loses unsynced data, and kills those nodes.
-    pub fn cut_power(&mut self, which: Victims) -> anyhow::Result<FaultReport> {
+    pub(crate) fn cut_power(&mut self, which: Victims) -> anyhow::Result<FaultReport> {
         use rand::seq::SliceRandom;
         let disks = self.disks.context("disks")?;
         let (leader, standbys) = self.healthy_nodes()?;
@@ -505,7 +505,7 @@ impl FaultInjector<'_> {
     /// Fills the disks of the leader, of all nodes or of a standby. A full leader must refuse
     /// writes that add data, but still serve reads and deletes. No node may exit, and writes must
     /// resume when space is freed.
-    pub fn fill_disks(&mut self) -> anyhow::Result<FaultReport> {
+    pub(crate) fn fill_disks(&mut self) -> anyhow::Result<FaultReport> {
         let disks = self.disks.context("disks")?;
         let (leader, standbys) = self.healthy_nodes()?;
         let everyone = standbys.iter().chain([&leader]);

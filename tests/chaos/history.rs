@@ -15,16 +15,16 @@ use crate::model::{NEVER, Op, Operation, Reply};
 use crate::order::StandbyRead;
 
 /// The most clients of the load that use one key.
-pub const CLIENTS_PER_KEY_MAX: usize = 8;
+pub(crate) const CLIENTS_PER_KEY_MAX: usize = 8;
 /// The most operations of the load on one key. With the reads of faults and checks, a history stays
 /// within 500 operations.
-pub const OPS_MAX: usize = 440;
+pub(crate) const OPS_MAX: usize = 440;
 /// Unknown outcomes after which a key is retired.
-pub const UNKNOWN_MAX: usize = 10;
+pub(crate) const UNKNOWN_MAX: usize = 10;
 
 /// The type of a key, which determines the operations on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// SET, GET, exchange.
     Register,
     /// INCRBY, GET.
@@ -36,7 +36,7 @@ pub enum Kind {
 }
 
 /// One key and its history.
-pub struct TrackedKey {
+pub(crate) struct TrackedKey {
     pub name: String,
     pub kind: Kind,
     issued: AtomicUsize,
@@ -48,7 +48,7 @@ pub struct TrackedKey {
 
 impl TrackedKey {
     /// Records an operation. A read without a reply constrains nothing and is left out.
-    pub fn record(&self, client: usize, op: Op, reply: Option<Reply>, call: u64, end: u64) {
+    pub(crate) fn record(&self, client: usize, op: Op, reply: Option<Reply>, call: u64, end: u64) {
         if reply.is_none() {
             if op == Op::Get {
                 return;
@@ -67,7 +67,7 @@ impl TrackedKey {
     }
 
     /// The request that reads the key.
-    pub fn get(&self) -> Request {
+    pub(crate) fn get(&self) -> Request {
         match self.kind {
             Kind::List => request([b"LRANGE", self.name.as_bytes(), b"0", b"-1"]),
             _ => request([b"GET", self.name.as_bytes()]),
@@ -75,21 +75,21 @@ impl TrackedKey {
     }
 
     /// How many operations are in the history so far.
-    pub fn history_len(&self) -> usize {
+    pub(crate) fn history_len(&self) -> usize {
         self.ops.lock().len()
     }
 
     /// Records a read at a standby that is allowed to be stale.
-    pub fn record_standby_read(&self, read: StandbyRead) {
+    pub(crate) fn record_standby_read(&self, read: StandbyRead) {
         self.standby_reads.lock().push(read);
     }
 
     /// The history so far.
-    pub fn history(&self) -> Vec<Operation> {
+    pub(crate) fn history(&self) -> Vec<Operation> {
         self.ops.lock().clone()
     }
 
-    pub fn standby_reads(&self) -> Vec<StandbyRead> {
+    pub(crate) fn standby_reads(&self) -> Vec<StandbyRead> {
         self.standby_reads.lock().clone()
     }
 
@@ -101,21 +101,21 @@ impl TrackedKey {
 
 /// The harness's clock, one for all clients.
 #[derive(Clone, Copy)]
-pub struct Clock(Instant);
+pub(crate) struct Clock(Instant);
 
 impl Clock {
-    pub fn start() -> Clock {
+    pub(crate) fn start() -> Clock {
         Clock(Instant::now())
     }
 
     /// Nanoseconds since the start.
-    pub fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.0.elapsed().as_nanos() as u64
     }
 }
 
 /// All keys: some under load, the others retired.
-pub struct Keys {
+pub(crate) struct Keys {
     live: Vec<Mutex<Arc<TrackedKey>>>,
     all: Mutex<Vec<Arc<TrackedKey>>>,
     count: AtomicU64,
@@ -125,7 +125,7 @@ pub struct Keys {
 
 impl Keys {
     /// Creates `live` keys of each kind. No earlier load on this cluster may have used `prefix`.
-    pub fn new(prefix: &str, live: usize, kinds: &[Kind], clients: usize) -> Keys {
+    pub(crate) fn new(prefix: &str, live: usize, kinds: &[Kind], clients: usize) -> Keys {
         let mut keys = Keys {
             live: Vec::new(),
             all: Mutex::default(),
@@ -157,7 +157,7 @@ impl Keys {
     }
 
     /// Chooses the key for a client's next operation, among the keys assigned to that client.
-    pub fn pick(&self, client: usize, rng: &mut impl Rng) -> Arc<TrackedKey> {
+    pub(crate) fn pick(&self, client: usize, rng: &mut impl Rng) -> Arc<TrackedKey> {
         let slot = loop {
             let slot = rng.random_range(0..self.live.len());
             if (slot + client) % self.clients < CLIENTS_PER_KEY_MAX {
@@ -174,12 +174,12 @@ impl Keys {
     }
 
     /// The keys under load now.
-    pub fn live(&self) -> Vec<Arc<TrackedKey>> {
+    pub(crate) fn live(&self) -> Vec<Arc<TrackedKey>> {
         self.live.iter().map(|t| t.lock().clone()).collect()
     }
 
     /// Every key, including the retired ones.
-    pub fn all(&self) -> Vec<Arc<TrackedKey>> {
+    pub(crate) fn all(&self) -> Vec<Arc<TrackedKey>> {
         self.all.lock().clone()
     }
 }

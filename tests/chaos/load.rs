@@ -28,7 +28,7 @@ use crate::model::{Op, Reply};
 use crate::multi_key::MultiKeyHistory;
 
 /// The number of clients whose histories are checked, in a round of single faults.
-pub const CLIENTS: usize = 12;
+pub(crate) const CLIENTS: usize = 12;
 /// One in this many of those clients connects directly to a node. The others use the service
 /// endpoint.
 const DIRECT_ONE_IN: usize = 3;
@@ -40,7 +40,7 @@ const SCRIPTERS: usize = 1;
 const PRODUCERS: usize = 2;
 const CONSUMERS: usize = 2;
 const APPENDERS: usize = 2;
-pub const STANDBY_READERS: usize = 2;
+pub(crate) const STANDBY_READERS: usize = 2;
 /// The number of accounts, whose balances add up to `SUM`.
 const ACCOUNTS: usize = 8;
 const SUM: i64 = 8000;
@@ -57,7 +57,7 @@ const LONG_THINK_TIME: Duration = Duration::from_millis(10);
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
 /// The result of sending a pipeline.
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The times at which the pipeline was sent, and at which it completed or failed.
     pub call: u64,
     pub end: u64,
@@ -78,7 +78,7 @@ enum Route {
 
 /// The journal of one writer.
 #[derive(Default)]
-pub struct Journal {
+pub(crate) struct Journal {
     /// The number of each acknowledged entry, and the time of its acknowledgement.
     pub acknowledged: Vec<(u64, u64)>,
     /// The numbers of the entries with an unknown outcome.
@@ -86,7 +86,7 @@ pub struct Journal {
 }
 
 /// The state that all clients of a load share.
-pub struct Shared {
+pub(crate) struct Shared {
     pub clock: Clock,
     pub keys: Keys,
     /// The number of clients that use `keys`, and also of live keys. These clients have the lowest
@@ -113,7 +113,7 @@ pub struct Shared {
 }
 
 /// A running load.
-pub struct Load {
+pub(crate) struct Load {
     pub shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -121,7 +121,7 @@ pub struct Load {
 impl Load {
     /// Creates the accounts and starts all clients, of which `clients` use the keys whose histories
     /// are checked. No earlier load on this cluster may have used `prefix`.
-    pub fn start(
+    pub(crate) fn start(
         dir: &Path,
         prefix: &str,
         clients: usize,
@@ -234,7 +234,7 @@ impl Load {
     }
 
     /// Stops all clients and waits for them, which completes the histories.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.shared.stop.store(true, SeqCst);
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
@@ -253,23 +253,23 @@ impl Drop for Load {
 
 impl Shared {
     /// The number of writes that are waiting for a reply.
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(SeqCst)
     }
 
     /// Acknowledged writes so far.
-    pub fn acknowledged(&self) -> usize {
+    pub(crate) fn acknowledged(&self) -> usize {
         self.acks.lock().len()
     }
 
     /// The numbers of operations that were sent, and that were answered without an error.
-    pub fn operations(&self) -> (usize, usize) {
+    pub(crate) fn operations(&self) -> (usize, usize) {
         (self.sent.load(SeqCst), self.answered.load(SeqCst))
     }
 
     /// Chooses a journal entry to read at a standby, and returns its key and acknowledgement time.
     /// It is usually the newest entry that the standby must have, and otherwise a random one.
-    pub fn choose_journal_entry(
+    pub(crate) fn choose_journal_entry(
         &self,
         now: u64,
         bound: u64,
@@ -288,19 +288,19 @@ impl Shared {
     }
 
     /// The numbers of successful exchanges and audits.
-    pub fn transactions(&self) -> (usize, usize) {
+    pub(crate) fn transactions(&self) -> (usize, usize) {
         (self.exchanges.load(SeqCst), self.audits.load(SeqCst))
     }
 
     /// The time of the first acknowledgement of a write that was sent after `time`.
-    pub fn first_ack_sent_after(&self, time: u64) -> Option<u64> {
+    pub(crate) fn first_ack_sent_after(&self, time: u64) -> Option<u64> {
         let acks = self.acks.lock();
         let after = acks.iter().filter(|(sent, _)| *sent > time);
         after.map(|(_, acked)| *acked).min()
     }
 
     /// The longest interval without an acknowledged write, between `time` and the latest one.
-    pub fn longest_outage(&self, time: u64) -> u64 {
+    pub(crate) fn longest_outage(&self, time: u64) -> u64 {
         let acks = self.acks.lock();
         let ends = acks.iter().map(|(_, acked)| *acked).filter(|t| *t >= time);
         let mut times: Vec<u64> = std::iter::once(time).chain(ends).collect();
@@ -310,7 +310,7 @@ impl Shared {
     }
 
     /// Waits until a write that was sent after `time` is acknowledged, and returns when it was.
-    pub fn wait_ack_after(&self, time: u64, timeout: Duration) -> anyhow::Result<u64> {
+    pub(crate) fn wait_ack_after(&self, time: u64, timeout: Duration) -> anyhow::Result<u64> {
         let deadline = Instant::now() + timeout;
         loop {
             if let Some(acked) = self.first_ack_sent_after(time) {
@@ -326,7 +326,7 @@ impl Shared {
     }
 
     /// Records a violation. Only the first 100 are kept.
-    pub fn report_violation(&self, violation: String) {
+    pub(crate) fn report_violation(&self, violation: String) {
         let mut violations = self.violations.lock();
         if violations.len() < 100 {
             violations.push(violation);
@@ -334,7 +334,7 @@ impl Shared {
     }
 
     /// Removes and returns the recorded violations.
-    pub fn take_violations(&self) -> Vec<String> {
+    pub(crate) fn take_violations(&self) -> Vec<String> {
         std::mem::take(&mut *self.violations.lock())
     }
 
@@ -348,7 +348,7 @@ impl Shared {
     }
 
     /// The key of each journal entry, and whether it was acknowledged.
-    pub fn entries(&self) -> Vec<(Vec<u8>, bool)> {
+    pub(crate) fn entries(&self) -> Vec<(Vec<u8>, bool)> {
         let mut entries = Vec::new();
         for (i, journal) in self.journals.iter().enumerate() {
             let journal = journal.lock();
@@ -361,7 +361,7 @@ impl Shared {
     }
 
     /// The requests of an audit.
-    pub fn audit(&self) -> Vec<Request> {
+    pub(crate) fn audit(&self) -> Vec<Request> {
         let gets = (0..ACCOUNTS).map(|i| request([b"GET", &self.account(i)]));
         std::iter::once(request([b"MULTI"]))
             .chain(gets)
@@ -370,7 +370,7 @@ impl Shared {
     }
 
     /// Checks that the balances that an audit read add up to [`SUM`].
-    pub fn check_audit(&self, replies: &[Value]) {
+    pub(crate) fn check_audit(&self, replies: &[Value]) {
         let Some(Value::Array(values)) = replies.last() else {
             return;
         };
@@ -385,7 +385,7 @@ impl Shared {
 }
 
 /// Parses an integer reply, or a string of digits.
-pub fn number_of(value: &Value) -> Option<i64> {
+pub(crate) fn number_of(value: &Value) -> Option<i64> {
     if let Value::Int(number) = value {
         return Some(*number);
     }
@@ -393,7 +393,7 @@ pub fn number_of(value: &Value) -> Option<i64> {
 }
 
 /// One client of the load.
-pub struct Worker {
+pub(crate) struct Worker {
     pub shared: Arc<Shared>,
     pub id: usize,
     dir: PathBuf,
@@ -453,7 +453,11 @@ impl Worker {
 
     /// Sends one command. Returns its call time, end time and reply, which is absent if the outcome
     /// is unknown. Returns `None` if the command was certainly not executed.
-    pub fn command(&mut self, request: Request, write: bool) -> Option<(u64, u64, Option<Value>)> {
+    pub(crate) fn command(
+        &mut self,
+        request: Request,
+        write: bool,
+    ) -> Option<(u64, u64, Option<Value>)> {
         let name = String::from_utf8_lossy(&request[0]).into_owned();
         let outcome = self.send(&[request], write)?;
         let Some(reply) = outcome.replies.and_then(|mut r| r.pop()) else {
@@ -536,7 +540,7 @@ impl Worker {
     }
 
     /// Reads a key and records the read. Returns `None` if it failed.
-    pub fn read(&mut self, key: &TrackedKey) -> Option<crate::model::Value> {
+    pub(crate) fn read(&mut self, key: &TrackedKey) -> Option<crate::model::Value> {
         let (call, end, reply) = self.command(key.get(), false)?;
         let value = value_of(reply?)?;
         key.record(
@@ -645,7 +649,7 @@ impl Worker {
     }
 
     /// Chooses a source account, a destination account and an amount.
-    pub fn choose_transfer(&mut self) -> (Vec<u8>, Vec<u8>, i64) {
+    pub(crate) fn choose_transfer(&mut self) -> (Vec<u8>, Vec<u8>, i64) {
         let i = self.rng.random_range(0..ACCOUNTS);
         let j = (i + self.rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
         let amount = self.rng.random_range(1..50i64);
@@ -700,7 +704,7 @@ impl Worker {
 }
 
 /// Converts the reply to a read into the model's value. Returns `None` for any other reply.
-pub fn value_of(reply: Value) -> Option<crate::model::Value> {
+pub(crate) fn value_of(reply: Value) -> Option<crate::model::Value> {
     match reply {
         Value::Null => Some(None),
         Value::Bulk(bytes) => Some(Some(bytes)),

@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use crate::cluster::{Cluster, Node};
 
 /// The timeout of one `pontoon admin` request during faults.
-pub const ADMIN_TIMEOUT_MS: &str = "3000";
+pub(crate) const ADMIN_TIMEOUT_MS: &str = "3000";
 /// How long a new node may take to catch up.
 const CATCH_UP_TIMEOUT_S: &str = "30";
 
@@ -17,7 +17,7 @@ const CATCH_UP_TIMEOUT_S: &str = "30";
 ///
 /// # Errors
 /// When a step failed or the membership had to be changed. Callers repeat it until it succeeds.
-pub fn repair_membership(cluster: &Cluster) -> anyhow::Result<()> {
+pub(crate) fn repair_membership(cluster: &Cluster) -> anyhow::Result<()> {
     let output = cluster.admin(&["members", "--timeout-ms", ADMIN_TIMEOUT_MS])?;
     let members = output["members"].as_array().context("members")?;
     let id_of = |m: &serde_json::Value| m["id"].as_u64().unwrap_or(0);
@@ -101,7 +101,7 @@ impl NewNode {
 ///
 /// # Errors
 /// When the replacement fails or times out. [`repair_membership`] then cleans up.
-pub fn replace(cluster: &Cluster, old: &Node) -> anyhow::Result<()> {
+pub(crate) fn replace(cluster: &Cluster, old: &Node) -> anyhow::Result<()> {
     cluster.leaving.store(old.id, SeqCst);
     let new = NewNode::start(cluster, old.witness)?;
     let old = old.id.to_string();

@@ -21,11 +21,11 @@ use crate::order::{self, Id, Queue, StandbyRead, Stream, Timed, VisibilityProbe}
 /// The number of stream entries that one request reads.
 const PAGE: usize = 1000;
 /// The default of `standby_staleness_ms`.
-pub const STALENESS_LIMIT: Duration = Duration::from_secs(1);
+pub(crate) const STALENESS_LIMIT: Duration = Duration::from_secs(1);
 
 /// The histories and counters of these workloads.
 #[derive(Default)]
-pub struct MultiKeyHistory {
+pub(crate) struct MultiKeyHistory {
     queue: Mutex<Queue>,
     stream: Mutex<Stream>,
     looks: AtomicUsize,
@@ -35,7 +35,7 @@ pub struct MultiKeyHistory {
 
 /// The number of operations of each kind.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Counts {
+pub(crate) struct Counts {
     pub popped: usize,
     pub entries: usize,
     /// Reads of journal entries at standbys.
@@ -47,7 +47,7 @@ pub struct Counts {
 
 impl Counts {
     /// Names a kind of operation that never succeeded, if there is one.
-    pub fn missing(&self) -> Option<&'static str> {
+    pub(crate) fn missing(&self) -> Option<&'static str> {
         match () {
             () if self.popped == 0 => Some("element of the queue was popped"),
             () if self.entries == 0 => Some("entry of the stream was added"),
@@ -68,7 +68,7 @@ impl Shared {
         format!("{}:stream", self.prefix).into_bytes()
     }
 
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         Counts {
             popped: self.multi_key.queue.lock().popped.len(),
             entries: self.multi_key.stream.lock().added.len(),
@@ -80,7 +80,7 @@ impl Shared {
 
     /// Reads the queue and the stream, and checks them against their histories. Returns the
     /// violations, each prefixed with `when`.
-    pub fn check_queue_and_stream(
+    pub(crate) fn check_queue_and_stream(
         &self,
         client: &mut Client,
         when: &str,
@@ -155,7 +155,7 @@ impl Worker {
     }
 
     /// Pushes an element onto the queue.
-    pub fn produce(&mut self) {
+    pub(crate) fn produce(&mut self) {
         let item = self.unique_element();
         let push = request([b"RPUSH", &self.shared.queue_key(), item.as_bytes()]);
         let Some((call, end, reply)) = self.command(push, true) else {
@@ -172,7 +172,7 @@ impl Worker {
     }
 
     /// Pops the head of the queue, with BLPOP or LPOP.
-    pub fn consume(&mut self) {
+    pub(crate) fn consume(&mut self) {
         let blocking = self.rng.random_bool(0.5);
         let key = self.shared.queue_key();
         let pop = if blocking {
@@ -198,7 +198,7 @@ impl Worker {
     }
 
     /// Appends an entry to the stream.
-    pub fn add_entry(&mut self) {
+    pub(crate) fn add_entry(&mut self) {
         let item = self.unique_element();
         let add = request([
             b"XADD",
@@ -227,7 +227,7 @@ impl Worker {
     }
 
     /// A transfer between two accounts by a script.
-    pub fn transfer_by_script(&mut self) {
+    pub(crate) fn transfer_by_script(&mut self) {
         let (from, to, amount) = self.choose_transfer();
         let script =
             "redis.call('DECRBY', KEYS[1], ARGV[1]); return redis.call('INCRBY', KEYS[2], ARGV[1])";
@@ -277,7 +277,7 @@ impl Worker {
     }
 
     /// Reads a journal entry, or a key whose history is checked, at a standby.
-    pub fn read_at_standby(&mut self) {
+    pub(crate) fn read_at_standby(&mut self) {
         if self.client.is_none() {
             // Without READONLY, the standby would forward the reads to the primary.
             match self.command(request([b"READONLY"]), false) {

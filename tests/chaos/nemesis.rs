@@ -63,7 +63,7 @@ type Injected = anyhow::Result<Option<&'static str>>;
 type InjectFn<'a> = fn(&Nemesis<'a>, &'static str, &mut StdRng) -> Injected;
 
 /// A kind of fault.
-pub struct Injector<'a> {
+pub(crate) struct Injector<'a> {
     pub kind: &'static str,
     pub inject: InjectFn<'a>,
     /// The range of the pause between two injections.
@@ -73,7 +73,7 @@ pub struct Injector<'a> {
 }
 
 /// All kinds of fault, which run concurrently.
-pub fn injectors<'a>(plan: Plan) -> Vec<Injector<'a>> {
+pub(crate) fn injectors<'a>(plan: Plan) -> Vec<Injector<'a>> {
     let injector = |kind, inject: InjectFn<'a>, pause_ms, variants: &[&'static str]| Injector {
         kind,
         inject,

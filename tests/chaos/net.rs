@@ -28,7 +28,7 @@ const FAKETIME: &str = "faketime/libfaketime.so.1";
 
 /// Packet loss in one direction between two nodes.
 #[derive(Debug, Clone, Copy)]
-pub struct Cut {
+pub(crate) struct Cut {
     pub from: u64,
     pub to: u64,
     /// The percentage of packets that are dropped.
@@ -36,7 +36,7 @@ pub struct Cut {
 }
 
 /// A build of Pontoon.
-pub struct Program {
+pub(crate) struct Program {
     /// The script with which the supervisor starts a node.
     pub wrapper: PathBuf,
     /// The binary that the script executes.
@@ -44,7 +44,7 @@ pub struct Program {
 }
 
 /// The network of a run.
-pub struct Net {
+pub(crate) struct Net {
     pub programs: [Program; 2],
     dir: PathBuf,
 }
@@ -55,7 +55,7 @@ impl Net {
     ///
     /// # Errors
     /// When iptables or libfaketime is missing.
-    pub fn create(bin: &Path, other: Option<&Path>, dir: &Path) -> anyhow::Result<Net> {
+    pub(crate) fn create(bin: &Path, other: Option<&Path>, dir: &Path) -> anyhow::Result<Net> {
         let faketime = std::fs::read_dir("/usr/lib")?
             .filter_map(|e| Some(e.ok()?.path().join(FAKETIME)))
             .find(|p| p.exists())
@@ -117,7 +117,7 @@ impl Net {
     }
 
     /// Replaces all current network faults by `cuts`.
-    pub fn set(&self, cuts: &[Cut], nodes: &[Node]) -> anyhow::Result<()> {
+    pub(crate) fn set(&self, cuts: &[Cut], nodes: &[Node]) -> anyhow::Result<()> {
         let mut rules = String::new();
         for cut in cuts {
             let action = match cut.percent {
@@ -136,7 +136,7 @@ impl Net {
 
     /// Delays the traffic between nodes until the next [`Net::set`]. Existing connections are
     /// reset, and new ones are redirected through the returned proxy.
-    pub fn delay(&self, nodes: &[Node], delay: Duration) -> anyhow::Result<DelayProxy> {
+    pub(crate) fn delay(&self, nodes: &[Node], delay: Duration) -> anyhow::Result<DelayProxy> {
         let proxy = DelayProxy::new(delay)?;
         let mut redirects = String::new();
         let mut resets = String::new();
@@ -173,7 +173,7 @@ impl Net {
     }
 
     /// The number of packets that were dropped since the rules were set.
-    pub fn dropped(&self) -> anyhow::Result<u64> {
+    pub(crate) fn dropped(&self) -> anyhow::Result<u64> {
         let out = Command::new("iptables")
             .args(["-L", "OUTPUT", "-v", "-x", "-n"])
             .output()?;
@@ -185,7 +185,7 @@ impl Net {
     }
 
     /// Sets the offset of a node's wall clock. It takes effect within a second.
-    pub fn set_clock(&self, id: u64, skew_seconds: i64) -> anyhow::Result<()> {
+    pub(crate) fn set_clock(&self, id: u64, skew_seconds: i64) -> anyhow::Result<()> {
         let file = self.dir.join(format!("clock-{id}"));
         let new = file.with_extension("new");
         std::fs::write(&new, format!("{skew_seconds:+}\n"))?;

@@ -76,7 +76,7 @@ const CASES: [Case; 6] = [
 ///
 /// # Errors
 /// When a bug is not caught, or a run without it finds a violation.
-pub fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> {
+pub(crate) fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> {
     ensure!(
         cfg!(feature = "planted-bugs"),
         "built without the feature planted-bugs: there is nothing to catch"

@@ -39,7 +39,7 @@ fn available_faults(faults: &[Fault]) -> anyhow::Result<Vec<Fault>> {
 
 /// Runs rounds of faults for `minutes`, in random order. With 0 minutes, runs the faults once in
 /// the given order.
-pub fn run_rounds(
+pub(crate) fn run_rounds(
     bin: &Path,
     setup: &Setup,
     faults: &[Fault],
@@ -95,7 +95,7 @@ pub fn run_rounds(
 }
 
 /// Kills the leader `count` times, in rounds of ten on fresh keys.
-pub fn run_kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
+pub(crate) fn run_kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
     let mut testbed = Testbed::open(bin, &Setup::default(), false)?;
     let mut gaps = Vec::new();
     let mut failovers = 0;
@@ -155,7 +155,7 @@ pub fn run_kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<(
 }
 
 /// Pauses the leader `count` times, mostly for longer than its lease, in rounds of ten.
-pub fn run_pauses(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
+pub(crate) fn run_pauses(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
     let mut testbed = Testbed::open(bin, &Setup::default(), false)?;
     let mut done = 0;
     let mut failovers = 0;
@@ -185,7 +185,7 @@ pub fn run_pauses(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<
 }
 
 /// Cuts the power of one, two or all nodes `count` times, in rounds of ten on fresh keys.
-pub fn run_power_cuts(
+pub(crate) fn run_power_cuts(
     bin: &Path,
     setup: &Setup,
     count: usize,

@@ -18,14 +18,14 @@ const INJECTION_MARKS: [&str; 2] = ["(INJECTED)", "(DELAYED)"];
 const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A fault that is being injected into some system calls of a process.
-pub struct SyscallFault {
+pub(crate) struct SyscallFault {
     strace: Child,
     log: NamedTempFile,
 }
 
 impl SyscallFault {
     /// Attaches strace to a process. `calls` and `action` use the syntax of its `inject` option.
-    pub fn start(pid: u32, calls: &str, action: &str) -> anyhow::Result<SyscallFault> {
+    pub(crate) fn start(pid: u32, calls: &str, action: &str) -> anyhow::Result<SyscallFault> {
         let log = NamedTempFile::new()?;
         let strace = Command::new("strace")
             .args(["-f", "-qq", "-s", "0", "-o"])
@@ -42,7 +42,7 @@ impl SyscallFault {
     }
 
     /// The number of calls that were delayed or failed so far.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         let log = std::fs::read_to_string(self.log.path()).unwrap_or_default();
         let is_affected = |line: &&str| INJECTION_MARKS.iter().any(|mark| line.ends_with(mark));
         log.lines().filter(is_affected).count()

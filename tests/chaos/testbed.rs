@@ -16,7 +16,7 @@ use crate::multi_key;
 
 /// A cluster in a temporary directory. The order of the fields matters: dropping stops the
 /// processes, then unmounts the disks, then removes the files.
-pub struct Testbed {
+pub(crate) struct Testbed {
     pub cluster: Cluster,
     pub disks: Option<Disks>,
     pub round: u64,
@@ -24,7 +24,7 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    pub fn open(bin: &Path, setup: &Setup, with_disks: bool) -> anyhow::Result<Testbed> {
+    pub(crate) fn open(bin: &Path, setup: &Setup, with_disks: bool) -> anyhow::Result<Testbed> {
         let dir = tempfile::Builder::new()
             .prefix("pontoon-chaos-")
             .tempdir()?;
@@ -46,7 +46,7 @@ impl Testbed {
     }
 
     /// Starts a load, injects `faults` in order, and runs the checks.
-    pub fn round(
+    pub(crate) fn round(
         &mut self,
         faults: &[Fault],
         rng: &mut StdRng,
@@ -92,7 +92,7 @@ impl Testbed {
     }
 
     /// Keeps the directory from being removed, and prints its path.
-    pub fn keep(&mut self) {
+    pub(crate) fn keep(&mut self) {
         if let Some(dir) = self.dir.take() {
             println!("  kept: {}", dir.keep().display());
         }
@@ -122,7 +122,7 @@ fn describe_fault(report: &FaultReport) -> String {
     )
 }
 
-pub fn print_findings(findings: &Findings) {
+pub(crate) fn print_findings(findings: &Findings) {
     println!(
         "  {} keys, {} of them contended, {} operations, {} acknowledged writes, {} lost; the slowest history took {} ms",
         findings.keys,

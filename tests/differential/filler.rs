@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use crate::wire::{Conn, Request};
 
 /// The plan's memory.
-pub const MEMORY_MIB: &str = "256";
+pub(crate) const MEMORY_MIB: &str = "256";
 const DATABASE: &str = "13";
 /// The share of `maxmemory` that is filled. The rest is for the sequences.
 const FILLED: f64 = 0.97;
@@ -31,7 +31,7 @@ fn used_share(pontoon: &mut Conn) -> anyhow::Result<f64> {
     Ok(field("used_memory:")? / field("maxmemory:")?)
 }
 
-pub fn fill(pontoon: &mut Conn) -> anyhow::Result<()> {
+pub(crate) fn fill(pontoon: &mut Conn) -> anyhow::Result<()> {
     pontoon.words(&["SELECT", DATABASE])?;
 
     let mut round = 0;
@@ -44,7 +44,7 @@ pub fn fill(pontoon: &mut Conn) -> anyhow::Result<()> {
 }
 
 /// Replaces FLUSHALL, which would delete the filler.
-pub fn protect(sequence: &mut [Request]) {
+pub(crate) fn protect(sequence: &mut [Request]) {
     for word in sequence.iter_mut().flatten() {
         if word.eq_ignore_ascii_case(b"FLUSHALL") {
             *word = b"FLUSHDB".to_vec();
@@ -53,7 +53,7 @@ pub fn protect(sequence: &mut [Request]) {
 }
 
 /// Fails unless the service is still nearly full.
-pub fn check(pontoon: &mut Conn) -> anyhow::Result<()> {
+pub(crate) fn check(pontoon: &mut Conn) -> anyhow::Result<()> {
     let share = used_share(pontoon)?;
     println!("differential: {:.1}% of maxmemory is in use", share * 100.0);
     ensure!(share >= FILLED_MIN, "the service did not stay nearly full");

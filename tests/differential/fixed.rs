@@ -71,7 +71,7 @@ fn lines(text: &str) -> impl Iterator<Item = Request> {
 }
 
 /// Returns the fixed sequences.
-pub fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
+pub(crate) fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
     // A command that may allocate is refused before its arguments are parsed, so any will do.
     let allocating = table::SPECS.iter().filter(|spec| spec.has(Flags::DENYOOM));
     let allocating = allocating.filter(|spec| grammar.names().any(|name| name == spec.full_name));

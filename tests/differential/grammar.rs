@@ -42,7 +42,7 @@ const VALKEY: &[Peer] = &[Peer::Valkey91];
 const BOTH: &[Peer] = &[Peer::Redis88, Peer::Valkey91];
 
 /// Shapes of commands or options that Redis 7.2 lacks.
-pub struct Addition {
+pub(crate) struct Addition {
     /// The servers against which these shapes are used.
     peers: &'static [Peer],
     /// The family's key.
@@ -117,13 +117,13 @@ struct Shapes {
 }
 
 /// The full name of a request's command, or `?` if it is unknown.
-pub fn command(request: &[Vec<u8>]) -> &'static str {
+pub(crate) fn command(request: &[Vec<u8>]) -> &'static str {
     let words: Vec<&[u8]> = request.iter().map(|w| &w[..]).collect();
     table::resolve(&words).map_or("?", |spec| spec.full_name)
 }
 
 /// Whether this command was added in Redis 7.2.
-pub fn is_new(command: &str) -> bool {
+pub(crate) fn is_new(command: &str) -> bool {
     let new = |spec: &table::Spec| spec.full_name == command && spec.since > "7.0.9";
     table::SPECS.iter().any(new) && !ADDITIONS.contains(&command)
 }
@@ -145,19 +145,19 @@ fn owner(shape: &str) -> &'static str {
 }
 
 /// Whether a request is a write command.
-pub fn is_write(request: &[Vec<u8>]) -> bool {
+pub(crate) fn is_write(request: &[Vec<u8>]) -> bool {
     let words: Vec<&[u8]> = request.iter().map(|w| &w[..]).collect();
     table::resolve(&words).is_ok_and(|spec| spec.has(table::Flags::WRITE))
 }
 
 /// The names of the commands that both Pontoon and Redis 7.2 have.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let all = table::SPECS.iter().map(|spec| spec.full_name);
     all.filter(|name| !EXTENSIONS.contains(name) && !ADDITIONS.contains(name))
 }
 
 /// The commands in the command table that no shape covers.
-pub fn uncovered_commands() -> Vec<&'static str> {
+pub(crate) fn uncovered_commands() -> Vec<&'static str> {
     let shapes = FAMILIES.iter().flat_map(|(_, shapes)| shapes.iter());
     let shapes = shapes.chain(additions().flat_map(|addition| addition.shapes));
     let drawn: Vec<&str> = shapes.flat_map(|s| s.split(';').map(owner)).collect();
@@ -186,7 +186,7 @@ fn by_command<'a>(families: impl Iterator<Item = &'a Family>) -> Vec<Shapes> {
 }
 
 /// The generator of requests for a comparison with one server.
-pub struct Grammar {
+pub(crate) struct Grammar {
     commands: Vec<Shapes>,
     /// For each family with additions since Redis 7.2, its new and old shapes. Half of the requests
     /// to a later server come from here, because the rest is compared with 7.2.
@@ -196,7 +196,7 @@ pub struct Grammar {
 
 impl Grammar {
     /// The commands that Pontoon and `peer` both have, optionally of one family only.
-    pub fn new(peer: Peer, family: Option<&str>) -> anyhow::Result<Grammar> {
+    pub(crate) fn new(peer: Peer, family: Option<&str>) -> anyhow::Result<Grammar> {
         let is_wanted = |family_key: &str| family.is_none_or(|family| family == family_key);
         let added = || additions().filter(|a| a.peers.contains(&peer));
         let new: Vec<Family> = added().map(|a| (a.family_key, a.shapes)).collect();
@@ -224,12 +224,12 @@ impl Grammar {
     }
 
     /// The names of the commands that can be generated.
-    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
         self.commands.iter().map(|command| command.name)
     }
 
     /// Generates one sequence.
-    pub fn sequence(&self, rng: &mut StdRng) -> Vec<Request> {
+    pub(crate) fn sequence(&self, rng: &mut StdRng) -> Vec<Request> {
         let mut sequence = self.setup(rng);
         // One family for the whole sequence, so that its commands build on each other.
         let focus = self.additions.choose(rng);

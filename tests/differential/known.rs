@@ -14,11 +14,11 @@ const BELOW_DELETED: &[u8] =
 /// The consumers that have read or claimed in this sequence. Redis 7.2 always creates such a
 /// consumer, and 7.0 only if it receives an entry.
 #[derive(Default)]
-pub struct Readers(BTreeSet<Vec<u8>>);
+pub(crate) struct Readers(BTreeSet<Vec<u8>>);
 
 impl Readers {
     /// Records the consumers that a request or a scenario names.
-    pub fn record(&mut self, request: &[Vec<u8>]) {
+    pub(crate) fn record(&mut self, request: &[Vec<u8>]) {
         for words in request.windows(4) {
             if matches!(&words[0][..], b"XREADGROUP" | b"XCLAIM" | b"XAUTOCLAIM") {
                 self.0.insert(words[3].clone());
@@ -28,7 +28,7 @@ impl Readers {
 }
 
 /// Whether 7.2 changed this reply.
-pub fn changed_since_7_0(
+pub(crate) fn changed_since_7_0(
     request: &[Vec<u8>],
     pontoon: &Reply,
     redis: &Reply,
@@ -102,7 +102,7 @@ pub fn changed_since_7_0(
 
 /// Whether Redis 7.0 accepted an XSETID that 7.2 refuses. The data then differs, so the sequence
 /// must stop.
-pub fn diverges_from_7_0(pontoon: &Reply, redis: &Reply) -> bool {
+pub(crate) fn diverges_from_7_0(pontoon: &Reply, redis: &Reply) -> bool {
     let mut of_exec = pontoon.items.iter().zip(&redis.items);
     (pontoon.text == BELOW_DELETED && redis.text == b"OK")
         || of_exec.any(|(a, b)| diverges_from_7_0(a, b))

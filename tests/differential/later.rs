@@ -16,7 +16,7 @@ const BOTH: &[Peer] = &[Peer::Redis88, Peer::Valkey91];
 const OLDER: &[Peer] = &[Peer::Redis70, Peer::Redis72];
 
 /// One accepted difference.
-pub struct Rule {
+pub(crate) struct Rule {
     /// A description of the difference, for the summary of a run.
     pub name: &'static str,
     peers: &'static [Peer],
@@ -365,7 +365,7 @@ const RULES: &[Rule] = &[
 ];
 
 /// The rule that accepts this difference, if there is one.
-pub fn rule(
+pub(crate) fn rule(
     peer: Peer,
     request: &[Vec<u8>],
     ours: &Reply,
@@ -385,7 +385,7 @@ pub fn rule(
 }
 
 /// Whether only one server refused a write, so that their data or state may differ from here on.
-pub fn diverges(request: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+pub(crate) fn diverges(request: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     let is_write = grammar::is_write(request) || theirs.text == b"QUEUED";
     aborts_only_theirs(ours, theirs) || is_write && (ours.kind == b'-') != (theirs.kind == b'-')
 }

@@ -16,7 +16,7 @@ use crate::wire::{Conn, Reply, Request, line};
 use crate::{grammar, known, later, same};
 
 /// A connection to each server.
-pub struct Pair<'a> {
+pub(crate) struct Pair<'a> {
     pub servers: &'a Servers,
     pub pontoon: Conn,
     pub redis: Conn,
@@ -27,7 +27,7 @@ pub struct Pair<'a> {
     pub readers: known::Readers,
 }
 
-pub struct Difference {
+pub(crate) struct Difference {
     pub at: usize,
     pub request: Request,
     pub pontoon: Reply,
@@ -35,7 +35,7 @@ pub struct Difference {
 }
 
 #[derive(Default)]
-pub struct Stats {
+pub(crate) struct Stats {
     pub commands: u64,
     pub errors: u64,
     pub by_name: BTreeMap<&'static str, u64>,
@@ -86,7 +86,7 @@ impl Pair<'_> {
     }
 
     /// Runs the sequence on flushed servers up to the first difference, the final data included.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         sequence: &[Request],
         injection: Option<&Injection>,
@@ -358,7 +358,7 @@ impl Pair<'_> {
     }
 
     /// Shrinks a failing sequence by removing ever smaller ranges of requests while it still fails.
-    pub fn shrink(
+    pub(crate) fn shrink(
         &mut self,
         mut sequence: Vec<Request>,
         injection: Option<&Injection>,

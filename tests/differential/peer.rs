@@ -4,7 +4,7 @@ use anyhow::bail;
 
 /// A release line of Redis or Valkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Peer {
+pub(crate) enum Peer {
     /// As Debian ships it. `known.rs` lists what 7.2 changed.
     Redis70,
     /// The reference for every command that it has.
@@ -17,7 +17,7 @@ pub enum Peer {
 
 impl Peer {
     /// Recognizes a server by its reply to `INFO server`.
-    pub fn from_info(info: &str) -> anyhow::Result<Peer> {
+    pub(crate) fn from_info(info: &str) -> anyhow::Result<Peer> {
         // Valkey also reports a `redis_version`, so it comes first.
         let versions = [
             ("valkey_version:9.1.", Peer::Valkey91),
@@ -34,7 +34,7 @@ impl Peer {
     }
 
     /// Whether it has commands that Redis 7.2 lacks.
-    pub fn is_later(self) -> bool {
+    pub(crate) fn is_later(self) -> bool {
         matches!(self, Peer::Redis88 | Peer::Valkey91)
     }
 }

@@ -5,7 +5,7 @@
 use super::wire::{Reply, Request};
 
 /// An injected difference.
-pub struct Injection {
+pub(crate) struct Injection {
     pub name: &'static str,
     /// Changes a request before it is sent to Pontoon.
     pub request: fn(&mut Request),
@@ -16,7 +16,7 @@ pub struct Injection {
 
 impl Injection {
     /// Whether this injection can affect the sequence. Most sequences lack a given rare request.
-    pub fn affects(&self, sequence: &[Request]) -> bool {
+    pub(crate) fn affects(&self, sequence: &[Request]) -> bool {
         // These words separate the steps of a scenario.
         let is_mark = |word: &Vec<u8>| [&b"@"[..], b";", b"~", b">", b"!"].contains(&&word[..]);
         let changes = |request: &[Vec<u8>]| {
@@ -58,7 +58,7 @@ fn remove_option(request: &mut Request, name: &str, option: &str) {
     }
 }
 
-pub const INJECTIONS: &[Injection] = &[
+pub(crate) const INJECTIONS: &[Injection] = &[
     in_request("SET loses NX", |r| remove_option(r, "SET", "NX")),
     in_request("SET loses KEEPTTL", |r| remove_option(r, "SET", "KEEPTTL")),
     in_request("ZADD loses CH", |r| remove_option(r, "ZADD", "CH")),

@@ -229,7 +229,7 @@ fn parse_monitor_line(reply: &Reply) -> Option<(&str, &str)> {
 }
 
 /// Whether the replies agree.
-pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
+pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
     let command = grammar::command(request);
     if let Some(line) = parse_monitor_line(redis) {
         return parse_monitor_line(pontoon) == Some(line);

@@ -23,10 +23,10 @@ use crate::{filler, known};
 /// How long a server may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a reply may take.
-pub const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The two servers. Dropping this stops them.
-pub struct Servers {
+pub(crate) struct Servers {
     pontoon: Child,
     redis: Child,
     dir: tempfile::TempDir,
@@ -85,7 +85,7 @@ fn standby_port(service: &serde_json::Value) -> Option<u16> {
 }
 
 impl Servers {
-    pub fn start(
+    pub(crate) fn start(
         redis_server: &Path,
         nodes: u8,
         forwarded: bool,
@@ -146,7 +146,7 @@ impl Servers {
     }
 
     /// Like `try_connect`, but waits out a start or an election.
-    pub fn connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
+    pub(crate) fn connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             match self.try_connect(resp) {
@@ -159,7 +159,7 @@ impl Servers {
     }
 
     /// Opens an authenticated connection to each server, with this RESP version.
-    pub fn try_connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
+    pub(crate) fn try_connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
         let tcp = |port| -> anyhow::Result<TcpStream> {
             let tcp = TcpStream::connect(("127.0.0.1", port))?;
             tcp.set_nodelay(true)?;
@@ -209,7 +209,7 @@ impl Servers {
     }
 
     /// Whether all nodes have the same data.
-    pub fn digests_agree(&self) -> anyhow::Result<bool> {
+    pub(crate) fn digests_agree(&self) -> anyhow::Result<bool> {
         let mut admin = Command::new(binary());
         admin
             .args(["admin", "digest", "--dir"])

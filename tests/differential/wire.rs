@@ -8,15 +8,15 @@ use std::io::{BufReader, Read, Write};
 use anyhow::{Context, bail, ensure};
 
 /// A command and its arguments.
-pub type Request = Vec<Vec<u8>>;
+pub(crate) type Request = Vec<Vec<u8>>;
 
 /// The transport of a connection.
-pub trait Stream: Read + Write {}
+pub(crate) trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
 /// A reply: its type byte, and its text or items. A map's items alternate between keys and values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reply {
+pub(crate) struct Reply {
     pub kind: u8,
     pub text: Vec<u8>,
     pub items: Vec<Reply>,
@@ -24,7 +24,7 @@ pub struct Reply {
 
 impl Reply {
     /// Wraps several replies in an array.
-    pub fn of(items: Vec<Reply>) -> Reply {
+    pub(crate) fn of(items: Vec<Reply>) -> Reply {
         Reply {
             kind: b'*',
             text: Vec::new(),
@@ -49,14 +49,14 @@ impl fmt::Debug for Reply {
 }
 
 /// A connection: one request at a time.
-pub struct Conn {
+pub(crate) struct Conn {
     /// The server's name, for error messages.
     server: &'static str,
     stream: BufReader<Box<dyn Stream>>,
 }
 
 impl Conn {
-    pub fn new(server: &'static str, stream: Box<dyn Stream>) -> Conn {
+    pub(crate) fn new(server: &'static str, stream: Box<dyn Stream>) -> Conn {
         Conn {
             server,
             stream: BufReader::new(stream),
@@ -67,14 +67,14 @@ impl Conn {
     ///
     /// # Errors
     /// On a disconnect, a timeout or a protocol error.
-    pub fn call(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Reply> {
+    pub(crate) fn call(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Reply> {
         self.send(request)?;
         self.reply()
             .with_context(|| format!("{}, after {}", self.server, line(request)))
     }
 
     /// Sends a request without waiting for a reply.
-    pub fn send(&mut self, request: &[Vec<u8>]) -> anyhow::Result<()> {
+    pub(crate) fn send(&mut self, request: &[Vec<u8>]) -> anyhow::Result<()> {
         let mut bytes = format!("*{}\r\n", request.len()).into_bytes();
         for word in request {
             bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
@@ -89,7 +89,7 @@ impl Conn {
     }
 
     /// Sends a request and reads all of its replies, however many there are.
-    pub fn call_all(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Vec<Reply>> {
+    pub(crate) fn call_all(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Vec<Reply>> {
         self.send(request)?;
         // After CLIENT REPLY SKIP or OFF, the marker PING would get no reply either.
         let has_word = |word: &[u8]| request.iter().any(|w| w.eq_ignore_ascii_case(word));
@@ -102,7 +102,7 @@ impl Conn {
     }
 
     /// Sends a PING as a marker, and returns everything that arrives before its reply.
-    pub fn drain_replies(&mut self) -> anyhow::Result<Vec<Reply>> {
+    pub(crate) fn drain_replies(&mut self) -> anyhow::Result<Vec<Reply>> {
         const MARK: &[u8] = b"the-mark";
         self.send(&[b"PING".to_vec(), MARK.to_vec()])?;
         let mut replies = Vec::new();
@@ -118,7 +118,7 @@ impl Conn {
     }
 
     /// Like [`Conn::call`], with the arguments as strings.
-    pub fn words(&mut self, words: &[&str]) -> anyhow::Result<Reply> {
+    pub(crate) fn words(&mut self, words: &[&str]) -> anyhow::Result<Reply> {
         let request: Request = words.iter().map(|w| w.as_bytes().to_vec()).collect();
         self.call(&request)
     }
@@ -172,7 +172,7 @@ impl Conn {
 }
 
 /// Formats a request as a line for redis-cli.
-pub fn line(request: &[Vec<u8>]) -> String {
+pub(crate) fn line(request: &[Vec<u8>]) -> String {
     let plain = |w: &Vec<u8>| {
         !w.is_empty()
             && w.iter()

@@ -41,7 +41,7 @@ const UNKNOWN_MAX: usize = 8;
 /// skewed clock would expire them.
 const TTL_MS: i64 = 30 * 60_000;
 /// How long a client waits for a reply.
-pub const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The type of a key, which determines the operations on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,7 @@ struct Key {
 }
 
 /// The state that all clients share, including everything that they have observed.
-pub struct Observations {
+pub(crate) struct Observations {
     pub rng: SmallRng,
     started: Instant,
     keys: Vec<Key>,
@@ -93,7 +93,7 @@ pub struct Observations {
 }
 
 /// The simulated host on which all clients run.
-pub struct Clients {
+pub(crate) struct Clients {
     pub runtime: Runtime,
     pub local: LocalSet,
     pub observed: Arc<Mutex<Observations>>,
@@ -101,7 +101,7 @@ pub struct Clients {
 
 impl Clients {
     /// Spawns the clients of every workload.
-    pub fn start(seed: u64, net: &Net, nodes: Vec<u64>, trace: &Trace) -> Clients {
+    pub(crate) fn start(seed: u64, net: &Net, nodes: Vec<u64>, trace: &Trace) -> Clients {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
@@ -158,7 +158,7 @@ impl Clients {
     }
 
     /// Spawns a final read of every key that was used, which sets `done` when it has finished.
-    pub fn read_all(&self, net: &Net, trace: &Trace, done: Arc<Mutex<bool>>) {
+    pub(crate) fn read_all(&self, net: &Net, trace: &Trace, done: Arc<Mutex<bool>>) {
         let observed = self.observed.clone();
         let net = net.clone();
         let trace = trace.clone();
@@ -183,7 +183,7 @@ impl Clients {
     }
 }
 
-pub struct Client {
+pub(crate) struct Client {
     pub number: usize,
     pub net: Net,
     pub observed: Arc<Mutex<Observations>>,
@@ -191,7 +191,7 @@ pub struct Client {
     pub stream: Option<(u64, Socket, Vec<u8>)>,
 }
 
-pub fn request(words: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
@@ -203,7 +203,7 @@ pub fn request(words: &[&[u8]]) -> Vec<u8> {
 
 /// Whether an error reports that the cluster version is too old. The version is not raised until a
 /// poll reaches all members.
-pub fn needs_newer_version(error: &str) -> bool {
+pub(crate) fn needs_newer_version(error: &str) -> bool {
     CommandError::text(error.to_owned()).is_vocabulary()
 }
 
@@ -278,7 +278,7 @@ impl Client {
         acknowledged
     }
 
-    pub async fn connect(&mut self) -> io::Result<()> {
+    pub(crate) async fn connect(&mut self) -> io::Result<()> {
         let node = {
             let observed = &mut *self.observed.lock();
             observed.nodes[observed.rng.random_range(0..observed.nodes.len())]
@@ -286,7 +286,7 @@ impl Client {
         self.connect_to(node).await
     }
 
-    pub async fn connect_to(&mut self, node: u64) -> io::Result<()> {
+    pub(crate) async fn connect_to(&mut self, node: u64) -> io::Result<()> {
         let stream = self.net.client(node).await?;
         self.stream = Some((node, stream, Vec::new()));
 
@@ -299,7 +299,7 @@ impl Client {
         Ok(())
     }
 
-    pub async fn exchange(&mut self, bytes: &[u8]) -> io::Result<Value> {
+    pub(crate) async fn exchange(&mut self, bytes: &[u8]) -> io::Result<Value> {
         let (_, stream, input) = self.stream.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         stream.write_all(bytes).await?;
         loop {
@@ -408,12 +408,12 @@ impl Client {
 }
 
 impl Observations {
-    pub fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }
 
     /// Returns a number that has not been used before, for a unique value.
-    pub fn next_number(&mut self) -> u64 {
+    pub(crate) fn next_number(&mut self) -> u64 {
         self.values += 1;
         self.values
     }

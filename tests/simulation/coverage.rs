@@ -2,7 +2,7 @@
 
 /// How often each event occurred in a run. A seed only tests the events that occurred in it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Coverage {
+pub(crate) struct Coverage {
     /// Changes of leader.
     pub leaders: u64,
     pub truncations: u64,
@@ -55,7 +55,7 @@ pub struct Coverage {
 }
 
 /// The events that must each occur in 90 % of the seeds of a long run.
-pub const REQUIRED_COVERAGE: [&str; 10] = [
+pub(crate) const REQUIRED_COVERAGE: [&str; 10] = [
     "leaders",
     "truncations",
     "snapshots",
@@ -70,7 +70,7 @@ pub const REQUIRED_COVERAGE: [&str; 10] = [
 
 impl Coverage {
     /// The counters by name.
-    pub fn list(&self) -> [(&'static str, u64); 33] {
+    pub(crate) fn list(&self) -> [(&'static str, u64); 33] {
         [
             ("execs", self.execs),
             ("scripts", self.scripts),

@@ -25,7 +25,7 @@ const SECTOR: u64 = 512;
 
 /// A node's disk, which persists across restarts. Clones share their state.
 #[derive(Clone)]
-pub struct SimDisk(Arc<Mutex<Inner>>);
+pub(crate) struct SimDisk(Arc<Mutex<Inner>>);
 
 struct Inner {
     rng: SmallRng,
@@ -45,7 +45,7 @@ struct Inner {
 }
 
 impl SimDisk {
-    pub fn new(seed: u64) -> SimDisk {
+    pub(crate) fn new(seed: u64) -> SimDisk {
         SimDisk(Arc::new(Mutex::new(Inner {
             rng: SmallRng::seed_from_u64(seed),
             unsynced: BTreeMap::new(),
@@ -60,7 +60,7 @@ impl SimDisk {
     }
 
     /// Returns a source of random durations for the I/O of the log and the store.
-    pub fn latency(&self) -> SimulatedLatency {
+    pub(crate) fn latency(&self) -> SimulatedLatency {
         let this = self.clone();
         Arc::new(move || {
             let mut inner = this.0.lock();
@@ -73,35 +73,35 @@ impl SimDisk {
         })
     }
 
-    pub fn set_slow(&self, slow: bool) {
+    pub(crate) fn set_slow(&self, slow: bool) {
         self.0.lock().slow = slow;
     }
 
-    pub fn fail_next_sync(&self) {
+    pub(crate) fn fail_next_sync(&self) {
         self.0.lock().next_sync_fails = true;
     }
 
     /// Schedules a power cut during one of the next six operations.
-    pub fn schedule_power_cut(&self) {
+    pub(crate) fn schedule_power_cut(&self) {
         let mut inner = self.0.lock();
         let n = inner.rng.random_range(0..6);
         inner.power_cut_in = Some(n);
     }
 
     /// Whether the disk has lost power or was stopped.
-    pub fn is_offline(&self) -> bool {
+    pub(crate) fn is_offline(&self) -> bool {
         self.0.lock().is_offline
     }
 
     /// The numbers of lost sectors and failed syncs.
-    pub fn losses(&self) -> (u64, u64) {
+    pub(crate) fn losses(&self) -> (u64, u64) {
         let inner = self.0.lock();
         (inner.lost_sectors, inner.failed_syncs)
     }
 
     /// Fails all further operations, because the node has crashed. If `power_lost`, also reverts
     /// random unsynced sectors.
-    pub fn stop(&self, power_lost: bool) {
+    pub(crate) fn stop(&self, power_lost: bool) {
         let inner = &mut *self.0.lock();
         inner.is_offline = true;
         if !power_lost {
@@ -131,12 +131,12 @@ impl SimDisk {
     }
 
     /// Whether this log entry is durable on the disk.
-    pub fn holds(&self, index: u64, term: u64) -> bool {
+    pub(crate) fn holds(&self, index: u64, term: u64) -> bool {
         self.0.lock().durable.holds(index, term)
     }
 
     /// Brings the disk back online when its node restarts, and cancels scheduled failures.
-    pub fn start(&self) {
+    pub(crate) fn start(&self) {
         let mut inner = self.0.lock();
         inner.is_offline = false;
         inner.power_cut_in = None;

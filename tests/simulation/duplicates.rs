@@ -34,14 +34,14 @@ const DATA: u8 = 0;
 
 /// The chunks that were written to a connection, with their times.
 #[derive(Default, Clone)]
-pub struct Recording {
+pub(crate) struct Recording {
     chunks: Vec<(Instant, Vec<u8>)>,
     len: usize,
 }
 
 impl Recording {
     /// Records a chunk. Returns false if the recording has become too large.
-    pub fn record(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn record(&mut self, bytes: &[u8]) -> bool {
         self.len += bytes.len();
         self.chunks.push((Instant::now(), bytes.to_vec()));
         self.len <= LEN_MAX
@@ -50,7 +50,7 @@ impl Recording {
 
 /// The state of the replays so far.
 #[derive(Default)]
-pub struct Replays {
+pub(crate) struct Replays {
     /// The open replay connections, each with the time at which it may be closed.
     open: Vec<(Instant, Socket)>,
     /// The numbers of duplicate appends and votes that were answered.
@@ -59,7 +59,7 @@ pub struct Replays {
 
 impl Net {
     /// Replays the requests of a random connection between two nodes.
-    pub fn replay_requests(&self) {
+    pub(crate) fn replay_requests(&self) {
         let Some((from, to, recording)) = self.random_recording() else {
             return;
         };
@@ -116,7 +116,7 @@ impl Net {
     }
 
     /// The numbers of duplicate appends and votes that were answered.
-    pub fn replayed_counts(&self) -> [u64; 2] {
+    pub(crate) fn replayed_counts(&self) -> [u64; 2] {
         self.inner().replays.answered
     }
 }

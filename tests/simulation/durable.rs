@@ -19,7 +19,7 @@ const TRUNCATE: u8 = 4;
 
 /// The durable and the unsynced entries of one disk.
 #[derive(Default)]
-pub struct Durable {
+pub(crate) struct Durable {
     /// The unsynced records of each file, with their byte ranges.
     unsynced: BTreeMap<PathBuf, Vec<(Range<u64>, Record)>>,
     /// The term of each durable entry, by its index.
@@ -34,12 +34,12 @@ struct Record {
 
 impl Durable {
     /// Whether this entry is durable.
-    pub fn holds(&self, index: u64, term: u64) -> bool {
+    pub(crate) fn holds(&self, index: u64, term: u64) -> bool {
         self.terms.get(&index) == Some(&term)
     }
 
     /// Parses the records in a write to a log file, and remembers them as unsynced.
-    pub fn write(&mut self, path: &Path, bytes: &[u8], offset: u64) {
+    pub(crate) fn write(&mut self, path: &Path, bytes: &[u8], offset: u64) {
         let read_u64 = |at: u64| {
             let at = at as usize;
             u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
@@ -68,7 +68,7 @@ impl Durable {
     }
 
     /// Makes all records that were written to a file durable.
-    pub fn sync(&mut self, path: &Path) {
+    pub(crate) fn sync(&mut self, path: &Path) {
         for (_, record) in self.unsynced.remove(path).unwrap_or_default() {
             self.make_durable(&record);
         }
@@ -76,7 +76,7 @@ impl Durable {
 
     /// Handles a power cut that lost these sectors of a file. The records before the first affected
     /// one become durable.
-    pub fn lose_sectors(&mut self, path: &Path, sectors: &[u64]) {
+    pub(crate) fn lose_sectors(&mut self, path: &Path, sectors: &[u64]) {
         let lost = |range: &Range<u64>| {
             let occupied = range.start / SECTOR..range.end.div_ceil(SECTOR);
             sectors.iter().any(|s| occupied.contains(s))

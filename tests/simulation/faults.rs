@@ -19,7 +19,7 @@ use pontoon_proto::NodeRequest;
 use pontoon_proto::admin_server::Admin as _;
 use pontoon_raft::admin::Service;
 
-pub use self::members::repair_membership;
+pub(crate) use self::members::repair_membership;
 use crate::ledger::leading_epoch;
 use crate::node::NodeHandles;
 use crate::world::World;
@@ -29,7 +29,7 @@ const ISOLATION_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The longest time that a node is kept down while the others purge the entries that it needs.
 const LAGGING_DOWN_MAX: Duration = Duration::from_secs(16);
 /// The offset of a skewed wall clock: one hour.
-pub const CLOCK_SKEW_US: i64 = 3_600_000_000;
+pub(crate) const CLOCK_SKEW_US: i64 = 3_600_000_000;
 /// Fault numbers. Each is the start of its kind's range in [`Faults::inject`].
 const KILL: u32 = 0;
 const POWER_CUT: u32 = 18;
@@ -47,7 +47,7 @@ const REPLAY_INTERVAL_MS: std::ops::Range<u64> = 50..1500;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The fault injector's schedule, and the faults that are in progress.
-pub struct Faults {
+pub(crate) struct Faults {
     rng: SmallRng,
     next_fault_at: Instant,
     /// When the last membership change started.
@@ -79,7 +79,7 @@ pub struct Faults {
 
 impl Faults {
     /// Schedules the first fault late enough for the nodes to elect a leader.
-    pub fn new(seed: u64) -> Faults {
+    pub(crate) fn new(seed: u64) -> Faults {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut initial = if rng.random() {
             vec![KILL, POWER_CUT, DEPOSE, POWER_CUT]
@@ -110,14 +110,14 @@ impl Faults {
     }
 
     /// The numbers of successful leadership transfers and membership changes.
-    pub fn completed(&self) -> [u64; 2] {
+    pub(crate) fn completed(&self) -> [u64; 2] {
         self.completed
             .each_ref()
             .map(|completed| completed.load(Relaxed))
     }
 
     /// Heals the faults that have expired, and injects a new one if it is due.
-    pub fn tick(&mut self, world: &mut World) {
+    pub(crate) fn tick(&mut self, world: &mut World) {
         let now = Instant::now();
         if self.heal_at.is_some_and(|at| at <= now) {
             self.heal_at = None;
@@ -528,7 +528,7 @@ fn fault_for_missing_coverage(world: &World) -> Option<u32> {
 }
 
 /// Whether a node considers itself the leader.
-pub fn leads(world: &World, index: usize) -> bool {
+pub(crate) fn leads(world: &World, index: usize) -> bool {
     world.nodes[index]
         .handles()
         .is_some_and(|handles| handles.group.leads())

@@ -16,9 +16,9 @@ use pontoon_resp::Value;
 
 use crate::clients::{Client, REPLY_TIMEOUT, request};
 
-pub const CLIENTS: usize = 2;
+pub(crate) const CLIENTS: usize = 2;
 /// The longest TTL of a field, which is long enough to span a failover.
-pub const TTL_MS_MAX: u64 = 3000;
+pub(crate) const TTL_MS_MAX: u64 = 3000;
 const FIELDS: usize = 4;
 /// The length of the values of each hash. The second is too long for the compact encoding.
 const VALUE_LENS: [usize; 2] = [8, 80];
@@ -57,7 +57,7 @@ const ACTIONS: [&str; 7] = [
 
 /// The observations of these clients.
 #[derive(Default)]
-pub struct Observed {
+pub(crate) struct Observed {
     /// Comparisons in which the field had an expiry time.
     pub expiring: u64,
     /// Fields that were found gone. No action deletes one, so they had expired.
@@ -67,7 +67,7 @@ pub struct Observed {
 }
 
 /// Sends requests until the clients are stopped.
-pub async fn run(mut client: Client) {
+pub(crate) async fn run(mut client: Client) {
     while !client.observed.lock().stop {
         let pause = client.observed.lock().rng.random_range(0..40_000);
         tokio::time::sleep(Duration::from_micros(pause)).await;

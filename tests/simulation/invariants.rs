@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use openraft::rt::WatchReceiver as _;
 
-pub use self::gate::{mark, marks};
+pub(crate) use self::gate::{mark, marks};
 use crate::hash_fields;
 use crate::node::NodeHandles;
 use crate::world::World;
@@ -27,7 +27,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The state that the checks keep between rounds.
 #[derive(Default)]
-pub struct Invariants {
+pub(crate) struct Invariants {
     election: election::Election,
     committed: committed::Committed,
     equal: equal::Equal,
@@ -37,7 +37,7 @@ pub struct Invariants {
 }
 
 /// A node that has finished starting.
-pub struct RunningNode {
+pub(crate) struct RunningNode {
     pub id: u64,
     /// How many times the node has been started.
     pub incarnation: u64,
@@ -54,7 +54,7 @@ impl RunningNode {
 
 impl Invariants {
     /// Checks all running nodes, and adds any violations to the world's list.
-    pub fn check(&mut self, world: &mut World) {
+    pub(crate) fn check(&mut self, world: &mut World) {
         let nodes: Vec<RunningNode> = world
             .nodes
             .iter()
@@ -105,7 +105,7 @@ impl Invariants {
 
     /// Whether all data nodes have applied the same entries and hold the same data, and the
     /// membership is complete with no change in progress.
-    pub fn has_converged(&self, world: &World) -> bool {
+    pub(crate) fn has_converged(&self, world: &World) -> bool {
         let mut digests = Vec::new();
         for node in world.nodes.iter().filter(|n| !n.is_lost && !n.witness) {
             let Some(handles) = node.handles() else {
@@ -141,7 +141,7 @@ impl Invariants {
     }
 
     /// Checks the clients' complete histories at the end of the run.
-    pub fn check_histories(&self, world: &mut World) {
+    pub(crate) fn check_histories(&self, world: &mut World) {
         {
             let observed = world.clients.observed.lock();
             atomicity::check(&observed.multi_key, &mut world.violations);

@@ -27,7 +27,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
 /// The number of the key that was last acknowledged, and its count.
 type Latest = Rc<Cell<Option<(usize, i64)>>>;
 
-pub fn start(tasks: &LocalSet, client: impl Fn() -> Client) {
+pub(crate) fn start(tasks: &LocalSet, client: impl Fn() -> Client) {
     let latest = Latest::default();
     for node_index in 0..READERS {
         tasks.spawn_local(read(client(), node_index, latest.clone()));

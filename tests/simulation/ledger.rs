@@ -17,7 +17,7 @@ use crate::model::Operation;
 const RECENT_WRITES: usize = 32;
 
 /// A write that atomically appends one mark to each of its keys.
-pub struct Write {
+pub(crate) struct Write {
     pub keys: Vec<String>,
     pub acknowledged: bool,
     /// `None` if the write ran after its client had given up, or was undone within the same turn.
@@ -25,7 +25,7 @@ pub struct Write {
 }
 
 #[derive(Clone, Copy)]
-pub struct Execution {
+pub(crate) struct Execution {
     pub epoch: u64,
     /// The write is in this batch or an earlier one.
     pub batch: u64,
@@ -33,7 +33,7 @@ pub struct Execution {
 }
 
 /// One operation on one key.
-pub struct Access {
+pub(crate) struct Access {
     pub connection: u64,
     pub key: String,
     pub sent_at: Instant,
@@ -46,14 +46,14 @@ pub struct Access {
 
 /// A node after its last turn.
 #[derive(Default, Clone, Copy)]
-pub struct NodeState {
+pub(crate) struct NodeState {
     pub turns: u64,
     pub applied_epoch: u64,
     leading_epoch: Option<u64>,
 }
 
 #[derive(Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// The service's `async-lag-ms`, once it has been set.
     pub lag_limit: Option<Duration>,
     /// Clients that have not stopped yet.
@@ -87,7 +87,7 @@ pub struct Ledger {
     applied: BTreeMap<u64, u64>,
 }
 
-pub fn leading_epoch(engine: &EngineState) -> Option<u64> {
+pub(crate) fn leading_epoch(engine: &EngineState) -> Option<u64> {
     match engine.role {
         Role::Leading { epoch } => Some(epoch),
         _ => None,
@@ -96,7 +96,7 @@ pub fn leading_epoch(engine: &EngineState) -> Option<u64> {
 
 impl Ledger {
     /// Records what a node did in the turn that has just ended.
-    pub fn observe(&mut self, node: u64, engine: &EngineState) {
+    pub(crate) fn observe(&mut self, node: u64, engine: &EngineState) {
         let sequence = engine.sequence;
         let applied = self.applied.entry(sequence.epoch).or_default();
         *applied = sequence.number.max(*applied);
@@ -133,7 +133,7 @@ impl Ledger {
     }
 
     /// Whether a client has the reply to a write in this primary's pending batch.
-    pub fn has_unproposed_reply(&self, engine: &EngineState) -> bool {
+    pub(crate) fn has_unproposed_reply(&self, engine: &EngineState) -> bool {
         let pending = leading_epoch(engine).map(|epoch| (epoch, engine.batch()));
         let recent = self.writes.values().rev().take(RECENT_WRITES);
 
@@ -143,11 +143,11 @@ impl Ledger {
             .any(|execution| Some((execution.epoch, execution.batch)) == pending)
     }
 
-    pub fn execution(&self, mark: u64) -> Option<Execution> {
+    pub(crate) fn execution(&self, mark: u64) -> Option<Execution> {
         self.writes.get(&mark)?.execution
     }
 
-    pub fn is_applied(&self, execution: Execution) -> bool {
+    pub(crate) fn is_applied(&self, execution: Execution) -> bool {
         self.applied.get(&execution.epoch) >= Some(&execution.batch)
     }
 }

@@ -10,10 +10,10 @@ use pontoon_resp::Value;
 use crate::clients::{Client, REPLY_TIMEOUT, request};
 use crate::invariants::{mark, marks};
 
-pub const CHANNEL: &str = "told";
+pub(crate) const CHANNEL: &str = "told";
 
 /// Receives messages until the clients are stopped.
-pub async fn listen(mut client: Client) {
+pub(crate) async fn listen(mut client: Client) {
     while !client.observed.lock().stop {
         if client.stream.is_none() && client.connect().await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Sets a value and publishes it.
-    pub async fn set_and_publish(&mut self) -> io::Result<()> {
+    pub(crate) async fn set_and_publish(&mut self) -> io::Result<()> {
         let number = self.observed.lock().next_number();
         let text = mark(number);
         let commands = [

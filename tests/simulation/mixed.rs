@@ -72,7 +72,7 @@ struct MixedClient {
     connection: u64,
 }
 
-pub fn start(tasks: &LocalSet, client: impl Fn(usize) -> Client) {
+pub(crate) fn start(tasks: &LocalSet, client: impl Fn(usize) -> Client) {
     let admin = client(CLIENTS.len());
     let first_barrier: usize = admin.observed.lock().rng.random_range(0..2);
     tasks.spawn_local(set_lag_limit(admin));
@@ -120,7 +120,7 @@ async fn set_lag_limit(mut client: Client) {
 }
 
 /// Waits until the clients have stopped, and reads all their keys at once.
-pub async fn read_final_values(client: &mut Client) {
+pub(crate) async fn read_final_values(client: &mut Client) {
     while client.observed.lock().ledger.running > 0 {
         sleep(Duration::from_millis(10)).await;
     }

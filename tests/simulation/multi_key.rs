@@ -13,16 +13,16 @@ use pontoon_resp::Value;
 
 use crate::clients::{Client, REPLY_TIMEOUT, needs_newer_version, request};
 
-pub const CLIENTS: usize = 3;
+pub(crate) const CLIENTS: usize = 3;
 const ACCOUNTS: usize = 4;
 /// The default staleness limit for reads at a standby.
-pub const STALENESS_LIMIT: Duration = Duration::from_secs(1);
+pub(crate) const STALENESS_LIMIT: Duration = Duration::from_secs(1);
 const TRANSFER: &[u8] =
     b"redis.call('DECRBY', KEYS[1], ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])";
 
 /// The observations of these clients.
 #[derive(Default)]
-pub struct MultiKeyHistory {
+pub(crate) struct MultiKeyHistory {
     /// Sums of all accounts, each with a description of how it was read.
     pub sums: Vec<(i64, &'static str)>,
     /// The time and the result of each acknowledged increment of the counter.
@@ -68,7 +68,7 @@ fn numbers(value: &Value) -> Option<Vec<i64>> {
 }
 
 /// Sends requests until the clients are stopped. If `is_readonly`, sends only READONLY reads.
-pub async fn run(mut client: Client, is_readonly: bool) {
+pub(crate) async fn run(mut client: Client, is_readonly: bool) {
     loop {
         let (action, from, to, amount, pause) = {
             let observed = &mut *client.observed.lock();
@@ -180,13 +180,13 @@ async fn perform(
 
 impl Client {
     /// Sends a request and returns its reply, after [`Client::check_reply`].
-    pub async fn call(&mut self, words: &[u8]) -> io::Result<Value> {
+    pub(crate) async fn call(&mut self, words: &[u8]) -> io::Result<Value> {
         let reply = self.exchange(words).await?;
         self.check_reply(words, reply)
     }
 
     /// Turns an error reply into an error, and records it as a violation unless it is expected.
-    pub fn check_reply(&self, words: &[u8], reply: Value) -> io::Result<Value> {
+    pub(crate) fn check_reply(&self, words: &[u8], reply: Value) -> io::Result<Value> {
         if let Value::Error(text) = &reply {
             const EXPECTED: [&str; 5] = [
                 "UNKNOWNOUTCOME",
@@ -207,7 +207,7 @@ impl Client {
     }
 
     /// Runs `commands` in a transaction, and returns the reply to EXEC.
-    pub async fn transaction(&mut self, commands: &[Vec<u8>]) -> io::Result<Value> {
+    pub(crate) async fn transaction(&mut self, commands: &[Vec<u8>]) -> io::Result<Value> {
         self.call(&request(&[b"MULTI"])).await?;
         for command in commands {
             self.call(command).await?;

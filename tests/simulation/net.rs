@@ -28,16 +28,16 @@ use crate::duplicates::{Recording, Replays};
 use crate::trace::Trace;
 
 /// The ID of the host on which the clients run.
-pub const CLIENTS: u64 = 0;
+pub(crate) const CLIENTS: u64 = 0;
 /// The most bytes in flight in one direction of a connection.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The simulated network. Clones share their state.
 #[derive(Clone)]
-pub struct Net(Arc<Mutex<Inner>>);
+pub(crate) struct Net(Arc<Mutex<Inner>>);
 
-pub struct Inner {
+pub(crate) struct Inner {
     pub rng: SmallRng,
     pub trace: Trace,
     pub replays: Replays,
@@ -83,7 +83,7 @@ impl Pipe {
 }
 
 /// One end of a connection.
-pub struct Socket {
+pub(crate) struct Socket {
     net: Net,
     inbound: Arc<Mutex<Pipe>>,
     outbound: Arc<Mutex<Pipe>>,
@@ -94,7 +94,7 @@ impl PeerStream for Socket {}
 
 impl Socket {
     /// Queues chunks to arrive at the given times, ignoring the limit on bytes in flight.
-    pub fn send(&self, chunks: impl Iterator<Item = (Instant, Vec<u8>)>) {
+    pub(crate) fn send(&self, chunks: impl Iterator<Item = (Instant, Vec<u8>)>) {
         let mut pipe = self.outbound.lock();
         for (at, chunk) in chunks {
             pipe.last_arrival = at;
@@ -104,13 +104,13 @@ impl Socket {
     }
 
     /// Whether the peer has closed or reset the connection, even if a read would not show that yet.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         let pipe = self.inbound.lock();
         pipe.writer_closed || pipe.broken
     }
 
     /// The bytes that the peer has sent and this end has not read.
-    pub fn unread(&self) -> Vec<u8> {
+    pub(crate) fn unread(&self) -> Vec<u8> {
         let pipe = self.inbound.lock();
         pipe.chunks
             .iter()
@@ -122,7 +122,7 @@ impl Socket {
 
 impl Net {
     /// A network without faults.
-    pub fn new(seed: u64, trace: Trace) -> Net {
+    pub(crate) fn new(seed: u64, trace: Trace) -> Net {
         Net(Arc::new(Mutex::new(Inner {
             rng: SmallRng::seed_from_u64(seed),
             trace,
@@ -138,12 +138,12 @@ impl Net {
     }
 
     /// Cuts a link in one direction.
-    pub fn cut(&self, from: u64, to: u64) {
+    pub(crate) fn cut(&self, from: u64, to: u64) {
         self.0.lock().cut.insert((from, to));
     }
 
     /// Restores all links, with normal delays and no loss.
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         let pipes = {
             let mut inner = self.0.lock();
             inner.cut.clear();
@@ -157,14 +157,14 @@ impl Net {
     }
 
     /// Sets the range of delays, and the number of lost chunks per 10,000.
-    pub fn set_slow(&self, delay_us: (u64, u64), loss: u32) {
+    pub(crate) fn set_slow(&self, delay_us: (u64, u64), loss: u32) {
         let mut inner = self.0.lock();
         inner.delay_us = delay_us;
         inner.loss = loss;
     }
 
     /// Resets each direction of each connection between two hosts with probability 1/2.
-    pub fn reset(&self, a: u64, b: u64) {
+    pub(crate) fn reset(&self, a: u64, b: u64) {
         let pipes = self.pipes();
         for pipe in pipes {
             let mut pipe = pipe.lock();
@@ -179,7 +179,7 @@ impl Net {
     }
 
     /// Closes the listeners of a crashed host. If `power_lost`, its peers see no disconnect.
-    pub fn host_down(&self, host: u64, power_lost: bool) {
+    pub(crate) fn host_down(&self, host: u64, power_lost: bool) {
         {
             let mut inner = self.0.lock();
             inner.listeners.remove(&host);
@@ -195,7 +195,7 @@ impl Net {
     }
 
     /// Resets the connections that a host had when it lost power, as a rebooted machine would.
-    pub fn host_up(&self, host: u64) {
+    pub(crate) fn host_up(&self, host: u64) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if pipe.writer_powered_off && (pipe.from == host || pipe.to == host) {
@@ -216,13 +216,13 @@ impl Net {
         !inner.cut.contains(&(a, b)) && !inner.cut.contains(&(b, a))
     }
 
-    pub fn inner(&self) -> MutexGuard<'_, Inner> {
+    pub(crate) fn inner(&self) -> MutexGuard<'_, Inner> {
         self.0.lock()
     }
 
     /// Chooses a random connection that can be replayed. Returns its source, its destination and
     /// its recorded requests.
-    pub fn random_recording(&self) -> Option<(u64, u64, Recording)> {
+    pub(crate) fn random_recording(&self) -> Option<(u64, u64, Recording)> {
         let mut pipes = self.pipes();
         pipes.retain(|pipe| pipe.lock().recording.is_some());
         let chosen = match pipes.len() {
@@ -233,11 +233,11 @@ impl Net {
     }
 
     /// The accept queue of a node's peer listener, if the node is running.
-    pub fn listener(&self, host: u64) -> Option<mpsc::UnboundedSender<Accepted>> {
+    pub(crate) fn listener(&self, host: u64) -> Option<mpsc::UnboundedSender<Accepted>> {
         self.0.lock().listeners.get(&host).cloned()
     }
 
-    pub fn pair(&self, a: u64, b: u64) -> (Socket, Socket) {
+    pub(crate) fn pair(&self, a: u64, b: u64) -> (Socket, Socket) {
         let pipe = |from, to| {
             Arc::new(Mutex::new(Pipe {
                 from,
@@ -292,7 +292,7 @@ impl Net {
     }
 
     /// Opens a client connection to a node.
-    pub async fn client(&self, to: u64) -> io::Result<Socket> {
+    pub(crate) async fn client(&self, to: u64) -> io::Result<Socket> {
         let (caller, callee) = self.connect(CLIENTS, to).await?;
         let pool = self.0.lock().pools.get(&to).cloned();
         let pool = pool.ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -301,19 +301,19 @@ impl Net {
     }
 
     /// Starts passing a node's client connections to `pool`.
-    pub fn open_pool(&self, host: u64, pool: Pool) {
+    pub(crate) fn open_pool(&self, host: u64, pool: Pool) {
         self.0.lock().pools.insert(host, pool);
     }
 
     /// Opens a node's peer listener.
-    pub fn listen(&self, host: u64) -> PeerListener {
+    pub(crate) fn listen(&self, host: u64) -> PeerListener {
         let (tx, rx) = mpsc::unbounded_channel();
         self.0.lock().listeners.insert(host, tx);
         PeerListener(tokio::sync::Mutex::new(rx))
     }
 
     /// Returns the dialer with which a node connects to its peers.
-    pub fn dialer(&self, host: u64) -> Dialer {
+    pub(crate) fn dialer(&self, host: u64) -> Dialer {
         Dialer {
             net: self.clone(),
             host,
@@ -322,12 +322,12 @@ impl Net {
 }
 
 /// The address of a host.
-pub fn addr(host: u64) -> SocketAddr {
+pub(crate) fn addr(host: u64) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host as u8], 7379))
 }
 
 /// Opens one node's connections to its peers.
-pub struct Dialer {
+pub(crate) struct Dialer {
     net: Net,
     host: u64,
 }
@@ -364,7 +364,7 @@ impl Dial for Dialer {
 }
 
 /// Accepts one node's connections from its peers.
-pub struct PeerListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Accepted>>);
+pub(crate) struct PeerListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Accepted>>);
 
 impl Listen for PeerListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>> {

@@ -32,20 +32,20 @@ const YIELDS_PER_TURN: usize = 12;
 
 /// The parts of a running node that faults and invariants access.
 #[derive(Clone)]
-pub struct NodeHandles {
+pub(crate) struct NodeHandles {
     pub group: Arc<Group>,
     pub server: Arc<Server>,
 }
 
 /// A node's clocks: the simulated time, and a wall clock that can be skewed.
 #[derive(Default)]
-pub struct Clocks {
+pub(crate) struct Clocks {
     skew_us: AtomicI64,
 }
 
 impl Clocks {
     /// Sets the offset of the wall clock, which may be negative.
-    pub fn set_skew(&self, us: i64) {
+    pub(crate) fn set_skew(&self, us: i64) {
         self.skew_us.store(us, Ordering::Relaxed);
     }
 }
@@ -70,7 +70,7 @@ fn uptime() -> Duration {
 }
 
 /// A simulated machine and its node, across restarts.
-pub struct Node {
+pub(crate) struct Node {
     pub id: u64,
     pub dir: PathBuf,
     pub disk: SimDisk,
@@ -153,7 +153,7 @@ impl Env for SimEnv {
 }
 
 /// The configuration entry for the member with this ID.
-pub fn member_of(id: u64, witness: bool) -> config::Member {
+pub(crate) fn member_of(id: u64, witness: bool) -> config::Member {
     config::Member {
         id,
         peer_addr: addr(id).to_string(),
@@ -165,7 +165,13 @@ pub fn member_of(id: u64, witness: bool) -> config::Member {
 
 impl Node {
     /// Creates a node without starting it. The first of `members` bootstraps the cluster.
-    pub fn new(id: u64, dir: PathBuf, seed: u64, net: Net, members: Vec<config::Member>) -> Node {
+    pub(crate) fn new(
+        id: u64,
+        dir: PathBuf,
+        seed: u64,
+        net: Net,
+        members: Vec<config::Member>,
+    ) -> Node {
         Node {
             id,
             dir,
@@ -210,7 +216,7 @@ impl Node {
         }
     }
 
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         self.restart_at = None;
         self.paused_until = None;
         self.starts += 1;
@@ -250,14 +256,14 @@ impl Node {
     }
 
     /// Runs the node for one turn, during which time stands still. If the node exited, returns why.
-    pub fn run_turn(&mut self) -> Option<String> {
+    pub(crate) fn run_turn(&mut self) -> Option<String> {
         let process = self.process.as_ref()?;
         run_turn(&process.runtime, &process.local);
         process.exit_reason.lock().take()
     }
 
     /// Kills the node. If `power_lost`, its disk also loses unsynced data.
-    pub fn crash(&mut self, power_lost: bool) {
+    pub(crate) fn crash(&mut self, power_lost: bool) {
         let Some(process) = self.process.take() else {
             return;
         };
@@ -273,17 +279,17 @@ impl Node {
         drop(process.runtime);
     }
 
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.process.is_some()
     }
 
     /// The node's handles, if it is running and has finished starting.
-    pub fn handles(&self) -> Option<NodeHandles> {
+    pub(crate) fn handles(&self) -> Option<NodeHandles> {
         self.process.as_ref()?.handles.lock().clone()
     }
 
     /// Spawns a future on the node's runtime, where it runs during the node's turns.
-    pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         if let Some(process) = &self.process {
             drop(process.runtime.spawn(future));
         }
@@ -291,7 +297,7 @@ impl Node {
 }
 
 /// Polls the tasks of a runtime for one turn, without advancing time.
-pub fn run_turn(runtime: &Runtime, local: &LocalSet) {
+pub(crate) fn run_turn(runtime: &Runtime, local: &LocalSet) {
     runtime.block_on(local.run_until(async {
         for _ in 0..YIELDS_PER_TURN {
             tokio::task::yield_now().await;

@@ -58,7 +58,7 @@ const CASES: [Case; 18] = [
 
 /// Tests the bugs in `only`, or all if it is empty, and prints a Markdown table. Returns whether
 /// each was caught, and its seed passed without it.
-pub fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool> {
+pub(crate) fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool> {
     ensure!(
         cfg!(feature = "planted-bugs"),
         "built without the feature planted-bugs: there is nothing to catch"

@@ -16,10 +16,10 @@ use pontoon_store::backend::{Backend, Directory, OnRow};
 use pontoon_store::{Error, Position, WriteBuffer};
 
 /// The name of the file of rows in each directory.
-pub const FILE: &str = "rows";
+pub(crate) const FILE: &str = "rows";
 
 /// The store backend of simulated nodes.
-pub struct FileBackend;
+pub(crate) struct FileBackend;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 

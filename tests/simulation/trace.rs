@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 /// The trace of a world. Clones share it.
 #[derive(Clone)]
-pub struct Trace(Arc<Mutex<Inner>>);
+pub(crate) struct Trace(Arc<Mutex<Inner>>);
 
 struct Inner {
     hash: Xxh3Default,
@@ -20,7 +20,7 @@ struct Inner {
 
 impl Trace {
     /// An empty trace; `print` shows every event.
-    pub fn new(print: bool) -> Trace {
+    pub(crate) fn new(print: bool) -> Trace {
         Trace(Arc::new(Mutex::new(Inner {
             hash: Xxh3Default::new(),
             started: Instant::now(),
@@ -30,7 +30,7 @@ impl Trace {
     }
 
     /// Records an event at the current time.
-    pub fn record(&self, describe: impl FnOnce() -> String) {
+    pub(crate) fn record(&self, describe: impl FnOnce() -> String) {
         let mut inner = self.0.lock();
         let text = format!(
             "{:>10} {}\n",
@@ -45,7 +45,7 @@ impl Trace {
     }
 
     /// Records bytes that crossed the network. They are hashed but not printed.
-    pub fn record_bytes(&self, from: u64, to: u64, bytes: &[u8]) {
+    pub(crate) fn record_bytes(&self, from: u64, to: u64, bytes: &[u8]) {
         let mut inner = self.0.lock();
         let at = inner.started.elapsed().as_micros() as u64;
         for number in [at, from, to] {
@@ -56,7 +56,7 @@ impl Trace {
     }
 
     /// The hash of all events, and their number.
-    pub fn digest(&self) -> (u64, u64) {
+    pub(crate) fn digest(&self) -> (u64, u64) {
         let inner = self.0.lock();
         (inner.hash.digest(), inner.events)
     }

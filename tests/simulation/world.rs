@@ -22,14 +22,14 @@ use crate::node::{self, Node};
 use crate::trace::Trace;
 
 /// The parameters of a run.
-pub struct Plan {
+pub(crate) struct Plan {
     pub seed: u64,
     pub steps: u64,
     pub print: bool,
 }
 
 /// The complete state of one simulation.
-pub struct World {
+pub(crate) struct World {
     pub rng: SmallRng,
     pub net: Net,
     pub trace: Trace,
@@ -49,7 +49,7 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl World {
     /// Creates three nodes, without starting them, and the clients.
-    pub fn new(plan: &Plan, dir: &Path) -> World {
+    pub(crate) fn new(plan: &Plan, dir: &Path) -> World {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
         let trace = Trace::new(plan.print);
         let net = Net::new(rng.random(), trace.clone());
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// Injects faults for `plan.steps` steps, lets the cluster converge, and checks the histories.
-    pub fn run(&mut self, plan: &Plan) {
+    pub(crate) fn run(&mut self, plan: &Plan) {
         let mut invariants = Invariants::default();
         let mut faults = Faults::new(self.rng.random());
         for node in &mut self.nodes {
@@ -133,7 +133,7 @@ impl World {
     }
 
     /// Gives every running host one turn. Returns the number of turns.
-    pub fn round(&mut self) -> u64 {
+    pub(crate) fn round(&mut self) -> u64 {
         // Simulated time advances only here.
         std::thread::sleep(Duration::from_millis(self.rng.random_range(1..=3)));
         let mut order: Vec<usize> = (0..=self.nodes.len()).collect();
@@ -289,12 +289,12 @@ impl World {
     }
 
     /// Removes the skew from all wall clocks.
-    pub fn reset_clocks(&self) {
+    pub(crate) fn reset_clocks(&self) {
         self.nodes.iter().for_each(|n| n.clocks.set_skew(0));
     }
 
     /// Summarizes the state of each node, for error messages.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let describe_node = |n: &Node| match n.handles() {
             None => format!(
                 "node {} is {}",
@@ -317,7 +317,7 @@ impl World {
     }
 
     /// Starts a node with a new ID and an empty disk. It is not a member yet.
-    pub fn add_node(&mut self, witness: bool) {
+    pub(crate) fn add_node(&mut self, witness: bool) {
         let id = self.nodes.iter().map(|n| n.id).max().unwrap_or(0) + 1;
         // A new witness needs the list of data nodes, which it consults before it joins.
         let mut members = Vec::new();
@@ -337,7 +337,7 @@ impl World {
         }
     }
 
-    pub fn seed(&self) -> u64 {
+    pub(crate) fn seed(&self) -> u64 {
         self.seed
     }
 }

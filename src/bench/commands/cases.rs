@@ -30,16 +30,16 @@ pub(super) fn all() -> Vec<Case> {
 }
 
 impl Case {
-    pub fn command(&self) -> &'static str {
+    pub(super) fn command(&self) -> &'static str {
         self.line.split(' ').next().unwrap_or_default()
     }
 
-    pub fn has_argument(&self, argument: &str) -> bool {
+    pub(super) fn has_argument(&self, argument: &str) -> bool {
         self.line.split(' ').any(|word| word == argument)
     }
 
     /// The requests that build this case's values in an empty server.
-    pub fn setup(&self, elements: usize) -> anyhow::Result<Vec<String>> {
+    pub(super) fn setup(&self, elements: usize) -> anyhow::Result<Vec<String>> {
         let mut requests = fixtures::requests(self.value, "k", 0..elements)?;
         if self.has_argument("o") {
             let half = elements / 2;
@@ -49,7 +49,7 @@ impl Case {
     }
 
     /// The arguments of one call. `dump` is the value's DUMP payload.
-    pub fn arguments(&self, call: usize, elements: usize, dump: &[u8]) -> Vec<Vec<u8>> {
+    pub(super) fn arguments(&self, call: usize, elements: usize, dump: &[u8]) -> Vec<Vec<u8>> {
         let number = (2 * call + 1) * elements / (2 * self.calls);
         let line = self
             .line

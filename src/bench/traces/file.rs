@@ -32,7 +32,7 @@ const UNSUPPORTED: [(usize, &[u8], &str); 8] = [
 ];
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub enum Format {
+pub(super) enum Format {
     /// Big-endian 32-bit keys
     Binary,
     /// One key per line
@@ -59,7 +59,7 @@ impl Format {
 }
 
 #[derive(Debug)]
-pub struct Trace {
+pub(super) struct Trace {
     pub name: String,
     /// The key of each request. Keys are numbered in the order of their first use.
     pub keys: Vec<u32>,
@@ -68,7 +68,7 @@ pub struct Trace {
 
 impl Trace {
     /// Reads at most `limit` requests.
-    pub fn read(path: &Path, format: Option<Format>, limit: usize) -> anyhow::Result<Trace> {
+    pub(super) fn read(path: &Path, format: Option<Format>, limit: usize) -> anyhow::Result<Trace> {
         let mut file = BufReader::new(File::open(path)?);
         let head = file.fill_buf()?;
         let keys = if head.starts_with(XZ) {

@@ -28,7 +28,7 @@ const CALIBRATION_TURNOVERS: u32 = 4;
 
 /// The sizes that all caches of a trace share.
 #[derive(Debug, Clone, Copy)]
-pub struct Sizes {
+pub(super) struct Sizes {
     /// The number of keys that a cache has room for.
     pub capacity: u64,
     pub value_len: u64,
@@ -36,7 +36,7 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    pub fn for_capacity(capacity: u64) -> Sizes {
+    pub(super) fn for_capacity(capacity: u64) -> Sizes {
         Sizes {
             capacity,
             // An empty node counts 512 KiB, and half of `maxmemory` must still hold some keys.
@@ -46,19 +46,19 @@ impl Sizes {
     }
 
     /// Roughly the memory of one key in either server.
-    pub fn bytes_per_key(self) -> u64 {
+    pub(super) fn bytes_per_key(self) -> u64 {
         self.value_len + 64
     }
 }
 
-pub enum Cache {
+pub(super) enum Cache {
     Pontoon(Nodes),
     Valkey(Redis),
 }
 
 /// The result of one batch.
 #[derive(Debug, Clone, Copy)]
-pub struct Batch {
+pub(super) struct Batch {
     pub requests: u32,
     pub misses: u32,
     /// The number of keys in the cache after the batch.
@@ -67,7 +67,7 @@ pub struct Batch {
 
 /// The counters from which Pontoon estimates hit ratios.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Estimate {
+pub(super) struct Estimate {
     pub lookups: f64,
     pub hits_half: f64,
     pub hits_double: f64,
@@ -87,7 +87,7 @@ impl Estimate {
 
 /// The result of one cache.
 #[derive(Debug)]
-pub struct Outcome {
+pub(super) struct Outcome {
     pub side: Side,
     pub batches: Vec<Batch>,
     /// The counters' growth over the second half of the trace. Only set for `Side::Pontoon`.
@@ -97,7 +97,7 @@ pub struct Outcome {
 }
 
 /// The state that all runs of a trace share.
-pub struct Replay<'a> {
+pub(super) struct Replay<'a> {
     pub keys: &'a [u32],
     pub sizes: Sizes,
     pub rate: u32,
@@ -108,7 +108,7 @@ pub struct Replay<'a> {
 impl Replay<'_> {
     /// Replays the trace against one cache. The failover and the estimate start at the middle
     /// batch.
-    pub async fn run(
+    pub(super) async fn run(
         &self,
         cache: &mut Cache,
         side: Side,
@@ -166,7 +166,7 @@ impl Replay<'_> {
 }
 
 /// Returns the `maxmemory` at which a server that is evicting holds `sizes.capacity` keys.
-pub async fn calibrate(target: &Target, sizes: Sizes) -> anyhow::Result<u64> {
+pub(super) async fn calibrate(target: &Target, sizes: Sizes) -> anyhow::Result<u64> {
     let mut session = Session::connect(target, sizes, 0).await?;
     let mut sizer = Sizer::new(sizes);
 

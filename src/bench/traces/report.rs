@@ -20,7 +20,7 @@ const MISS_RATIO_TARGET: f64 = 0.95;
 /// The target for errors and losses of the hit ratio, in percentage points.
 const POINTS_TARGET: f64 = 3.0;
 
-pub struct Report<'a> {
+pub(super) struct Report<'a> {
     pub trace: &'a Trace,
     pub sizes: Sizes,
     /// The `maxmemory` of `Side::Pontoon`.
@@ -130,7 +130,7 @@ impl Report<'_> {
     }
 
     /// Whether the compared caches held the same number of keys.
-    pub fn is_valid(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         let held = |side| self.median(side, Outcome::keys_held);
         let percent_more = |side| 100.0 * (held(side) / held(Side::Pontoon) - 1.0);
         [Side::ValkeyLru, Side::ValkeyLfu, Side::Failover]
@@ -176,7 +176,7 @@ impl Report<'_> {
         ]
     }
 
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let shown = |spread: Option<Spread>| spread.map_or("-".into(), |spread| spread.text());
         let header = [
             "",
@@ -219,7 +219,7 @@ impl Report<'_> {
         text
     }
 
-    pub fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let shown = |spread: Option<Spread>| spread.map(|spread| spread.json());
         let sides = Side::ALL.map(|side| {
             json!({

@@ -10,7 +10,7 @@ use crate::client::Client;
 /// Counting insertions instead of time lets the cache grow into one adjustment before the next.
 const STEPS_PER_TURNOVER: u64 = 20;
 
-pub struct Sizer {
+pub(super) struct Sizer {
     sizes: Sizes,
     /// `None` until the cache first holds enough keys.
     pub maxmemory: Option<u64>,
@@ -21,7 +21,7 @@ pub struct Sizer {
 }
 
 impl Sizer {
-    pub fn new(sizes: Sizes) -> Sizer {
+    pub(super) fn new(sizes: Sizes) -> Sizer {
         Sizer {
             sizes,
             maxmemory: None,
@@ -32,7 +32,7 @@ impl Sizer {
     }
 
     /// Changes the server's `maxmemory` if that is due after `batch`.
-    pub async fn adjust(&mut self, client: &mut Client, batch: Batch) -> anyhow::Result<()> {
+    pub(super) async fn adjust(&mut self, client: &mut Client, batch: Batch) -> anyhow::Result<()> {
         let maxmemory = match self.maxmemory {
             Some(maxmemory) => maxmemory.saturating_add_signed(self.correction(batch)),
             None if u64::from(batch.held) < self.sizes.capacity => return Ok(()),

@@ -314,7 +314,7 @@ impl Job {
                 .get_or_insert(cluster.spec.memory_mib);
         }
 
-        let node = cluster.beside()?;
+        let node = cluster.prepare_node()?;
         let node_dir = cluster.node_dir(node.id);
         remove_leftovers(&node_dir.join("data"))?;
         let new_id = supervisor::new_cluster_id();

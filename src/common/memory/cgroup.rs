@@ -63,7 +63,7 @@ impl Cgroup {
     }
 
     /// The unreclaimable bytes of all processes in the cgroup.
-    pub fn usage(&self) -> Option<usize> {
+    pub(super) fn usage(&self) -> Option<usize> {
         if !self.is_v1 {
             return sum_of_fields(&self.directory, &V2_FIELDS);
         }

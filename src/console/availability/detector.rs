@@ -34,7 +34,7 @@ const RECORD_INTERVAL_MS: u64 = 5 * 60 * 1000;
 /// The state that survives a restart of the console, stored in the setting `availability/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub(super) struct Record {
     /// The last primary and its epoch, unless the service has been stopped since.
     primary: Option<(u64, u64)>,
     /// A recent time at which that primary was available.
@@ -57,7 +57,7 @@ struct Gap {
     is_planned: bool,
 }
 
-pub struct Detector {
+pub(super) struct Detector {
     pub record: Record,
     scope: Scope,
     position: Option<Position>,
@@ -67,7 +67,7 @@ pub struct Detector {
 }
 
 impl Detector {
-    pub fn new(record: Record, scope: Scope, now_ms: i64) -> Detector {
+    pub(super) fn new(record: Record, scope: Scope, now_ms: i64) -> Detector {
         Detector {
             record,
             scope,
@@ -83,31 +83,31 @@ impl Detector {
     }
 
     /// Whether the service has had a primary since it was last stopped.
-    pub fn has_seen_primary(&self) -> bool {
+    pub(super) fn has_seen_primary(&self) -> bool {
         self.record.primary.is_some()
     }
 
     /// The current cause of the reported outage, if there is one.
-    pub fn current_cause(&self) -> Option<Cause> {
+    pub(super) fn current_cause(&self) -> Option<Cause> {
         self.record.outage.and(self.gap.cause)
     }
 
     /// Records that the console is stopping the service. A reported outage lasts until the service
     /// runs again.
-    pub fn expect_stop(&mut self) -> Vec<Report> {
+    pub(super) fn expect_stop(&mut self) -> Vec<Report> {
         self.record.primary = None;
         self.record.interruptions.take_all()
     }
 
     /// Like [`Self::expect_stop`], for a service that stays stopped. This ends its outage.
-    pub fn power_off(&mut self, now_ms: i64) -> Vec<Report> {
+    pub(super) fn power_off(&mut self, now_ms: i64) -> Vec<Report> {
         let mut reports = self.expect_stop();
         reports.extend(self.end_outage("the service was powered off or deleted", now_ms));
         reports
     }
 
     /// Returns the events that are due. `restart_ms` is when a restart was last requested.
-    pub fn observe(
+    pub(super) fn observe(
         &mut self,
         observation: Option<Observation>,
         restart_ms: Option<i64>,

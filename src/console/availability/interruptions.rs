@@ -21,7 +21,7 @@ const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 const SUMMARY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Interruptions(BTreeMap<Cause, Series>);
+pub(super) struct Interruptions(BTreeMap<Cause, Series>);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Series {
@@ -32,7 +32,7 @@ struct Series {
 
 impl Interruptions {
     /// Adds an outage that has ended.
-    pub fn add(&mut self, mut outage: Outage) {
+    pub(super) fn add(&mut self, mut outage: Outage) {
         let series = self.0.entry(outage.cause).or_default();
         if let Some(earlier) = series.unreported {
             outage.started_ms = outage.started_ms.min(earlier.started_ms);
@@ -42,7 +42,7 @@ impl Interruptions {
     }
 
     /// Returns the events that are due.
-    pub fn take_due(&mut self, now_ms: i64) -> Vec<Report> {
+    pub(super) fn take_due(&mut self, now_ms: i64) -> Vec<Report> {
         let mut reports = Vec::new();
         self.0.retain(|_, series| {
             let elapsed = Duration::from_millis(now_ms.abs_diff(series.last_event_ms));
@@ -63,7 +63,7 @@ impl Interruptions {
     }
 
     /// Ends every series, and returns the events for what has not been reported.
-    pub fn take_all(&mut self) -> Vec<Report> {
+    pub(super) fn take_all(&mut self) -> Vec<Report> {
         let all = std::mem::take(&mut self.0).into_values();
         all.filter_map(|series| series.unreported.map(report))
             .collect()

@@ -7,7 +7,7 @@ use pontoon_control::events::Cause;
 
 /// How far a primary has committed. Even an idle one commits about twice a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Position {
+pub(super) struct Position {
     pub node: u64,
     pub epoch: u64,
     pub committed: u64,
@@ -15,7 +15,7 @@ pub struct Position {
 
 /// The state of a service's nodes at one moment.
 #[derive(Debug, Clone, Default)]
-pub struct Observation {
+pub(super) struct Observation {
     /// The node that claims to be the primary, which it may do long after losing its majority.
     pub primary: Option<Position>,
     pub primary_uptime_s: u64,
@@ -26,7 +26,7 @@ pub struct Observation {
 }
 
 impl Observation {
-    pub fn of(view: &Topology, now: Instant) -> Observation {
+    pub(super) fn of(view: &Topology, now: Instant) -> Observation {
         let status_of = |id: u64| {
             let node = view.nodes.get(&id).filter(|node| node.answers(now))?;
             node.status.as_ref()
@@ -55,7 +55,7 @@ impl Observation {
     }
 
     /// The cause, given that the service commits nothing.
-    pub fn cause(&self) -> Cause {
+    pub(super) fn cause(&self) -> Cause {
         if self.voters == 0 {
             Cause::Unreachable
         } else if self.unreachable.len() * 2 >= self.voters {

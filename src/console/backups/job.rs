@@ -27,7 +27,7 @@ impl Console {
             return remote.back_up(base == Base::Now).await;
         }
 
-        let _guard = self.backing_up.of(id).await;
+        let _guard = self.backup_locks.of(id).await;
         ensure_on(&self.service(id)?)?;
         self.archive(id, base).await
     }
@@ -36,7 +36,7 @@ impl Console {
     pub(crate) async fn archive(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
         let deployment = self.started_deployment(id)?;
         let cluster = &deployment.cluster;
-        let log_permit = self.backing_up.logs.acquire().await.ok();
+        let log_permit = self.backup_locks.logs.acquire().await.ok();
         // The interval counts from here, so that a slow full backup does not postpone the next log.
         let started_ms = now_ms().to_string();
 
@@ -49,7 +49,7 @@ impl Console {
             repository: &repository,
             seen: timeline.map_or(0, |(_, seen)| *seen),
             base,
-            bases: &self.backing_up.bases,
+            bases: &self.backup_locks.bases,
             catch_up: false,
         };
         let mut recorder = Recorder {

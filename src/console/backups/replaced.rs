@@ -16,7 +16,7 @@ use pontoon_supervisor::replaced::{self, ReplacedCluster};
 use pontoon_supervisor::self_exec::watched;
 
 use super::schedule::POLL_INTERVAL;
-use super::{PointInTime, RestoreChoice, Troubles};
+use super::{PointInTime, RestoreChoice, TaskFailures};
 use crate::db::ARCHIVED;
 use crate::{Console, Error, now_ms};
 
@@ -85,7 +85,7 @@ impl Console {
             if only.is_some_and(|timeline| timeline != cluster.spec.cluster_id) {
                 continue;
             }
-            let _guard = self.backing_up.of(&lock_name(id)).await;
+            let _guard = self.backup_locks.of(&lock_name(id)).await;
             if !cluster.unarchived_nodes().is_empty() {
                 result = result.and(self.archive_disks(id, cluster).await);
             }
@@ -129,7 +129,7 @@ impl Console {
 
 /// Archives the nodes that restores replace, until the service is deleted.
 pub(super) async fn keep_archived(console: &Console, id: &str) {
-    let mut failures = Troubles::default();
+    let mut failures = TaskFailures::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let service = match console.store.service(id) {
@@ -145,7 +145,7 @@ pub(super) async fn keep_archived(console: &Console, id: &str) {
         let started = std::time::Instant::now();
         let result = console.archive_replaced(&service, None).await;
         let has_failed = result.is_err();
-        if let Some(text) = failures.news(FAILURE, result) {
+        if let Some(text) = failures.record(FAILURE, result) {
             console.note(Some(id), "problem", &text);
         }
         if has_failed {

@@ -8,7 +8,8 @@ use pontoon_common::time::stamp;
 use pontoon_control::model::{RecoveryOption, Service};
 
 use super::{
-    Base, GRACE_DAYS, PointInTime, Resolved, RestoreChoice, RestoreTarget, STRANGE, ensure_on,
+    Base, GRACE_DAYS, PointInTime, Resolved, RestoreChoice, RestoreTarget, STALE_PASSWORDS,
+    ensure_on,
 };
 use crate::provider::{RestoreRequest, RestoreTo};
 use crate::{Console, Error, now_ms};
@@ -123,7 +124,7 @@ impl Console {
         }
 
         self.store.set_restore(id, &choice.name())?;
-        self.board.ring(id);
+        self.status_cache.wake(id);
         Ok(warning)
     }
 
@@ -138,7 +139,7 @@ impl Console {
             self.record_replacement(id, timeline)?;
         }
         if let Some(disk) = RecoveryOption::disk_of(&service.restore) {
-            return self.go_on_with(service, disk).await;
+            return self.recover_from_disk(service, disk).await;
         }
 
         let choice = RestoreChoice::named(&service.restore)?;
@@ -156,7 +157,7 @@ impl Console {
 
         // The restored data may contain passwords that have expired since. This is recorded first,
         // because the restore runs to completion even if the console is killed.
-        let stale_key = format!("{STRANGE}/{id}");
+        let stale_key = format!("{STALE_PASSWORDS}/{id}");
         let was_stale = self.store.setting(&stale_key)?.unwrap_or_default();
         self.store.set(&stale_key, "yes")?;
         let restored_key = format!("{RESTORED}/{id}");

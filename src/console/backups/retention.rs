@@ -97,7 +97,7 @@ impl Console {
 
             let chain = repository.chain(seen).await?;
             let end = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
-            self.read.forget(&cluster);
+            self.manifest_cache.forget(&cluster);
 
             let replaced_ms = self.replaced_ms(id, &cluster)?.unwrap_or(end).cast_signed();
             if current.as_ref() != Some(&cluster) && now_ms() < replaced_ms + GRACE_MS {

@@ -15,7 +15,7 @@ use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in, may_replace};
 use pontoon_resp::Value;
 
-use super::schedule::Troubles;
+use super::schedule::TaskFailures;
 use crate::service_admin::SETTINGS;
 use crate::{Console, Error};
 
@@ -29,7 +29,7 @@ static WRITING: Mutex<()> = Mutex::new(());
 
 /// An operator session at a primary.
 struct Session {
-    talk: AdminSession,
+    admin_session: AdminSession,
     /// The node runs a release without `DEBUG RULES`.
     is_legacy: bool,
 }
@@ -37,14 +37,14 @@ struct Session {
 impl Session {
     async fn open(console: &Console, id: &str) -> Result<Session, Error> {
         Ok(Session {
-            talk: console.talk(id).await?,
+            admin_session: console.admin_session(id).await?,
             is_legacy: false,
         })
     }
 
     /// Fails with `Error::Conflict` if the node cannot answer for now.
     async fn ask(&mut self, words: &[&str]) -> Result<Value, Error> {
-        match self.talk.ask(words).await {
+        match self.admin_session.ask(words).await {
             Ok(Value::Error(text)) if text.starts_with("ERR ") => Err(Error::Invalid(text)),
             Ok(Value::Error(text)) => Err(Error::Conflict(text)),
             Ok(reply) => Ok(reply),
@@ -173,14 +173,14 @@ impl Console {
 /// Copies changes that were not made through the console, until the service is deleted.
 pub(super) async fn keep_copied(console: &Console, id: &str) {
     let mut session = None;
-    let mut failures = Troubles::default();
+    let mut failures = TaskFailures::default();
     while !matches!(console.store.service(id), Ok(None)) {
         match poll(console, id, &mut session).await {
             // Without a primary the rules cannot change either.
             Err(Error::Conflict(_) | Error::NoService(_)) => {}
             result => {
                 let what = "cannot copy the users and settings, so a restore could undo changes";
-                if let Some(text) = failures.news(what, result) {
+                if let Some(text) = failures.record(what, result) {
                     console.note(Some(id), "problem", &text);
                 }
             }

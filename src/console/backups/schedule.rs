@@ -74,7 +74,7 @@ impl Console {
     /// Locks a service's archive once no restore or fork is reading it.
     pub(super) async fn lock_for_pruning(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
         loop {
-            let guard = self.backing_up.of(id).await;
+            let guard = self.backup_locks.of(id).await;
             if self.service(id)?.restore.is_empty() && self.forks_of(id).is_empty() {
                 return Ok(guard);
             }
@@ -86,11 +86,11 @@ impl Console {
 
 /// Runs the console's periodic maintenance, which belongs to no single service. Never returns.
 pub async fn schedule(console: Arc<Console>) {
-    let mut failures = Troubles::default();
+    let mut failures = TaskFailures::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let removed = remove_expired_archives(&console).await;
-        let expired = console.end_passwords().await;
+        let expired = console.revoke_expired_passwords().await;
         let backed_up = console.back_up_database().await;
 
         for (context, result) in [
@@ -98,7 +98,7 @@ pub async fn schedule(console: Arc<Console>) {
             ("cannot expire old passwords", expired),
             ("cannot back up the console database", backed_up),
         ] {
-            if let Some(text) = failures.news(context, result) {
+            if let Some(text) = failures.record(context, result) {
                 console.note(None, "problem", &text);
             }
         }
@@ -107,11 +107,15 @@ pub async fn schedule(console: Arc<Console>) {
 
 /// The last failure of each periodic task, kept so that a recurring failure is reported only once.
 #[derive(Default)]
-pub(crate) struct Troubles(HashMap<&'static str, LastFailure>);
+pub(crate) struct TaskFailures(HashMap<&'static str, LastFailure>);
 
-impl Troubles {
+impl TaskFailures {
     /// Records a task's result, and returns the text to report if it is a new failure.
-    pub fn news(&mut self, context: &'static str, result: Result<(), Error>) -> Option<String> {
+    pub(crate) fn record(
+        &mut self,
+        context: &'static str,
+        result: Result<(), Error>,
+    ) -> Option<String> {
         let Err(error) = result else {
             self.0.remove(context);
             return None;
@@ -140,7 +144,7 @@ pub async fn keep(console: Arc<Console>, id: String) {
         replaced::keep_archived(&console, &id)
     );
 
-    let mut locks = console.backing_up.services.lock();
+    let mut locks = console.backup_locks.services.lock();
     locks.remove(&id);
     locks.remove(&replaced::lock_name(&id));
 }
@@ -180,7 +184,11 @@ async fn poll_schedule(
     backoff: &mut Option<(LastFailure, Instant)>,
 ) {
     let has_primary = |overview: &Overview| overview.nodes.iter().any(|n| n.role == "primary");
-    let Some(overview) = console.board.overview(&service.id).filter(has_primary) else {
+    let Some(overview) = console
+        .status_cache
+        .overview(&service.id)
+        .filter(has_primary)
+    else {
         return;
     };
 
@@ -224,7 +232,7 @@ async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> boo
 
     let mut changes = console.changes();
     let removed = async {
-        while !console.board.overview(id).is_some_and(lacks_a_node) {
+        while !console.status_cache.overview(id).is_some_and(lacks_a_node) {
             changes.changed().await.ok()?;
         }
         Some(())
@@ -301,7 +309,7 @@ async fn verify_and_prune(
 
     // A full backup that was taken meanwhile still needs its own verification.
     if is_verified && unverified_backup(console, id).as_ref() == Some(&base) {
-        console.ended(&format!("{UNVERIFIED}/{id}"));
+        console.forget_task(&format!("{UNVERIFIED}/{id}"));
     }
 
     // If both failed, they have the same cause, so only the verification is reported.
@@ -345,7 +353,7 @@ async fn run_due_job(
         }),
         archive_due: overview.archive_due,
         segment_due: overview.segment_due,
-        are_bases_busy: console.backing_up.bases.available_permits() == 0,
+        are_bases_busy: console.backup_locks.bases.available_permits() == 0,
         is_backing_off,
         ..Situation::default()
     };
@@ -387,7 +395,7 @@ async fn remove_expired_archives(console: &Console) -> Result<(), Error> {
 
             if result.is_ok() {
                 console.store.forget_timeline(&id, &cluster)?;
-                console.read.forget(&cluster);
+                console.manifest_cache.forget(&cluster);
             }
         }
 
@@ -462,14 +470,14 @@ mod tests {
 
     #[test]
     fn a_recurring_failure_is_reported_once() {
-        let mut failures = Troubles::default();
+        let mut failures = TaskFailures::default();
         let full = |at: u32| Err(Error::Conflict(format!("no room at {at}")));
-        let message = failures.news("it cannot be kept", full(7)).unwrap();
+        let message = failures.record("it cannot be kept", full(7)).unwrap();
         assert_eq!(message, "it cannot be kept: no room at 7");
-        assert_eq!(failures.news("it cannot be kept", full(8)), None);
-        assert!(failures.news("another cannot", full(8)).is_some());
-        assert_eq!(failures.news("it cannot be kept", Ok(())), None);
-        assert!(failures.news("it cannot be kept", full(9)).is_some());
+        assert_eq!(failures.record("it cannot be kept", full(8)), None);
+        assert!(failures.record("another cannot", full(8)).is_some());
+        assert_eq!(failures.record("it cannot be kept", Ok(())), None);
+        assert!(failures.record("it cannot be kept", full(9)).is_some());
     }
 
     #[tokio::test]

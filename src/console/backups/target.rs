@@ -153,12 +153,12 @@ impl From<RestoreTarget> for RestoreChoice {
 
 impl RestoreChoice {
     /// Whether this is the service's latest state.
-    pub fn is_latest(&self) -> bool {
+    pub(crate) fn is_latest(&self) -> bool {
         self.target.moment == PointInTime::Newest && !self.full_backup && self.timeline.is_none()
     }
 
     /// The form stored in the database.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let mut name = self.target.name();
         if self.full_backup {
             name += FULL_BACKUP;
@@ -170,7 +170,7 @@ impl RestoreChoice {
     }
 
     /// The reverse of [`RestoreChoice::name`].
-    pub fn named(name: &str) -> Result<RestoreChoice, Error> {
+    pub(crate) fn named(name: &str) -> Result<RestoreChoice, Error> {
         let (rest, timeline) = name.split_once(TIMELINE).unzip();
         let rest = rest.unwrap_or(name);
         let target = rest.strip_suffix(FULL_BACKUP);

@@ -25,7 +25,7 @@ const STORE_SCHEMES: [&str; 12] = [
 
 /// The text of a catalog, and the file that it came from.
 #[derive(Clone, Copy)]
-pub struct Source<'a> {
+pub(crate) struct Source<'a> {
     pub path: &'a Path,
     pub text: &'a str,
 }
@@ -42,13 +42,13 @@ struct Entry<'a> {
 
 impl Source<'_> {
     /// The file and the line of a byte offset.
-    pub fn at(self, offset: usize) -> String {
+    pub(crate) fn at(self, offset: usize) -> String {
         let line = input::line_at(self.text, offset);
         format!("{}, line {line}", self.path.display())
     }
 
     /// A syntax or type error. The line is not quoted, because a store's URL can hold a secret.
-    pub fn invalid(self, error: &toml::de::Error) -> anyhow::Error {
+    pub(crate) fn invalid(self, error: &toml::de::Error) -> anyhow::Error {
         let offset = error.span().map_or(0, |span| span.start);
         anyhow!("{}: {}", self.at(offset), error.message())
     }

@@ -86,7 +86,7 @@ impl From<ApiError> for Error {
 
 /// The kinds of objects that the console watches.
 #[derive(Debug, Clone, Copy)]
-pub enum Watched {
+pub(super) enum Watched {
     /// The caches that a console created.
     Caches,
     /// The events about any `Cache`.
@@ -94,7 +94,7 @@ pub enum Watched {
 }
 
 /// A notification from a watch.
-pub enum Change {
+pub(super) enum Change {
     /// An object exists or has changed.
     Applied(Value),
     Deleted(Value),
@@ -103,7 +103,7 @@ pub enum Change {
 }
 
 /// A connection to a port of a pod.
-pub struct Forward {
+pub(super) struct Forward {
     pub stream: DuplexStream,
     forwarder: Portforwarder,
 }
@@ -115,14 +115,14 @@ impl Drop for Forward {
 }
 
 /// The API server of one region, limited to its namespace.
-pub struct Api {
+pub(super) struct Api {
     pub config: RegionConfig,
     /// Built on first use, and again after a failure, so that a changed kubeconfig is read.
     client: tokio::sync::Mutex<Option<Client>>,
 }
 
 impl Api {
-    pub fn new(config: RegionConfig) -> Api {
+    pub(super) fn new(config: RegionConfig) -> Api {
         Api {
             config,
             client: tokio::sync::Mutex::default(),
@@ -221,13 +221,13 @@ impl Api {
         format!("/api/v1/namespaces/{}/{path}", self.config.namespace)
     }
 
-    pub async fn cache(&self, name: &str) -> Result<Option<Resource>, ApiError> {
+    pub(super) async fn cache(&self, name: &str) -> Result<Option<Resource>, ApiError> {
         let url = format!("{}/{name}", self.caches_url());
         let reply = self.send_optional(Method::GET, &url).await?;
         reply.as_deref().map(parse_cache).transpose()
     }
 
-    pub async fn create_cache(&self, manifest: &Value) -> Result<Resource, ApiError> {
+    pub(super) async fn create_cache(&self, manifest: &Value) -> Result<Resource, ApiError> {
         let url = format!("{}?{WRITE_QUERY}", self.caches_url());
         match self.send(Method::POST, &url, Some(manifest)).await {
             Err(ApiError::Refused { code: 404, message }) => Err(ApiError::Refused {
@@ -243,19 +243,23 @@ impl Api {
     }
 
     /// Applies a JSON merge patch.
-    pub async fn patch_cache(&self, name: &str, patch: &Value) -> Result<Resource, ApiError> {
+    pub(super) async fn patch_cache(
+        &self,
+        name: &str,
+        patch: &Value,
+    ) -> Result<Resource, ApiError> {
         let url = format!("{}/{name}?{WRITE_QUERY}", self.caches_url());
         parse_cache(&self.send(Method::PATCH, &url, Some(patch)).await?)
     }
 
     /// Deletes a `Cache`. Kubernetes then deletes the objects that it owns.
-    pub async fn delete_cache(&self, name: &str) -> Result<(), ApiError> {
+    pub(super) async fn delete_cache(&self, name: &str) -> Result<(), ApiError> {
         let url = format!("{}/{name}", self.caches_url());
         self.send_optional(Method::DELETE, &url).await.map(drop)
     }
 
     /// The entries of a Secret; none if it does not exist.
-    pub async fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, ApiError> {
+    pub(super) async fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, ApiError> {
         #[derive(Deserialize)]
         struct Secret {
             #[serde(default)]
@@ -272,7 +276,7 @@ impl Api {
     }
 
     /// The last lines of a pod's log.
-    pub async fn log(&self, pod: &str) -> Result<String, ApiError> {
+    pub(super) async fn log(&self, pod: &str) -> Result<String, ApiError> {
         let url = self.core_url(format_args!(
             "pods/{pod}/log?container=pontoon&tailLines={POD_LOG_LINES_MAX}\
              &limitBytes={POD_LOG_LEN_MAX}"
@@ -281,7 +285,7 @@ impl Api {
     }
 
     /// Evicts a pod. Fails with status 429 while the disruption budget forbids that.
-    pub async fn evict(&self, pod: &str) -> Result<(), ApiError> {
+    pub(super) async fn evict(&self, pod: &str) -> Result<(), ApiError> {
         let url = self.core_url(format_args!("pods/{pod}/eviction"));
         let eviction =
             json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
@@ -289,7 +293,7 @@ impl Api {
         reply.map(drop)
     }
 
-    pub async fn forward(&self, pod: &str, port: u16) -> Result<Forward, ApiError> {
+    pub(super) async fn forward(&self, pod: &str, port: u16) -> Result<Forward, ApiError> {
         let opened = async {
             let pods = kube::Api::<Pod>::namespaced(self.client().await?, &self.config.namespace);
             let forwarder = pods.portforward(pod, &[port]).await;
@@ -302,7 +306,11 @@ impl Api {
     }
 
     /// Reports all objects and then their changes, until the first error, which it returns.
-    pub async fn watch(&self, kind: Watched, report: &mut (dyn FnMut(Change) + Send)) -> ApiError {
+    pub(super) async fn watch(
+        &self,
+        kind: Watched,
+        report: &mut (dyn FnMut(Change) + Send),
+    ) -> ApiError {
         let client = match timeout(REQUEST_TIMEOUT, self.client()).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => return error,

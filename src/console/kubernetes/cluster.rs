@@ -25,7 +25,7 @@ use crate::{Console, auth};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 
-pub struct Cluster {
+pub(super) struct Cluster {
     pub cloud: String,
     pub region: String,
     pub api: Api,
@@ -58,7 +58,7 @@ impl<T> Mirror<T> {
 }
 
 impl Cluster {
-    pub fn new(cloud: String, region: String, config: RegionConfig) -> Cluster {
+    pub(super) fn new(cloud: String, region: String, config: RegionConfig) -> Cluster {
         Cluster {
             cloud,
             region,
@@ -69,17 +69,17 @@ impl Cluster {
         }
     }
 
-    pub fn config(&self) -> &RegionConfig {
+    pub(super) fn config(&self) -> &RegionConfig {
         &self.api.config
     }
 
     /// The mirror's copy of a `Cache`. It may be slightly out of date.
-    pub fn cache(&self, name: &str) -> Option<Arc<Resource>> {
+    pub(super) fn cache(&self, name: &str) -> Option<Arc<Resource>> {
         self.caches.lock().items.get(name).cloned()
     }
 
     /// A `Cache` of at least this generation: from the mirror, or else from the API server.
-    pub async fn read(
+    pub(super) async fn read(
         &self,
         name: &str,
         generation: i64,
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// All events about a `Cache`, oldest first; `None` while they are not known.
-    pub fn events(&self, name: &str) -> Option<Vec<CacheEvent>> {
+    pub(super) fn events(&self, name: &str) -> Option<Vec<CacheEvent>> {
         let mirror = self.events.lock();
         let cache_events = mirror.items.get(name).into_iter().flat_map(|e| e.values());
         let mut events: Vec<CacheEvent> = cache_events.cloned().collect();
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Runs for as long as the console does.
-    pub async fn run(self: Arc<Self>, console: Arc<Console>) {
+    pub(super) async fn run(self: Arc<Self>, console: Arc<Console>) {
         tokio::join!(
             self.keep_watching(&console, Watched::Caches),
             self.keep_watching(&console, Watched::Events),
@@ -118,7 +118,7 @@ impl Cluster {
                     Watched::Events => self.event_changed(change),
                 };
                 if let Some(name) = changed {
-                    console.board.ring(&name);
+                    console.status_cache.wake(&name);
                 }
             };
 

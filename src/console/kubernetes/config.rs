@@ -13,16 +13,16 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 use crate::catalog::Source;
 
 /// The placeholder for a Service's host name in `service_annotations`.
-pub const HOST: &str = "{host}";
+pub(super) const HOST: &str = "{host}";
 const SERVICE_TYPES: [&str; 3] = ["ClusterIP", "NodePort", "LoadBalancer"];
 
 /// The Kubernetes regions, by cloud ID and region ID.
-pub type Regions = BTreeMap<(String, String), RegionConfig>;
+pub(crate) type Regions = BTreeMap<(String, String), RegionConfig>;
 
 /// Where and how the caches of one region are created.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RegionConfig {
+pub(crate) struct RegionConfig {
     pub namespace: String,
     pub context: Option<String>,
     pub kubeconfig: Option<PathBuf>,
@@ -44,7 +44,10 @@ pub struct RegionConfig {
 ///
 /// # Errors
 /// When a table is invalid.
-pub fn take_regions(catalog: &mut DeTable<'_>, source: Source<'_>) -> anyhow::Result<Regions> {
+pub(crate) fn take_regions(
+    catalog: &mut DeTable<'_>,
+    source: Source<'_>,
+) -> anyhow::Result<Regions> {
     let mut regions = Regions::new();
     for cloud in tables(catalog, "cloud") {
         let cloud_id = string(cloud, "id").unwrap_or_default();

@@ -21,7 +21,7 @@ const OPEN_OUTAGE: &str = "kubernetes-outage";
 
 /// An event about a `Cache`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CacheEvent {
+pub(super) struct CacheEvent {
     pub uid: String,
     /// The number of occurrences.
     count: u64,
@@ -34,7 +34,7 @@ pub struct CacheEvent {
 }
 
 impl CacheEvent {
-    pub fn order(&self) -> (i64, u64) {
+    pub(super) fn order(&self) -> (i64, u64) {
         (self.at_ms, self.version)
     }
 
@@ -44,7 +44,7 @@ impl CacheEvent {
 }
 
 /// An event of the core API, and the name of the `Cache` that it is about.
-pub fn parse(object: &Value) -> Option<(String, CacheEvent)> {
+pub(super) fn parse(object: &Value) -> Option<(String, CacheEvent)> {
     let text = |pointer: &str| object.pointer(pointer)?.as_str();
     let times = [
         "/series/lastObservedTime",
@@ -114,7 +114,7 @@ fn kind_of(reason: &str, is_warning: bool) -> &'static str {
 }
 
 /// Records those of a service's `events` that are new. Returns whether there were any.
-pub fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow::Result<bool> {
+pub(super) fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow::Result<bool> {
     let setting = format!("{COPIED}/{id}");
     let copied = console.store.setting(&setting)?.unwrap_or_default();
     let copied: BTreeSet<&str> = copied.split(' ').collect();

@@ -16,7 +16,7 @@ use super::manifest::Resource;
 const OUTAGE_MIN_MS: i64 = 30_000;
 
 /// The health of a service whose `Cache` exists.
-pub fn health(service: &Service, cache: &Resource, live: &ServiceStatus) -> Health {
+pub(super) fn health(service: &Service, cache: &Resource, live: &ServiceStatus) -> Health {
     let phase = cache.status.phase.as_str();
     let is_changing = !cache.is_observed() || !service.restore.is_empty();
     let answering = live.nodes.iter().filter(|node| node.answers).count();
@@ -42,7 +42,7 @@ pub fn health(service: &Service, cache: &Resource, live: &ServiceStatus) -> Heal
 }
 
 /// The recovery sources of a cache whose majority is lost or has long been unreachable.
-pub fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption> {
+pub(super) fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption> {
     let ready = status
         .conditions
         .iter()
@@ -74,7 +74,7 @@ pub fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption
 }
 
 /// Where the service runs, and which guarantees do not apply there.
-pub fn notes(cache: &Resource, namespace: &str) -> Vec<String> {
+pub(super) fn notes(cache: &Resource, namespace: &str) -> Vec<String> {
     let mut notes = vec![format!(
         "Runs on Kubernetes as the Cache {} in the namespace {namespace}. The plan's memory and \
          CPU limits are enforced, and its disk is the size of each volume.",

@@ -22,7 +22,7 @@ use crate::catalog::{self, Catalog, Plan};
 use crate::{Error, checked_name};
 
 /// The label of every `Cache` that a console created.
-pub const LABEL: &str = "pontoon.dev/console";
+pub(super) const LABEL: &str = "pontoon.dev/console";
 
 // Annotations with everything else that is needed to adopt the service.
 const NAME: &str = "console.pontoon.dev/name";
@@ -40,7 +40,7 @@ const RETENTION_DAYS_MAX: u32 = 35;
 
 /// A `Cache` as it was read.
 #[derive(Debug, Clone, Default)]
-pub struct Resource {
+pub(crate) struct Resource {
     pub name: String,
     pub generation: i64,
     pub created_ms: i64,
@@ -50,7 +50,7 @@ pub struct Resource {
 }
 
 impl Resource {
-    pub fn parse(mut object: Value) -> Option<Resource> {
+    pub(crate) fn parse(mut object: Value) -> Option<Resource> {
         let mut metadata = object.get_mut("metadata")?.take();
         let created = millis(metadata["creationTimestamp"].as_str()?).ok()?;
         Some(Resource {
@@ -66,25 +66,25 @@ impl Resource {
     }
 
     /// The value of an annotation, or an empty string.
-    pub fn annotation(&self, key: &str) -> &str {
+    pub(crate) fn annotation(&self, key: &str) -> &str {
         self.annotations[key].as_str().unwrap_or_default()
     }
 
     /// The IDs of the cloud and the region in which the `Cache` was created.
-    pub fn place(&self) -> (&str, &str) {
+    pub(crate) fn place(&self) -> (&str, &str) {
         (self.annotation(CLOUD), self.annotation(REGION))
     }
 
     /// Whether the status describes the current spec.
-    pub fn is_observed(&self) -> bool {
+    pub(crate) fn is_observed(&self) -> bool {
         self.status.observed_generation >= Some(self.generation)
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.spec["stopped"] == true
     }
 
-    pub fn has_backups(&self) -> bool {
+    pub(crate) fn has_backups(&self) -> bool {
         self.spec["backup"].is_object()
     }
 
@@ -106,7 +106,7 @@ impl Resource {
 }
 
 /// Refuses a plan that the resource definition would not admit.
-pub fn check_plan(plan: &Plan) -> Result<(), Error> {
+pub(crate) fn check_plan(plan: &Plan) -> Result<(), Error> {
     let need = if plan.memory_mib < 128 {
         "memory_mib must be at least 128"
     } else if (1..10).contains(&plan.cpu_percent) {
@@ -146,7 +146,7 @@ fn differences(actual: &Value, wanted: Value) -> Map<String, Value> {
 
 /// The merge patch that brings `cache` in line with `service`, if it needs one. Backups are kept
 /// for at least `held_days`.
-pub fn patch(
+pub(super) fn patch(
     catalog: &Catalog,
     config: &RegionConfig,
     service: &Service,
@@ -207,7 +207,7 @@ pub fn patch(
 }
 
 /// The `Cache` of a new service.
-pub fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
+pub(super) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
     let mut cache = patch(catalog, config, service, 0, &Resource::default()).unwrap_or_default();
     cache["apiVersion"] = json!(Cache::api_version(&()));
     cache["kind"] = json!(Cache::kind(&()));
@@ -253,7 +253,7 @@ pub fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) ->
 ///
 /// # Errors
 /// When its plan is unknown.
-pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
+pub(super) fn service_of(cache: &Resource) -> anyhow::Result<Service> {
     let spec = CacheSpec {
         plan: cache.tier(),
         memory: cache.memory(),

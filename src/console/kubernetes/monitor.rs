@@ -61,7 +61,7 @@ struct Problem {
     reported: Option<String>,
 }
 
-pub struct Monitor {
+pub(super) struct Monitor {
     console: Arc<Console>,
     remote: Arc<Remote>,
     service: Service,
@@ -83,9 +83,9 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(console: Arc<Console>, remote: Arc<Remote>, service: Service) -> Monitor {
+    pub(super) fn new(console: Arc<Console>, remote: Arc<Remote>, service: Service) -> Monitor {
         Monitor {
-            wakeup: console.board.register(&service.id),
+            wakeup: console.status_cache.register(&service.id),
             nodes: Nodes::new(console.kubernetes.dir.join(&service.id)),
             availability: availability::Monitor::start(
                 console.clone(),
@@ -107,7 +107,7 @@ impl Monitor {
     }
 
     /// Runs until the service is deleted.
-    pub async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         loop {
             let now = Instant::now();
             if self.problem.as_ref().is_none_or(|p| p.retry_at <= now) {

@@ -29,7 +29,7 @@ use crate::provider::{DeployedNode, Deployment};
 /// How long new status streams may take to deliver their first reports.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub struct Nodes {
+pub(super) struct Nodes {
     dir: PathBuf,
     /// The cluster that the admin certificate is for; empty until there is one.
     cluster_id: String,
@@ -48,7 +48,7 @@ fn names<'a>(cluster: &'a Cluster, cache: &'a Resource) -> Names<'a> {
 
 impl Nodes {
     /// The certificate is kept in `dir`.
-    pub fn new(dir: PathBuf) -> Nodes {
+    pub(super) fn new(dir: PathBuf) -> Nodes {
         Nodes {
             dir,
             cluster_id: String::new(),
@@ -58,12 +58,12 @@ impl Nodes {
         }
     }
 
-    pub fn watcher(&self) -> Option<&Watcher> {
+    pub(super) fn watcher(&self) -> Option<&Watcher> {
         self.watcher.as_ref().map(|(_, watcher)| watcher)
     }
 
     /// The latest statuses that the nodes have reported.
-    pub fn view(&self) -> Topology {
+    pub(super) fn view(&self) -> Topology {
         let view = self
             .watcher()
             .map(|watcher| watcher.view().borrow().clone());
@@ -71,12 +71,12 @@ impl Nodes {
     }
 
     /// Why a node cannot be reached.
-    pub fn failure(&self) -> Option<String> {
+    pub(super) fn failure(&self) -> Option<String> {
         self.tunnels.values().find_map(Tunnel::failure)
     }
 
     /// Closes all connections and deletes the certificate.
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         let _ = std::fs::remove_dir_all(&self.dir);
         *self = Nodes::new(self.dir.clone());
     }
@@ -92,7 +92,7 @@ impl Nodes {
     }
 
     /// Reads the connection details and the admin certificate, as far as they exist yet.
-    pub async fn read_secrets(
+    pub(super) async fn read_secrets(
         &mut self,
         cluster: &Cluster,
         cache: &Resource,
@@ -122,7 +122,11 @@ impl Nodes {
     }
 
     /// Follows the nodes that the status of `cache` lists.
-    pub async fn follow(&mut self, cluster: &Arc<Cluster>, cache: &Resource) -> anyhow::Result<()> {
+    pub(super) async fn follow(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        cache: &Resource,
+    ) -> anyhow::Result<()> {
         let is_up = !cache.is_stopped() && !self.cluster_id.is_empty();
         let reports = cache.status.nodes.iter();
         let reports: Vec<_> = reports.filter(|n| is_up && !n.machine.is_empty()).collect();
@@ -185,7 +189,7 @@ impl Nodes {
 
     /// Describes the service as a [`Deployment`]. Fields that only the planner needs are left
     /// empty.
-    pub fn deployment(&self, cluster: &Cluster, cache: &Resource) -> Deployment {
+    pub(super) fn deployment(&self, cluster: &Cluster, cache: &Resource) -> Deployment {
         let names = names(cluster, cache);
         let node = |report: &NodeReport| DeployedNode {
             id: report.id,

@@ -101,14 +101,14 @@ impl Remote {
     }
 
     /// The backups that the operator has reported, oldest first.
-    pub fn backups(&self) -> Result<Vec<Backup>, Error> {
+    pub(crate) fn backups(&self) -> Result<Vec<Backup>, Error> {
         let cache = self.cache()?;
         require_backups(&cache)?;
         Ok(backups_of(&cache))
     }
 
     /// Takes a full backup or archives the log, and returns the new backups.
-    pub async fn back_up(&self, is_full: bool) -> Result<Vec<Backup>, Error> {
+    pub(crate) async fn back_up(&self, is_full: bool) -> Result<Vec<Backup>, Error> {
         let _guard = self.backup_request.lock().await;
         let before = self.backups()?;
         let (annotation, what, limit) = if is_full {
@@ -142,7 +142,7 @@ impl Remote {
     /// Archives the last writes of a service that is being deleted, so that undeleting it loses
     /// nothing. It polls the API server, because the monitor is the caller and observes nothing
     /// meanwhile.
-    pub async fn archive_before_deletion(&self, console: &Console) {
+    pub(crate) async fn archive_before_deletion(&self, console: &Console) {
         let id = self.id.as_str();
         let token = new_token();
         let started_ms = now_ms();
@@ -177,7 +177,11 @@ impl Remote {
 
     /// Records that the newest full backup is verified. The operator reports only the time of the
     /// last verification, so this is how older backups keep theirs.
-    pub fn record_verification(&self, console: &Console, cache: &Resource) -> anyhow::Result<()> {
+    pub(crate) fn record_verification(
+        &self,
+        console: &Console,
+        cache: &Resource,
+    ) -> anyhow::Result<()> {
         let Some(report) = &cache.status.backup else {
             return Ok(());
         };
@@ -193,7 +197,7 @@ impl Remote {
     }
 
     /// Asks the operator to generate a password, and waits until it is in the connection details.
-    pub async fn rotate(&self, console: &Console, overlap: Duration) -> Result<(), Error> {
+    pub(crate) async fn rotate(&self, console: &Console, overlap: Duration) -> Result<(), Error> {
         let cache = self.cache()?;
         if let Some(secret) = cache.spec["passwordSecret"].as_str() {
             return Err(Error::Conflict(format!(
@@ -220,14 +224,14 @@ impl Remote {
                 return Err(still_requested("password rotation", ROTATION_TIMEOUT));
             }
             self.secrets_are_stale.store(true, Ordering::Relaxed);
-            console.board.ring(&self.id);
+            console.status_cache.wake(&self.id);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Evicts a node's pod. The operator then creates it again on the same volume.
-    pub async fn restart_node(&self, node: u64) -> Result<(), Error> {
+    pub(crate) async fn restart_node(&self, node: u64) -> Result<(), Error> {
         let api = &self.cluster()?.api;
         let pod = self.pod(node)?;
         let started = Instant::now();
@@ -242,7 +246,7 @@ impl Remote {
     }
 
     /// The end of a node's log.
-    pub async fn log(&self, node: u64) -> Result<String, Error> {
+    pub(crate) async fn log(&self, node: u64) -> Result<String, Error> {
         let log = self.cluster()?.api.log(&self.pod(node)?).await?;
         let mut end = log.as_str();
         while end.len() as u64 > LOG_SHOWN_LEN {
@@ -253,7 +257,10 @@ impl Remote {
 
     /// Points `connection` at a tunnel to the primary, because the service's own host may resolve
     /// only inside Kubernetes. The URI works until the tunnel is dropped.
-    pub fn tunnel(self: &Arc<Self>, connection: &mut Connection) -> Result<Option<Tunnel>, Error> {
+    pub(crate) fn tunnel(
+        self: &Arc<Self>,
+        connection: &mut Connection,
+    ) -> Result<Option<Tunnel>, Error> {
         // Only a certificate from the cache's own CA is valid for a loopback address.
         if self.cache()?.spec["tlsSecret"].is_string() {
             return Ok(None);

@@ -93,7 +93,7 @@ fn point(choice: &RestoreChoice) -> Value {
 }
 
 /// Takes the next step of the service's restore in place. Returns the `Cache` if it was changed.
-pub async fn advance(
+pub(super) async fn advance(
     console: &Console,
     cluster: &Cluster,
     service: &Service,
@@ -210,19 +210,19 @@ fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Res
 
 impl Remote {
     /// The ID of the service's current cluster, which names its timeline.
-    pub fn cluster_id(&self) -> Result<String, Error> {
+    pub(crate) fn cluster_id(&self) -> Result<String, Error> {
         Ok(self.cache()?.status.cluster_id.clone())
     }
 
     /// Refuses a restore to a point that the backups do not reach.
-    pub async fn check_reach(&self, moment: &PointInTime) -> Result<(), Error> {
+    pub(crate) async fn check_reach(&self, moment: &PointInTime) -> Result<(), Error> {
         let is_beyond = is_beyond(&*self.cache()?, moment);
         let is_archived = is_beyond && self.back_up(false).await.is_ok();
         check_reach(&*self.cache()?, moment, is_archived)
     }
 
     /// Records which cluster's data the next restore or recovery replaces.
-    pub fn confirm_restore(&self, console: &Console) -> Result<(), Error> {
+    pub(crate) fn confirm_restore(&self, console: &Console) -> Result<(), Error> {
         let id = &self.id;
         let cache = self.cache()?;
         let is_pending = !console.service(id)?.restore.is_empty();
@@ -238,7 +238,7 @@ impl Remote {
 
     /// Creates `fork` from this service's backups, or waits for the `Cache` that an earlier console
     /// created for it. A `Cache` whose restore fails is deleted.
-    pub async fn fork(
+    pub(crate) async fn fork(
         &self,
         console: &Arc<Console>,
         fork: Service,

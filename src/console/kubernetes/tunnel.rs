@@ -27,7 +27,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 type Target = Box<dyn Fn() -> Option<String> + Send>;
 
 /// Dropping it closes the listener and all connections.
-pub struct Tunnel {
+pub(crate) struct Tunnel {
     pub addr: SocketAddr,
     failure: Arc<Mutex<Option<Failure>>>,
     task: JoinHandle<()>,

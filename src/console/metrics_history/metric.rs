@@ -14,7 +14,7 @@ use crate::Error;
 // The order is that of the history files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, EnumCount, VariantArray)]
 #[serde(rename_all = "snake_case")]
-pub enum Metric {
+pub(crate) enum Metric {
     Operations,
     CommitP50,
     CommitP99,
@@ -49,7 +49,7 @@ pub enum Unit {
 
 impl Metric {
     /// The unit of the metric's values.
-    pub fn unit(self) -> Unit {
+    pub(crate) fn unit(self) -> Unit {
         use Metric::*;
         match self {
             Operations | Evictions => Unit::PerSecond,
@@ -73,18 +73,18 @@ impl Metric {
 /// Every metric over one period, as a value and its weight in a mean: the seconds, calls or lookups
 /// that it covers. A metric without weight has no value.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Reading(pub(super) [(f64, f64); Metric::COUNT]);
+pub(crate) struct Reading(pub(super) [(f64, f64); Metric::COUNT]);
 
 impl Reading {
     /// `measure` returns a metric's value and weight.
-    pub fn new(measure: impl Fn(Metric) -> Option<(f64, f64)>) -> Reading {
+    pub(crate) fn new(measure: impl Fn(Metric) -> Option<(f64, f64)>) -> Reading {
         Reading(std::array::from_fn(|index| {
             let measured = measure(Metric::VARIANTS[index]);
             measured.filter(|m| m.1 > 0.0).unwrap_or_default()
         }))
     }
 
-    pub fn value(&self, metric: Metric) -> Option<f64> {
+    pub(crate) fn value(&self, metric: Metric) -> Option<f64> {
         let (value, weight) = self.0[metric as usize];
         (weight > 0.0).then_some(value)
     }
@@ -172,7 +172,7 @@ impl Range {
 
 /// A service's metric history.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// The period that the series cover.
     pub range: Range,
     /// The start of the first point, in Unix milliseconds.
@@ -188,7 +188,7 @@ pub struct Metrics {
 
 /// One metric over time.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct Series {
+pub(crate) struct Series {
     /// What was measured.
     pub name: Metric,
     /// The unit of the values.
@@ -242,7 +242,7 @@ impl Metrics {
     }
 
     /// The values of one metric, oldest first.
-    pub fn values(&self, metric: Metric) -> &[Option<f64>] {
+    pub(crate) fn values(&self, metric: Metric) -> &[Option<f64>] {
         let series = self.series.iter().find(|series| series.name == metric);
         series.map_or(&[], |series| &series.values)
     }

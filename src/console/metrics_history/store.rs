@@ -32,13 +32,13 @@ const SUFFIXES: [&str; Metric::COUNT.div_ceil(METRICS_PER_FILE)] = ["", ".2"];
 type Slot = [[u8; 8]; 2 + 2 * METRICS_PER_FILE];
 
 /// The directory of history files, which are named after the services' IDs.
-pub struct History {
+pub(crate) struct History {
     dir: PathBuf,
 }
 
 impl History {
     /// `dir` is created with the first reading.
-    pub fn new(dir: PathBuf) -> History {
+    pub(crate) fn new(dir: PathBuf) -> History {
         History { dir }
     }
 
@@ -47,7 +47,7 @@ impl History {
     }
 
     /// Adds a reading to the point of each range that contains `at_ms`.
-    pub async fn record(&self, id: &str, at_ms: i64, reading: Reading) -> io::Result<()> {
+    pub(crate) async fn record(&self, id: &str, at_ms: i64, reading: Reading) -> io::Result<()> {
         let dir = self.dir.clone();
         let paths = self.paths(id);
         let record = move || {
@@ -59,7 +59,7 @@ impl History {
     }
 
     /// The points of `range` from `start_ms` on.
-    pub fn read(&self, id: &str, range: Range, start_ms: i64) -> io::Result<Vec<Reading>> {
+    pub(crate) fn read(&self, id: &str, range: Range, start_ms: i64) -> io::Result<Vec<Reading>> {
         let mut points = vec![Reading::default(); range.points() as usize];
         for (part, path) in self.paths(id).iter().enumerate() {
             let file = match File::open(path) {
@@ -75,12 +75,12 @@ impl History {
     }
 
     /// Deletes a service's history.
-    pub fn remove(&self, id: &str) {
+    pub(crate) fn remove(&self, id: &str) {
         self.paths(id).iter().for_each(|path| remove_file(path));
     }
 
     /// Deletes the history of all other services, which a console that was killed may have left.
-    pub fn retain(&self, services: &[Service]) {
+    pub(crate) fn retain(&self, services: &[Service]) {
         let kept: HashSet<PathBuf> = services.iter().flat_map(|s| self.paths(&s.id)).collect();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             if !kept.contains(&entry.path()) {

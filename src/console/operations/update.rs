@@ -114,7 +114,7 @@ impl Operations {
             text += &format!("; the previous backup history is kept for {GRACE_DAYS} more days");
         }
         self.note(Some(id), "plan", &text);
-        self.console.board.ring(id);
+        self.console.status_cache.wake(id);
         Ok(())
     }
 
@@ -170,7 +170,7 @@ impl Operations {
             )
         };
         self.note(Some(id), "recovery", &text);
-        self.console.board.ring(id);
+        self.console.status_cache.wake(id);
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl Operations {
                     "upgrade",
                     &format!("scheduled upgrade to {scheduled} canceled"),
                 );
-                self.console.board.ring(id);
+                self.console.status_cache.wake(id);
             }
             return Ok(());
         }
@@ -217,7 +217,7 @@ impl Operations {
             ),
         };
         self.note(Some(id), "upgrade", &text);
-        self.console.board.ring(id);
+        self.console.status_cache.wake(id);
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Operations {
             self.console.store.set_window(id, window)?;
             let text = format!("maintenance window set to {}", window.text());
             self.note(Some(id), "upgrade", &text);
-            self.console.board.ring(id);
+            self.console.status_cache.wake(id);
         }
         Ok(())
     }
@@ -275,7 +275,7 @@ impl Operations {
             self.console.store.set_backup_hour(id, hour)?;
             let text = format!("daily full backup scheduled for {hour:02}:00 UTC");
             self.note(Some(id), "backup", &text);
-            self.console.board.ring(id);
+            self.console.status_cache.wake(id);
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ const FILE: &str = "service-plan";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AppliedPlan {
+pub(super) struct AppliedPlan {
     /// The plan's ID in the catalog.
     pub id: String,
     /// By node ID, the processes that ran when the disk limit last changed. A node reads that limit
@@ -27,12 +27,12 @@ pub struct AppliedPlan {
 }
 
 impl AppliedPlan {
-    pub fn read(dir: &Path) -> AppliedPlan {
+    pub(super) fn read(dir: &Path) -> AppliedPlan {
         let text = std::fs::read(dir.join(FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(super) fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let path = dir.join(FILE);
         fs::replace_unsynced(&path, &serde_json::to_vec(self)?, 0o600)
             .with_context(|| path.display().to_string())
@@ -40,7 +40,7 @@ impl AppliedPlan {
 
     /// The plan ID of a cluster whose spec has `tier`. A restore, for example, changes the tier
     /// without updating the record.
-    pub fn id_for(self, tier: &str) -> String {
+    pub(super) fn id_for(self, tier: &str) -> String {
         if Plan::of_id(&self.id).is_some_and(|own| own.name() == tier) {
             self.id
         } else {
@@ -50,14 +50,14 @@ impl AppliedPlan {
 }
 
 /// The processes of the running data nodes, by node ID.
-pub fn data_pids(dir: &Path) -> BTreeMap<u64, u32> {
+pub(super) fn data_pids(dir: &Path) -> BTreeMap<u64, u32> {
     let nodes = StatusFile::read(dir).unwrap_or_default().nodes;
     let data = nodes.iter().filter(|node| !node.witness);
     data.filter_map(|node| Some((node.id, node.pid?))).collect()
 }
 
 /// The nodes that still run with an earlier disk limit.
-pub fn outdated_nodes(dir: &Path) -> Vec<u64> {
+pub(super) fn outdated_nodes(dir: &Path) -> Vec<u64> {
     let mut pids = AppliedPlan::read(dir).outdated_pids;
     if !pids.is_empty() {
         let running = data_pids(dir);

@@ -15,7 +15,7 @@ const ORIGINAL_MEMORY_MIB: u64 = 1024;
 
 /// The machine's capacity, in MiB.
 #[derive(Debug, Clone, Copy)]
-pub struct Host {
+pub(super) struct Host {
     /// The physical memory, or the limit of this process's control group if that is lower.
     memory_mib: u64,
     disk_mib: u64,
@@ -24,7 +24,7 @@ pub struct Host {
 
 impl Host {
     /// Measures this machine, and the file system of `dir`.
-    pub fn measure(dir: &Path) -> Host {
+    pub(super) fn measure(dir: &Path) -> Host {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let physical = physical_memory(&read("/proc/meminfo"));
         let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
@@ -41,7 +41,7 @@ impl Host {
     }
 
     /// Returns the reason if the machine cannot hold all data nodes of `plan`.
-    pub fn check(self, plan: &Plan) -> Result<(), String> {
+    pub(super) fn check(self, plan: &Plan) -> Result<(), String> {
         let memory_mib = u64::from(plan.memory_mib);
         // Earlier releases accepted a plan without a size on any machine, and it worked while it
         // held little data. Such a plan is refused only if even one node cannot fit.
@@ -80,7 +80,7 @@ impl Host {
 
 /// Returns the reason if a node of `plan` could not open a file for each client. Nodes inherit this
 /// process's limit, in containers too, and raise it in the same way.
-pub fn check_open_files(plan: &Plan) -> Result<(), String> {
+pub(super) fn check_open_files(plan: &Plan) -> Result<(), String> {
     let clients = plan.max_connections();
     let files = clients + OWN_FILES;
     let raised = ensure_open_files(files, &format!("{clients} connections"));

@@ -156,7 +156,7 @@ impl Reconciler {
             }
             Action::Join(new) => self.join(new, view, deployment).await?,
             Action::Restart(node) => {
-                self.restarting = console.board.restarting(&id);
+                self.restarting = console.status_cache.restarting(&id);
                 if self.restarting.is_none() {
                     // Another node is restarting. Try again in the next pass.
                     return Ok(());

@@ -29,7 +29,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For each node that has hung, the number of restarts and the time of the last.
 #[derive(Debug, Default)]
-pub struct Record(BTreeMap<u64, (u32, Instant)>);
+pub(super) struct Record(BTreeMap<u64, (u32, Instant)>);
 
 impl Record {
     /// Whether a node that has been unresponsive since `silent_since` is due for a restart.
@@ -88,7 +88,7 @@ impl Reconciler {
     pub(super) async fn restart_hung_node(&mut self, node: u64) -> anyhow::Result<()> {
         let console = self.console.clone();
         let id = self.service.id.clone();
-        self.restarting = console.board.restarting(&id);
+        self.restarting = console.status_cache.restarting(&id);
         if self.restarting.is_none() {
             // Another node is restarting. Try again in the next pass.
             return Ok(());

@@ -19,7 +19,7 @@ use crate::{now_ms, quorum_loss};
 const HOST_TIMEOUT_MS: u64 = 30_000;
 
 /// Builds the planner's view of a service.
-pub fn observe(
+pub(crate) fn observe(
     service: &Service,
     program: &str,
     deployment: Option<&Deployment>,
@@ -128,7 +128,7 @@ fn voter_to_move(
 }
 
 /// A node's status as the API shows it.
-pub fn node_of(
+pub(crate) fn node_of(
     deployed: &DeployedNode,
     observed: Option<&NodeStatus>,
     reply: &StatusReply,
@@ -159,7 +159,7 @@ pub fn node_of(
 }
 
 /// A node's role. A deposed primary that still claims the role is `unknown`.
-pub fn role_of(view: &Topology, id: u64) -> String {
+pub(crate) fn role_of(view: &Topology, id: u64) -> String {
     let role = view
         .nodes
         .get(&id)
@@ -171,7 +171,7 @@ pub fn role_of(view: &Topology, id: u64) -> String {
 }
 
 /// The alert conditions of each node.
-pub fn node_conditions(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>> {
+pub(crate) fn node_conditions(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>> {
     let now = Instant::now();
     let now_ms = now_ms();
     let committed = committed(view);
@@ -190,7 +190,7 @@ pub fn node_conditions(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>>
 }
 
 /// The primary's commit index; 0 if it is unknown.
-pub fn committed(view: &Topology) -> u64 {
+pub(crate) fn committed(view: &Topology) -> u64 {
     let primary = view.primary.and_then(|(id, _)| view.nodes.get(&id));
     let reply = primary.and_then(|o| o.status.as_ref());
     reply.map_or(0, |s| s.committed)
@@ -206,7 +206,7 @@ fn lag_of(committed: u64, reply: &StatusReply) -> u64 {
 }
 
 /// Whether the status of any responsive node satisfies `predicate`.
-pub fn any_node_reports(view: &Topology, predicate: impl Fn(&StatusReply) -> bool) -> bool {
+pub(crate) fn any_node_reports(view: &Topology, predicate: impl Fn(&StatusReply) -> bool) -> bool {
     let now = Instant::now();
     let mut all = view.nodes.values().filter(|o| o.answers(now));
     all.any(|o| o.status.as_ref().is_some_and(&predicate))

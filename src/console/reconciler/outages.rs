@@ -269,7 +269,7 @@ async fn hangs_up(addr: impl ToSocketAddrs) -> bool {
 
 /// The outage monitor of one service.
 #[derive(Default)]
-pub struct Monitor {
+pub(super) struct Monitor {
     detector: Detector,
     prober: Prober,
     /// The record in the database; `None` until it has been read.
@@ -278,7 +278,7 @@ pub struct Monitor {
 
 impl Monitor {
     /// Whether the service endpoint has a reported outage and still fails.
-    pub fn is_endpoint_down(&self) -> bool {
+    pub(super) fn is_endpoint_down(&self) -> bool {
         self.detector.record.gateway_down && self.detector.failing_since.is_some()
     }
 }

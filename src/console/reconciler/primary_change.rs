@@ -151,7 +151,7 @@ impl Console {
         to: u64,
     ) -> Result<tonic::Response<ChangeReply>, tonic::Status> {
         // The reconciler may observe the new primary before the reply arrives.
-        let requests = &self.board.switchovers;
+        let requests = &self.status_cache.switchovers;
         let earlier = requests.lock().insert(id.into(), Instant::now());
         let result = with_timeout(primary.transfer(NodeRequest { id: to })).await;
         // A refused request must not cancel an earlier one that is still in progress.
@@ -163,7 +163,7 @@ impl Console {
 
     /// Whether the change of primary that was just observed had been requested.
     fn take_switchover(&self, id: &str) -> bool {
-        let requested = self.board.switchovers.lock().remove(id);
+        let requested = self.status_cache.switchovers.lock().remove(id);
         requested.is_some_and(|at| at.elapsed() < SWITCHOVER_WINDOW)
     }
 }

@@ -11,10 +11,14 @@ use crate::provider::Deployment;
 /// An uptime below this many seconds means that the old primary restarted.
 const RECENT_RESTART_S: u64 = 10;
 /// The reason for a primary that is still running.
-pub const STEPPED_DOWN: &str = "is healthy and stepped down";
+pub(super) const STEPPED_DOWN: &str = "is healthy and stepped down";
 
 /// Describes why node `old` is no longer the primary.
-pub fn failover_reason(old: u64, deployment: Option<&Deployment>, view: &Topology) -> &'static str {
+pub(super) fn failover_reason(
+    old: u64,
+    deployment: Option<&Deployment>,
+    view: &Topology,
+) -> &'static str {
     let node = deployment.and_then(|p| p.nodes.iter().find(|n| n.id == old));
     let peer = view.nodes.get(&old).filter(|o| o.answers(Instant::now()));
     let uptime_s = peer.and_then(|o| o.status.as_ref()).map(|s| s.uptime_s);
@@ -29,7 +33,11 @@ pub fn failover_reason(old: u64, deployment: Option<&Deployment>, view: &Topolog
 }
 
 /// Describes why node `old` is being replaced.
-pub fn replacement_reason(old: u64, deployment: Option<&Deployment>, view: &Topology) -> String {
+pub(super) fn replacement_reason(
+    old: u64,
+    deployment: Option<&Deployment>,
+    view: &Topology,
+) -> String {
     let node = deployment.and_then(|p| p.nodes.iter().find(|n| n.id == old));
     let peer = view.nodes.get(&old);
     match node {

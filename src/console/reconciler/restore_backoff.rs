@@ -14,7 +14,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// The restores that have failed since the service last had a primary.
 #[derive(Debug, Default)]
-pub struct RestoreBackoff {
+pub(super) struct RestoreBackoff {
     failures: u32,
     /// The earliest time of the next attempt, and the error of the last.
     last: Option<(Instant, String)>,
@@ -22,13 +22,13 @@ pub struct RestoreBackoff {
 
 impl RestoreBackoff {
     /// The last error, while the next attempt is being delayed.
-    pub fn pending_error(&self, now: Instant) -> Option<String> {
+    pub(super) fn pending_error(&self, now: Instant) -> Option<String> {
         let last = self.last.as_ref().filter(|(until, _)| now < *until);
         last.map(|(_, error)| error.clone())
     }
 
     /// Records a failure and starts the next delay.
-    pub fn record_failure(&mut self, error: String, now: Instant) {
+    pub(super) fn record_failure(&mut self, error: String, now: Instant) {
         let delay = doubling(RETRY_DELAY, RETRY_DELAY_MAX, self.failures);
         self.last = Some((now + delay, error));
         self.failures += 1;

@@ -10,7 +10,7 @@ use crate::provider::{DeployedNode, Deployment};
 
 /// Adds the replica and DNS URIs to the `published` connection details. `name` is the domain name
 /// in the service's certificates.
-pub fn connection_of(published: Connection, nodes: &[Node], name: &str) -> Connection {
+pub(crate) fn connection_of(published: Connection, nodes: &[Node], name: &str) -> Connection {
     let uri = |host: &str, port: &str| {
         let user = &published.user;
         let password = &published.password;
@@ -42,7 +42,7 @@ pub fn connection_of(published: Connection, nodes: &[Node], name: &str) -> Conne
 }
 
 /// Notes for users on the limits and guarantees that do not apply to this deployment.
-pub fn limits_of(
+pub(crate) fn limits_of(
     console: &Console,
     deployment: Option<&Deployment>,
     status: &ServiceStatus,
@@ -54,7 +54,7 @@ pub fn limits_of(
 }
 
 /// Warnings about voters that share a host. A replacement node is ignored until it votes.
-pub fn colocation_warnings(nodes: &[DeployedNode], status: &ServiceStatus) -> Vec<String> {
+pub(crate) fn colocation_warnings(nodes: &[DeployedNode], status: &ServiceStatus) -> Vec<String> {
     let votes = |id: u64| status.nodes.iter().any(|n| n.id == id && n.voter);
     let voters = nodes.iter().filter(|n| !n.host.is_empty() && votes(n.id));
     sharing(voters.map(|n| (n.id, n.host.as_str())))

@@ -16,7 +16,7 @@ use crate::{Console, limits, now_ms};
 
 /// The last observed status of a service.
 #[derive(Clone, PartialEq, Eq)]
-pub struct CachedStatus {
+pub(crate) struct CachedStatus {
     pub overview: Overview,
     /// The operation in progress is a restore.
     pub is_restoring: bool,
@@ -24,7 +24,7 @@ pub struct CachedStatus {
 
 /// The latest observed state of all services, by service ID.
 #[derive(Default)]
-pub struct StatusCache {
+pub(crate) struct StatusCache {
     overviews: RwLock<BTreeMap<String, CachedStatus>>,
     /// Recent metric samples, oldest first.
     samples: RwLock<HashMap<String, VecDeque<Sample>>>,
@@ -40,17 +40,17 @@ pub struct StatusCache {
 
 impl StatusCache {
     /// A service's last observed status.
-    pub fn overview(&self, id: &str) -> Option<Overview> {
+    pub(crate) fn overview(&self, id: &str) -> Option<Overview> {
         self.status(id).map(|status| status.overview)
     }
 
     /// Like [`StatusCache::overview`], with the details that the API does not show.
-    pub fn status(&self, id: &str) -> Option<CachedStatus> {
+    pub(crate) fn status(&self, id: &str) -> Option<CachedStatus> {
         self.overviews.read().get(id).cloned()
     }
 
     /// A service's recent metric samples, oldest first.
-    pub fn samples(&self, id: &str) -> Vec<Sample> {
+    pub(crate) fn samples(&self, id: &str) -> Vec<Sample> {
         let all = self.samples.read();
         all.get(id)
             .map_or_else(Vec::new, |s| s.iter().cloned().collect())
@@ -67,7 +67,7 @@ impl StatusCache {
 
     /// Takes the lock that allows one node of a service to restart at a time. Returns `None` if
     /// another restart holds it.
-    pub fn restarting(&self, id: &str) -> Option<OwnedMutexGuard<()>> {
+    pub(crate) fn restarting(&self, id: &str) -> Option<OwnedMutexGuard<()>> {
         let lock = self.restarts.lock().entry(id.into()).or_default().clone();
         let guard = lock.try_lock_owned().ok()?;
         self.restart_times.lock().insert(id.into(), now_ms());
@@ -75,17 +75,17 @@ impl StatusCache {
     }
 
     /// When the restart of one of a service's nodes was last requested.
-    pub fn last_restart_ms(&self, id: &str) -> Option<i64> {
+    pub(crate) fn last_restart_ms(&self, id: &str) -> Option<i64> {
         self.restart_times.lock().get(id).copied()
     }
 
     /// Returns the notifier on which a service's loop waits for [`StatusCache::ring`].
-    pub fn register(&self, id: &str) -> Arc<Notify> {
+    pub(crate) fn register(&self, id: &str) -> Arc<Notify> {
         self.wakeups.write().entry(id.into()).or_default().clone()
     }
 
     /// Wakes a service's loop for an immediate pass.
-    pub fn ring(&self, id: &str) {
+    pub(crate) fn wake(&self, id: &str) {
         if let Some(wakeup) = self.wakeups.read().get(id) {
             wakeup.notify_one();
         }
@@ -100,7 +100,7 @@ impl Console {
         let id = &status.overview.service.id;
         let health = status.overview.health;
         let previous = self
-            .board
+            .status_cache
             .overviews
             .write()
             .insert(id.clone(), status.clone());
@@ -119,12 +119,12 @@ impl Console {
 
     /// Removes a deleted service from the status cache, and its metric history.
     pub(crate) fn unpublish(&self, id: &str) {
-        self.board.wakeups.write().remove(id);
-        self.board.overviews.write().remove(id);
-        self.board.samples.write().remove(id);
-        self.board.restarts.lock().remove(id);
-        self.board.restart_times.lock().remove(id);
-        self.board.switchovers.lock().remove(id);
+        self.status_cache.wakeups.write().remove(id);
+        self.status_cache.overviews.write().remove(id);
+        self.status_cache.samples.write().remove(id);
+        self.status_cache.restarts.lock().remove(id);
+        self.status_cache.restart_times.lock().remove(id);
+        self.status_cache.switchovers.lock().remove(id);
         self.history.remove(id);
         self.set_durability(id, None);
         self.changed.send_modify(|n| *n += 1);

@@ -3,13 +3,13 @@
 //!
 //! Invariant: only `edit` modifies the data.
 
-pub mod blob;
+pub(crate) mod blob;
 mod database;
-pub mod edit;
+pub(crate) mod edit;
 mod field_expiry;
-pub mod keys;
-pub mod memory;
-pub mod values;
+pub(crate) mod keys;
+pub(crate) mod memory;
+pub(crate) mod values;
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -55,7 +55,7 @@ pub struct Keys {
 impl Console {
     /// The primary's slow log, newest entry first.
     pub(crate) async fn slow_log(&self, id: &str) -> Result<Vec<Slow>, Error> {
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         let reply = execute(&mut session, &["SLOWLOG", "GET", "100"]).await?;
 
         let entries = reply.as_slice().unwrap_or_default();
@@ -75,7 +75,7 @@ impl Console {
 
     /// The connected clients, in the format of CLIENT LIST.
     pub(crate) async fn clients(&self, id: &str) -> Result<Vec<String>, Error> {
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         let reply = execute(&mut session, &["CLIENT", "LIST"]).await?;
         // `text` would truncate the list.
         let lines = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
@@ -92,7 +92,7 @@ impl Console {
         pattern: &str,
         cursor: &str,
     ) -> Result<Keys, Error> {
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         execute(&mut session, &["SELECT", &db.to_string()]).await?;
 
         let pattern = if pattern.is_empty() { "*" } else { pattern };
@@ -136,7 +136,7 @@ impl Console {
         db: u32,
         key: &str,
     ) -> Result<Vec<(String, String)>, Error> {
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         execute(&mut session, &["SELECT", &db.to_string()]).await?;
         let last_index = (limits::BROWSED_MAX - 1).to_string();
         let count = limits::BROWSED_MAX.to_string();

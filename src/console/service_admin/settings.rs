@@ -125,7 +125,7 @@ pub struct Set {
 impl Console {
     /// The settings of a service.
     pub(crate) async fn settings(&self, id: &str) -> Result<Vec<Set>, Error> {
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         let mut words = vec!["CONFIG", "GET"];
         words.extend(SETTINGS.iter().map(|s| s.name));
         let reply = execute(&mut session, &words).await?;
@@ -166,7 +166,7 @@ impl Console {
             return Ok(());
         }
 
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         execute(&mut session, &words).await?;
         self.refresh_durability(id, &mut session).await;
         self.update_rules_copy(id).await;

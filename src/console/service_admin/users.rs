@@ -150,7 +150,7 @@ impl Console {
         let new = secret::make();
         let until = now_ms() + i64::try_from(overlap.as_millis()).unwrap_or(i64::MAX);
 
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         let user = old.user.as_str();
         // The service must accept the new password before it is published.
         let words = ["ACL", "SETUSER", user, &format!(">{new}")];
@@ -162,7 +162,7 @@ impl Console {
         self.store
             .add_old_password(id, &hashed(&old.password), until)?;
         self.provider.set_password(id, &new).await?;
-        self.board.ring(id);
+        self.status_cache.wake(id);
         Ok(())
     }
 
@@ -174,7 +174,7 @@ impl Console {
             return Ok(());
         };
 
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         let user = execute(&mut session, &["ACL", "GETUSER", &published.user]).await?;
         let user = user.as_slice().unwrap_or_default();
         let hashes = user
@@ -182,7 +182,7 @@ impl Console {
             .skip_while(|v| v.as_bytes() != Some(b"passwords"))
             .nth(1);
 
-        let reset_setting = format!("{}/{id}", crate::backups::STRANGE);
+        let reset_setting = format!("{}/{id}", crate::backups::STALE_PASSWORDS);
         let must_reset = self
             .store
             .setting(&reset_setting)?
@@ -211,7 +211,7 @@ impl Console {
     }
 
     /// Revokes rotated passwords whose overlap period has expired.
-    pub(crate) async fn end_passwords(&self) -> Result<(), Error> {
+    pub(crate) async fn revoke_expired_passwords(&self) -> Result<(), Error> {
         for (id, hash) in self.store.ended_passwords(now_ms())? {
             let Ok(deployment) = self.provider.place(&id) else {
                 continue;
@@ -224,7 +224,7 @@ impl Console {
             }
 
             // A service without a primary is retried in a later pass.
-            let Ok(mut session) = self.talk(&id).await else {
+            let Ok(mut session) = self.admin_session(&id).await else {
                 continue;
             };
             let words = ["ACL", "SETUSER", "default", &format!("!{hash}")];
@@ -245,7 +245,7 @@ impl Console {
 
     /// The users of a service.
     pub(crate) async fn users(&self, id: &str) -> Result<Vec<User>, Error> {
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         let reply = execute(&mut session, &["ACL", "LIST"]).await?;
         let users = texts(&reply).into_iter().map(|line| {
             let mut words = line.split(' ').skip(1);
@@ -288,7 +288,7 @@ impl Console {
             words.push(&rule);
         }
 
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         execute(&mut session, &words).await?;
         self.update_rules_copy(id).await;
         Ok(password)
@@ -312,7 +312,7 @@ impl Console {
             return Ok(());
         }
 
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         execute(&mut session, &["ACL", "SETUSER", name, &durability.rule()]).await?;
         self.update_rules_copy(id).await;
         Ok(())
@@ -320,7 +320,7 @@ impl Console {
 
     /// Removes a user, and disconnects it.
     pub(crate) async fn remove_user(&self, id: &str, name: &str) -> Result<(), Error> {
-        let mut session = self.talk(id).await?;
+        let mut session = self.admin_session(id).await?;
         match execute(&mut session, &["ACL", "DELUSER", name])
             .await?
             .as_int()

@@ -40,7 +40,7 @@ const OVERLAPS: [(u64, &str); 4] = [
 ];
 
 /// The API routes of this module.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(rotate))
         .routes(routes!(users, add_user))
@@ -169,7 +169,7 @@ async fn remove_user(
 }
 
 /// The Users tab, or with `remove=NAME` the confirmation before that user is removed.
-pub async fn show(
+pub(super) async fn show(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
@@ -324,7 +324,7 @@ fn user_table(caller: &SessionUser, users: &[User], path: &str, may_change: bool
 }
 
 /// Performs one of the tab's forms.
-pub async fn submit(
+pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,

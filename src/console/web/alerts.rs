@@ -13,11 +13,11 @@ use super::user::SessionUser;
 use crate::Error;
 use crate::webhooks::TestResult;
 
-pub async fn show(caller: SessionUser) -> PageResult {
+pub(super) async fn show(caller: SessionUser) -> PageResult {
     render(&caller, &[]).map_err(|e| error_response(Some(&caller), &e))
 }
 
-pub async fn send_test(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
+pub(super) async fn send_test(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
     caller.check_csrf(field(&fields, "csrf"))?;
     let results = caller.operations.test_webhooks().await;
     let page = results.and_then(|results| render(&caller, &results));

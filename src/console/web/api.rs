@@ -51,7 +51,7 @@ impl Modify for Bearer {
 }
 
 /// All routes of the API, with their description.
-pub fn router() -> (Router<Arc<Console>>, Document) {
+pub(super) fn router() -> (Router<Arc<Console>>, Document) {
     OpenApiRouter::with_openapi(ApiInfo::openapi())
         .routes(routes!(me))
         .routes(routes!(catalog))
@@ -81,7 +81,7 @@ pub fn router() -> (Router<Arc<Console>>, Document) {
 }
 
 /// The route that serves the OpenAPI document. It requires a token too.
-pub fn document(document: Document) -> Router<Arc<Console>> {
+pub(super) fn document(document: Document) -> Router<Arc<Console>> {
     Router::new().route(
         "/openapi.json",
         get(move |_: TokenUser| async move { Json(document) }),
@@ -91,7 +91,7 @@ pub fn document(document: Document) -> Router<Arc<Console>> {
 /// The error responses of every route.
 #[derive(IntoResponses)]
 #[expect(dead_code, reason = "only the OpenAPI document uses it")]
-pub enum CommonErrors {
+pub(super) enum CommonErrors {
     /// The request is malformed.
     #[response(status = 400)]
     Malformed(ErrorBody),
@@ -112,7 +112,7 @@ pub enum CommonErrors {
 /// The additional error responses of routes that take a body.
 #[derive(IntoResponses)]
 #[expect(dead_code, reason = "only the OpenAPI document uses it")]
-pub enum BodyErrors {
+pub(super) enum BodyErrors {
     /// The request body is too large.
     #[response(status = 413)]
     TooLong(ErrorBody),

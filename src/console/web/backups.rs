@@ -32,7 +32,7 @@ use crate::{Console, Error, checked_name};
 /// The action of the restore form, which leads to the confirmation.
 const REVIEW: &str = "review-restore";
 
-pub fn routes() -> Router<Arc<Console>> {
+pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/services/{id}/backups", get(show).post(act))
         .route(
@@ -60,7 +60,7 @@ async fn act(
 }
 
 /// Performs one of the tab's forms. The caller has checked the CSRF token.
-pub async fn submit(caller: &SessionUser, id: &str, fields: &Fields) -> PageResult {
+pub(super) async fn submit(caller: &SessionUser, id: &str, fields: &Fields) -> PageResult {
     let fail = |error: Error| tab_error(caller, id, Tab::Backups, &error);
     match perform(caller, id, fields).await {
         Ok(response) => Ok(response),
@@ -283,7 +283,7 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
 }
 
 /// The plans for a drop-down list, with labels that fit a phone.
-pub fn plan_options(caller: &SessionUser) -> Vec<(&str, String)> {
+pub(super) fn plan_options(caller: &SessionUser) -> Vec<(&str, String)> {
     let plans = caller.console().catalog().tiers().concat();
     let label = |plan: &Plan| format!("{} ({})", plan.name, mib_text(plan.memory_mib.into()));
     plans

@@ -33,7 +33,7 @@ use crate::web::user::{SessionUser, TokenUser};
 use crate::{Console, Error};
 
 /// The pages of the Data tab, with their style sheet and script.
-pub fn routes() -> Router<Arc<Console>> {
+pub(super) fn routes() -> Router<Arc<Console>> {
     let style = || file("text/css", include_str!("browser/data.css"));
     let script = || file("text/javascript", include_str!("browser/data.js"));
     let edit = get(key::element_page).post(submit::submit);
@@ -48,7 +48,7 @@ pub fn routes() -> Router<Arc<Console>> {
 }
 
 /// The API routes of this module.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(slow))
         .routes(routes!(clients))

@@ -16,18 +16,18 @@ use crate::limits::{CONSOLE_CONNECTIONS_MAX, CONSOLE_CONNECTIONS_OF_ONE_MAX};
 
 /// The number of open connections from each address.
 #[derive(Debug, Default)]
-pub struct ConnectionLimiter(Mutex<HashMap<IpAddr, usize>>);
+pub(super) struct ConnectionLimiter(Mutex<HashMap<IpAddr, usize>>);
 
 /// The permit for one connection, released when dropped.
 #[derive(Debug)]
-pub struct ConnectionPermit {
+pub(super) struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
     from: IpAddr,
 }
 
 impl ConnectionLimiter {
     /// Returns a permit, or `None` if the total limit or that of the address `from` is reached.
-    pub fn try_acquire(self: &Arc<Self>, from: IpAddr) -> Option<Arc<ConnectionPermit>> {
+    pub(super) fn try_acquire(self: &Arc<Self>, from: IpAddr) -> Option<Arc<ConnectionPermit>> {
         let from = network(from);
         let mut counts = self.0.lock();
         let total: usize = counts.values().sum();

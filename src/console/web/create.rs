@@ -18,7 +18,7 @@ use super::user::SessionUser;
 use crate::catalog::Runtime;
 use crate::{Error, checked_name};
 
-pub async fn show(caller: SessionUser) -> PageResult {
+pub(super) async fn show(caller: SessionUser) -> PageResult {
     let allowed = caller.operations.may(Role::Operator);
     allowed.map_err(|e| error_response(Some(&caller), &e))?;
     Ok(render(&caller, &FormState::default()))
@@ -115,7 +115,7 @@ fn parse_workload(text: &str) -> Result<Workload, String> {
     }
 }
 
-pub async fn submit(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
+pub(super) async fn submit(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
     caller.check_csrf(field(&fields, "csrf"))?;
     match create(&caller, &fields) {
         Ok(service) => {

@@ -22,12 +22,12 @@ use super::user::SessionUser;
 use crate::deleted::{DeletedService, Undelete};
 use crate::{Console, Error, checked_name};
 
-pub fn routes() -> Router<Arc<Console>> {
+pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new().route("/deleted/{id}", get(ask).post(restore))
 }
 
 /// The card for the list of services; empty if no service can be restored.
-pub fn section(caller: &SessionUser) -> Markup {
+pub(super) fn section(caller: &SessionUser) -> Markup {
     let all = match caller.operations.deleted_services() {
         Ok(all) if all.is_empty() => return html! {},
         Ok(all) => all,

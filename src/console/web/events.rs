@@ -19,7 +19,7 @@ use crate::events::DetailedEvent;
 /// Events per page.
 const PAGE_LEN: usize = 100;
 
-pub async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
+pub(super) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
     let service = field(&query, "service");
     let before = field(&query, "before").parse().ok();
     let events =
@@ -46,7 +46,11 @@ pub async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResul
 }
 
 /// The newest events with ids below `before`, of one service or (if empty) of all.
-pub fn one_page(caller: &SessionUser, service: &str, before: Option<i64>) -> Result<Markup, Error> {
+pub(super) fn one_page(
+    caller: &SessionUser,
+    service: &str,
+    before: Option<i64>,
+) -> Result<Markup, Error> {
     let service_filter = Some(service).filter(|id| !id.is_empty());
     let mut events = caller
         .operations
@@ -82,7 +86,7 @@ pub fn one_page(caller: &SessionUser, service: &str, before: Option<i64>) -> Res
 }
 
 /// Lists events. `prefix` renders what precedes the text, given the id of an event's service.
-pub fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) -> Markup {
+pub(super) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) -> Markup {
     html! {
         @if events.is_empty() { p.empty.hint { "No events." } }
         ol.events {

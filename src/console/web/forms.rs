@@ -17,7 +17,7 @@ use crate::Error;
 
 /// The state of a page's forms: fresh, or with the one submission that was refused.
 #[derive(Default)]
-pub struct FormState(Option<Refusal>);
+pub(super) struct FormState(Option<Refusal>);
 
 struct Refusal {
     fields: Fields,
@@ -32,7 +32,7 @@ static FRESH: FormState = FormState(None);
 impl FormState {
     /// A form that sent `fields` and was refused because of the field `at`, or as a whole if `at`
     /// is empty.
-    pub fn refused(fields: &Fields, at: &str, error: &Error) -> FormState {
+    pub(super) fn refused(fields: &Fields, at: &str, error: &Error) -> FormState {
         log_failure(error);
         FormState(Some(Refusal {
             fields: fields.clone(),
@@ -43,7 +43,7 @@ impl FormState {
     }
 
     /// The state of one form among several, identified by its `action` field.
-    pub fn of(&self, action: &str) -> &FormState {
+    pub(super) fn of(&self, action: &str) -> &FormState {
         if self.value("action", "") == action {
             self
         } else {
@@ -51,29 +51,29 @@ impl FormState {
         }
     }
 
-    pub fn is_refused(&self) -> bool {
+    pub(super) fn is_refused(&self) -> bool {
         self.0.is_some()
     }
 
     /// Whether the form was valid, but not acceptable in the current state.
-    pub fn is_conflict(&self) -> bool {
+    pub(super) fn is_conflict(&self) -> bool {
         matches!(&self.0, Some(refusal) if refusal.status == StatusCode::CONFLICT)
     }
 
     /// The value that was sent for a field, or else `default`.
-    pub fn value<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+    pub(super) fn value<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
         let sent = self.0.as_ref().and_then(|refusal| refusal.fields.get(name));
         sent.map_or(default, String::as_str)
     }
 
     /// The error of a field, if it is at fault.
-    pub fn message_at(&self, name: &str) -> Option<&str> {
+    pub(super) fn message_at(&self, name: &str) -> Option<&str> {
         let refusal = self.0.as_ref().filter(|refusal| refusal.at == name)?;
         Some(&refusal.message)
     }
 
     /// Renders the error of a control that is not a [`Field`].
-    pub fn error_at(&self, name: &str) -> Markup {
+    pub(super) fn error_at(&self, name: &str) -> Markup {
         html! {
             @if let Some(message) = self.message_at(name) {
                 p.field-error role="alert" { (message) }
@@ -82,7 +82,7 @@ impl FormState {
     }
 
     /// The error of an action that has only a button, for the top of its page.
-    pub fn alert(&self) -> Markup {
+    pub(super) fn alert(&self) -> Markup {
         html! {
             @if let Some(message) = self.message_at("") {
                 p.notice.error role="alert" { (message) }
@@ -91,14 +91,14 @@ impl FormState {
     }
 
     /// Gives a page the HTTP status of the refusal.
-    pub fn respond(&self, mut page: Response) -> Response {
+    pub(super) fn respond(&self, mut page: Response) -> Response {
         if let Some(refusal) = &self.0 {
             *page.status_mut() = refusal.status;
         }
         page
     }
 
-    pub fn input<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+    pub(super) fn input<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             form: self,
             control: Control::Input,
@@ -117,7 +117,7 @@ impl FormState {
         }
     }
 
-    pub fn textarea<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+    pub(super) fn textarea<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             control: Control::Textarea,
             ..self.input(id, name, label)
@@ -125,7 +125,7 @@ impl FormState {
     }
 
     /// A checkbox, which sends `yes` if it is checked.
-    pub fn checkbox<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+    pub(super) fn checkbox<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             control: Control::Checkbox,
             ..self.input(id, name, label)
@@ -133,7 +133,7 @@ impl FormState {
     }
 
     /// A drop-down list of values with their labels.
-    pub fn select<'a, V: ToString, L: ToString>(
+    pub(super) fn select<'a, V: ToString, L: ToString>(
         &'a self,
         id: &'a str,
         name: &'a str,
@@ -156,7 +156,7 @@ enum Control {
 }
 
 /// A control with its label, hint and error.
-pub struct Field<'a> {
+pub(super) struct Field<'a> {
     form: &'a FormState,
     control: Control,
     id: &'a str,
@@ -175,49 +175,49 @@ pub struct Field<'a> {
 
 impl<'a> Field<'a> {
     /// The value in a fresh form.
-    pub fn value(mut self, value: impl ToString) -> Self {
+    pub(super) fn value(mut self, value: impl ToString) -> Self {
         self.value = value.to_string();
         self
     }
 
     /// The input's `type`.
-    pub fn kind(mut self, kind: &'a str) -> Self {
+    pub(super) fn kind(mut self, kind: &'a str) -> Self {
         self.kind = kind;
         self
     }
 
-    pub fn hint(mut self, hint: &'a str) -> Self {
+    pub(super) fn hint(mut self, hint: &'a str) -> Self {
         self.hint = Some(hint);
         self
     }
 
-    pub fn placeholder(mut self, placeholder: &'a str) -> Self {
+    pub(super) fn placeholder(mut self, placeholder: &'a str) -> Self {
         self.placeholder = Some(placeholder);
         self
     }
 
     /// The input's `step`.
-    pub fn attr_step(mut self, step: &'a str) -> Self {
+    pub(super) fn attr_step(mut self, step: &'a str) -> Self {
         self.step = Some(step);
         self
     }
 
-    pub fn maxlength(mut self, maxlength: usize) -> Self {
+    pub(super) fn maxlength(mut self, maxlength: usize) -> Self {
         self.maxlength = Some(maxlength);
         self
     }
 
-    pub fn autocomplete(mut self, autocomplete: &'a str) -> Self {
+    pub(super) fn autocomplete(mut self, autocomplete: &'a str) -> Self {
         self.autocomplete = autocomplete;
         self
     }
 
-    pub fn required(mut self) -> Self {
+    pub(super) fn required(mut self) -> Self {
         self.is_required = true;
         self
     }
 
-    pub fn disabled(mut self, is_disabled: bool) -> Self {
+    pub(super) fn disabled(mut self, is_disabled: bool) -> Self {
         self.is_disabled = is_disabled;
         self
     }
@@ -297,7 +297,7 @@ impl Render for Field<'_> {
 }
 
 /// A confirmation page for an action that is disruptive or cannot be undone.
-pub struct Confirmation<'a> {
+pub(super) struct Confirmation<'a> {
     pub title: &'a str,
     pub consequences: Markup,
     /// The path that the form is posted to.
@@ -312,7 +312,7 @@ pub struct Confirmation<'a> {
 }
 
 impl Confirmation<'_> {
-    pub fn card(&self, caller: &SessionUser, form: &FormState) -> Markup {
+    pub(super) fn card(&self, caller: &SessionUser, form: &FormState) -> Markup {
         html! {
             form.card.confirm method="post" action=(self.action) {
                 (csrf_field(caller))
@@ -334,7 +334,7 @@ impl Confirmation<'_> {
 }
 
 /// Checks that the field `name` repeats a service's name. `verb` completes "nothing was ...".
-pub fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Result<(), Error> {
+pub(super) fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Result<(), Error> {
     let typed = field(fields, "name");
     // A browser collapses the spaces in the name that it shows. Letter case counts, because two
     // services can differ in nothing else.
@@ -348,7 +348,7 @@ pub fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Result<(), E
 }
 
 /// An error with the name of the field at fault; empty if there is none.
-pub struct FieldError(pub &'static str, pub Error);
+pub(super) struct FieldError(pub &'static str, pub Error);
 
 impl From<Error> for FieldError {
     fn from(error: Error) -> FieldError {
@@ -357,7 +357,7 @@ impl From<Error> for FieldError {
 }
 
 /// Assigns an error to a form's field.
-pub trait AtField<T> {
+pub(super) trait AtField<T> {
     fn at(self, name: &'static str) -> Result<T, FieldError>;
 }
 
@@ -376,7 +376,7 @@ impl<T> AtField<T> for Result<T, String> {
 
 impl FieldError {
     /// The form to show again, or the error itself if no correction can help.
-    pub fn into_form(self, fields: &Fields) -> Result<FormState, Error> {
+    pub(super) fn into_form(self, fields: &Fields) -> Result<FormState, Error> {
         match self {
             FieldError(_, error @ (Error::NoService(_) | Error::Forbidden(_))) => Err(error),
             FieldError(at, error) => Ok(FormState::refused(fields, at, &error)),
@@ -385,7 +385,7 @@ impl FieldError {
 }
 
 /// The error for a form whose `action` field is not one of its page.
-pub fn unknown_action(action: &str) -> FieldError {
+pub(super) fn unknown_action(action: &str) -> FieldError {
     Error::Invalid(format!("unknown action {action:?}")).into()
 }
 

@@ -26,7 +26,7 @@ use crate::web::user::{SessionUser, TokenUser};
 use crate::{Console, Error};
 
 /// The API routes of this module.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(importing, import, stop_import))
         .routes(routes!(cut_over))
@@ -125,7 +125,7 @@ fn card(caller: &SessionUser, id: &str, form: &FormState) -> Markup {
 }
 
 /// Handles the import form.
-pub async fn submit(
+pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,

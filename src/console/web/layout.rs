@@ -10,23 +10,23 @@ use maud::{DOCTYPE, Markup, html};
 
 use pontoon_control::model::{Health, Role};
 
-pub use super::notice::redirect_with_notice;
+pub(super) use super::notice::redirect_with_notice;
 use super::problem::status_and_code;
 use super::user::SessionUser;
 use crate::{Error, auth};
 
 /// A page, or the error page that replaces it.
-pub type PageResult = Result<Response, Response>;
+pub(super) type PageResult = Result<Response, Response>;
 /// The fields that a form sent.
-pub type Fields = HashMap<String, String>;
+pub(super) type Fields = HashMap<String, String>;
 
 /// A field of a form; empty if it was not sent.
-pub fn field<'a>(fields: &'a Fields, name: &str) -> &'a str {
+pub(super) fn field<'a>(fields: &'a Fields, name: &str) -> &'a str {
     fields.get(name).map_or("", String::as_str)
 }
 
 /// Serves a style sheet or a script.
-pub async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
+pub(super) async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
     (
         [
             (header::CONTENT_TYPE, kind),
@@ -37,7 +37,7 @@ pub async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
 }
 
 /// A path with a query. Parameters with empty values are left out.
-pub fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+pub(super) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     match query.extend_pairs(given).finish().as_str() {
@@ -47,12 +47,12 @@ pub fn link(path: &str, parameters: &[(&str, &str)]) -> String {
 }
 
 /// Wraps `body` in the page frame.
-pub fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> Html<String> {
+pub(super) fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> Html<String> {
     page_with_heading(title, caller, &html! {}, body)
 }
 
 /// Like [`page`], with the result of the last action between `heading` and `body`.
-pub fn page_with_heading(
+pub(super) fn page_with_heading(
     title: &str,
     caller: Option<&SessionUser>,
     heading: &Markup,
@@ -125,21 +125,21 @@ fn navigation(caller: &SessionUser) -> Markup {
 }
 
 /// The CSRF token that each form of a session carries.
-pub fn csrf_field(caller: &SessionUser) -> Markup {
+pub(super) fn csrf_field(caller: &SessionUser) -> Markup {
     html! { input type="hidden" name="csrf" value=(caller.csrf); }
 }
 
 /// The result of an action that succeeded.
-pub fn success(message: &str) -> Markup {
+pub(super) fn success(message: &str) -> Markup {
     html! { p.notice.success role="status" { (message) } }
 }
 
 /// A new secret that is shown only once: its description, and the secret.
-pub struct OneTimeSecret(pub String, pub String);
+pub(super) struct OneTimeSecret(pub String, pub String);
 
 impl OneTimeSecret {
     /// The notice that displays the secret.
-    pub fn card(&self) -> Markup {
+    pub(super) fn card(&self) -> Markup {
         let OneTimeSecret(description, secret) = self;
         html! {
             div.notice.success role="status" {
@@ -151,7 +151,7 @@ impl OneTimeSecret {
 }
 
 /// A button that copies `text`. Screen readers announce it as "Copy `what`".
-pub fn copy_button(text: &str, what: &str) -> Markup {
+pub(super) fn copy_button(text: &str, what: &str) -> Markup {
     html! {
         button.plain.small.copy type="button" data-copy=(text) aria-label={ "Copy " (what) } {
             "Copy"
@@ -160,17 +160,21 @@ pub fn copy_button(text: &str, what: &str) -> Markup {
 }
 
 /// A table that scrolls within its card if it is too wide, also by keyboard.
-pub fn table(label: &str, content: &Markup) -> Markup {
+pub(super) fn table(label: &str, content: &Markup) -> Markup {
     html! { div.table role="group" aria-label=(label) tabindex="0" { table { (content) } } }
 }
 
 /// An error as a page.
-pub fn error_response(caller: Option<&SessionUser>, error: &Error) -> Response {
+pub(super) fn error_response(caller: Option<&SessionUser>, error: &Error) -> Response {
     error_response_from(caller, error, "/")
 }
 
 /// An error as a page, with a link back to the page `from`.
-pub fn error_response_from(caller: Option<&SessionUser>, error: &Error, from: &str) -> Response {
+pub(super) fn error_response_from(
+    caller: Option<&SessionUser>,
+    error: &Error,
+    from: &str,
+) -> Response {
     log_failure(error);
     let (title, back) = match error {
         Error::NoService(_) => ("Service not found", "/"),
@@ -185,7 +189,7 @@ pub fn error_response_from(caller: Option<&SessionUser>, error: &Error, from: &s
 }
 
 /// A page that has only an error message and a link back.
-pub fn error_page(
+pub(super) fn error_page(
     title: &str,
     caller: Option<&SessionUser>,
     message: &str,
@@ -202,14 +206,14 @@ pub fn error_page(
 }
 
 /// Logs an error that is the console's fault rather than the user's.
-pub fn log_failure(error: &Error) {
+pub(super) fn log_failure(error: &Error) {
     if let Error::Failed(why) = error {
         tracing::error!("page request failed: {why:#}");
     }
 }
 
 /// A service's health in one word.
-pub fn badge(health: Health) -> Markup {
+pub(super) fn badge(health: Health) -> Markup {
     let tone = match health {
         Health::Running => "good",
         Health::Starting | Health::Changing | Health::Degraded | Health::Deleting => "warn",
@@ -220,7 +224,7 @@ pub fn badge(health: Health) -> Markup {
 }
 
 /// Unix milliseconds as a date and time in UTC, to the second: `2026-12-26 14:03:07Z`.
-pub fn stamp(ms: i64) -> String {
+pub(super) fn stamp(ms: i64) -> String {
     let format =
         time::macros::format_description!("[year]-[month]-[day] [hour]:[minute]:[second]Z");
     time::OffsetDateTime::from_unix_timestamp(ms / 1000)
@@ -230,13 +234,13 @@ pub fn stamp(ms: i64) -> String {
 }
 
 /// Unix milliseconds as a `time` element.
-pub fn time(ms: i64) -> Markup {
+pub(super) fn time(ms: i64) -> Markup {
     let stamp = stamp(ms);
     html! { time datetime=(stamp) { (stamp.replace('Z', " UTC")) } }
 }
 
 /// A size in the largest binary unit that fits, with at most one decimal.
-pub fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     let mut value = count as f64;
     let mut unit = "B";
     for larger in ["KiB", "MiB", "GiB", "TiB"] {
@@ -250,7 +254,7 @@ pub fn bytes(count: u64) -> String {
 }
 
 /// A number with thousands separators.
-pub fn count(number: u64) -> String {
+pub(super) fn count(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),
         _ => format!("{},{:03}", count(number / 1000), number % 1000),
@@ -258,13 +262,13 @@ pub fn count(number: u64) -> String {
 }
 
 /// A number with its noun, in the plural unless the number is 1.
-pub fn plural(number: u64, noun: &str) -> String {
+pub(super) fn plural(number: u64, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{} {noun}{ending}", count(number))
 }
 
 /// The text with its first letter in upper case.
-pub fn capitalized(text: &str) -> String {
+pub(super) fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().into_iter().flat_map(char::to_uppercase);
     first.chain(letters).collect()

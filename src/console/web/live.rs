@@ -35,17 +35,17 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long changes are collected, because a change to any service renders all open pages again.
 const UPDATE_DEBOUNCE: Duration = Duration::from_millis(200);
 /// The value of the parameter `parts` that asks for a service's overview as well as its header.
-pub const OVERVIEW: &str = "overview";
+pub(super) const OVERVIEW: &str = "overview";
 
 /// The id of an element that is kept up to date, and its content.
-pub type Part = (&'static str, Markup);
+pub(super) type Part = (&'static str, Markup);
 
 /// A part as it first appears in its page.
-pub fn region((id, content): Part) -> Markup {
+pub(super) fn region((id, content): Part) -> Markup {
     html! { div id=(id) data-part { (content) } }
 }
 
-pub fn routes() -> Router<Arc<Console>> {
+pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/live", get(follow_services))
         .route("/events/live", get(follow_events))

@@ -17,10 +17,10 @@ use super::api::{BodyErrors, CommonErrors};
 use super::problem::{Body, Path, Problem};
 use super::user::TokenUser;
 use crate::Console;
-pub use page::{act, show};
+pub(super) use page::{act, show};
 
 /// The API routes of this module.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(organizations, add_organization))
         .routes(routes!(members, add_member))

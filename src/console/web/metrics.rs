@@ -34,7 +34,7 @@ use crate::{Console, now_ms};
 const SAMPLE_MAX_AGE_MS: i64 = 30_000;
 
 /// The monitoring routes: this endpoint, the metric history and the webhooks.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(metrics))
         .merge(super::metrics_tab::api())

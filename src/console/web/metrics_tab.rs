@@ -119,7 +119,7 @@ const CHARTS: [Chart; 12] = [
 ];
 
 /// The tab and its static files.
-pub fn routes() -> Router<Arc<Console>> {
+pub(super) fn routes() -> Router<Arc<Console>> {
     let style = || layout::file("text/css", include_str!("metrics.css"));
     let script = || layout::file("text/javascript", include_str!("metrics.js"));
     Router::new()
@@ -129,7 +129,7 @@ pub fn routes() -> Router<Arc<Console>> {
 }
 
 /// The API route of this module.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new().routes(routes!(metric_history))
 }
 

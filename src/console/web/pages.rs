@@ -27,7 +27,7 @@ use crate::{Console, Error};
 const PAGE_LEN: usize = 50;
 
 /// All pages.
-pub fn router() -> Router<Arc<Console>> {
+pub(super) fn router() -> Router<Arc<Console>> {
     let asset = |kind: &'static str, text: &'static str| get(move || file(kind, text));
     Router::new()
         .route("/", get(list))
@@ -91,7 +91,7 @@ async fn list(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
 }
 
 /// The parts of the list that are kept up to date.
-pub fn live_parts(caller: &SessionUser, query: &Fields) -> Result<[live::Part; 2], Error> {
+pub(super) fn live_parts(caller: &SessionUser, query: &Fields) -> Result<[live::Part; 2], Error> {
     let services = services(caller.console(), caller.operations.overviews()?, query);
     Ok([("now", services), ("deleted", deleted::section(caller))])
 }

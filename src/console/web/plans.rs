@@ -16,22 +16,22 @@ use crate::catalog::{Cloud, Plan, Region, Runtime};
 const THIS_MACHINE: &str = "This machine";
 
 /// The display name of a service's plan.
-pub fn name<'a>(console: &'a Console, service: &'a Service) -> &'a str {
+pub(super) fn name<'a>(console: &'a Console, service: &'a Service) -> &'a str {
     let plan = console.catalog().plan(&service.plan);
     plan.map_or(service.plan.as_str(), |plan| plan.name.as_str())
 }
 
-pub fn mib(mebibytes: u64) -> String {
+pub(super) fn mib(mebibytes: u64) -> String {
     bytes(mebibytes.saturating_mul(1 << 20))
 }
 
 /// The memory that a primary's data uses, and the share of the plan's memory that it may use.
-pub fn memory_used(service: &Service, primary: &Node) -> String {
+pub(super) fn memory_used(service: &Service, primary: &Node) -> String {
     let limit = config::maxmemory(service.memory_mib.into(), config::MAXMEMORY_PERCENT);
     format!("{} of {}", bytes(primary.used_memory), bytes(limit))
 }
 
-pub fn failover(plan: &Plan) -> &'static str {
+pub(super) fn failover(plan: &Plan) -> &'static str {
     if plan.has_failover() {
         "Automatic"
     } else {
@@ -40,7 +40,7 @@ pub fn failover(plan: &Plan) -> &'static str {
 }
 
 /// Where a service runs.
-pub fn location(console: &Console, overview: &Overview) -> String {
+pub(super) fn location(console: &Console, overview: &Overview) -> String {
     let service = &overview.service;
     if console.runtime_of(overview) == Runtime::Local {
         return THIS_MACHINE.into();
@@ -53,7 +53,7 @@ pub fn location(console: &Console, overview: &Overview) -> String {
 }
 
 /// Like [`location`], with the cloud and region label of a local service.
-pub fn location_with_label(console: &Console, overview: &Overview) -> String {
+pub(super) fn location_with_label(console: &Console, overview: &Overview) -> String {
     let service = &overview.service;
     if console.runtime_of(overview) == Runtime::Local && !service.region.is_empty() {
         return labeled(&format!("{}/{}", service.cloud, service.region));
@@ -66,7 +66,7 @@ fn labeled(place: &str) -> String {
 }
 
 /// A region in which a service can be created.
-pub struct Place<'a> {
+pub(super) struct Place<'a> {
     cloud: &'a Cloud,
     region: &'a Region,
     pub runtime: Runtime,
@@ -74,7 +74,7 @@ pub struct Place<'a> {
 
 impl<'a> Place<'a> {
     /// All regions, in the catalog's order.
-    pub fn all(console: &'a Console) -> Vec<Place<'a>> {
+    pub(super) fn all(console: &'a Console) -> Vec<Place<'a>> {
         let mut all = Vec::new();
         for cloud in &console.catalog().clouds {
             all.extend(cloud.regions.iter().map(|region| Place {
@@ -87,11 +87,11 @@ impl<'a> Place<'a> {
     }
 
     /// The value of the create form's field `place`.
-    pub fn id(&self) -> String {
+    pub(super) fn id(&self) -> String {
         format!("{}/{}", self.cloud.id, self.region.id)
     }
 
-    pub fn label(&self) -> String {
+    pub(super) fn label(&self) -> String {
         match self.runtime {
             Runtime::Local => labeled(&self.id()),
             _ => format!("{}, {}", self.cloud.name, self.region.name),
@@ -100,7 +100,7 @@ impl<'a> Place<'a> {
 }
 
 /// The tiers side by side, and the sizes of each. It sends the field `plan`.
-pub struct Picker<'a> {
+pub(super) struct Picker<'a> {
     console: &'a Console,
     /// The regions for which prices and refusals are rendered. The script shows only the chosen
     /// one.
@@ -111,7 +111,7 @@ pub struct Picker<'a> {
 }
 
 impl<'a> Picker<'a> {
-    pub fn for_new(console: &'a Console, chosen_place: &str) -> Picker<'a> {
+    pub(super) fn for_new(console: &'a Console, chosen_place: &str) -> Picker<'a> {
         Picker {
             console,
             places: Place::all(console),
@@ -120,7 +120,7 @@ impl<'a> Picker<'a> {
         }
     }
 
-    pub fn for_service(console: &'a Console, overview: &'a Overview) -> Picker<'a> {
+    pub(super) fn for_service(console: &'a Console, overview: &'a Overview) -> Picker<'a> {
         let service = &overview.service;
         let found = console.catalog().region(&service.cloud, &service.region);
         let place = found.map(|(cloud, region)| Place {
@@ -136,7 +136,7 @@ impl<'a> Picker<'a> {
         }
     }
 
-    pub fn render(&self, form: &FormState) -> Markup {
+    pub(super) fn render(&self, form: &FormState) -> Markup {
         let catalog = self.console.catalog();
         let tiers = catalog.tiers();
         let wanted = [form.value("plan", ""), self.current.unwrap_or_default()];

@@ -17,7 +17,7 @@ use crate::limits;
 /// An error response.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Wrong)]
-pub struct ErrorBody {
+pub(super) struct ErrorBody {
     /// A stable, machine-readable error code, such as `invalid` or `no-service`.
     pub code: String,
     /// A human-readable description of the error and how to fix it.
@@ -26,7 +26,7 @@ pub struct ErrorBody {
 
 /// An API error with its HTTP status.
 #[derive(Debug)]
-pub struct Problem(StatusCode, ErrorBody);
+pub(super) struct Problem(StatusCode, ErrorBody);
 
 impl Problem {
     fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Problem {
@@ -36,7 +36,7 @@ impl Problem {
     }
 
     /// The request body exceeds the limit.
-    pub fn too_long() -> Problem {
+    pub(super) fn too_long() -> Problem {
         let message = format!(
             "the request body exceeds the limit of {} bytes",
             limits::CONSOLE_BODY_LEN
@@ -45,7 +45,7 @@ impl Problem {
     }
 
     /// The token is missing or, if one was `sent`, invalid.
-    pub fn unauthorized(sent: bool) -> Problem {
+    pub(super) fn unauthorized(sent: bool) -> Problem {
         let message = if sent {
             "invalid API token: it has expired, was revoked, or belongs to another console; \
              ask an administrator for a new one"
@@ -56,7 +56,7 @@ impl Problem {
     }
 
     /// No route matches the path.
-    pub fn no_path(uri: &Uri) -> Problem {
+    pub(super) fn no_path(uri: &Uri) -> Problem {
         let message = format!(
             "unknown path {}; /openapi.json lists the available routes",
             uri.path()
@@ -65,13 +65,13 @@ impl Problem {
     }
 
     /// The route does not support the method.
-    pub fn no_method() -> Problem {
+    pub(super) fn no_method() -> Problem {
         let message = "method not allowed; the Allow header lists the methods of this path";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "no-method", message)
     }
 
     /// Whether a path belongs to the API, whose errors are JSON rather than pages.
-    pub fn is_api_path(uri: &Uri) -> bool {
+    pub(super) fn is_api_path(uri: &Uri) -> bool {
         uri.path().starts_with("/api/") || ["/openapi.json", "/metrics"].contains(&uri.path())
     }
 }
@@ -93,7 +93,7 @@ impl From<Error> for Problem {
 }
 
 /// The HTTP status and machine-readable code of an error.
-pub fn status_and_code(error: &Error) -> (StatusCode, &'static str) {
+pub(super) fn status_and_code(error: &Error) -> (StatusCode, &'static str) {
     match error {
         Error::NoService(_) => (StatusCode::NOT_FOUND, "no-service"),
         Error::Missing(_) => (StatusCode::NOT_FOUND, "not-there"),
@@ -129,7 +129,7 @@ impl IntoResponse for Problem {
 }
 
 /// Extracts a body that must be a JSON object.
-pub struct Body<T>(pub T);
+pub(super) struct Body<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     type Rejection = Problem;
@@ -147,9 +147,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 /// Extracts path parameters, and rejects invalid ones with a [`Problem`].
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Problem))]
-pub struct Path<T>(pub T);
+pub(super) struct Path<T>(pub T);
 
 /// Extracts query parameters, and rejects invalid ones with a [`Problem`].
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Problem))]
-pub struct Query<T>(pub T);
+pub(super) struct Query<T>(pub T);

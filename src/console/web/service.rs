@@ -23,11 +23,11 @@ use super::plans;
 use super::problem::status_and_code;
 use super::user::SessionUser;
 use crate::{Console, Error};
-pub use general::general_settings;
-pub use overview::live_parts;
+pub(super) use general::general_settings;
+pub(super) use overview::live_parts;
 
 /// The overview, the logs, and the pages that change the service as a whole.
-pub fn routes() -> Router<Arc<Console>> {
+pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/services/{id}", get(overview::show).post(actions::act))
         .route("/services/{id}/ca.pem", get(connect::download_ca))
@@ -44,7 +44,7 @@ pub fn routes() -> Router<Arc<Console>> {
 
 /// A tab of a service's page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tab {
+pub(super) enum Tab {
     Overview,
     Metrics,
     Backups,
@@ -82,7 +82,7 @@ impl Tab {
     }
 
     /// The path of this tab for the service `id`.
-    pub fn path(self, id: &str) -> String {
+    pub(super) fn path(self, id: &str) -> String {
         // An id that comes from a request can contain anything, and the path goes into headers.
         let id: String = url::form_urlencoded::byte_serialize(id.as_bytes()).collect();
         format!("/services/{id}{}", self.label_and_suffix().1)
@@ -90,7 +90,7 @@ impl Tab {
 }
 
 /// A page with the service's header and tab bar above `body`.
-pub fn tab_page(
+pub(super) fn tab_page(
     caller: &SessionUser,
     id: &str,
     tab: Tab,
@@ -106,7 +106,7 @@ pub fn tab_page(
 }
 
 /// A tab that cannot show its content, with the reason.
-pub fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error) -> Response {
+pub(super) fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error) -> Response {
     let body = html! { div.card { (unavailable(error)) } };
     match tab_page(caller, id, tab, &body) {
         Ok(page) => (status_and_code(error).0, page).into_response(),
@@ -115,7 +115,7 @@ pub fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error) -> Res
 }
 
 /// The reason why a card has no content.
-pub fn unavailable(error: &Error) -> Markup {
+pub(super) fn unavailable(error: &Error) -> Markup {
     log_failure(error);
     html! { p.empty role="alert" { (capitalized(&error.to_string())) } }
 }
@@ -148,7 +148,7 @@ fn framed(
 }
 
 /// The service's name and status, and what is being done to it.
-pub fn header(caller: &SessionUser, overview: &Overview) -> Markup {
+pub(super) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
     let console = caller.console();
     let service = &overview.service;
     let is_troubled = matches!(overview.health, Health::Down | Health::Degraded);

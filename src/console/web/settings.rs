@@ -27,7 +27,7 @@ use crate::web::user::{Peer, SessionUser, TokenUser};
 use crate::{Console, Error};
 
 /// The API routes of this module.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new().routes(routes!(settings, set))
 }
 
@@ -70,13 +70,13 @@ async fn set(
     Ok(Json(operations.settings(&id).await?))
 }
 
-pub async fn show(caller: SessionUser, Path(id): Path<String>) -> PageResult {
+pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> PageResult {
     let page = settings_tab(&caller, &id, &FormState::default()).await;
     page.map_err(|e| error_response(Some(&caller), &e))
 }
 
 /// The Advanced settings tab. A setting's form is identified by the setting's name.
-pub async fn settings_tab(
+pub(super) async fn settings_tab(
     caller: &SessionUser,
     id: &str,
     state: &FormState,
@@ -125,7 +125,7 @@ fn setting_form(caller: &SessionUser, id: &str, set: &Set, form: &FormState) -> 
 }
 
 /// Changes one setting.
-pub async fn submit(
+pub(super) async fn submit(
     caller: SessionUser,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     Path(id): Path<String>,

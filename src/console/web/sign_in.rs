@@ -19,7 +19,7 @@ use crate::db::{NewEvent, SIGN_IN};
 use crate::{Console, Error};
 
 /// Shows the sign-in form, or redirects a user who is already signed in.
-pub async fn show(caller: Option<SessionUser>, headers: HeaderMap) -> Response {
+pub(super) async fn show(caller: Option<SessionUser>, headers: HeaderMap) -> Response {
     match caller {
         Some(_) => Redirect::to("/").into_response(),
         None => form_response(StatusCode::OK, &headers, auth::OPERATOR, None),
@@ -69,14 +69,14 @@ fn form(token: &str, name: &str, problem: Option<&str>) -> Html<String> {
 
 /// The fields of the sign-in form.
 #[derive(Deserialize)]
-pub struct SignIn {
+pub(super) struct SignIn {
     csrf: String,
     name: String,
     password: String,
 }
 
 /// Checks the credentials and starts a session.
-pub async fn submit(
+pub(super) async fn submit(
     State(console): State<Arc<Console>>,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     headers: HeaderMap,
@@ -140,7 +140,7 @@ pub async fn submit(
 }
 
 /// Signs the user out.
-pub async fn sign_out(
+pub(super) async fn sign_out(
     caller: SessionUser,
     State(console): State<Arc<Console>>,
     Form(fields): Form<Fields>,

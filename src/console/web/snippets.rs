@@ -102,7 +102,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 }"#;
 
 /// The examples by name, in display order. `ca_file` needs no quoting in a shell.
-pub fn all(connection: &Connection, ca_file: &str) -> Vec<(&'static str, String)> {
+pub(super) fn all(connection: &Connection, ca_file: &str) -> Vec<(&'static str, String)> {
     let uri = connection.uri.replace('\'', r"'\''");
     let shell = format!("redis-cli --no-auth-warning --cacert {ca_file} -u '{uri}' PING");
     let programs = [

@@ -19,19 +19,19 @@ use crate::operations::Operations;
 use crate::{Console, now_ms};
 
 /// The name of the session cookie. The `__Host-` prefix restricts it to this host and to TLS.
-pub const COOKIE: &str = "__Host-pontoon";
+pub(super) const COOKIE: &str = "__Host-pontoon";
 /// The name of the cookie that holds the CSRF token of the sign-in form, which has no session yet.
-pub const FORM_COOKIE: &str = "__Host-pontoon-form";
+pub(super) const FORM_COOKIE: &str = "__Host-pontoon-form";
 
 /// A request's client address, and the permit of its connection.
 #[derive(Debug, Clone)]
-pub struct Peer {
+pub(super) struct Peer {
     pub ip: IpAddr,
     _permit: Arc<ConnectionPermit>,
 }
 
 impl Peer {
-    pub fn new(ip: IpAddr, permit: Arc<ConnectionPermit>) -> Peer {
+    pub(super) fn new(ip: IpAddr, permit: Arc<ConnectionPermit>) -> Peer {
         Peer {
             ip,
             _permit: permit,
@@ -43,7 +43,7 @@ impl Peer {
 ///
 /// This does not use `CookieJar::from_headers`, which percent-decodes names. It would accept
 /// `%5F_Host-pontoon`, a name that a browser lets a sibling domain set, as the session cookie.
-pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers
         .get_all(header::COOKIE)
         .iter()
@@ -55,7 +55,7 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// A cookie that the browser returns only over TLS, and only from this host's own pages.
-pub fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
+pub(super) fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
     Cookie::build((name, value))
         .path("/")
         .secure(true)
@@ -65,14 +65,14 @@ pub fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
 }
 
 /// Makes the browser delete a cookie. With the `__Host-` prefix, this needs the same attributes.
-pub fn expired_cookie(name: &'static str) -> Cookie<'static> {
+pub(super) fn expired_cookie(name: &'static str) -> Cookie<'static> {
     let mut cookie = new_cookie(name, String::new());
     cookie.set_max_age(time::Duration::ZERO);
     cookie
 }
 
 /// The CSRF token for the sign-in form: the one in the cookie if it is well-formed, or a new one.
-pub fn form_token(headers: &HeaderMap) -> String {
+pub(super) fn form_token(headers: &HeaderMap) -> String {
     match cookie(headers, FORM_COOKIE) {
         Some(known) if known.len() == 32 && known.bytes().all(|b| b.is_ascii_alphanumeric()) => {
             known.to_string()
@@ -82,7 +82,7 @@ pub fn form_token(headers: &HeaderMap) -> String {
 }
 
 /// A member who is signed in through a browser.
-pub struct SessionUser {
+pub(super) struct SessionUser {
     /// The hash of the session cookie.
     pub session: String,
     /// The CSRF token that each form must carry.
@@ -98,18 +98,18 @@ pub struct SessionUser {
 
 impl SessionUser {
     /// The console, for what needs no authorization, such as the catalog.
-    pub fn console(&self) -> &Arc<Console> {
+    pub(super) fn console(&self) -> &Arc<Console> {
         &self.console
     }
 
     /// Checks a form's CSRF token against the session's.
-    pub fn check_csrf(&self, token: &str) -> Result<(), CsrfError> {
+    pub(super) fn check_csrf(&self, token: &str) -> Result<(), CsrfError> {
         verify_csrf(&self.csrf, token)
     }
 }
 
 /// Compares a submitted CSRF token with the expected one in constant time.
-pub fn verify_csrf(expected: &str, sent: &str) -> Result<(), CsrfError> {
+pub(super) fn verify_csrf(expected: &str, sent: &str) -> Result<(), CsrfError> {
     use subtle::ConstantTimeEq;
     let is_equal = !expected.is_empty() && bool::from(expected.as_bytes().ct_eq(sent.as_bytes()));
     if is_equal { Ok(()) } else { Err(CsrfError) }
@@ -167,7 +167,7 @@ impl FromRequestParts<Arc<Console>> for SessionUser {
 }
 
 /// An API client with a valid token, and the operations authorized for it.
-pub struct TokenUser(pub Operations);
+pub(super) struct TokenUser(pub Operations);
 
 impl FromRequestParts<Arc<Console>> for TokenUser {
     type Rejection = Problem;

@@ -13,7 +13,7 @@ use crate::Console;
 use crate::webhooks::{TestResult, Webhook};
 
 /// The API routes of this module.
-pub fn api() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(list_webhooks))
         .routes(routes!(test_webhooks))

@@ -90,7 +90,7 @@ impl Options {
     }
 }
 
-pub fn generate_secret(dir: &Path) -> anyhow::Result<String> {
+pub(super) fn generate_secret(dir: &Path) -> anyhow::Result<String> {
     let path = dir.join(SECRET_FILE);
     let secret = secret::make();
     secret::write(&path, &secret)

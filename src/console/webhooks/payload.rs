@@ -19,7 +19,7 @@ const SLACK_TEXT_LEN_MAX: usize = 2000;
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 #[derive(Debug, Serialize)]
-pub struct Payload {
+pub(super) struct Payload {
     at_ms: i64,
     service: Option<String>,
     organization: String,
@@ -35,7 +35,7 @@ pub struct Payload {
 
 impl Payload {
     /// The payload for an event, or `None` if webhooks do not receive it.
-    pub fn of(
+    pub(super) fn of(
         at_ms: i64,
         event: &NewEvent<'_>,
         details: &Details,
@@ -60,7 +60,7 @@ impl Payload {
         })
     }
 
-    pub fn test(at_ms: i64, who: &Principal) -> Payload {
+    pub(super) fn test(at_ms: i64, who: &Principal) -> Payload {
         Payload {
             at_ms,
             service: None,
@@ -75,7 +75,7 @@ impl Payload {
     }
 
     /// The request's JSON body.
-    pub fn body(&self, format: Format) -> String {
+    pub(super) fn body(&self, format: Format) -> String {
         let body = match format {
             Format::Json => json!(self),
             Format::Slack => json!({

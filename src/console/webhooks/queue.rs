@@ -25,13 +25,13 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Attempts that every event gets, whatever its age and the response.
 const ATTEMPTS_MIN: u32 = 3;
 /// How long an event is retried.
-pub const RETRY_PERIOD_MS: i64 = 24 * 3600 * 1000;
+pub(super) const RETRY_PERIOD_MS: i64 = 24 * 3600 * 1000;
 /// The retry period after status 500. It is shorter, because the event itself may cause the error
 /// and block the queue.
 const SERVER_ERROR_RETRY_PERIOD_MS: i64 = 3600 * 1000;
 
 #[derive(Default)]
-pub struct Queue {
+pub(super) struct Queue {
     waiting: Mutex<VecDeque<Delivery>>,
     added: Notify,
 }
@@ -107,7 +107,7 @@ fn is_retried(status: Option<u16>, attempts: u32, age_ms: i64) -> bool {
     }
 }
 
-pub fn forget(store: &Store, delivery: &Delivery) {
+pub(super) fn forget(store: &Store, delivery: &Delivery) {
     if let Err(error) = store.remove_delivery(delivery) {
         tracing::warn!(%error, "cannot mark a webhook event as done; a restart repeats it");
     }

@@ -33,7 +33,7 @@ pub(crate) fn check_sources(count: usize) -> Result<(), CommandError> {
 pub(crate) struct Meter(usize);
 
 impl Meter {
-    pub fn add(&mut self, bytes: usize) -> Result<(), CommandError> {
+    pub(super) fn add(&mut self, bytes: usize) -> Result<(), CommandError> {
         let before = self.0;
         self.0 += alloc_size(bytes);
         if memory::crosses_step(before, self.0) {
@@ -53,7 +53,7 @@ pub(crate) struct ScratchVec<T> {
 }
 
 impl<T> ScratchVec<T> {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         ScratchVec {
             items: Vec::new(),
             copied: Meter::default(),
@@ -62,7 +62,7 @@ impl<T> ScratchVec<T> {
     }
 
     /// Adds an item. Returns false if it was refused.
-    pub fn push(&mut self, item: T) -> bool {
+    pub(super) fn push(&mut self, item: T) -> bool {
         if self.state.is_ok() && self.items.len() == self.items.capacity() {
             self.state = check::<T>(2 * self.items.len());
         }
@@ -80,7 +80,7 @@ impl<T> ScratchVec<T> {
         self.state.is_ok() && self.push(make(bytes.into()))
     }
 
-    pub fn finish(self) -> Result<Vec<T>, CommandError> {
+    pub(super) fn finish(self) -> Result<Vec<T>, CommandError> {
         self.state.map(|()| self.items)
     }
 }

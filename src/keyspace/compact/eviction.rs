@@ -28,7 +28,7 @@ const RUN_LEN: usize = 4;
 const KEYS_PER_ROUND_EVICTION: usize = 1024;
 
 #[derive(Default)]
-pub struct Pool {
+pub(super) struct Pool {
     /// Sorted by rank, with the idlest candidate last.
     candidates: Vec<Candidate>,
     evictions_left: usize,

@@ -214,7 +214,7 @@ impl<'a> Record<'a> {
 }
 
 #[inline]
-pub fn read_key(record: &[u8]) -> &[u8] {
+pub(crate) fn read_key(record: &[u8]) -> &[u8] {
     let (key_len, at) = read_len(record, FIXED_LEN);
     let (_, at) = read_len(record, at);
     &record[at..at + key_len]

@@ -28,14 +28,14 @@ pub(crate) fn slot_len(record_len: usize) -> usize {
 }
 
 /// A key and its value, ready to be stored in a slab.
-pub enum Item<'a> {
+pub(crate) enum Item<'a> {
     Record(Record<'a>),
     Entry(Entry),
 }
 
 impl Item<'_> {
     #[inline]
-    pub fn view(&self) -> KeyRef<'_> {
+    pub(crate) fn view(&self) -> KeyRef<'_> {
         match self {
             Item::Record(record) => KeyRef::Record(*record),
             Item::Entry(entry) => KeyRef::Entry(entry),
@@ -53,7 +53,7 @@ pub(crate) struct Class {
 
 impl Class {
     #[inline]
-    pub fn of(key: KeyRef<'_>) -> Class {
+    pub(crate) fn of(key: KeyRef<'_>) -> Class {
         Class {
             slot_len: match key {
                 KeyRef::Record(record) => slot_len(record.encoded_len()) as u16,
@@ -77,7 +77,7 @@ enum Slots {
 }
 
 impl Slab {
-    pub fn new(class: Class) -> Slab {
+    pub(crate) fn new(class: Class) -> Slab {
         Slab {
             class,
             times: Times::default(),
@@ -89,7 +89,7 @@ impl Slab {
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match &self.slots {
             Slots::Records(pages) => pages.len,
             Slots::Entries(entries) => entries.len(),
@@ -112,7 +112,7 @@ impl Slab {
     }
 
     #[inline(always)]
-    pub fn at(&self, index: usize) -> KeyRef<'_> {
+    pub(crate) fn at(&self, index: usize) -> KeyRef<'_> {
         match &self.slots {
             Slots::Records(pages) => {
                 let expire_at = self.class.expires.then(|| *self.times.at(index));
@@ -124,7 +124,7 @@ impl Slab {
 
     /// A key's name, without a cache miss for its expiry time.
     #[inline(always)]
-    pub fn name(&self, index: usize) -> &[u8] {
+    pub(crate) fn name(&self, index: usize) -> &[u8] {
         match &self.slots {
             Slots::Records(pages) => record::read_key(pages.slot(index)),
             Slots::Entries(entries) => &entries.at(index).key,
@@ -133,7 +133,7 @@ impl Slab {
 
     /// The entry in a slot; `None` for a record, and beyond the last slot.
     #[inline]
-    pub fn entry_mut(&mut self, index: usize) -> Option<&mut Entry> {
+    pub(crate) fn entry_mut(&mut self, index: usize) -> Option<&mut Entry> {
         match &mut self.slots {
             Slots::Entries(entries) if index < entries.len() => Some(entries.at_mut(index)),
             _ => None,
@@ -141,7 +141,7 @@ impl Slab {
     }
 
     #[inline]
-    pub fn access(&self, index: usize) -> u32 {
+    pub(crate) fn access(&self, index: usize) -> u32 {
         match &self.slots {
             Slots::Records(pages) => record::read_access(pages.slot(index)),
             Slots::Entries(entries) => entries.at(index).access,
@@ -149,7 +149,7 @@ impl Slab {
     }
 
     #[inline]
-    pub fn set_access(&mut self, index: usize, access: u32) {
+    pub(crate) fn set_access(&mut self, index: usize, access: u32) {
         match &mut self.slots {
             Slots::Records(pages) => record::write_access(pages.slot_mut(index), access),
             Slots::Entries(entries) => entries.at_mut(index).access = access,
@@ -157,7 +157,7 @@ impl Slab {
     }
 
     #[inline]
-    pub fn prefetch(&self, index: usize) {
+    pub(crate) fn prefetch(&self, index: usize) {
         match &self.slots {
             Slots::Records(pages) => {
                 prefetch(&pages.slot(index)[..pages.slot_len.min(PREFETCH_LEN_MAX)]);
@@ -178,7 +178,7 @@ impl Slab {
     }
 
     /// Appends an item of this slab's class.
-    pub fn push(&mut self, item: Item<'_>) {
+    pub(crate) fn push(&mut self, item: Item<'_>) {
         if self.class.expires {
             self.times.push(item.view().expire_at());
         }
@@ -191,7 +191,7 @@ impl Slab {
 
     /// Replaces a key by an item of this slab's class.
     #[inline]
-    pub fn overwrite(&mut self, index: usize, item: Item<'_>) {
+    pub(crate) fn overwrite(&mut self, index: usize, item: Item<'_>) {
         if self.class.expires {
             self.times.set(index, item.view().expire_at());
         }
@@ -203,7 +203,7 @@ impl Slab {
     }
 
     /// Removes a key, and moves the last one to its slot. Returns it if it is an entry.
-    pub fn swap_remove(&mut self, index: usize) -> Option<Entry> {
+    pub(crate) fn swap_remove(&mut self, index: usize) -> Option<Entry> {
         if self.class.expires {
             self.times.swap_remove(index);
         }

@@ -44,7 +44,7 @@ impl Handle {
 
 /// Sums over a table's keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     pub bytes: u64,
     pub classic_bytes: u64,
     pub expiring: usize,
@@ -52,7 +52,7 @@ pub struct Usage {
 
 impl Usage {
     #[inline]
-    pub fn add(&mut self, key: KeyRef<'_>) {
+    pub(crate) fn add(&mut self, key: KeyRef<'_>) {
         self.bytes += key.compact_bytes();
         self.classic_bytes += key.classic_bytes();
         self.expiring += usize::from(key.expire_at() != 0);
@@ -80,11 +80,11 @@ pub(crate) struct CompactTable {
 }
 
 impl CompactTable {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.index.len()
     }
 
-    pub fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.usage
     }
 
@@ -95,12 +95,12 @@ impl CompactTable {
     }
 
     #[inline]
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.usage.bytes + self.overhead_bytes() as u64
     }
 
     #[inline]
-    pub fn find(&self, hash: u64, key: &[u8]) -> Option<Handle> {
+    pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Handle> {
         let is_key = |handle: &Handle| name(&self.slabs, *handle) == key;
         self.index.find(hash, is_key).copied()
     }
@@ -113,7 +113,7 @@ impl CompactTable {
 
     /// A key's hash, and its slot if it exists.
     #[inline]
-    pub fn locate(&self, seed: &Seed, key: &[u8]) -> (u64, Option<Handle>) {
+    pub(crate) fn locate(&self, seed: &Seed, key: &[u8]) -> (u64, Option<Handle>) {
         if let Some((hash, handle)) = self.find_recent(key) {
             return (hash, Some(handle));
         }
@@ -129,29 +129,29 @@ impl CompactTable {
     }
 
     #[inline]
-    pub fn remember(&mut self, hash: u64, handle: Handle) {
+    pub(crate) fn remember(&mut self, hash: u64, handle: Handle) {
         self.recent = Some((hash, handle));
     }
 
     #[inline(always)]
-    pub fn at(&self, handle: Handle) -> KeyRef<'_> {
+    pub(crate) fn at(&self, handle: Handle) -> KeyRef<'_> {
         self.slabs[handle.slab()].at(handle.index())
     }
 
     #[inline]
-    pub fn set_access(&mut self, handle: Handle, access: u32) {
+    pub(crate) fn set_access(&mut self, handle: Handle, access: u32) {
         self.slabs[handle.slab()].set_access(handle.index(), access);
     }
 
     /// Whether a slot, which may no longer exist, holds this key.
     #[inline]
-    pub fn holds(&self, handle: Handle, key: &[u8]) -> bool {
+    pub(crate) fn holds(&self, handle: Handle, key: &[u8]) -> bool {
         let slab = self.slabs.get(handle.slab());
         slab.is_some_and(|slab| handle.index() < slab.len() && slab.name(handle.index()) == key)
     }
 
     /// Prefetches the keys with these hashes, and reports the likely slot of each.
-    pub fn prefetch(&self, hashes: &[u64], mut report: impl FnMut(Option<Handle>)) {
+    pub(crate) fn prefetch(&self, hashes: &[u64], mut report: impl FnMut(Option<Handle>)) {
         for place in &self.index.guess_each(hashes) {
             let handle = place.map(|place| *self.index.at(place));
             report(handle);
@@ -161,7 +161,7 @@ impl CompactTable {
     }
 
     /// Inserts a key that is absent.
-    pub fn insert(&mut self, hash: u64, item: Item<'_>, seed: &Seed) {
+    pub(crate) fn insert(&mut self, hash: u64, item: Item<'_>, seed: &Seed) {
         let handle = self.store(item);
         let rehash = |handle: &Handle| seed.hash(name(&self.slabs, *handle));
         self.index.insert(hash, handle, rehash);
@@ -170,7 +170,7 @@ impl CompactTable {
 
     /// Replaces a key by an item of the same name.
     #[inline]
-    pub fn replace(&mut self, hash: u64, handle: Handle, item: Item<'_>, seed: &Seed) {
+    pub(crate) fn replace(&mut self, hash: u64, handle: Handle, item: Item<'_>, seed: &Seed) {
         let slab = &mut self.slabs[handle.slab()];
         if slab.class == Class::of(item.view()) {
             self.usage.subtract(slab.at(handle.index()));
@@ -187,12 +187,12 @@ impl CompactTable {
 
     /// Replaces a packed string by one that takes the same bytes, so that `usage` stays as it is.
     #[inline]
-    pub fn overwrite(&mut self, handle: Handle, string: Record<'_>) {
+    pub(crate) fn overwrite(&mut self, handle: Handle, string: Record<'_>) {
         self.slabs[handle.slab()].overwrite(handle.index(), Item::Record(string));
     }
 
     /// Removes a key. Returns it if it is an entry.
-    pub fn remove(&mut self, hash: u64, handle: Handle, seed: &Seed) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, hash: u64, handle: Handle, seed: &Seed) -> Option<Entry> {
         self.index.remove(hash, |other| *other == handle);
         let entry = self.release(handle, seed);
         if self.len() == 0 {
@@ -203,7 +203,11 @@ impl CompactTable {
 
     /// Changes an entry in place; `None` if the slot holds none. If `edit` adds or removes the
     /// expiry time, the caller must remove the key and insert it again.
-    pub fn edit<R>(&mut self, handle: Handle, edit: impl FnOnce(&mut Entry) -> R) -> Option<R> {
+    pub(crate) fn edit<R>(
+        &mut self,
+        handle: Handle,
+        edit: impl FnOnce(&mut Entry) -> R,
+    ) -> Option<R> {
         let slab = &mut self.slabs[handle.slab()];
         let entry = slab.entry_mut(handle.index())?;
         let old_expiry = entry.expire_at;
@@ -220,7 +224,7 @@ impl CompactTable {
     }
 
     /// Puts an item into its slab without indexing it. A load builds the index afterwards.
-    pub fn store(&mut self, item: Item<'_>) -> Handle {
+    pub(crate) fn store(&mut self, item: Item<'_>) -> Handle {
         let number = self.slab_for(Class::of(item.view()));
         let slab = &mut self.slabs[number];
         let handle = Handle::new(number, slab.len());
@@ -237,13 +241,13 @@ impl CompactTable {
         self.index = RawTable::of_parts(parts);
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = KeyRef<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = KeyRef<'_>> {
         let slabs = self.slabs.iter();
         slabs.flat_map(|slab| (0..slab.len()).map(|index| slab.at(index)))
     }
 
     /// See [`crate::types::Table::scan`].
-    pub fn scan(
+    pub(crate) fn scan(
         &self,
         seed: &Seed,
         cursor: u64,
@@ -255,7 +259,7 @@ impl CompactTable {
             .scan(cursor, count, rehash, |handle| visit(self.at(*handle)))
     }
 
-    pub fn random(&self, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
+    pub(crate) fn random(&self, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
         self.index.random(rng).map(|handle| self.at(*handle))
     }
 
@@ -278,7 +282,7 @@ impl CompactTable {
     }
 
     /// About `count` expiry times, evenly spread over the expiring keys.
-    pub fn sample_expiries(&self, count: usize) -> Vec<u64> {
+    pub(crate) fn sample_expiries(&self, count: usize) -> Vec<u64> {
         let step = (self.usage.expiring / count).max(1);
         let mut times = Vec::new();
         let mut index = 0;

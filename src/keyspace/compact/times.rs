@@ -13,7 +13,7 @@ use crate::types::chunked::Chunked;
 const GROUP: usize = 16;
 
 #[derive(Default)]
-pub struct Times {
+pub(crate) struct Times {
     levels: Vec<Chunked<u64>>,
 }
 
@@ -22,11 +22,11 @@ impl Times {
     pub(crate) const BYTES_PER_KEY: usize = 9;
 
     #[inline]
-    pub fn at(&self, index: usize) -> &u64 {
+    pub(crate) fn at(&self, index: usize) -> &u64 {
         self.levels[0].at(index)
     }
 
-    pub fn push(&mut self, time: u64) {
+    pub(crate) fn push(&mut self, time: u64) {
         if self.levels.is_empty() {
             self.levels.push(Chunked::default());
         }
@@ -51,7 +51,7 @@ impl Times {
         }
     }
 
-    pub fn set(&mut self, mut index: usize, mut time: u64) {
+    pub(crate) fn set(&mut self, mut index: usize, mut time: u64) {
         for level in 0..self.levels.len() {
             let old = std::mem::replace(self.levels[level].at_mut(index), time);
             let Some(above) = self.levels.get(level + 1).filter(|_| old != time) else {
@@ -70,7 +70,7 @@ impl Times {
     }
 
     /// Removes a time, and moves the last one to its index.
-    pub fn swap_remove(&mut self, index: usize) {
+    pub(crate) fn swap_remove(&mut self, index: usize) {
         let mut len = self.levels[0].len() - 1;
         self.set(index, *self.at(len));
         self.set(len, u64::MAX);
@@ -84,7 +84,7 @@ impl Times {
         }
     }
 
-    pub fn earliest(&self) -> Option<u64> {
+    pub(crate) fn earliest(&self) -> Option<u64> {
         self.levels.last()?.iter().next().copied()
     }
 

@@ -71,7 +71,7 @@ pub(super) struct Model {
 
 impl Model {
     /// The bytes that a value of maxmemory leaves for keys.
-    pub fn capacity(maxmemory: u64) -> u64 {
+    pub(super) fn capacity(maxmemory: u64) -> u64 {
         maxmemory.saturating_sub(MEMORY_BASE)
     }
 
@@ -109,7 +109,7 @@ pub(super) struct Estimator {
 
 impl Estimator {
     /// Starts both miniatures from the real keys, as if maxmemory had just been changed.
-    pub fn new(keyspace: &Keyspace, model: Model, now_ms: u64) -> Estimator {
+    pub(super) fn new(keyspace: &Keyspace, model: Model, now_ms: u64) -> Estimator {
         let share = (SAMPLE_KEYS_MAX as f64 * 0.45 / keyspace.len().max(1) as f64).min(1.0);
         let threshold = (share * u64::MAX as f64) as u64;
         let caches = [model.maxmemory / 2, model.maxmemory.saturating_mul(2)].map(|maxmemory| {
@@ -164,7 +164,7 @@ impl Estimator {
     }
 
     #[inline]
-    pub fn samples(&self, id: u64) -> bool {
+    pub(super) fn samples(&self, id: u64) -> bool {
         id <= self.threshold
     }
 
@@ -187,7 +187,7 @@ impl Estimator {
     }
 
     /// Looks up a sampled key. `found` is what the real cache returned.
-    pub fn read(&mut self, id: u64, db: u32, found: Option<KeyRef<'_>>, now_ms: u64) {
+    pub(super) fn read(&mut self, id: u64, db: u32, found: Option<KeyRef<'_>>, now_ms: u64) {
         self.last_written = None;
         let weight = 1.0 / self.share();
 
@@ -209,7 +209,7 @@ impl Estimator {
     }
 
     /// Records the state of a sampled key after a change.
-    pub fn write(&mut self, id: u64, db: u32, key: KeyRef<'_>, now_ms: u64) {
+    pub(super) fn write(&mut self, id: u64, db: u32, key: KeyRef<'_>, now_ms: u64) {
         let shape = self.shape(db, key, now_ms);
         if shape.ttl_ms != 0 {
             let ttl_ms = u32::try_from(shape.ttl_ms).unwrap_or(u32::MAX);
@@ -223,7 +223,7 @@ impl Estimator {
         self.limit_sample();
     }
 
-    pub fn delete(&mut self, id: u64) {
+    pub(super) fn delete(&mut self, id: u64) {
         if self.samples(id) {
             for cache in &mut self.caches {
                 cache.delete(id, false);
@@ -231,7 +231,7 @@ impl Estimator {
         }
     }
 
-    pub fn flush(&mut self, db: u32) {
+    pub(super) fn flush(&mut self, db: u32) {
         for cache in &mut self.caches {
             cache.discard(|_, shape| shape.db == db);
         }
@@ -249,7 +249,7 @@ impl Estimator {
 
     /// Counts a lookup of any key.
     #[inline]
-    pub fn count(&mut self, hit: bool, totals: &mut Totals) {
+    pub(super) fn count(&mut self, hit: bool, totals: &mut Totals) {
         self.counts.step_lookups += 1;
         self.counts.step_hits += u64::from(hit);
         if self.counts.step_lookups == STEP {
@@ -277,7 +277,7 @@ impl Estimator {
         totals.hits += std::mem::take(&mut counts.step_hits);
     }
 
-    pub fn recent(&self) -> Option<[f64; 2]> {
+    pub(super) fn recent(&self) -> Option<[f64; 2]> {
         let lookups = self.counts.recent_lookups;
         let enough = lookups * self.share() >= RECENT_LOOKUPS_MIN;
         enough.then(|| self.counts.recent_hits.map(|hits| hits / lookups))

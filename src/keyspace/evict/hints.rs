@@ -59,7 +59,7 @@ pub(super) struct Journal {
 
 impl Journal {
     #[inline]
-    pub fn record(&mut self, db: u32, hash: u64, word: u32) {
+    pub(super) fn record(&mut self, db: u32, hash: u64, word: u32) {
         if !self.recording {
             return;
         }
@@ -70,7 +70,7 @@ impl Journal {
         self.hints.push_back(Hint { hash, db, word });
     }
 
-    pub fn stop(&mut self) {
+    pub(super) fn stop(&mut self) {
         self.recording = false;
         self.first += std::mem::take(&mut self.hints).len() as u64;
     }

@@ -72,7 +72,7 @@ pub(super) struct Miniature {
 }
 
 impl Miniature {
-    pub fn new(settings: Settings, real: Option<&S3Fifo>, capacity: u64) -> Miniature {
+    pub(super) fn new(settings: Settings, real: Option<&S3Fifo>, capacity: u64) -> Miniature {
         let s3fifo = real.map(|real| {
             let mut s3fifo = S3Fifo::default();
             s3fifo.adopt(Tuning {
@@ -95,12 +95,12 @@ impl Miniature {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.keys.len()
     }
 
     /// Returns whether the lookup is a hit.
-    pub fn read(&mut self, id: u64, real_hit: bool, now_ms: u64) -> bool {
+    pub(super) fn read(&mut self, id: u64, real_hit: bool, now_ms: u64) -> bool {
         self.expire(now_ms);
         let Some(key) = self.keys.get_mut(&id) else {
             return false;
@@ -116,7 +116,7 @@ impl Miniature {
         true
     }
 
-    pub fn write(&mut self, id: u64, shape: Shape, is_access: bool, now_ms: u64) {
+    pub(super) fn write(&mut self, id: u64, shape: Shape, is_access: bool, now_ms: u64) {
         self.expire(now_ms);
         if let Some(key) = self.keys.get(&id) {
             if now_ms < key.ignore_writes_until {
@@ -137,7 +137,7 @@ impl Miniature {
     }
 
     /// Inserts a key, and evicts others to make room for it.
-    pub fn store(&mut self, id: u64, shape: Shape, word: u32, now_ms: u64) {
+    pub(super) fn store(&mut self, id: u64, shape: Shape, word: u32, now_ms: u64) {
         self.take(id);
         while self.bytes + self.s3fifo.as_ref().map_or(0, S3Fifo::ghost_bytes) >= self.capacity {
             if !self.evict(now_ms) {
@@ -166,7 +166,7 @@ impl Miniature {
         self.keys.insert(id, key);
     }
 
-    pub fn delete(&mut self, id: u64, evicted: bool) {
+    pub(super) fn delete(&mut self, id: u64, evicted: bool) {
         if let Some(word) = self.take(id)
             && let Some(s3fifo) = &mut self.s3fifo
         {
@@ -175,7 +175,7 @@ impl Miniature {
     }
 
     /// Removes the matching keys without leaving ghosts.
-    pub fn discard(&mut self, matches: impl Fn(u64, Shape) -> bool) {
+    pub(super) fn discard(&mut self, matches: impl Fn(u64, Shape) -> bool) {
         let keys = self
             .keys
             .iter()

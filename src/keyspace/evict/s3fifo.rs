@@ -85,12 +85,12 @@ pub(super) fn count(word: u32) -> u32 {
 impl S3Fifo {
     /// The word of a key that is accessed now.
     #[inline]
-    pub fn word(&self, count: u32) -> u32 {
+    pub(super) fn word(&self, count: u32) -> u32 {
         TAG | self.clock << 8 | count.min(COUNT_MAX)
     }
 
     #[inline]
-    pub fn touched(&self, word: u32) -> u32 {
+    pub(super) fn touched(&self, word: u32) -> u32 {
         let is_reuse = word >> 8 != self.word(0) >> 8;
         self.word(count(word) + u32::from(is_reuse))
     }
@@ -111,7 +111,7 @@ impl S3Fifo {
 
     /// Counts an access. Returns whether [`S3Fifo::set_keys`] is due.
     #[inline]
-    pub fn advance(&mut self) -> bool {
+    pub(super) fn advance(&mut self) -> bool {
         self.accesses_in_tick += 1;
         if self.accesses_in_tick < self.tick_len {
             return false;
@@ -133,7 +133,7 @@ impl S3Fifo {
     }
 
     /// Sizes the tables for a full cache with `keys` evictable keys.
-    pub fn tune(&mut self, keys: usize, bytes: u64) {
+    pub(super) fn tune(&mut self, keys: usize, bytes: u64) {
         self.aging = aging_rates(self.exponent);
 
         // Resizing forgets the ghosts, so small changes are ignored.
@@ -150,20 +150,20 @@ impl S3Fifo {
     }
 
     /// Frees the tables until the cache is full again.
-    pub fn forget(&mut self) {
+    pub(super) fn forget(&mut self) {
         self.ghosts = Vec::new();
         self.watched = Vec::new();
         self.evictions = 0;
     }
 
     #[inline]
-    pub fn ghost_bytes(&self) -> u64 {
+    pub(super) fn ghost_bytes(&self) -> u64 {
         size_of_val(self.ghosts.as_slice()) as u64
     }
 
     /// Records a ghost for a removed key. Deleted and expired keys get one too, because they are as
     /// popular as before.
-    pub fn removed(&mut self, id: u64, word: u32, evicted: bool) {
+    pub(super) fn removed(&mut self, id: u64, word: u32, evicted: bool) {
         let ghost = fingerprint(id) | count(word) as u16;
         let index = slot(id, self.ghosts.len());
         if let Some(place) = self.ghosts.get_mut(index) {
@@ -178,7 +178,7 @@ impl S3Fifo {
     }
 
     /// The word of a key that was just created.
-    pub fn admit(&mut self, id: u64) -> u32 {
+    pub(super) fn admit(&mut self, id: u64) -> u32 {
         // If reused victims return more often than the others, they were evicted too early.
         if let Some(count) = take_ghost(&mut self.watched, self.watch_span, id) {
             let surprise = f32::from(count > 0) - self.reused_share;
@@ -191,7 +191,7 @@ impl S3Fifo {
         self.word(count.map_or(0, |count| count + 1))
     }
 
-    pub fn tuning(&self) -> Tuning {
+    pub(super) fn tuning(&self) -> Tuning {
         Tuning {
             clock: self.clock,
             exponent: self.exponent,
@@ -199,7 +199,7 @@ impl S3Fifo {
         }
     }
 
-    pub fn adopt(&mut self, tuning: Tuning) {
+    pub(super) fn adopt(&mut self, tuning: Tuning) {
         self.clock = tuning.clock & CLOCK_MASK;
         if (0.0..=EXPONENT_MAX).contains(&tuning.exponent) {
             self.exponent = tuning.exponent;

@@ -20,17 +20,17 @@ const FANOUT_MAX: usize = 32;
 
 /// A member and its score. The slot's index is the member's ID.
 #[derive(Clone, Debug)]
-pub struct Slot {
+pub(super) struct Slot {
     pub member: Small,
     pub score: f64,
 }
 
 /// All slots of a set.
-pub type Slots = Chunked<Slot>;
+pub(super) type Slots = Chunked<Slot>;
 
 /// The sort key of an entry: its score, then its member.
 #[derive(Clone, Copy)]
-pub struct Key<'a> {
+pub(super) struct Key<'a> {
     pub score: f64,
     pub member: &'a [u8],
 }
@@ -103,11 +103,11 @@ impl Leaf {
         })
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len as usize
     }
 
-    pub fn id(&self, index: usize) -> u32 {
+    pub(super) fn id(&self, index: usize) -> u32 {
         self.ids[index]
     }
 
@@ -361,7 +361,7 @@ impl NodeCounts {
 
 impl CountedTree {
     /// Inserts an entry whose key is absent.
-    pub fn insert(&mut self, slots: &Slots, key: Key, id: u32) {
+    pub(super) fn insert(&mut self, slots: &Slots, key: Key, id: u32) {
         let Some(upper) = self.root.insert(slots, key, id, &mut self.nodes) else {
             return;
         };
@@ -374,7 +374,7 @@ impl CountedTree {
     }
 
     /// Removes the entry with this key, which must exist.
-    pub fn remove(&mut self, slots: &Slots, key: Key) {
+    pub(super) fn remove(&mut self, slots: &Slots, key: Key) {
         self.root.remove(slots, key, &mut self.nodes);
         while let Node::Inner(inner) = &mut self.root
             && inner.children.len() <= 1
@@ -388,12 +388,12 @@ impl CountedTree {
     }
 
     /// Gives the entry with this key another id.
-    pub fn renumber(&mut self, slots: &Slots, key: Key, id: u32) {
+    pub(super) fn renumber(&mut self, slots: &Slots, key: Key, id: u32) {
         self.root.renumber(slots, key, id);
     }
 
     /// How many entries satisfy `before`, which holds for all up to some entry and none after.
-    pub fn partition(&self, mut before: impl FnMut(f64, u32) -> bool) -> usize {
+    pub(super) fn partition(&self, mut before: impl FnMut(f64, u32) -> bool) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
         loop {
@@ -412,12 +412,12 @@ impl CountedTree {
     }
 
     /// How many entries come before this key.
-    pub fn rank(&self, slots: &Slots, key: Key) -> usize {
+    pub(super) fn rank(&self, slots: &Slots, key: Key) -> usize {
         self.partition(|score, id| key.compare_entry(slots, score, id) == Ordering::Less)
     }
 
     /// Returns the leaf and the index of the entry at `rank`, which must be in range.
-    pub fn seek(&self, mut rank: usize) -> (&Leaf, usize) {
+    pub(super) fn seek(&self, mut rank: usize) -> (&Leaf, usize) {
         let mut node = &self.root;
         loop {
             match node {
@@ -435,7 +435,7 @@ impl CountedTree {
     }
 
     /// Heap bytes of all nodes.
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         self.nodes.leaves * alloc_size(size_of::<Leaf>()) + self.nodes.inners * Inner::HEAP_BYTES
     }
 }

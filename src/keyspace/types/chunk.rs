@@ -15,7 +15,7 @@ pub(crate) const CHUNK_MAX: usize = 8192;
 
 /// A run of elements with the position of the first.
 #[derive(Clone, Debug)]
-pub struct Chunk {
+pub(super) struct Chunk {
     /// The position of the first element, before the list's pending adjustment (`List::lag`).
     pub first: i64,
     len: u32,
@@ -25,7 +25,7 @@ pub struct Chunk {
 
 impl Chunk {
     /// A chunk of one element.
-    pub fn new(value: &[u8]) -> Self {
+    pub(super) fn new(value: &[u8]) -> Self {
         let mut chunk = Self {
             first: 0,
             len: 0,
@@ -36,38 +36,38 @@ impl Chunk {
         chunk
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len as usize
     }
 
     /// Bytes of all elements.
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.buf.len() - self.start()
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         vec_bytes(&self.buf)
     }
 
     /// Offset of the first element.
     #[inline]
-    pub fn start(&self) -> usize {
+    pub(super) fn start(&self) -> usize {
         self.gap as usize
     }
 
     /// The offset just past the last element.
     #[inline]
-    pub fn end(&self) -> usize {
+    pub(super) fn end(&self) -> usize {
         self.buf.len()
     }
 
     /// Whether `value` fits in this chunk.
-    pub fn has_room(&self, value: &[u8]) -> bool {
+    pub(super) fn has_room(&self, value: &[u8]) -> bool {
         self.bytes() + entry_size(value.len()) <= CHUNK_MAX
     }
 
     /// Offset of element `k`; `k` may be the count of elements.
-    pub fn offset(&self, k: usize) -> usize {
+    pub(super) fn offset(&self, k: usize) -> usize {
         if k <= self.len() / 2 {
             (0..k).fold(self.start(), |at, _| self.get(at).1)
         } else {
@@ -77,14 +77,14 @@ impl Chunk {
 
     /// The element at this offset, and the offset of the next.
     #[inline]
-    pub fn get(&self, at: usize) -> (&[u8], usize) {
+    pub(super) fn get(&self, at: usize) -> (&[u8], usize) {
         let (value, end) = packed::get(&self.buf, at);
         (value, end + packed::len_size((end - at) as u64))
     }
 
     /// Offset of the element that ends at offset `end`.
     #[inline]
-    pub fn previous(&self, mut end: usize) -> usize {
+    pub(super) fn previous(&self, mut end: usize) -> usize {
         let mut size = 0usize;
         let mut shift = 0;
         loop {
@@ -99,7 +99,7 @@ impl Chunk {
     }
 
     /// Inserts an element at this offset. The caller must have checked that there is room.
-    pub fn insert(&mut self, at: usize, value: &[u8]) {
+    pub(super) fn insert(&mut self, at: usize, value: &[u8]) {
         let size = entry_size(value.len());
         self.len += 1;
 
@@ -127,7 +127,7 @@ impl Chunk {
     }
 
     /// Removes and returns the element at this offset.
-    pub fn remove(&mut self, at: usize) -> Box<[u8]> {
+    pub(super) fn remove(&mut self, at: usize) -> Box<[u8]> {
         let (value, end) = self.get(at);
         let value = value.into();
         self.len -= 1;
@@ -169,14 +169,14 @@ impl Chunk {
     }
 
     /// Splits the chunk before element `k`, and returns the upper part.
-    pub fn split(&mut self, k: usize) -> Self {
+    pub(super) fn split(&mut self, k: usize) -> Self {
         let upper = self.take_end(false, self.len() - k);
         self.shrink_to_fit();
         upper
     }
 
     /// Appends all elements of `upper`. The caller must have checked that there is room.
-    pub fn append(&mut self, upper: &Self) {
+    pub(super) fn append(&mut self, upper: &Self) {
         self.close_gap();
         reserve_class(&mut self.buf, upper.bytes());
         self.buf.extend_from_slice(&upper.buf[upper.start()..]);
@@ -184,13 +184,13 @@ impl Chunk {
     }
 
     /// Makes room for `extra` more bytes, as far as a chunk may grow.
-    pub fn reserve(&mut self, extra: usize) {
+    pub(super) fn reserve(&mut self, extra: usize) {
         let room = CHUNK_MAX.saturating_sub(self.buf.len());
         reserve_class(&mut self.buf, extra.min(room));
     }
 
     /// Releases the unused capacity.
-    pub fn shrink_to_fit(&mut self) {
+    pub(super) fn shrink_to_fit(&mut self) {
         self.close_gap();
         self.buf.shrink_to_fit();
     }

@@ -336,12 +336,12 @@ impl<T> Bucket<T> {
 }
 
 impl<T> RawTable<T> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// See [`Table::guess`].
-    pub fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
+    pub(crate) fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
         self.guess_each(hashes).into_iter().flatten().collect()
     }
 
@@ -389,12 +389,16 @@ impl<T> RawTable<T> {
         places
     }
 
-    pub fn at(&self, place: Place) -> &T {
+    pub(crate) fn at(&self, place: Place) -> &T {
         &self.buckets.at(place.bucket as usize).items[place.index as usize]
     }
 
     /// Moves one bucket to new blocks, for defragmentation. Returns the next bucket's number.
-    pub fn relocate(&mut self, number: usize, relocate_item: impl FnMut(&mut T)) -> Option<usize> {
+    pub(crate) fn relocate(
+        &mut self,
+        number: usize,
+        relocate_item: impl FnMut(&mut T),
+    ) -> Option<usize> {
         let bucket = (number < self.buckets.len()).then(|| self.buckets.at_mut(number))?;
         relocate(&mut bucket.items);
         relocate(&mut bucket.tags);
@@ -411,7 +415,7 @@ impl<T> RawTable<T> {
         })
     }
 
-    pub fn find(&self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<&T> {
+    pub(crate) fn find(&self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<&T> {
         let bucket = self
             .buckets
             .at(*self.directory.get(self.slot(hash))? as usize);
@@ -420,7 +424,7 @@ impl<T> RawTable<T> {
             .map(|index| &bucket.items[index])
     }
 
-    pub fn find_mut(&mut self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<&mut T> {
+    pub(crate) fn find_mut(&mut self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<&mut T> {
         let slot = self.slot(hash);
         let bucket = self.buckets.at_mut(*self.directory.get(slot)? as usize);
         bucket
@@ -429,7 +433,7 @@ impl<T> RawTable<T> {
     }
 
     /// Inserts an item that is known to be absent.
-    pub fn insert(&mut self, hash: u64, item: T, rehash: impl Fn(&T) -> u64) {
+    pub(crate) fn insert(&mut self, hash: u64, item: T, rehash: impl Fn(&T) -> u64) {
         if self.directory.is_empty() {
             self.directory.push(0);
             self.buckets.push(Bucket::new(0, 0));
@@ -450,7 +454,7 @@ impl<T> RawTable<T> {
     }
 
     /// See [`Table::of_parts`].
-    pub fn of_parts(mut parts: Vec<Vec<(u64, T)>>) -> Self {
+    pub(crate) fn of_parts(mut parts: Vec<Vec<(u64, T)>>) -> Self {
         let mut raw = Self::default();
         let len: usize = parts.iter().map(Vec::len).sum();
         if len == 0 {
@@ -498,7 +502,7 @@ impl<T> RawTable<T> {
         raw
     }
 
-    pub fn remove(&mut self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<T> {
+    pub(crate) fn remove(&mut self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<T> {
         let slot = self.slot(hash);
         let id = *self.directory.get(slot)?;
         let bucket = self.buckets.at_mut(id as usize);
@@ -518,15 +522,15 @@ impl<T> RawTable<T> {
         Some(item)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.buckets.iter().flat_map(|bucket| &bucket.items)
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.buckets.iter_mut().flat_map(|bucket| &mut bucket.items)
     }
 
-    pub fn scan(
+    pub(crate) fn scan(
         &self,
         cursor: u64,
         count: usize,
@@ -580,7 +584,7 @@ impl<T> RawTable<T> {
         }
     }
 
-    pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
+    pub(crate) fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
         if self.len == 0 {
             return None;
         }
@@ -598,7 +602,7 @@ impl<T> RawTable<T> {
         self.iter().nth(at)
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.bytes + self.buckets.heap_bytes() + vec_bytes(&self.directory)
     }
 

@@ -9,7 +9,7 @@
 use super::size::{reserve_class, shrink_class};
 
 /// Appends `len` as a length prefix.
-pub fn put_len(out: &mut Vec<u8>, mut len: u64) {
+pub(crate) fn put_len(out: &mut Vec<u8>, mut len: u64) {
     while len >= 0x80 {
         out.push(len as u8 | 0x80);
         len >>= 7;
@@ -44,7 +44,7 @@ pub(crate) fn get_len(buf: &[u8], mut at: usize) -> (u64, usize) {
 }
 
 /// Appends an entry.
-pub fn put(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
     reserve_class(out, len_size(bytes.len() as u64) + bytes.len());
     put_len(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -52,7 +52,7 @@ pub fn put(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Returns the entry at offset `at`, and the offset of the next entry.
 #[inline]
-pub fn get(buf: &[u8], at: usize) -> (&[u8], usize) {
+pub(crate) fn get(buf: &[u8], at: usize) -> (&[u8], usize) {
     let (len, at) = get_len(buf, at);
     let end = at + len as usize;
     (&buf[at..end], end)
@@ -78,12 +78,12 @@ pub(crate) fn get_image(image: &[u8]) -> (usize, &[u8]) {
 /// Compares two names. Names in a collection often share a prefix, so comparing the last eight
 /// bytes first avoids most calls to `memcmp`.
 #[inline]
-pub fn same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
     a.last_chunk::<8>() == b.last_chunk::<8>() && a == b
 }
 
 /// Replaces `start..end` with `bytes`, and shifts the rest of the buffer.
-pub fn replace(buf: &mut Vec<u8>, start: usize, end: usize, bytes: &[u8]) {
+pub(crate) fn replace(buf: &mut Vec<u8>, start: usize, end: usize, bytes: &[u8]) {
     let old = end - start;
     let new = bytes.len();
     let len = buf.len();

@@ -27,7 +27,7 @@ fn malformed() -> io::Error {
 }
 
 /// Returns the digest and the number of keys. Blocks.
-pub fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Result<(u128, u64)> {
+pub(super) fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Result<(u128, u64)> {
     let position = checkpoint.position()?;
     ensure!(
         !position.extra.is_empty(),

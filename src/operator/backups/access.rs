@@ -21,7 +21,7 @@ use crate::owned::digest;
 /// The lifetime of a token, which limits the duration of one job.
 const TOKEN_LIFETIME_S: u32 = 86_400;
 
-pub struct Access<'a> {
+pub(super) struct Access<'a> {
     pub secrets: Api<Secret>,
     /// The Secret with the generated master key, if it has been read already.
     pub own: Option<&'a Secret>,
@@ -39,7 +39,10 @@ impl Access<'_> {
         found.ok_or_else(|| Error::MissingSecret(name.into()))
     }
 
-    pub async fn credentials(&self, source: &ArchiveSource) -> Result<StoreCredentials, Error> {
+    pub(super) async fn credentials(
+        &self,
+        source: &ArchiveSource,
+    ) -> Result<StoreCredentials, Error> {
         let name = &source.credentials_secret;
         let data = self.secret(name).await?.data.into_iter().flatten();
         let pairs = data.map(|(key, value)| (key, text_of(&value.0)));
@@ -83,7 +86,7 @@ impl Access<'_> {
         Ok(path)
     }
 
-    pub async fn master_key(&self, source: &ArchiveSource) -> Result<MasterKey, Error> {
+    pub(super) async fn master_key(&self, source: &ArchiveSource) -> Result<MasterKey, Error> {
         let name = &source.master_key_secret;
         let secret = self.secret(name).await?;
         let text = text_of(value_of(&secret, MASTER_KEY).unwrap_or_default());
@@ -92,7 +95,7 @@ impl Access<'_> {
     }
 
     /// Opens an archive that exists.
-    pub async fn open(&self, source: &ArchiveSource) -> Result<Repository, Error> {
+    pub(super) async fn open(&self, source: &ArchiveSource) -> Result<Repository, Error> {
         let credentials = self.credentials(source).await?;
         let key = self.master_key(source).await?;
         let store = &source.store;
@@ -101,7 +104,7 @@ impl Access<'_> {
     }
 
     /// Deletes the archive of a timeline. Returns a warning if it has to be left in the store.
-    pub async fn delete(&self, timeline: &Timeline) -> Result<Option<String>, Error> {
+    pub(super) async fn delete(&self, timeline: &Timeline) -> Result<Option<String>, Error> {
         let source = &timeline.source;
         let store = &source.store;
         let cluster = &source.timeline;

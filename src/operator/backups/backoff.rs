@@ -12,7 +12,7 @@ const TRANSIENT_FAILURES_MAX: u32 = 2;
 
 /// The failures of one kind of task since it last succeeded.
 #[derive(Default)]
-pub struct Backoff {
+pub(super) struct Backoff {
     failures: u32,
     retry_ms: u64,
     pub reported: LastFailure,
@@ -20,7 +20,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Notes a failure, and returns it if it should be reported.
-    pub fn fail(
+    pub(super) fn fail(
         &mut self,
         message: String,
         is_transient: bool,
@@ -38,11 +38,11 @@ impl Backoff {
         self.reported.record(message)
     }
 
-    pub fn is_backing_off(&self, now: u64) -> bool {
+    pub(super) fn is_backing_off(&self, now: u64) -> bool {
         now < self.retry_ms
     }
 
-    pub fn retry_now(&mut self) {
+    pub(super) fn retry_now(&mut self) {
         self.retry_ms = 0;
     }
 }

@@ -14,7 +14,7 @@ use super::record::{Record, Timeline};
 const RANGES_LISTED_MAX: usize = 4;
 
 /// Refuses a time or an index if only the newest state is retained, unless a restore replaced it.
-pub fn check_offered(record: &Record, target: Target) -> Result<(), String> {
+pub(super) fn check_offered(record: &Record, target: Target) -> Result<(), String> {
     let is_offered = |(timeline, window)| has_history(record, timeline) && target.is_in(window);
     if target == Target::Newest || record.retention_days > 0 || record.restorable().any(is_offered)
     {
@@ -41,7 +41,7 @@ fn has_history(record: &Record, timeline: &Timeline) -> bool {
 }
 
 /// Whether `target` may lie in the part of the current cluster's log that is not archived yet.
-pub fn needs_log(record: &Record, target: Target) -> bool {
+pub(super) fn needs_log(record: &Record, target: Target) -> bool {
     let furthest = record.furthest(&record.cluster);
     // The archived log may end before the newest full backup, so the end of the window is not used.
     furthest.is_none_or(|(timeline, _)| match target {
@@ -51,7 +51,11 @@ pub fn needs_log(record: &Record, target: Target) -> bool {
 }
 
 /// The restore of `target`, without a copy of the rules.
-pub fn choose(record: &Record, target: Target, shift_expiry: bool) -> Result<Restore, String> {
+pub(super) fn choose(
+    record: &Record,
+    target: Target,
+    shift_expiry: bool,
+) -> Result<Restore, String> {
     check_offered(record, target)?;
 
     let restore = |timeline: &Timeline, target, shift_expiry| Restore {

@@ -30,13 +30,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
+pub(super) enum Step {
     StartGrace,
     Delete,
 }
 
 /// The next step for the record of a deleted cache, if one is due.
-pub fn step(record: &Record, now: u64) -> Option<Step> {
+pub(super) fn step(record: &Record, now: u64) -> Option<Step> {
     match record.gone_ms {
         _ if !record.has_backups() => Some(Step::Delete),
         None => Some(Step::StartGrace),
@@ -45,7 +45,7 @@ pub fn step(record: &Record, now: u64) -> Option<Step> {
 }
 
 /// Watches for the backups of deleted caches, and deletes them when they expire. Never returns.
-pub async fn collect(ctx: Arc<Context>) {
+pub(crate) async fn collect(ctx: Arc<Context>) {
     // When each Secret, by its UID, last failed.
     let mut failed: BTreeMap<Option<String>, Instant> = BTreeMap::new();
     loop {

@@ -6,7 +6,7 @@ use pontoon_backup as backup;
 
 /// Why a backup, a verification or a deletion failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     #[error("{}", .0.redacted())]
     Archive(#[from] backup::Error),
     #[error("the Secret {0} does not exist; create it in the namespace of the cache")]
@@ -16,7 +16,7 @@ pub enum Error {
 }
 
 impl Error {
-    pub fn api(action: &str, error: &kube::Error) -> Error {
+    pub(crate) fn api(action: &str, error: &kube::Error) -> Error {
         Error::Other(match error {
             kube::Error::Api(status) => format!("cannot {action}: {}", status.message),
             error => format!("cannot {action}: {error}"),
@@ -24,14 +24,14 @@ impl Error {
     }
 
     /// A node stopped or was restarted, and another one can take over.
-    pub fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Error::Archive(backup::Error::Node(_)))
     }
 }
 
 /// Why a restore cannot start.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreError {
+pub(crate) enum RestoreError {
     /// The restore cannot work as it was requested.
     #[error("{0}")]
     Refused(String),

@@ -34,7 +34,7 @@ struct Wait {
 }
 
 /// Asks `source` to archive its log. Returns the outcome once there is one.
-pub fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), String>> {
+pub(super) fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), String>> {
     let now = now_ms();
     let uid = fork.uid().unwrap_or_default();
     let mut waits = WAITS.lock();
@@ -62,7 +62,7 @@ pub fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), Str
     wait.outcome.clone()
 }
 
-pub fn forget(fork: &Cache) {
+pub(super) fn forget(fork: &Cache) {
     WAITS.lock().remove(&fork.uid().unwrap_or_default());
 }
 
@@ -75,14 +75,14 @@ fn for_each_waiting(source: &Cache, visit: impl FnMut(&mut Wait)) {
 }
 
 /// Notes that `source` has a primary, and returns whether a fork waits for its log.
-pub fn keep_waiting(source: &Cache, now: u64) -> bool {
+pub(super) fn keep_waiting(source: &Cache, now: u64) -> bool {
     let mut is_awaited = false;
     for_each_waiting(source, |wait| (wait.served_ms, is_awaited) = (now, true));
     is_awaited
 }
 
 /// Ends the waits that began before an attempt to archive the log, which started at `started_ms`.
-pub fn answer(source: &TaskContext, started_ms: u64, error: Option<&str>) {
+pub(super) fn answer(source: &TaskContext, started_ms: u64, error: Option<&str>) {
     for_each_waiting(&source.cache, |wait| {
         if wait.since_ms <= started_ms {
             wait.outcome = Some(error.map_or(Ok(()), |error| Err(error.into())));
@@ -93,7 +93,7 @@ pub fn answer(source: &TaskContext, started_ms: u64, error: Option<&str>) {
 
 /// Whether a fork may still be reading the backups of the cache `name`. A fork that is stuck delays
 /// their deletion by a day at most.
-pub fn are_reading(ctx: &Context, namespace: Option<&str>, name: &str, now: u64) -> bool {
+pub(super) fn are_reading(ctx: &Context, namespace: Option<&str>, name: &str, now: u64) -> bool {
     let is_reading = |fork: &Cache| {
         let source = fork.spec.restore.as_ref().and_then(|r| r.cache.as_deref());
         let report = fork.status.as_ref().and_then(|s| s.restore.as_ref());

@@ -41,19 +41,19 @@ static BASES: Semaphore = Semaphore::const_new(2);
 /// Distinguishes the files that this process writes from those of earlier operator processes.
 static RUN: LazyLock<u32> = LazyLock::new(rand::random);
 
-pub fn are_bases_busy() -> bool {
+pub(super) fn are_bases_busy() -> bool {
     BASES.available_permits() == 0
 }
 
 /// The values of the annotations that have not been answered.
 #[derive(Default)]
-pub struct Requests {
+pub(super) struct Requests {
     pub backup: Option<String>,
     pub archive: Option<String>,
 }
 
 impl Requests {
-    pub fn pending(cache: &Cache, record: &Record) -> Requests {
+    pub(super) fn pending(cache: &Cache, record: &Record) -> Requests {
         let pending = |key: &str, answered: &Option<RequestReport>| {
             let value = cache.annotations().get(key)?;
             let value: String = value.chars().take(REQUEST_LEN_MAX).collect();
@@ -67,7 +67,7 @@ impl Requests {
     }
 
     /// Reports the requests that are still unanswered as failed.
-    pub fn fail(&self, record: &mut Record, error: &str) {
+    pub(super) fn fail(&self, record: &mut Record, error: &str) {
         answer(&mut record.backup_request, &self.backup, Some(error));
         answer(&mut record.archive_request, &self.archive, Some(error));
     }
@@ -83,7 +83,7 @@ fn answer(report: &mut Option<RequestReport>, request: &Option<String>, error: O
     }
 }
 
-pub struct Job {
+pub(super) struct Job {
     pub task: TaskContext,
     pub cluster: Cluster,
     pub base: Base,
@@ -97,7 +97,7 @@ struct OpenArchive {
 }
 
 impl Job {
-    pub async fn run(self) -> Result<(), Error> {
+    pub(super) async fn run(self) -> Result<(), Error> {
         let started = now_ms();
         let result = self.back_up().await;
         if let Err(error) = &result {

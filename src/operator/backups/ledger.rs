@@ -26,19 +26,19 @@ use crate::context::Context;
 
 /// The label with the name of the cache. The label of the cache's other objects would get the
 /// Secret deleted along with them.
-pub const BACKUPS_OF: &str = "pontoon.dev/backups-of";
+pub(super) const BACKUPS_OF: &str = "pontoon.dev/backups-of";
 const RECORD: &str = "record.json";
 /// How often an update starts over because the Secret has changed.
 const UPDATE_ATTEMPTS_MAX: usize = 4;
 
 /// The name of the Secret. A cache that is created again under the same name gets another one.
-pub fn secret_name(cache: &str, uid: &str) -> String {
+pub(super) fn secret_name(cache: &str, uid: &str) -> String {
     format!("{cache}-backups-{}", uid.get(..8).unwrap_or(uid))
 }
 
 /// The Secret, with its record decoded.
 #[derive(Clone, PartialEq)]
-pub struct Stored {
+pub(super) struct Stored {
     pub secret: Secret,
     pub record: Record,
 }
@@ -62,7 +62,7 @@ impl Stored {
         Stored { secret, record }
     }
 
-    pub fn decode(secret: Secret) -> Result<Stored, Error> {
+    pub(super) fn decode(secret: Secret) -> Result<Stored, Error> {
         let unreadable = |problem: &str| {
             let name = secret.name_any();
             Error::Other(format!(
@@ -83,19 +83,19 @@ impl Stored {
         Ok(Stored { secret, record })
     }
 
-    pub fn encode(mut self) -> Result<Secret, Error> {
+    pub(super) fn encode(mut self) -> Result<Secret, Error> {
         let text = serde_json::to_vec(&self.record).map_err(|e| Error::Other(e.to_string()))?;
         self.set(RECORD, text);
         Ok(self.secret)
     }
 
-    pub fn set(&mut self, key: &str, value: Vec<u8>) {
+    pub(super) fn set(&mut self, key: &str, value: Vec<u8>) {
         let data = self.secret.data.get_or_insert_default();
         data.insert(key.into(), ByteString(value));
     }
 
     /// Whether the Secret was copied, so that its archives may still have another writer.
-    pub fn is_copy(&self) -> bool {
+    pub(super) fn is_copy(&self) -> bool {
         if self.record.secret_uid.is_some() {
             return self.record.secret_uid != self.secret.metadata.uid;
         }
@@ -113,7 +113,7 @@ impl Stored {
 
     /// Takes over the backups, the generated key and the rules of an earlier `Cache` resource that
     /// had the same cluster.
-    pub fn adopt(&mut self, earlier: &Stored, now: u64) {
+    pub(super) fn adopt(&mut self, earlier: &Stored, now: u64) {
         self.secret.data.clone_from(&earlier.secret.data);
         self.record = Record {
             uid: self.record.uid.clone(),
@@ -131,7 +131,7 @@ impl Stored {
     }
 
     /// Brings the content in line with the spec, and with the cache's cluster if it has one.
-    pub fn follow(&mut self, cache: &Cache, cluster: Option<&str>) {
+    pub(super) fn follow(&mut self, cache: &Cache, cluster: Option<&str>) {
         if cluster.is_some_and(|cluster| cluster != self.record.cluster) {
             self.record.keep_replaced(pontoon_backup::now_ms());
         }
@@ -144,12 +144,12 @@ impl Stored {
     }
 }
 
-pub fn value_of<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
+pub(super) fn value_of<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
     Some(&secret.data.as_ref()?.get(key)?.0)
 }
 
 /// The archive to which the spec sends the backups of `cluster`.
-pub fn destination(cache: &Cache, cluster: &str) -> Option<ArchiveSource> {
+pub(super) fn destination(cache: &Cache, cluster: &str) -> Option<ArchiveSource> {
     let backup = cache.spec.backup.as_ref()?;
     let own = || secret_name(&cache.name_any(), &cache.uid().unwrap_or_default());
     Some(ArchiveSource {
@@ -162,7 +162,7 @@ pub fn destination(cache: &Cache, cluster: &str) -> Option<ArchiveSource> {
 }
 
 /// The Secret of a cache as the operator's watch last saw it.
-pub fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Error> {
+pub(super) fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Error> {
     let name = secret_name(&cache.name_any(), &cache.uid().unwrap_or_default());
     let key = ObjectRef::new(&name).within(&cache.namespace().unwrap_or_default());
     let secret = ctx.stores.secrets.get(&key);
@@ -170,7 +170,11 @@ pub fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Error> {
 }
 
 /// The latest record of an earlier `Cache` resource of this name whose cluster `is_own`.
-pub fn predecessor(ctx: &Context, cache: &Cache, is_own: impl Fn(&str) -> bool) -> Option<Stored> {
+pub(super) fn predecessor(
+    ctx: &Context,
+    cache: &Cache,
+    is_own: impl Fn(&str) -> bool,
+) -> Option<Stored> {
     let secrets = ctx.stores.secrets.state_filter(|secret| {
         secret.metadata.namespace == cache.metadata.namespace
             && secret.labels().get(BACKUPS_OF) == cache.metadata.name.as_ref()
@@ -186,7 +190,7 @@ pub fn predecessor(ctx: &Context, cache: &Cache, is_own: impl Fn(&str) -> bool) 
 
 /// Reads and writes the Secret of one cache.
 #[derive(Default)]
-pub struct Ledger {
+pub(super) struct Ledger {
     /// The last version that was read or written. The watch may lag behind it.
     known: Mutex<Option<Arc<Stored>>>,
     writing: tokio::sync::Mutex<()>,
@@ -194,7 +198,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// `None` if the Secret does not exist. Sends no request.
-    pub fn get(&self, ctx: &Context, cache: &Cache) -> Result<Option<Arc<Stored>>, Error> {
+    pub(super) fn get(&self, ctx: &Context, cache: &Cache) -> Result<Option<Arc<Stored>>, Error> {
         let mut known = self.known.lock();
         if known.is_none() {
             *known = watched(ctx, cache)?.map(Arc::new);
@@ -203,7 +207,7 @@ impl Ledger {
     }
 
     /// Applies `change`, creating the Secret if necessary, and returns the result.
-    pub async fn update(
+    pub(super) async fn update(
         &self,
         ctx: &Context,
         cache: &Cache,

@@ -14,9 +14,12 @@ use super::record::Timeline;
 use super::task::TaskContext;
 
 /// Limits the caches that are pruned at once.
-pub static PERMITS: Semaphore = Semaphore::const_new(2);
+pub(super) static PERMITS: Semaphore = Semaphore::const_new(2);
 
-pub async fn prune(task: TaskContext, _permit: SemaphorePermit<'static>) -> Result<(), Error> {
+pub(super) async fn prune(
+    task: TaskContext,
+    _permit: SemaphorePermit<'static>,
+) -> Result<(), Error> {
     let now = now_ms();
     let expire = |stored: &mut Stored| {
         stored.record.follow(&task.cache.spec, None);

@@ -15,18 +15,18 @@ use pontoon_kube::launch::{ArchiveSource, Target};
 use pontoon_kube::status::{BackupFile, RequestReport};
 
 /// The version of the record's format. Fields can be added within a version.
-pub const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 1;
 /// How long the backups of a deleted cache, and what a restore has replaced, are kept.
-pub const GRACE_MS: u64 = 7 * DAY_MS;
+pub(crate) const GRACE_MS: u64 = 7 * DAY_MS;
 /// The most files that the record and the status list.
-pub const FILES_MAX: usize = 64;
+pub(super) const FILES_MAX: usize = 64;
 /// The most timelines that are retained. Beyond that, the oldest expire early.
 const TIMELINES_MAX: usize = 128;
 const BRANCH_PREFIX: &str = "recovered-";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Record {
+pub(super) struct Record {
     pub version: u32,
     pub cache: String,
     pub uid: String,
@@ -58,7 +58,7 @@ pub struct Record {
 /// A point in the history of one of the cache's clusters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RestorePoint {
+pub(super) struct RestorePoint {
     pub cluster: String,
     pub target: Target,
     pub shift_expiry: bool,
@@ -67,7 +67,7 @@ pub struct RestorePoint {
 /// The archive of one cluster in one store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Timeline {
+pub(super) struct Timeline {
     pub source: ArchiveSource,
     /// `None` without a full backup.
     pub coverage: Option<Coverage>,
@@ -92,19 +92,19 @@ pub struct Timeline {
 }
 
 /// Normalizes a store's URL, so that two timelines never share an archive.
-pub fn canonical(store: &str) -> String {
+pub(super) fn canonical(store: &str) -> String {
     let url = url::Url::parse(store).map_or_else(|_| store.into(), String::from);
     url.trim_end_matches('/').into()
 }
 
 impl Timeline {
     /// Whether `source` names the same archive, whichever Secrets open it.
-    pub fn is(&self, source: &ArchiveSource) -> bool {
+    pub(super) fn is(&self, source: &ArchiveSource) -> bool {
         self.source.store == source.store && self.source.timeline == source.timeline
     }
 
     /// The range that can be restored. It extends beyond the last entry while nothing is written.
-    pub fn window(&self) -> Option<Coverage> {
+    pub(super) fn window(&self) -> Option<Coverage> {
         self.coverage.map(|coverage| Coverage {
             to_ms: coverage.to_ms.max(self.archived_ms),
             ..coverage
@@ -113,7 +113,7 @@ impl Timeline {
 
     /// Updates the timeline from the archive's manifests. A new full backup counts as started at
     /// `now`.
-    pub fn update_from(&mut self, chain: &[Manifest], now: u64) {
+    pub(super) fn update_from(&mut self, chain: &[Manifest], now: u64) {
         let of = |kind| chain.iter().filter(move |m| m.part.kind == kind);
         self.source.seen = chain.last().map_or(self.source.seen, |m| m.number);
         self.coverage = Coverage::of(chain);
@@ -132,7 +132,7 @@ impl Timeline {
         self.files = of(Kind::Base).map(file).chain(log).collect();
     }
 
-    pub fn expire(&mut self) {
+    pub(super) fn expire(&mut self) {
         self.is_expired = true;
         self.coverage = None;
         self.unverified = None;
@@ -155,7 +155,7 @@ fn file(manifest: &Manifest) -> BackupFile {
 
 impl Record {
     /// Brings the record in line with the spec, and with the cache's cluster if it has one.
-    pub fn follow(&mut self, spec: &CacheSpec, cluster: Option<&str>) {
+    pub(super) fn follow(&mut self, spec: &CacheSpec, cluster: Option<&str>) {
         if let (Some(backup), Ok(plan)) = (&spec.backup, spec.plan()) {
             self.retention_days = spec.retention_days(plan);
             self.service_account.clone_from(&spec.service_account_name);
@@ -179,7 +179,7 @@ impl Record {
     }
 
     /// Keeps all backups of the current cluster for the grace period.
-    pub fn keep_replaced(&mut self, now: u64) {
+    pub(super) fn keep_replaced(&mut self, now: u64) {
         let replaced = self
             .timelines
             .iter_mut()
@@ -188,7 +188,7 @@ impl Record {
     }
 
     /// Leaves the existing archives to their writer, and sends new backups to another path.
-    pub fn branch_off(&mut self, now: u64) {
+    pub(super) fn branch_off(&mut self, now: u64) {
         self.keep_replaced(now);
         for timeline in &mut self.timelines {
             timeline.is_inherited = true;
@@ -198,7 +198,7 @@ impl Record {
     }
 
     /// Redirects `source`, the archive that the spec names, to the branch if there is one.
-    pub fn branched(&self, mut source: ArchiveSource) -> ArchiveSource {
+    pub(super) fn branched(&self, mut source: ArchiveSource) -> ArchiveSource {
         if let Some(branch) = self
             .branch
             .as_ref()
@@ -209,12 +209,12 @@ impl Record {
         source
     }
 
-    pub fn find(&self, source: &ArchiveSource) -> Option<&Timeline> {
+    pub(super) fn find(&self, source: &ArchiveSource) -> Option<&Timeline> {
         self.timelines.iter().find(|t| t.is(source))
     }
 
     /// Changes the timeline of `source`, and drops the oldest files beyond `FILES_MAX`.
-    pub fn change(&mut self, source: &ArchiveSource, change: impl FnOnce(&mut Timeline)) {
+    pub(super) fn change(&mut self, source: &ArchiveSource, change: impl FnOnce(&mut Timeline)) {
         if let Some(timeline) = self.timelines.iter_mut().find(|t| t.is(source)) {
             change(timeline);
         }
@@ -226,13 +226,13 @@ impl Record {
     }
 
     /// The timeline that backups are added to, if it has the store and key of `source`.
-    pub fn current(&self, source: &ArchiveSource) -> Option<&Timeline> {
+    pub(super) fn current(&self, source: &ArchiveSource) -> Option<&Timeline> {
         let last = self.timelines.last().filter(|t| t.is(source));
         last.filter(|t| t.source.master_key_secret == source.master_key_secret)
     }
 
     /// Makes `source` the current timeline. If it was not, a full backup is due.
-    pub fn begin(&mut self, source: &ArchiveSource) {
+    pub(super) fn begin(&mut self, source: &ArchiveSource) {
         if self.current(source).is_some() {
             return;
         }
@@ -259,22 +259,22 @@ impl Record {
         self.timelines.push(timeline);
     }
 
-    pub fn forget(&mut self, source: &ArchiveSource) {
+    pub(super) fn forget(&mut self, source: &ArchiveSource) {
         self.timelines.retain(|t| !t.is(source));
     }
 
-    pub fn has_backups(&self) -> bool {
+    pub(super) fn has_backups(&self) -> bool {
         self.timelines.iter().any(|t| t.coverage.is_some())
     }
 
     /// The timelines that have a full backup, oldest first.
-    pub fn restorable(&self) -> impl DoubleEndedIterator<Item = (&Timeline, Coverage)> {
+    pub(super) fn restorable(&self) -> impl DoubleEndedIterator<Item = (&Timeline, Coverage)> {
         let timelines = self.timelines.iter();
         timelines.filter_map(|timeline| Some((timeline, timeline.window()?)))
     }
 
     /// The timeline that reaches furthest in the log of `cluster`.
-    pub fn furthest(&self, cluster: &str) -> Option<(&Timeline, Coverage)> {
+    pub(super) fn furthest(&self, cluster: &str) -> Option<(&Timeline, Coverage)> {
         let own = self
             .restorable()
             .filter(|(t, _)| t.source.timeline == cluster);
@@ -284,7 +284,7 @@ impl Record {
 
     /// Marks the timelines that have expired, and returns the earliest time that must stay
     /// restorable. `None` if nothing may be deleted yet.
-    pub fn expire(&mut self, now: u64) -> Option<u64> {
+    pub(super) fn expire(&mut self, now: u64) -> Option<u64> {
         let (current, older) = self.timelines.split_last_mut()?;
         let is_verified = current.unverified.is_none();
         let is_own = current.source.timeline == self.cluster && current.coverage.is_some();

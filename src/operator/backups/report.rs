@@ -14,7 +14,7 @@ const LATE_AFTER_MS: u64 = 3 * LOG_INTERVAL_MS;
 
 /// The Archiving condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Archiving {
+pub(crate) struct Archiving {
     /// Whether backups are being taken on schedule.
     pub ok: bool,
     /// The condition's reason.
@@ -24,7 +24,7 @@ pub struct Archiving {
 }
 
 impl Archiving {
-    pub fn off(reason: &'static str, message: impl Into<String>) -> Archiving {
+    pub(crate) fn off(reason: &'static str, message: impl Into<String>) -> Archiving {
         Archiving {
             ok: false,
             reason,
@@ -49,7 +49,7 @@ impl Archiving {
     }
 }
 
-pub fn report(record: &Record, master_key_secret: String) -> BackupReport {
+pub(super) fn report(record: &Record, master_key_secret: String) -> BackupReport {
     let time = |ms: u64| (ms > 0).then(|| stamp(ms));
     let latest = |of: fn(&Timeline) -> u64| record.timelines.iter().map(of).max().and_then(time);
     let files = record.timelines.iter().flat_map(|timeline| &timeline.files);

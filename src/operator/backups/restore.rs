@@ -40,7 +40,7 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The target of a restore. Asks for a retry while its time is still in the future.
-pub fn target_of(point: &Point) -> Result<Target, RestoreError> {
+pub(super) fn target_of(point: &Point) -> Result<Target, RestoreError> {
     let target = point.target().map_err(Refused)?;
     match target {
         Target::Time(ms) if check_restore_time(ms).map_err(Refused)? > now_ms() => {
@@ -52,7 +52,7 @@ pub fn target_of(point: &Point) -> Result<Target, RestoreError> {
 
 /// Runs the checks that need no access to the store, so that an invalid request interrupts no
 /// backup.
-pub fn check_request(task: &TaskContext, point: &Point) -> Result<(), RestoreError> {
+pub(super) fn check_request(task: &TaskContext, point: &Point) -> Result<(), RestoreError> {
     let target = target_of(point)?;
     let Some(stored) = task.shared.ledger.get(&task.ctx, &task.cache)? else {
         return Err(no_backups(&task.cache.name_any()));
@@ -70,7 +70,7 @@ fn no_backups(name: &str) -> RestoreError {
 }
 
 /// Prepares the replacement of `cluster`. No other job of the cache may be running.
-pub async fn in_place(
+pub(super) async fn in_place(
     task: &TaskContext,
     cluster: &Cluster,
     point: &Point,
@@ -121,7 +121,7 @@ pub async fn in_place(
 }
 
 /// The backup that a new cache is created from. A source that is running archives its log first.
-pub async fn source_of(
+pub(crate) async fn source_of(
     ctx: &Arc<Context>,
     cache: &Cache,
     from: &RestoreFrom,
@@ -218,7 +218,7 @@ fn live_cache(ctx: &Context, neighbor: &Cache, name: &str) -> Option<Arc<Cache>>
 
 /// Chooses among the caches that have had one name: the one whose backups cover a requested time,
 /// or else the one that exists, or else the last one that had backups.
-pub fn source_record(
+pub(super) fn source_record(
     mut records: Vec<Stored>,
     live_uid: Option<&str>,
     target: Target,

@@ -18,13 +18,13 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const COPY_LEN_MAX: usize = 512 * 1024;
 
 /// The rules that were read from a primary.
-pub struct RulesCopy {
+pub(super) struct RulesCopy {
     saved: SavedRules,
     json: Vec<u8>,
 }
 
 impl RulesCopy {
-    pub fn new(saved: SavedRules) -> Result<RulesCopy, Error> {
+    pub(super) fn new(saved: SavedRules) -> Result<RulesCopy, Error> {
         let json = saved.to_json().map_err(|e| Error::Other(e.to_string()))?;
         if json.len() > COPY_LEN_MAX {
             return Err(Error::Other(format!(
@@ -35,7 +35,7 @@ impl RulesCopy {
     }
 
     /// `None` if no primary answers. Then the rules cannot change either.
-    pub async fn read(cluster: &Cluster) -> Result<Option<RulesCopy>, Error> {
+    pub(super) async fn read(cluster: &Cluster) -> Result<Option<RulesCopy>, Error> {
         let ask = async {
             let (id, _) = cluster.topology.primary?;
             let addr = &cluster.topology.nodes.get(&id)?.address.peer;
@@ -60,13 +60,13 @@ impl RulesCopy {
 
     /// Stores the copy even if only its log position is new. A restore prefers the rules in data
     /// that reaches beyond that position, and they may have been changed and changed back.
-    pub fn store(&self, stored: &mut Stored) {
+    pub(super) fn store(&self, stored: &mut Stored) {
         if may_replace(self.previous(stored), &self.saved) {
             stored.set(FILE, self.json.clone());
         }
     }
 
-    pub fn store_if_changed(&self, stored: &mut Stored) {
+    pub(super) fn store_if_changed(&self, stored: &mut Stored) {
         let previous = self.previous(stored);
         if previous.is_none_or(|previous| previous.rules != self.saved.rules) {
             self.store(stored);

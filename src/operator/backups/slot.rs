@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use super::error::Error;
 
 #[derive(Default)]
-pub struct Slot(Option<Task>);
+pub(super) struct Slot(Option<Task>);
 
 struct Task {
     running: JoinSet<()>,
@@ -18,12 +18,12 @@ struct Task {
 }
 
 impl Slot {
-    pub fn is_free(&self) -> bool {
+    pub(super) fn is_free(&self) -> bool {
         self.0.is_none()
     }
 
     /// Starts `work`, and calls `done` once its result can be collected.
-    pub fn start(
+    pub(super) fn start(
         &mut self,
         work: impl Future<Output = Result<(), Error>> + Send + 'static,
         done: impl FnOnce() + Send + 'static,
@@ -39,7 +39,7 @@ impl Slot {
     }
 
     /// The result of a task that has finished, and the time that it took. Frees the slot.
-    pub fn collect(&mut self) -> Option<(Result<(), Error>, Duration)> {
+    pub(super) fn collect(&mut self) -> Option<(Result<(), Error>, Duration)> {
         let finished = match self.0.as_mut()?.result.try_recv() {
             Ok(finished) => finished,
             Err(TryRecvError::Empty) => return None,
@@ -53,7 +53,7 @@ impl Slot {
     }
 
     /// Aborts the task and waits until it has stopped.
-    pub async fn stop(&mut self) {
+    pub(super) async fn stop(&mut self) {
         if let Some(mut task) = self.0.take() {
             task.running.shutdown().await;
         }

@@ -16,7 +16,7 @@ use crate::context::Context;
 
 /// The state that lives as long as the operator manages the cache.
 #[derive(Default)]
-pub struct Shared {
+pub(super) struct Shared {
     pub ledger: Ledger,
     /// The files that an earlier operator left unfinished have been removed.
     pub is_swept: AtomicBool,
@@ -25,7 +25,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn manifests(&self, source: &ArchiveSource) -> Arc<ManifestCache> {
+    pub(super) fn manifests(&self, source: &ArchiveSource) -> Arc<ManifestCache> {
         let archive = (source.store.clone(), source.timeline.clone());
         let mut known = self.manifests.lock();
         if known.0 != archive {
@@ -35,26 +35,26 @@ impl Shared {
     }
 
     /// Makes the next job read and authenticate every manifest again.
-    pub fn forget_manifests(&self) {
+    pub(super) fn forget_manifests(&self) {
         self.manifests.lock().1 = Arc::default();
     }
 }
 
 /// The context of a task, with the cache as it was when the task started.
 #[derive(Clone)]
-pub struct TaskContext {
+pub(super) struct TaskContext {
     pub ctx: Arc<Context>,
     pub cache: Arc<Cache>,
     pub shared: Arc<Shared>,
 }
 
 impl TaskContext {
-    pub async fn update(&self, change: impl Fn(&mut Stored)) -> Result<Arc<Stored>, Error> {
+    pub(super) async fn update(&self, change: impl Fn(&mut Stored)) -> Result<Arc<Stored>, Error> {
         let ledger = &self.shared.ledger;
         ledger.update(&self.ctx, &self.cache, change).await
     }
 
-    pub fn access<'a>(&self, stored: &'a Stored) -> Access<'a> {
+    pub(super) fn access<'a>(&self, stored: &'a Stored) -> Access<'a> {
         Access {
             secrets: self.ctx.api(&self.cache),
             own: Some(&stored.secret),
@@ -63,17 +63,17 @@ impl TaskContext {
     }
 
     /// A function that requests a pass over the cache.
-    pub fn waker(&self) -> impl FnOnce() + Send + use<> {
+    pub(super) fn waker(&self) -> impl FnOnce() + Send + use<> {
         let ctx = self.ctx.clone();
         let cache = self.cache.clone();
         move || ctx.wake(&cache)
     }
 
-    pub async fn note(&self, reason: &str, text: String) {
+    pub(super) async fn note(&self, reason: &str, text: String) {
         self.ctx.note(&self.cache, reason, text).await;
     }
 
-    pub async fn warn(&self, reason: &str, text: String) {
+    pub(super) async fn warn(&self, reason: &str, text: String) {
         self.ctx.warn(&self.cache, reason, text).await;
     }
 }

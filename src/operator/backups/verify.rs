@@ -41,7 +41,7 @@ const MESSAGE_LEN_MAX: usize = 600;
 static PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// A full backup that awaits its verification.
-pub struct Unverified {
+pub(super) struct Unverified {
     source: ArchiveSource,
     /// Its stored size in bytes.
     len: u64,
@@ -50,7 +50,7 @@ pub struct Unverified {
 }
 
 impl Unverified {
-    pub fn of(record: &Record) -> Option<Unverified> {
+    pub(super) fn of(record: &Record) -> Option<Unverified> {
         let timeline = record.timelines.last()?;
         let mut files = timeline.files.iter();
         let file = files.find(|file| file.number == timeline.base_number);
@@ -67,7 +67,7 @@ impl Unverified {
 }
 
 /// A verification pod of the cache that is no longer needed.
-pub fn leftover(task: &TaskContext, wanted: Option<&Unverified>) -> Option<Arc<Pod>> {
+pub(super) fn leftover(task: &TaskContext, wanted: Option<&Unverified>) -> Option<Arc<Pod>> {
     let wanted = wanted.map(|backup| backup.pod_name(&task.cache));
     task.ctx.stores.pods.find(|pod| {
         pod.labels().get(label::VERIFIES) == task.cache.metadata.name.as_ref()
@@ -77,7 +77,7 @@ pub fn leftover(task: &TaskContext, wanted: Option<&Unverified>) -> Option<Arc<P
     })
 }
 
-pub async fn delete_pod(task: &TaskContext, name: &str) -> Result<(), Error> {
+pub(super) async fn delete_pod(task: &TaskContext, name: &str) -> Result<(), Error> {
     let api: Api<Pod> = task.ctx.api(&task.cache);
     match api.delete(name, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
@@ -86,7 +86,7 @@ pub async fn delete_pod(task: &TaskContext, name: &str) -> Result<(), Error> {
     }
 }
 
-pub async fn verify(task: TaskContext, backup: Unverified) -> Result<(), Error> {
+pub(super) async fn verify(task: TaskContext, backup: Unverified) -> Result<(), Error> {
     let _permit = PERMITS.acquire().await;
     let name = backup.pod_name(&task.cache);
     let outcome = run_pod(&task, &name, &backup).await;
@@ -140,7 +140,7 @@ async fn run_pod(task: &TaskContext, name: &str, backup: &Unverified) -> Result<
 }
 
 /// The result of a pod that was created `age` ago; `None` if it has not finished.
-pub fn outcome(
+pub(super) fn outcome(
     pod: Option<&Pod>,
     age: Duration,
     backup_len: u64,

@@ -17,7 +17,7 @@ use crate::pod::Pod;
 
 /// A pod that a Service routes clients to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Backend {
+pub(crate) struct Backend {
     pub id: u64,
     pub ip: IpAddr,
     pub machine: String,
@@ -25,7 +25,7 @@ pub struct Backend {
 
 /// The content that this pod is entitled to write to one slice.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Claim {
+pub(super) enum Claim {
     #[default]
     Nothing,
     /// The node is starting. If it wrote the slice before the restart, it corrects its own address,
@@ -42,7 +42,7 @@ pub enum Claim {
 }
 
 impl Backend {
-    pub fn of(pod: &Pod) -> Backend {
+    pub(crate) fn of(pod: &Pod) -> Backend {
         Backend {
             id: pod.launch.id,
             ip: pod.ip,
@@ -71,20 +71,20 @@ impl Backend {
 }
 
 /// The slice's term, if the slice belongs to this pod's cluster.
-pub fn term(slice: &EndpointSlice, pod: &Pod) -> Option<u64> {
+pub(super) fn term(slice: &EndpointSlice, pod: &Pod) -> Option<u64> {
     let annotations = slice.annotations();
     let term = annotations.get(TERM).and_then(|term| term.parse().ok());
     (annotations.get(CLUSTER) == Some(&pod.launch.cluster)).then_some(term.unwrap_or(0))
 }
 
 /// Whether the slice routes clients to this pod.
-pub fn lists(slice: &EndpointSlice, pod: &Pod) -> bool {
+pub(super) fn lists(slice: &EndpointSlice, pod: &Pod) -> bool {
     let mut addresses = slice.endpoints.iter().flat_map(|e| &e.addresses);
     addresses.any(|address| address.parse() == Ok(pod.ip))
 }
 
 /// The slice as this pod must write it; `None` if it is up to date or not this pod's to write.
-pub fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<EndpointSlice> {
+pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<EndpointSlice> {
     let published = term(slice, pod)?;
     let id = pod.launch.id.to_string();
     let own = Backend::of(pod).endpoint(pod);
@@ -124,13 +124,13 @@ pub fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<Endpoin
 }
 
 #[cfg(test)]
-pub mod testing {
+pub(super) mod testing {
     use pontoon_kube::launch::Origin;
 
     use super::*;
     use crate::pod::testing::example;
 
-    pub fn node(id: u8) -> Pod {
+    pub(crate) fn node(id: u8) -> Pod {
         let (mut pod, _) = example(Origin::Existing);
         pod.launch.id = id.into();
         pod.ip = [10, 0, 0, id].into();
@@ -138,7 +138,7 @@ pub mod testing {
     }
 
     /// A slice as the operator creates it.
-    pub fn empty(cluster: &str) -> EndpointSlice {
+    pub(crate) fn empty(cluster: &str) -> EndpointSlice {
         let mut slice = EndpointSlice::default();
         slice.metadata.resource_version = Some("1".into());
         let annotations = [(CLUSTER.into(), cluster.into()), (TERM.into(), "0".into())];
@@ -146,7 +146,7 @@ pub mod testing {
         slice
     }
 
-    pub fn primary(pod: &Pod, term: u64) -> Claim {
+    pub(crate) fn primary(pod: &Pod, term: u64) -> Claim {
         Claim::Primary {
             term,
             backends: vec![Backend::of(pod)],
@@ -154,7 +154,7 @@ pub mod testing {
         }
     }
 
-    pub fn written_by(pod: &Pod, term: u64) -> EndpointSlice {
+    pub(crate) fn written_by(pod: &Pod, term: u64) -> EndpointSlice {
         decide(&empty("c-1"), pod, &primary(pod, term)).unwrap()
     }
 }

@@ -36,14 +36,14 @@ const FAILURES_TO_WARN: u32 = 3;
 
 /// The parts of a slice that the rest of the pod reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Observed {
+pub(super) struct Observed {
     /// The term for this pod's cluster; 0 if the slice is missing or belongs to another cluster.
     pub term: u64,
     pub lists_this_pod: bool,
     pub retiring: Option<u64>,
 }
 
-pub struct Writer {
+pub(super) struct Writer {
     api: Api<EndpointSlice>,
     name: String,
     pod: Arc<Pod>,
@@ -56,7 +56,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new(
+    pub(super) fn new(
         api: Api<EndpointSlice>,
         name: String,
         pod: Arc<Pod>,
@@ -75,7 +75,7 @@ impl Writer {
     }
 
     /// Runs until the sender of `claims` is dropped.
-    pub async fn run(mut self, mut claims: watch::Receiver<Claim>) {
+    pub(super) async fn run(mut self, mut claims: watch::Receiver<Claim>) {
         let name = self.name.clone();
         let mut events = pin!(watch_object(self.api.clone(), &name).default_backoff());
         loop {

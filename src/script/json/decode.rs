@@ -7,7 +7,7 @@ use crate::error::{self, Error, Result};
 use crate::interrupt::spend;
 use crate::lua::Lua;
 
-pub fn decode(lua: &Lua) -> Result<()> {
+pub(super) fn decode(lua: &Lua) -> Result<()> {
     let bytes = lua.string(0)?;
     if let [0, _, ..] | [_, 0, ..] = *bytes {
         let reason = "JSON parser does not support UTF-16 or UTF-32";

@@ -8,7 +8,7 @@ use crate::interrupt::{check_string_len, spend};
 use crate::lua::{Lua, Table, Value};
 use crate::values::write_number;
 
-pub fn encode(lua: &Lua) -> Result<()> {
+pub(super) fn encode(lua: &Lua) -> Result<()> {
     lua.push_written(|out| {
         let mut writer = Writer {
             lua,

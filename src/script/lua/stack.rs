@@ -25,7 +25,7 @@ const GROWTH_MAX: usize = 8;
 const TABLE_SLOT_BYTES: usize = 80;
 
 /// The arguments of a call, and the values pushed since.
-pub struct Lua {
+pub(crate) struct Lua {
     state: *mut lua_State,
     shared: *const Shared,
     is_native: bool,
@@ -38,7 +38,7 @@ pub struct Lua {
 
 /// A borrowed Lua value.
 #[derive(Clone, Copy)]
-pub enum Value<'a> {
+pub(crate) enum Value<'a> {
     Nil,
     Boolean(bool),
     Number(f64),
@@ -51,13 +51,13 @@ pub enum Value<'a> {
 }
 
 #[derive(Clone, Copy)]
-pub struct Table<'a>(&'a Lua, c_int);
+pub(crate) struct Table<'a>(&'a Lua, c_int);
 
 #[derive(Clone, Copy)]
-pub struct Function<'a>(&'a Lua, c_int);
+pub(crate) struct Function<'a>(&'a Lua, c_int);
 
 /// One level of the call stack.
-pub struct Frame {
+pub(crate) struct Frame {
     /// The chunk's name, and the form of it that error messages use.
     pub source: String,
     pub short_source: String,
@@ -98,7 +98,7 @@ impl Lua {
     }
 
     #[inline]
-    pub fn context(&self) -> &Context {
+    pub(crate) fn context(&self) -> &Context {
         &self.shared().context
     }
 
@@ -113,13 +113,13 @@ impl Lua {
 
     /// The number of arguments.
     #[inline]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.arguments as usize
     }
 
     /// An argument, counted from 0; nil beyond the last.
     #[inline]
-    pub fn argument(&self, at: usize) -> Value<'_> {
+    pub(crate) fn argument(&self, at: usize) -> Value<'_> {
         if at < self.count() {
             self.read(at as c_int + 1)
         } else {
@@ -165,7 +165,7 @@ impl Lua {
 
     /// The number of values that can be popped.
     #[inline]
-    pub fn pushed(&self) -> usize {
+    pub(crate) fn pushed(&self) -> usize {
         (self.top.get() - self.floor.get()) as usize
     }
 
@@ -185,14 +185,14 @@ impl Lua {
     }
 
     /// Pops every value that is not borrowed.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.truncate(self.floor.get());
     }
 
     /// Lends the top value to `f`, and pops it and whatever `f` has pushed. After an error nothing
     /// is popped, because the error's value may be on top.
     #[inline]
-    pub fn pop<T>(&self, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
+    pub(crate) fn pop<T>(&self, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
         let slot = self.slot(1);
         let result = self.lend(|| f(self.read(slot)))?;
         self.truncate(slot - 1);
@@ -200,7 +200,7 @@ impl Lua {
     }
 
     /// Like [`Lua::pop`], but keeps what `f` has pushed.
-    pub fn replace(&self, f: impl FnOnce(Value<'_>) -> Result<()>) -> Result<()> {
+    pub(crate) fn replace(&self, f: impl FnOnce(Value<'_>) -> Result<()>) -> Result<()> {
         let slot = self.slot(1);
         self.lend(|| f(self.read(slot)))?;
         // SAFETY: the slot and those above it are no longer borrowed.
@@ -218,14 +218,14 @@ impl Lua {
     }
 
     /// Moves the top value below the `count` values under it.
-    pub fn sink(&self, count: usize) {
+    pub(crate) fn sink(&self, count: usize) {
         // SAFETY: none of these slots is borrowed.
         unsafe { ffi::lua_insert(self.state, self.slot(count + 1)) };
     }
 
     /// Makes room for `count` more values. Lua allows 8,000 in one call, arguments included.
     #[inline]
-    pub fn reserve(&self, count: usize) -> Result<()> {
+    pub(crate) fn reserve(&self, count: usize) -> Result<()> {
         if count > (self.capacity.get() - self.top.get()) as usize {
             // Growing the stack is unprotected, so it can exceed the limit, but only once.
             if self.shared().used.get() > self.shared().limit.get() {
@@ -293,7 +293,7 @@ impl Lua {
     }
 
     /// Replaces a function and the `count` arguments above it with its first result.
-    pub fn call(&self, count: usize) -> Result<()> {
+    pub(crate) fn call(&self, count: usize) -> Result<()> {
         assert!(!self.is_traversing.get());
         self.pcall(count, 0)
     }
@@ -414,7 +414,7 @@ impl Lua {
     }
 
     /// Converts a string to a number by Lua's rules.
-    pub fn parse_number(&self, text: &[u8]) -> Result<Option<f64>> {
+    pub(crate) fn parse_number(&self, text: &[u8]) -> Result<Option<f64>> {
         self.push_string(text)?;
         let state = self.state;
         // SAFETY: both calls only read the top value.
@@ -439,12 +439,12 @@ impl Lua {
 
     /// Pops a key and the value above it, and stores them in the table below.
     #[inline]
-    pub fn set(&self) -> Result<()> {
+    pub(crate) fn set(&self) -> Result<()> {
         self.table_at(3).set()
     }
 
     /// Level 0 is the running function, and level 1 its caller.
-    pub fn frame(&self, level: u16) -> Option<Frame> {
+    pub(crate) fn frame(&self, level: u16) -> Option<Frame> {
         // SAFETY: zero is valid for every field. These options push nothing, and set each string to
         // null or to text that ends with a zero byte.
         unsafe {
@@ -470,19 +470,19 @@ impl Lua {
 
 /// These methods ignore metatables, except `get_with_metatable`.
 impl Table<'_> {
-    pub fn push(self) -> Result<()> {
+    pub(crate) fn push(self) -> Result<()> {
         self.0.push_slot(self.1)
     }
 
     #[inline]
-    pub fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         // SAFETY: the slot holds a table.
         unsafe { ffi::lua_objlen(self.0.state, self.1) }
     }
 
     /// Replaces the key on top of the stack with its value.
     #[inline]
-    pub fn get(self) {
+    pub(crate) fn get(self) {
         assert!(self.0.pushed() > 0);
         // SAFETY: the slot holds a table, and the key is not borrowed.
         unsafe { ffi::lua_rawget_(self.0.state, self.1) };
@@ -511,13 +511,13 @@ impl Table<'_> {
 
     /// Lends the value at `index` to `f`, as [`Lua::pop`] does.
     #[inline]
-    pub fn index<T>(self, index: i64, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
+    pub(crate) fn index<T>(self, index: i64, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
         self.push_index(index)?;
         self.0.pop(f)
     }
 
     /// Lends a field's value to `f`, as [`Lua::pop`] does.
-    pub fn field<T>(self, name: &str, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
+    pub(crate) fn field<T>(self, name: &str, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
         self.0.push_string(name.as_bytes())?;
         self.get();
         self.0.pop(f)
@@ -574,7 +574,10 @@ impl Table<'_> {
     /// # Panics
     /// If `f` calls a function or changes a table.
     #[inline]
-    pub fn all(self, mut f: impl FnMut(Value<'_>, Value<'_>) -> Result<bool>) -> Result<bool> {
+    pub(crate) fn all(
+        self,
+        mut f: impl FnMut(Value<'_>, Value<'_>) -> Result<bool>,
+    ) -> Result<bool> {
         let Table(lua, slot) = self;
         lua.reserve(2)?;
         lua.push_nil()?;
@@ -599,7 +602,7 @@ impl Table<'_> {
 }
 
 impl Function<'_> {
-    pub fn push(self) -> Result<()> {
+    pub(crate) fn push(self) -> Result<()> {
         self.0.push_slot(self.1)
     }
 

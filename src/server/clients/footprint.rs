@@ -27,7 +27,7 @@ pub(crate) struct Gauge(AtomicUsize);
 
 impl Gauge {
     #[inline]
-    pub fn set(&self, bytes: usize) {
+    pub(crate) fn set(&self, bytes: usize) {
         pressure::note_growth(bytes.saturating_sub(self.get()));
         self.0.store(bytes, Relaxed);
     }
@@ -51,11 +51,11 @@ pub(crate) struct Footprint {
 impl Footprint {
     /// Keeps the memory guard from closing the client for a while, which would lose the elements
     /// that the client has popped.
-    pub fn spare(&self) {
+    pub(crate) fn spare(&self) {
         *self.spared_at.lock() = Some(Instant::now());
     }
 
-    pub fn is_spared(&self) -> bool {
+    pub(crate) fn is_spared(&self) -> bool {
         self.spared_at
             .lock()
             .is_some_and(|at| at.elapsed() < SPARE_TIME)

@@ -18,7 +18,7 @@ use crate::dispatch::{Exec, Handler};
 use crate::limits::SIZE_LOG_ENTRIES_MAX;
 use crate::{Server, Session, monitor};
 
-pub const COMMANDS: &[(&str, Handler)] = &[
+pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("commandlog|get", get),
     ("commandlog|len", len),
     ("commandlog|reset", reset),

@@ -21,18 +21,18 @@ pub(super) struct EarlyReplies {
 
 impl EarlyReplies {
     /// Whether the client may have seen uncommitted writes.
-    pub fn is_exposed(&self) -> bool {
+    pub(super) fn is_exposed(&self) -> bool {
         self.shown.is_some()
     }
 
     /// Whether the connection was asynchronous when it last held the engine's lock.
-    pub fn was_async(&self) -> bool {
+    pub(super) fn was_async(&self) -> bool {
         self.was_async
     }
 
     /// Releases the replies that may be sent early, if the engine allows it. Otherwise they wait
     /// for their commit. Returns whether any was released.
-    pub fn release(
+    pub(super) fn release(
         &mut self,
         server: &Server,
         core: &mut EngineState,
@@ -54,7 +54,7 @@ impl EarlyReplies {
     }
 
     /// Makes later replies wait until everything that the client has done is committed.
-    pub fn hold_later_replies(&self, replies: &mut PendingReplies) {
+    pub(super) fn hold_later_replies(&self, replies: &mut PendingReplies) {
         replies.keep_waiting();
         if let Some((era, batch)) = self.shown {
             replies.mark(era, batch);
@@ -62,7 +62,7 @@ impl EarlyReplies {
     }
 
     /// Disconnects the client if a batch that it was shown has been undone. Returns whether it did.
-    pub fn close_if_undone(&mut self, core: &mut EngineState, session: &Session) -> bool {
+    pub(super) fn close_if_undone(&mut self, core: &mut EngineState, session: &Session) -> bool {
         let Some((era, batch)) = self.shown else {
             return false;
         };

@@ -22,7 +22,7 @@ const KEY_LEN_MAX: usize = 256;
 
 /// A group of consecutive requests that were parsed ahead.
 #[derive(Default)]
-pub struct Prefetcher {
+pub(super) struct Prefetcher {
     requests: SmallVec<[ParsedRequest; REQUESTS_MAX]>,
     spans: SmallVec<[Span; 4 * REQUESTS_MAX]>,
     /// One hint for each request that has a `key`.
@@ -47,7 +47,7 @@ struct ParsedRequest {
 impl Prefetcher {
     /// Parses the first requests of an authenticated client. That needs nothing from the engine, so
     /// it can precede the lock.
-    pub fn parse(&mut self, parser: &mut Parser, buffer: &[u8]) {
+    pub(super) fn parse(&mut self, parser: &mut Parser, buffer: &[u8]) {
         self.is_fresh = self.parse_group(parser, buffer, true).is_ok();
         if !self.is_fresh {
             // `step` finds the error again.
@@ -59,7 +59,7 @@ impl Prefetcher {
     ///
     /// # Errors
     /// As [`Parser::next`].
-    pub fn step(
+    pub(super) fn step(
         &mut self,
         parser: &mut Parser,
         (buffer, at): (&[u8], usize),
@@ -141,13 +141,13 @@ impl Prefetcher {
     }
 
     /// The length of the current request, in bytes.
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.requests[self.current].len
     }
 
     /// The current request's arguments; an empty line has none. `buffer` starts with that request.
     #[inline]
-    pub fn words<'b>(&'b self, buffer: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
+    pub(super) fn words<'b>(&'b self, buffer: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
         let request = &self.requests[self.current];
         let bytes = request.unquoted.as_deref().unwrap_or(buffer);
         let spans = &self.spans[request.spans.clone()];
@@ -155,7 +155,7 @@ impl Prefetcher {
     }
 
     /// Restarts the parser if it has parsed beyond the `done` bytes that were executed.
-    pub fn finish(&self, parser: &mut Parser, done: usize) {
+    pub(super) fn finish(&self, parser: &mut Parser, done: usize) {
         if done < self.end {
             parser.restart();
         }

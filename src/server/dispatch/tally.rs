@@ -25,7 +25,7 @@ thread_local! {
 pub(crate) struct Tally<'a>(&'a Server);
 
 impl Tally<'_> {
-    pub fn start(server: &Server) -> Tally<'_> {
+    pub(crate) fn start(server: &Server) -> Tally<'_> {
         IS_COLLECTING.set(true);
         Tally(server)
     }

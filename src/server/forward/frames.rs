@@ -33,7 +33,7 @@ const HEADER_LEN: usize = 5;
 
 /// The session state that a primary reports between two replies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionState {
+pub(super) struct SessionState {
     /// Bytes of input that are answered or belong to the blocked request.
     pub consumed: u64,
     /// The last request is blocked, on a key or in WAIT.
@@ -47,7 +47,7 @@ pub struct SessionState {
 
 /// A decoded frame. A data frame may be returned in several pieces.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Frame {
+pub(super) enum Frame {
     Data(Bytes),
     Session(Box<SessionState>),
     /// Updates only `consumed` and `blocked` of the last [`SessionState`].
@@ -66,7 +66,7 @@ fn put_frame(out: &mut BytesMut, kind: u8, payload: &[u8]) {
 }
 
 /// The frames that reject a session, with an optional reply.
-pub fn refusal(bytes: &[u8]) -> BytesMut {
+pub(super) fn refusal(bytes: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     if !bytes.is_empty() {
         put_frame(&mut out, DATA, bytes);
@@ -238,7 +238,7 @@ impl AsyncWrite for Framed {
 }
 
 /// Reads frames.
-pub struct FrameReader<R> {
+pub(super) struct FrameReader<R> {
     inner: R,
     buffer: BytesMut,
     /// The bytes that remain of the current data frame.
@@ -251,7 +251,7 @@ pub struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub fn new(inner: R) -> FrameReader<R> {
+    pub(super) fn new(inner: R) -> FrameReader<R> {
         FrameReader {
             inner,
             buffer: BytesMut::new(),
@@ -265,7 +265,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     ///
     /// # Errors
     /// When the read fails or a frame is invalid.
-    pub async fn next(&mut self) -> std::io::Result<Option<Frame>> {
+    pub(super) async fn next(&mut self) -> std::io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.parse()? {
                 return Ok(Some(frame));

@@ -55,7 +55,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub fn new(access: EngineAccess, dir: PathBuf) -> Follower {
+    pub(super) fn new(access: EngineAccess, dir: PathBuf) -> Follower {
         Follower {
             session: new_session(&access),
             access,
@@ -67,7 +67,7 @@ impl Follower {
     }
 
     /// Replicates until the thread is halted, reconnecting after each failure.
-    pub fn run(mut self) {
+    pub(super) fn run(mut self) {
         let mut failed_syncs = 0u32;
         let mut last_error = String::new();
         while !self.access.halted() {
@@ -255,7 +255,7 @@ impl Follower {
     }
 
     /// Warns, once for each kind, that the source has state that Pontoon does not keep.
-    pub fn log_dropped(&mut self, what: &'static str) {
+    pub(super) fn log_dropped(&mut self, what: &'static str) {
         if !self.logged.contains(&what) {
             self.logged.push(what);
             tracing::warn!("the source has {what}, which is not replicated");
@@ -370,7 +370,11 @@ impl Follower {
     /// # Errors
     /// When the change needs a newer cluster version or more memory. It is not lost: replication
     /// stops before it, and tries again.
-    pub fn apply_change(&mut self, core: &mut EngineState, change: &Change) -> anyhow::Result<()> {
+    pub(super) fn apply_change(
+        &mut self,
+        core: &mut EngineState,
+        change: &Change,
+    ) -> anyhow::Result<()> {
         if change.words.is_empty() {
             return Ok(());
         }

@@ -33,7 +33,7 @@ const PROGRESS_INTERVAL_BYTES: u64 = 256 * 1024;
 
 impl Follower {
     /// Receives the source's full copy and replaces the service's data with it.
-    pub fn full_sync(&mut self, source: &mut Source) -> anyhow::Result<()> {
+    pub(super) fn full_sync(&mut self, source: &mut Source) -> anyhow::Result<()> {
         let copy = source.copy_begins()?;
         self.access.update_link(|link| {
             link.state = State::Sync;

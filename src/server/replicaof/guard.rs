@@ -20,15 +20,16 @@ use crate::limits::FOLLOW_EXCESS_PERCENT;
 use crate::{Server, dispatch};
 
 /// How long a read from the source, or any other wait, blocks before it checks for a halt.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the source's data waits for memory. Beyond: replication fails, and is retried.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub const NO_MEMORY: &str = "not enough free memory for the source's data; use a larger plan";
+pub(super) const NO_MEMORY: &str =
+    "not enough free memory for the source's data; use a larger plan";
 
 /// A replication thread's access to the server and its engine.
 #[derive(Clone)]
-pub struct EngineAccess {
+pub(super) struct EngineAccess {
     pub server: Arc<Server>,
     pub upstream: Upstream,
     /// Set when the thread must stop.
@@ -40,7 +41,11 @@ pub struct EngineAccess {
 }
 
 impl EngineAccess {
-    pub fn new(server: Arc<Server>, upstream: Upstream, halt: Arc<AtomicBool>) -> EngineAccess {
+    pub(super) fn new(
+        server: Arc<Server>,
+        upstream: Upstream,
+        halt: Arc<AtomicBool>,
+    ) -> EngineAccess {
         EngineAccess {
             thread: server.follow.reset_link(),
             server,
@@ -50,17 +55,17 @@ impl EngineAccess {
         }
     }
 
-    pub fn halted(&self) -> bool {
+    pub(super) fn halted(&self) -> bool {
         self.halt.load(Relaxed)
     }
 
     /// Records the current era at the start of an attempt.
-    pub fn start_attempt(&mut self) {
+    pub(super) fn start_attempt(&mut self) {
         self.era = self.server.engine.lock().era();
     }
 
     /// Updates the connection status that INFO and ROLE report.
-    pub fn update_link(&self, change: impl FnOnce(&mut Link)) {
+    pub(super) fn update_link(&self, change: impl FnOnce(&mut Link)) {
         self.server.follow.update_link(self.thread, change);
     }
 
@@ -68,7 +73,7 @@ impl EngineAccess {
     ///
     /// # Errors
     /// When this node is no longer the primary, or the source has changed.
-    pub fn engine(&self) -> anyhow::Result<Guard<'_>> {
+    pub(super) fn engine(&self) -> anyhow::Result<Guard<'_>> {
         loop {
             ensure!(!self.halted(), "halted");
             let engine = &self.server.engine;
@@ -96,7 +101,7 @@ impl EngineAccess {
     ///
     /// # Errors
     /// When the data is far above maxmemory, or the disk is nearly full.
-    pub fn check_capacity(&self, core: &EngineState) -> anyhow::Result<()> {
+    pub(super) fn check_capacity(&self, core: &EngineState) -> anyhow::Result<()> {
         let max = core.settings.maxmemory;
         let limit = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
         ensure!(
@@ -111,7 +116,7 @@ impl EngineAccess {
     ///
     /// # Errors
     /// After [`MEMORY_TIMEOUT`].
-    pub fn wait_for_memory(&self, bytes: usize) -> anyhow::Result<()> {
+    pub(super) fn wait_for_memory(&self, bytes: usize) -> anyhow::Result<()> {
         let since = std::time::Instant::now();
         while !memory::fits(bytes) {
             ensure!(!self.halted(), "halted");
@@ -122,7 +127,7 @@ impl EngineAccess {
     }
 
     /// Fails if the disk is nearly full.
-    pub fn check_disk(&self) -> anyhow::Result<()> {
+    pub(super) fn check_disk(&self) -> anyhow::Result<()> {
         let grows = Flags::WRITE.union(Flags::DENYOOM);
         let refusal = dispatch::no_room(self.server.disk.for_commands(), grows);
         refusal.map_or(Ok(()), |error| Err(to_anyhow(error)))
@@ -132,7 +137,7 @@ impl EngineAccess {
     ///
     /// # Errors
     /// When this node stops being the primary before the outcome is known.
-    pub fn wait_for_commit(&self, batch: u64) -> anyhow::Result<()> {
+    pub(super) fn wait_for_commit(&self, batch: u64) -> anyhow::Result<()> {
         let engine = &self.server.engine;
         let waker = engine::unparks();
         loop {
@@ -151,6 +156,6 @@ impl EngineAccess {
     }
 }
 
-pub fn to_anyhow(error: CommandError) -> anyhow::Error {
+pub(super) fn to_anyhow(error: CommandError) -> anyhow::Error {
     anyhow!(error.as_str().to_string())
 }

@@ -75,7 +75,7 @@ pub(super) struct Dump<'a> {
 
 impl<'a> Dump<'a> {
     /// Reads the keys. At most `sort_limit` bytes of them are sorted in memory.
-    pub fn survey(
+    pub(super) fn survey(
         checkpoint: &'a dyn Checkpoint,
         scratch: &'a Scratch,
         sort_limit: usize,
@@ -150,7 +150,7 @@ impl<'a> Dump<'a> {
     }
 
     /// The number of keys.
-    pub fn keys(&self) -> u64 {
+    pub(super) fn keys(&self) -> u64 {
         self.sizes.values().map(|size| size.0).sum()
     }
 
@@ -168,7 +168,7 @@ impl<'a> Dump<'a> {
     }
 
     /// Writes the file, and returns its length.
-    pub fn write(&self, format: &Format, out: &mut dyn Output) -> io::Result<u64> {
+    pub(super) fn write(&self, format: &Format, out: &mut dyn Output) -> io::Result<u64> {
         let seconds = (format.now_ms / 1000).to_string();
         let mut file = Encoder {
             writer: Writer::with_dialect(out, format.dialect, &header_fields(&seconds))?,

@@ -83,7 +83,7 @@ pub(super) struct FullSync {
 
 impl FullSync {
     /// Sends the copy and the stream that was held back. Blocks.
-    pub fn run(self) {
+    pub(super) fn run(self) {
         let mut has_started = false;
         // A thread outlives its client while the store is too busy to make its checkpoint.
         let permit = Permit::take(&self.copies.threads, 2 * REPLICAS_MAX);

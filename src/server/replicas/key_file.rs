@@ -16,7 +16,7 @@ pub(super) struct KeyFile<'a> {
 }
 
 impl KeyFile<'_> {
-    pub fn new(scratch: &Scratch) -> KeyFile<'_> {
+    pub(super) fn new(scratch: &Scratch) -> KeyFile<'_> {
         KeyFile {
             scratch,
             file: None,

@@ -79,7 +79,7 @@ pub(super) struct Link<'a> {
 }
 
 impl<'a> Link<'a> {
-    pub fn new(
+    pub(super) fn new(
         server: &'a Server,
         replica: &'a Replica,
         scratch: &'a Scratch,
@@ -124,7 +124,7 @@ impl<'a> Link<'a> {
 
     /// Checks for a disconnect and a full disk, spills the buffered stream, and sends keep-alives.
     /// Must be called many times a second.
-    pub fn maintain(&mut self) -> io::Result<()> {
+    pub(super) fn maintain(&mut self) -> io::Result<()> {
         if self.replica.is_gone() {
             return Err(io::Error::other("the connection was closed"));
         }
@@ -160,7 +160,10 @@ impl<'a> Link<'a> {
     }
 
     /// Waits until `is_done`, for as long as the replica reads or sends something.
-    pub fn wait_for_replica(&mut self, is_done: impl Fn(&Link<'_>) -> bool) -> io::Result<()> {
+    pub(super) fn wait_for_replica(
+        &mut self,
+        is_done: impl Fn(&Link<'_>) -> bool,
+    ) -> io::Result<()> {
         let mut last_progress = None;
         let mut since = Instant::now();
         while !is_done(self) {
@@ -188,7 +191,7 @@ impl<'a> Link<'a> {
 
     /// Sends the rest of the copy but for its last `len` bytes, which it returns. Whatever is given
     /// to the connection afterwards follows the bytes that were sent.
-    pub fn finish_copy(&mut self, len: usize) -> io::Result<Vec<u8>> {
+    pub(super) fn finish_copy(&mut self, len: usize) -> io::Result<Vec<u8>> {
         self.send_buffer(len);
         let last = std::mem::take(&mut self.buffer);
         self.drain(0)?;
@@ -198,7 +201,7 @@ impl<'a> Link<'a> {
     /// Sends the stream that was held back, after which the replica gets each write directly. It is
     /// paced like the copy only while the backlog shrinks by a third of what is sent, so it ends at
     /// any write rate that the link can exceed.
-    pub fn catch_up(&mut self) -> io::Result<()> {
+    pub(super) fn catch_up(&mut self) -> io::Result<()> {
         let mut backlog_max = self.replica.spilled.load(Relaxed) + REPLICA_HELD_MAX as u64;
         while let Some((path, len)) = self.files.pop_front() {
             let mut file = File::open(&path)?;

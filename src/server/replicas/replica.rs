@@ -99,7 +99,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub fn new(client: &Arc<Client>, port: u16, wants_stream: bool, from: u64) -> Replica {
+    pub(super) fn new(client: &Arc<Client>, port: u16, wants_stream: bool, from: u64) -> Replica {
         Replica {
             client: client.clone(),
             port,
@@ -115,7 +115,7 @@ impl Replica {
         }
     }
 
-    pub fn is_gone(&self) -> bool {
+    pub(super) fn is_gone(&self) -> bool {
         self.disconnected.load(Relaxed) || self.client.killed()
     }
 
@@ -130,7 +130,7 @@ impl Replica {
     }
 
     /// Sends, buffers or drops the next bytes of the stream.
-    pub fn feed(&self, bytes: &Bytes) {
+    pub(super) fn feed(&self, bytes: &Bytes) {
         let backlog_max = self.backlog_max(bytes.len());
         let mut feed = self.feed.lock();
         match &mut *feed {
@@ -150,12 +150,12 @@ impl Replica {
     }
 
     /// Starts buffering the stream, after `first`. Called once the copy's content is fixed.
-    pub fn hold(&self, first: Vec<u8>) {
+    pub(super) fn hold(&self, first: Vec<u8>) {
         *self.feed.lock() = Feed::Held(first);
     }
 
     /// Takes the stream that is held in memory, if that is at least `len` bytes.
-    pub fn take_held(&self, len: usize) -> Option<Vec<u8>> {
+    pub(super) fn take_held(&self, len: usize) -> Option<Vec<u8>> {
         match &mut *self.feed.lock() {
             Feed::Held(held) if held.len() >= len => Some(std::mem::take(held)),
             _ => None,
@@ -163,7 +163,7 @@ impl Replica {
     }
 
     /// Sends the stream that is held in memory, and everything after it directly.
-    pub fn go_online(&self) {
+    pub(super) fn go_online(&self) {
         let mut feed = self.feed.lock();
         if let Feed::Held(held) = std::mem::replace(&mut *feed, Feed::Direct)
             && !held.is_empty()
@@ -174,7 +174,7 @@ impl Replica {
         *self.state.lock() = State::Online;
     }
 
-    pub fn describe(&self) -> ReplicaStatus {
+    pub(super) fn describe(&self) -> ReplicaStatus {
         let held = match &*self.feed.lock() {
             Feed::Off => Some(0),
             Feed::Held(held) => Some(held.len() as u64),

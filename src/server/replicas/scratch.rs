@@ -31,7 +31,7 @@ pub(super) struct Scratch {
 
 impl Scratch {
     /// Creates a new directory below `parent`.
-    pub fn create(parent: &Path, disk: Arc<DiskSpace>) -> io::Result<Scratch> {
+    pub(super) fn create(parent: &Path, disk: Arc<DiskSpace>) -> io::Result<Scratch> {
         let dir = parent.join(format!("{:016x}", rand::random::<u64>()));
         fs::create_dir_all(&dir).map_err(|e| write_error(&dir, &e))?;
         Ok(Scratch {
@@ -42,17 +42,17 @@ impl Scratch {
     }
 
     /// The path of the checkpoint.
-    pub fn checkpoint(&self) -> PathBuf {
+    pub(super) fn checkpoint(&self) -> PathBuf {
         self.dir.join(CHECKPOINT)
     }
 
     /// Removes the checkpoint, which holds on to files that the store has replaced since.
-    pub fn remove_checkpoint(&self) {
+    pub(super) fn remove_checkpoint(&self) {
         remove(&self.checkpoint());
     }
 
     /// Fails if the disk has filled up since the copy started.
-    pub fn check_space(&self) -> io::Result<()> {
+    pub(super) fn check_space(&self) -> io::Result<()> {
         if self.disk.get() > self.space_at_start {
             return Err(nearly_full());
         }
@@ -60,7 +60,7 @@ impl Scratch {
     }
 
     /// Appends to the temporary file `name`, which is created if necessary, and returns its path.
-    pub fn append(&self, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {
+    pub(super) fn append(&self, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {
         if self.space_at_start == Space::Ok && self.disk.room() < bytes.len() as u64 + MARGIN {
             return Err(nearly_full());
         }

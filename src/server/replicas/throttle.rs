@@ -34,7 +34,7 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// `commands` is the number of commands that the node has run, here and below.
-    pub fn new(now: Instant, commands: u64) -> Throttle {
+    pub(super) fn new(now: Instant, commands: u64) -> Throttle {
         Throttle {
             turn_started: now,
             turns_owed: 0,
@@ -43,12 +43,12 @@ impl Throttle {
         }
     }
 
-    pub fn is_turn_over(&self) -> bool {
+    pub(super) fn is_turn_over(&self) -> bool {
         self.turn_started.elapsed() >= TURN
     }
 
     /// Yields the CPU to other threads, and starts the next turn.
-    pub fn pause(&mut self, commands: u64) {
+    pub(super) fn pause(&mut self, commands: u64) {
         let now = Instant::now();
         if self.turns_owed > 0 {
             self.turns_owed -= 1;

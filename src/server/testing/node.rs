@@ -41,7 +41,7 @@ impl Dial for FakePrimary {
 }
 
 /// A node whose commits, lease and view of the cluster the test controls.
-pub struct TestNode {
+pub(crate) struct TestNode {
     pub server: Arc<Server>,
     pub engine: Arc<Engine>,
     pub lease: Arc<AtomicBool>,
@@ -52,7 +52,7 @@ pub struct TestNode {
 }
 
 impl TestNode {
-    pub fn new(linearizable: bool) -> TestNode {
+    pub(crate) fn new(linearizable: bool) -> TestNode {
         let (sender, read_index_requests) = mpsc::unbounded_channel();
         TestNode::build(
             linearizable,
@@ -63,12 +63,12 @@ impl TestNode {
     }
 
     /// Node 2, a standby that reaches the primary, node 1, through `relay`.
-    pub fn standby(relay: Arc<dyn Dial>) -> TestNode {
+    pub(crate) fn standby(relay: Arc<dyn Dial>) -> TestNode {
         TestNode::member(2, relay)
     }
 
     /// A member of a cluster whose primary is node 1. It reaches the others through `relay`.
-    pub fn member(node_id: u64, relay: Arc<dyn Dial>) -> TestNode {
+    pub(crate) fn member(node_id: u64, relay: Arc<dyn Dial>) -> TestNode {
         let view = ClusterView {
             node_id,
             ..ClusterView::default()
@@ -79,7 +79,7 @@ impl TestNode {
     }
 
     /// Updates this node's view of the primary.
-    pub fn set_primary(&self, id: u64) {
+    pub(crate) fn set_primary(&self, id: u64) {
         let leader = Some(Peer {
             id,
             ..Peer::default()
@@ -130,23 +130,23 @@ impl TestNode {
     }
 
     /// Makes this node the primary of a term. Returns the entry that opens its epoch.
-    pub fn lead(&self, term: u64, index: u64) -> Bytes {
+    pub(crate) fn lead(&self, term: u64, index: u64) -> Bytes {
         let open = self.engine.lock().open_epoch(term);
         self.apply(index, &open);
         assert!(self.engine.leading());
         open
     }
 
-    pub fn apply(&self, index: u64, payload: &Bytes) {
+    pub(crate) fn apply(&self, index: u64, payload: &Bytes) {
         self.engine.lock().apply(index, 1, payload).unwrap();
     }
 
-    pub fn client(&self) -> BufReader<DuplexStream> {
+    pub(crate) fn client(&self) -> BufReader<DuplexStream> {
         self.connect(self.session()).0
     }
 
     /// A session that has logged in, and is not connected yet.
-    pub fn session(&self) -> Session {
+    pub(crate) fn session(&self) -> Session {
         let clients = &self.server.clients;
         let client = clients.add("test".into(), "test".into(), -1, 10).unwrap();
         let mut session = Session::new(client);
@@ -155,20 +155,20 @@ impl TestNode {
     }
 
     /// The client's end of a connection with this session, and the task that serves it.
-    pub fn connect(&self, session: Session) -> (BufReader<DuplexStream>, JoinHandle<()>) {
+    pub(crate) fn connect(&self, session: Session) -> (BufReader<DuplexStream>, JoinHandle<()>) {
         let (near, far) = tokio::io::duplex(1 << 16);
         let conn = Conn::new(far, self.server.clone(), session);
         (BufReader::new(near), tokio::task::spawn_local(conn.run()))
     }
 
     /// Waits until this many commands were run.
-    pub async fn wait_for_commands(&self, commands: u64) {
+    pub(crate) async fn wait_for_commands(&self, commands: u64) {
         while self.server.counters.commands.load(Ordering::SeqCst) < commands {
             tokio::task::yield_now().await;
         }
     }
 
-    pub async fn proposal(&self) -> Bytes {
+    pub(crate) async fn proposal(&self) -> Bytes {
         loop {
             if let Some(mut proposal) = self.engine.lock().take_proposal() {
                 return proposal.payloads.remove(0);
@@ -177,7 +177,7 @@ impl TestNode {
         }
     }
 
-    pub async fn read_index_request(&self) -> ReadIndexSender {
+    pub(crate) async fn read_index_request(&self) -> ReadIndexSender {
         loop {
             if let Ok(answer) = self.read_index_requests.lock().try_recv() {
                 return answer;
@@ -187,18 +187,18 @@ impl TestNode {
     }
 }
 
-pub async fn line(client: &mut BufReader<DuplexStream>) -> String {
+pub(crate) async fn line(client: &mut BufReader<DuplexStream>) -> String {
     let mut line = String::new();
     client.read_line(&mut line).await.unwrap();
     line.trim_end().to_string()
 }
 
-pub async fn send(client: &mut BufReader<DuplexStream>, text: &str) {
+pub(crate) async fn send(client: &mut BufReader<DuplexStream>, text: &str) {
     client.write_all(text.as_bytes()).await.unwrap();
 }
 
 /// Runs a test with a timeout, on a runtime whose connections are local tasks.
-pub fn run(test: impl Future<Output = ()>) {
+pub(crate) fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -212,7 +212,7 @@ pub fn run(test: impl Future<Output = ()>) {
 }
 
 /// Connects every dial to one primary in this process.
-pub struct DirectDial(pub Arc<Server>);
+pub(crate) struct DirectDial(pub Arc<Server>);
 
 impl Dial for DirectDial {
     fn dial(&self, _: u64) -> Pin<Box<dyn Future<Output = std::io::Result<Stream>> + Send + '_>> {

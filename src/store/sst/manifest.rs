@@ -30,7 +30,7 @@ const OPTIONAL_TAG: u64 = 1 << 13;
 const ATTRIBUTES_END: u64 = 1;
 
 /// A live table file.
-pub struct TableFile {
+pub(super) struct TableFile {
     pub name: String,
     pub size: u64,
     /// The file covers the keys from `from` up to but excluding `to`.
@@ -45,7 +45,7 @@ type LiveFiles = BTreeMap<(u64, u64), TableFile>;
 
 /// Groups the live files into sorted runs: one for each file of level 0, and one for each other
 /// level.
-pub fn sorted_runs(files: &dyn Files) -> io::Result<Vec<Vec<TableFile>>> {
+pub(super) fn sorted_runs(files: &dyn Files) -> io::Result<Vec<Vec<TableFile>>> {
     let current = read(files, "CURRENT")?;
     let name = String::from_utf8_lossy(current.trim_ascii_end());
     let live = replay(&read(files, &name)?).map_err(|e| corrupt(format!("{name}: {e}")))?;

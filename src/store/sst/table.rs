@@ -98,7 +98,7 @@ fn entries_len(block_len: u64, restarts: u32) -> io::Result<u64> {
 }
 
 /// An open table file.
-pub struct Table<'a> {
+pub(super) struct Table<'a> {
     files: &'a dyn Files,
     file: &'a TableFile,
     /// Makes each checksum depend on the file and on the block's offset.
@@ -111,7 +111,7 @@ pub struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    pub fn open(files: &'a dyn Files, file: &'a TableFile) -> io::Result<Table<'a>> {
+    pub(super) fn open(files: &'a dyn Files, file: &'a TableFile) -> io::Result<Table<'a>> {
         let footer_at = file.size.saturating_sub(FOOTER_LEN as u64);
         let mut reader = files.read(&file.name, footer_at..file.size);
         let mut footer: [u8; FOOTER_LEN] = array(&mut reader)?;
@@ -210,7 +210,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    pub fn into_entries(mut self) -> io::Result<Entries<'a>> {
+    pub(super) fn into_entries(mut self) -> io::Result<Entries<'a>> {
         Ok(Entries {
             index: self.read_block(self.index)?,
             data: Block::default(),
@@ -222,7 +222,7 @@ impl<'a> Table<'a> {
 
     /// All ranges of a file are in one block. There may be millions, so it is not loaded: it is
     /// read once for its checksum, and again for the ranges.
-    pub fn into_deleted_ranges(mut self) -> io::Result<DeletedRanges<'a>> {
+    pub(super) fn into_deleted_ranges(mut self) -> io::Result<DeletedRanges<'a>> {
         let mut len = 0;
         if let Some(handle) = self.deleted_ranges {
             self.seek(handle)?;
@@ -250,7 +250,7 @@ impl<'a> Table<'a> {
 }
 
 /// A cursor over a file's puts and deletes. It starts before the first.
-pub struct Entries<'a> {
+pub(super) struct Entries<'a> {
     table: Table<'a>,
     index: Block,
     data: Block,
@@ -260,7 +260,7 @@ pub struct Entries<'a> {
 
 impl Entries<'_> {
     /// Moves to the next entry whose key is not below `from`. Returns whether there is one.
-    pub fn advance(&mut self, from: &[u8]) -> io::Result<bool> {
+    pub(super) fn advance(&mut self, from: &[u8]) -> io::Result<bool> {
         loop {
             while self.data.advance(false)? {
                 let entry = InternalKey::parse(&self.data.key)?;
@@ -288,31 +288,31 @@ impl Entries<'_> {
         }
     }
 
-    pub fn key(&self) -> &[u8] {
+    pub(super) fn key(&self) -> &[u8] {
         &self.data.key[..self.data.key.len() - InternalKey::SUFFIX_LEN]
     }
 
-    pub fn value(&self) -> &[u8] {
+    pub(super) fn value(&self) -> &[u8] {
         self.data.value()
     }
 }
 
 /// Hides the entries from `from` up to but excluding `to` that have a lower sequence number.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct DeletedRange {
+pub(super) struct DeletedRange {
     pub from: Vec<u8>,
     pub to: Vec<u8>,
     pub sequence: u64,
 }
 
 /// The deleted ranges of a file that have not been read.
-pub struct DeletedRanges<'a> {
+pub(super) struct DeletedRanges<'a> {
     file: &'a TableFile,
     input: io::Take<Box<dyn Read + 'a>>,
 }
 
 impl DeletedRanges<'_> {
-    pub fn read(&mut self) -> io::Result<Option<DeletedRange>> {
+    pub(super) fn read(&mut self) -> io::Result<Option<DeletedRange>> {
         let input = &mut self.input;
         if input.limit() == 0 {
             return Ok(None);

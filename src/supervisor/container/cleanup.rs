@@ -17,7 +17,7 @@ use crate::status_file;
 ///
 /// # Errors
 /// When the Docker hosts file cannot be read.
-pub async fn stop_containers(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Error)>> {
+pub(crate) async fn stop_containers(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Error)>> {
     let mut left = Vec::new();
     let Some(spec) = read_spec(dir)? else {
         return Ok(left);
@@ -47,7 +47,7 @@ pub async fn stop_containers(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Err
 ///
 /// # Errors
 /// When the Docker hosts file cannot be read.
-pub async fn sweep(
+pub(crate) async fn sweep(
     dir: &Path,
     all: bool,
 ) -> anyhow::Result<(Vec<status_file::Engine>, Option<anyhow::Error>)> {

@@ -23,13 +23,13 @@ fn refusal_marker(dir: &Path, host: &str) -> PathBuf {
 }
 
 /// Whether a Docker host has recently refused a new node of the cluster in `dir`.
-pub fn has_refused(dir: &Path, host: &str) -> bool {
+pub(crate) fn has_refused(dir: &Path, host: &str) -> bool {
     let at = std::fs::metadata(refusal_marker(dir, host)).and_then(|m| m.modified());
     at.is_ok_and(|at| at.elapsed().is_ok_and(|since| since < SKIP_DURATION))
 }
 
 /// Drops the hosts that have recently refused a node, unless all of them have.
-pub fn without_refusals(mut hosts: DockerHosts, dir: &Path) -> DockerHosts {
+pub(crate) fn without_refusals(mut hosts: DockerHosts, dir: &Path) -> DockerHosts {
     let is_refusing = |host: &DockerHost| has_refused(dir, &host.name);
     if !hosts.all.iter().all(is_refusing) {
         hosts.all.retain(|host| !is_refusing(host));

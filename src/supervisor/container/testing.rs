@@ -19,7 +19,7 @@ use crate::{ClusterDir, SpecOverrides, free_ports};
 
 /// A Docker host with four cores that holds at most one container.
 #[derive(Default)]
-pub struct FakeDocker {
+pub(super) struct FakeDocker {
     pub images: Vec<String>,
     /// The request that created its container, if there is one.
     pub container: Option<Value>,
@@ -124,7 +124,7 @@ impl FakeDocker {
     }
 
     /// Writes a file into the volume, and returns whether it is new.
-    pub fn write(&mut self, name: &str) -> bool {
+    pub(super) fn write(&mut self, name: &str) -> bool {
         let volume = self.volume.as_mut().unwrap();
         volume.insert(name.into(), UID).is_none()
     }
@@ -141,7 +141,7 @@ impl FakeDocker {
     }
 
     /// The image of its container.
-    pub fn image(&self) -> String {
+    pub(super) fn image(&self) -> String {
         let container = self.container.as_ref().unwrap();
         container["Image"].as_str().unwrap().into()
     }
@@ -149,7 +149,7 @@ impl FakeDocker {
 
 /// Creates a cluster in `dir` without starting it. Its fake Docker host is listed under three
 /// names, and has the image `one`.
-pub fn cluster(dir: &Path, plan: Plan) -> (ClusterDir, Arc<Mutex<FakeDocker>>) {
+pub(super) fn cluster(dir: &Path, plan: Plan) -> (ClusterDir, Arc<Mutex<FakeDocker>>) {
     let socket = dir.join("socket");
     let file = dir.join("engines.toml");
     let docker = Arc::new(Mutex::new(FakeDocker::default()));

@@ -240,7 +240,7 @@ async fn a_restored_node_of_a_named_cluster_listens_on_the_service_port() {
 
     let mut cluster_dir = ClusterDir::open(&top.path().join("named"), &overrides).unwrap();
     assert_eq!(cluster_dir.spec.nodes[0].client_port, cluster_dir.spec.port);
-    let restored = cluster_dir.beside().unwrap();
+    let restored = cluster_dir.prepare_node().unwrap();
     assert_eq!(restored.client_port, cluster_dir.spec.port);
 }
 

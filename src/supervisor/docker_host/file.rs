@@ -65,7 +65,7 @@ impl DockerHosts {
     ///
     /// # Errors
     /// When it cannot be read or is invalid.
-    pub fn read(path: &Path) -> anyhow::Result<DockerHosts> {
+    pub(crate) fn read(path: &Path) -> anyhow::Result<DockerHosts> {
         with_text(path, |text| parse_toml(text)?.hosts())
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{Addition, BOTH, VALKEY};
 
-pub const ADDITIONS: &[Addition] = &[
+pub(super) const ADDITIONS: &[Addition] = &[
     Addition {
         peers: BOTH,
         family_key: "d",

@@ -3,7 +3,7 @@
 /// The shapes by family, each with the key that the family uses half of the time. Most commands
 /// thus find the right type, but some do not. Lexicographic ranges use only the key `lex`, whose
 /// scores are all equal, because their result is otherwise undefined.
-pub const FAMILIES: &[(&str, &[&str])] = &[
+pub(super) const FAMILIES: &[(&str, &[&str])] = &[
     // Strings.
     (
         "a",
@@ -510,7 +510,7 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
 
 /// Requests that give each family's key a value of its type, so that commands have data after a
 /// flush.
-pub const SETUP: &[(&str, &[&str])] = &[
+pub(super) const SETUP: &[(&str, &[&str])] = &[
     ("a", &["SET K v [EX 1000]"]),
     ("c", &["RPUSH K v v v v"]),
     ("d", &["HSET K f v f v"]),

@@ -4,7 +4,7 @@
 
 use super::{Addition, BOTH, REDIS, VALKEY};
 
-pub const ADDITIONS: &[Addition] = &[
+pub(super) const ADDITIONS: &[Addition] = &[
     // Redis differs if a stream's last entry was deleted.
     Addition {
         peers: VALKEY,

@@ -3,7 +3,7 @@
 use super::{Addition, BOTH, REDIS, VALKEY};
 
 /// `d0698444ed39c832` is the digest of `10`. No shape of CLIENT KILL matches a client.
-pub const ADDITIONS: &[Addition] = &[
+pub(super) const ADDITIONS: &[Addition] = &[
     Addition {
         peers: BOTH,
         family_key: "a",

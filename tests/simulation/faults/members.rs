@@ -153,7 +153,7 @@ async fn join(admin: &Service, id: u64, witness: bool) {
 
 /// Asks the leader for the next step toward a full membership: replacing a lost voter or adding a
 /// missing one. It is called repeatedly, because a request can be lost with its leader.
-pub fn repair_membership(world: &World) {
+pub(crate) fn repair_membership(world: &World) {
     let Some(index) = (0..world.nodes.len()).find(|index| leads(world, *index)) else {
         return;
     };

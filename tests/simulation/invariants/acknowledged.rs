@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::model::{Op, Operation, Reply};
 
-pub fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
+pub(super) fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
     for (key, history) in histories {
         let last_read = history
             .iter()

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::multi_key::MultiKeyHistory;
 
-pub fn check(multi_key: &MultiKeyHistory, violations: &mut Vec<String>) {
+pub(super) fn check(multi_key: &MultiKeyHistory, violations: &mut Vec<String>) {
     for (sum, source) in &multi_key.sums {
         if *sum != 0 {
             violations.push(format!(

@@ -11,12 +11,12 @@ const ENTRIES_CHECKED: usize = 64;
 
 /// The term of each entry that some node has applied, by index.
 #[derive(Default)]
-pub struct Committed {
+pub(super) struct Committed {
     terms: BTreeMap<u64, u64>,
 }
 
 impl Committed {
-    pub fn check(
+    pub(super) fn check(
         &mut self,
         nodes: &[RunningNode],
         election: &Election,

@@ -28,7 +28,12 @@ struct Losses<'a> {
     lost: BTreeSet<u64>,
 }
 
-pub fn check(ledger: &Ledger, gate: &Gate, coverage: &mut Coverage, violations: &mut Vec<String>) {
+pub(super) fn check(
+    ledger: &Ledger,
+    gate: &Gate,
+    coverage: &mut Coverage,
+    violations: &mut Vec<String>,
+) {
     let mut copies: BTreeMap<u64, usize> = BTreeMap::new();
     for mark in ledger.final_values.values().flat_map(|value| marks(value)) {
         *copies.entry(mark).or_default() += 1;

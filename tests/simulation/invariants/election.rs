@@ -11,18 +11,18 @@ use crate::trace::Trace;
 
 /// The leader of each term so far.
 #[derive(Default)]
-pub struct Election {
+pub(super) struct Election {
     leaders: BTreeMap<u64, u64>,
 }
 
 impl Election {
     /// The newest term that has had a leader, if that leader is node `id`.
-    pub fn current_term_of(&self, id: u64) -> Option<u64> {
+    pub(super) fn current_term_of(&self, id: u64) -> Option<u64> {
         let (term, leader) = self.leaders.last_key_value()?;
         (*leader == id).then_some(*term)
     }
 
-    pub fn check(
+    pub(super) fn check(
         &mut self,
         nodes: &[RunningNode],
         coverage: &mut Coverage,

@@ -7,13 +7,13 @@ use crate::coverage::Coverage;
 
 /// The digest after each log index, with the node at which it was first observed.
 #[derive(Default)]
-pub struct Equal {
+pub(super) struct Equal {
     digests: BTreeMap<u64, (u128, u64)>,
     applied: BTreeMap<u64, u64>,
 }
 
 impl Equal {
-    pub fn check(
+    pub(super) fn check(
         &mut self,
         nodes: &[RunningNode],
         coverage: &mut Coverage,

@@ -21,7 +21,7 @@ type Voters = Vec<BTreeSet<u64>>;
 
 /// The marks that are committed, and those in log entries that may still commit.
 #[derive(Default)]
-pub struct Gate {
+pub(super) struct Gate {
     pub committed: BTreeSet<u64>,
     /// The marks that a client was entitled to take as committed, each with the first reason.
     pub confirmed: BTreeMap<u64, &'static str>,
@@ -37,12 +37,12 @@ pub struct Gate {
 }
 
 /// Formats a mark for embedding in a value.
-pub fn mark(number: u64) -> String {
+pub(crate) fn mark(number: u64) -> String {
     format!("<{number}>")
 }
 
 /// Extracts all marks from a value or a log entry.
-pub fn marks(bytes: &[u8]) -> impl Iterator<Item = u64> {
+pub(crate) fn marks(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.split(|b| *b == b'<').skip(1).filter_map(|rest| {
         let end = rest.iter().take(20).position(|b| *b == b'>')?;
         std::str::from_utf8(&rest[..end]).ok()?.parse().ok()
@@ -52,7 +52,7 @@ pub fn marks(bytes: &[u8]) -> impl Iterator<Item = u64> {
 impl Gate {
     /// Checks that the marks that clients just received were already committed, and then updates
     /// the set of committed marks.
-    pub fn check(
+    pub(super) fn check(
         &mut self,
         running: &[RunningNode],
         nodes: &[Node],

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::linearizability::{self, Verdict};
 use crate::model::Operation;
 
-pub fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
+pub(super) fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
     for (key, history) in histories {
         // Simulated time does not advance here, so only the cache size limits the search.
         match linearizability::check(history, Instant::now() + Duration::from_secs(60)) {

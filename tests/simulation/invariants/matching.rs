@@ -13,7 +13,7 @@ const TAIL_LEN: u64 = 40;
 
 /// The checksum of every entry that was observed in a log, by index and term.
 #[derive(Default)]
-pub struct Matching {
+pub(super) struct Matching {
     checksums: BTreeMap<(u64, u64), u64>,
     /// The last index and term of each log, by node and incarnation, so that entries lost in a
     /// power cut do not count as a truncation.
@@ -21,7 +21,7 @@ pub struct Matching {
 }
 
 impl Matching {
-    pub fn check(
+    pub(super) fn check(
         &mut self,
         nodes: &[RunningNode],
         coverage: &mut Coverage,

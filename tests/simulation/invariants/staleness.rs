@@ -3,7 +3,7 @@
 
 use crate::multi_key::{MultiKeyHistory, STALENESS_LIMIT};
 
-pub fn check(multi_key: &MultiKeyHistory, violations: &mut Vec<String>) {
+pub(super) fn check(multi_key: &MultiKeyHistory, violations: &mut Vec<String>) {
     let bound = STALENESS_LIMIT.as_nanos() as u64;
     for (call, value) in &multi_key.standby_reads {
         let due = |(end, _): &&(u64, i64)| *end + bound <= *call;

@@ -6,7 +6,7 @@ use pontoon_engine::Role;
 use super::RunningNode;
 use crate::coverage::Coverage;
 
-pub fn check(nodes: &[RunningNode], coverage: &mut Coverage, violations: &mut Vec<String>) {
+pub(super) fn check(nodes: &[RunningNode], coverage: &mut Coverage, violations: &mut Vec<String>) {
     for node in RunningNode::with_data(nodes) {
         let mut engine = node.handles.server.engine.lock();
         coverage.undos += std::mem::take(&mut engine.undone);

@@ -13,7 +13,7 @@ use crate::limits::BROWSED_LEN;
 /// A key, field, member or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "BlobJson", try_from = "BlobJson")]
-pub struct Blob(pub Vec<u8>);
+pub(crate) struct Blob(pub Vec<u8>);
 
 /// Any bytes: a string, or `{"hex": "ff00"}`. Responses use the object only for bytes that are not
 /// valid UTF-8.
@@ -57,7 +57,7 @@ impl TryFrom<BlobJson> for Blob {
 
 impl Blob {
     /// Decodes two hexadecimal digits per byte.
-    pub fn from_hex(digits: &str) -> Result<Blob, String> {
+    pub(crate) fn from_hex(digits: &str) -> Result<Blob, String> {
         let bytes = hex::decode(digits.trim());
         bytes
             .map(Blob)
@@ -65,7 +65,7 @@ impl Blob {
     }
 
     /// A name for a listing, and whether it had to be truncated.
-    pub fn name(bytes: &[u8]) -> (Blob, bool) {
+    pub(crate) fn name(bytes: &[u8]) -> (Blob, bool) {
         match bytes
             .get(..BROWSED_LEN)
             .filter(|_| bytes.len() > BROWSED_LEN)
@@ -78,7 +78,7 @@ impl Blob {
 
 /// Shortens a piece of a longer value so that it splits no character and no CRLF. The result is
 /// never empty unless the piece is, so paging always advances.
-pub fn whole_characters(piece: &[u8]) -> &[u8] {
+pub(crate) fn whole_characters(piece: &[u8]) -> &[u8] {
     let last = piece.utf8_chunks().last();
     let kept = &piece[..piece.len() - last.map_or(0, |chunk| chunk.invalid().len())];
     let kept = kept.strip_suffix(b"\r").unwrap_or(kept);
@@ -86,14 +86,14 @@ pub fn whole_characters(piece: &[u8]) -> &[u8] {
 }
 
 /// Whether a character is invisible or reorders the text around it.
-pub fn is_unprintable(c: char) -> bool {
+pub(crate) fn is_unprintable(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
 /// Writes bytes as printable text, with the escapes of redis-cli. With `keep_lines`, a line feed
 /// stays a line break.
-pub fn escape(bytes: &[u8], keep_lines: bool) -> String {
+pub(crate) fn escape(bytes: &[u8], keep_lines: bool) -> String {
     fn push_hex(text: &mut String, bytes: &[u8]) {
         for byte in bytes {
             let _ = write!(text, "\\x{byte:02x}");
@@ -121,7 +121,7 @@ pub fn escape(bytes: &[u8], keep_lines: bool) -> String {
 }
 
 /// The start of a name, quoted for an error message.
-pub fn quoted(bytes: &[u8]) -> String {
+pub(crate) fn quoted(bytes: &[u8]) -> String {
     match bytes.get(..100).filter(|start| start.len() < bytes.len()) {
         Some(start) => format!("\"{}…\"", escape(whole_characters(start), false)),
         None => format!("\"{}\"", escape(bytes, false)),
@@ -141,7 +141,7 @@ fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
 }
 
 /// The reverse of [`escape`].
-pub fn unescape(text: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {
@@ -164,7 +164,7 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, String> {
 
 /// A glob pattern in which the escapes of [`escape`] match the bytes that they stand for. Any other
 /// backslash keeps its meaning, so `\*` still matches an asterisk.
-pub fn glob(pattern: &str) -> Vec<u8> {
+pub(crate) fn glob(pattern: &str) -> Vec<u8> {
     let mut glob = Vec::with_capacity(pattern.len());
     let mut rest = pattern.as_bytes();
     while let [first, after @ ..] = rest {

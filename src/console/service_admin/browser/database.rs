@@ -21,26 +21,26 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 const PATTERN_LEN_MAX: usize = 1024;
 
 /// A command and its arguments.
-pub type Command = Vec<Vec<u8>>;
+pub(super) type Command = Vec<Vec<u8>>;
 
 /// Copies the words of a command.
-pub fn command(words: &[&[u8]]) -> Command {
+pub(super) fn command(words: &[&[u8]]) -> Command {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
 /// The bytes of a string reply; empty for any other reply.
-pub fn bytes(reply: &Value) -> &[u8] {
+pub(super) fn bytes(reply: &Value) -> &[u8] {
     reply.as_bytes().unwrap_or_default()
 }
 
 /// The count in an integer reply; 0 for any other reply.
-pub fn count(reply: &Value) -> u64 {
+pub(super) fn count(reply: &Value) -> u64 {
     let number = reply.as_int().and_then(|n| u64::try_from(n).ok());
     number.unwrap_or(0)
 }
 
 /// The items of an array reply; none for any other reply.
-pub fn items(reply: Value) -> Vec<Value> {
+pub(super) fn items(reply: Value) -> Vec<Value> {
     match reply {
         Value::Array(items) => items,
         _ => Vec::new(),
@@ -48,7 +48,7 @@ pub fn items(reply: Value) -> Vec<Value> {
 }
 
 /// A numeric cursor. The empty text is the start.
-pub fn position(cursor: &str) -> Result<u64, Error> {
+pub(super) fn position(cursor: &str) -> Result<u64, Error> {
     if cursor.is_empty() {
         return Ok(0);
     }
@@ -60,7 +60,7 @@ pub fn position(cursor: &str) -> Result<u64, Error> {
 }
 
 /// The glob for a pattern as a user types it. The empty text matches everything.
-pub fn checked_glob(pattern: &str) -> Result<Vec<u8>, Error> {
+pub(super) fn checked_glob(pattern: &str) -> Result<Vec<u8>, Error> {
     match pattern.len() {
         0 => Ok(b"*".to_vec()),
         1..=PATTERN_LEN_MAX => Ok(blob::glob(pattern)),
@@ -71,15 +71,15 @@ pub fn checked_glob(pattern: &str) -> Result<Vec<u8>, Error> {
 }
 
 /// An admin session with one database selected.
-pub struct Database {
+pub(super) struct Database {
     pub session: AdminSession,
     pub number: u32,
 }
 
 impl Database {
     /// Opens database `number` at the primary of a service.
-    pub async fn open(console: &Console, id: &str, number: u32) -> Result<Database, Error> {
-        let mut session = console.talk(id).await?;
+    pub(super) async fn open(console: &Console, id: &str, number: u32) -> Result<Database, Error> {
+        let mut session = console.admin_session(id).await?;
         execute(&mut session, &["CLIENT", "NO-TOUCH", "ON"]).await?;
         match execute(&mut session, &["SELECT", &number.to_string()]).await {
             Ok(_) => Ok(Database { session, number }),
@@ -94,18 +94,18 @@ impl Database {
     }
 
     /// Runs a command. An error reply is returned as an error.
-    pub async fn ask(&mut self, words: &[&[u8]]) -> Result<Value, Error> {
+    pub(super) async fn ask(&mut self, words: &[&[u8]]) -> Result<Value, Error> {
         Ok(execute(&mut self.session, words).await?)
     }
 
     /// Runs commands in one round trip. Error replies are returned among the others.
-    pub async fn pipeline(&mut self, commands: &[Command]) -> Result<Vec<Value>, Error> {
+    pub(super) async fn pipeline(&mut self, commands: &[Command]) -> Result<Vec<Value>, Error> {
         let replies = self.session.pipeline(commands).await;
         Ok(replies.map_err(CommandError::NoResponse)?)
     }
 
     /// One step of the scan command that starts with `head`: the next cursor and the items.
-    pub async fn scan_step(
+    pub(super) async fn scan_step(
         &mut self,
         head: &[&[u8]],
         cursor: u64,
@@ -130,7 +130,7 @@ impl Database {
 
     /// Scans until it has about `wanted` matches of `width` items each, or the time is up. Returns
     /// the items, and the cursor unless the scan is complete. No match is dropped between pages.
-    pub async fn scan(
+    pub(super) async fn scan(
         &mut self,
         head: &[&[u8]],
         mut cursor: u64,

@@ -24,7 +24,7 @@ use crate::{Console, Error};
 
 /// The largest value that can be edited in part, in bytes. The console must read and rewrite the
 /// whole value to do so.
-pub const REWRITE_LEN_MAX: u64 = 8 * 1024 * 1024;
+pub(crate) const REWRITE_LEN_MAX: u64 = 8 * 1024 * 1024;
 /// The number of attempts at an edit that conflicts with other clients' writes.
 const ATTEMPTS_MAX: usize = 20;
 /// The longest expiry, in seconds: 100 years. A longer one is refused.
@@ -59,7 +59,7 @@ pub enum EditAction {
 /// A change to one key. A field that does not apply to the action and the key's type is refused.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct KeyEdit {
+pub(crate) struct KeyEdit {
     /// What to do.
     pub action: EditAction,
     /// The database number. Defaults to 0.
@@ -94,7 +94,7 @@ pub struct KeyEdit {
 
 /// The result of an edit.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct EditResult {
+pub(crate) struct EditResult {
     /// What was done, such as `field added`. It contains no names or values.
     pub outcome: String,
     /// The key's type.
@@ -105,7 +105,7 @@ pub struct EditResult {
 
 /// Why an edit did not succeed.
 #[derive(Debug)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     /// The field of [`KeyEdit`] that is at fault, or the empty text.
     pub field: &'static str,
     /// The reason.
@@ -116,7 +116,7 @@ pub struct Refusal {
 
 impl Refusal {
     /// An error in one field.
-    pub fn at(field: &'static str, error: Error) -> Refusal {
+    pub(crate) fn at(field: &'static str, error: Error) -> Refusal {
         Refusal {
             field,
             error,
@@ -125,7 +125,7 @@ impl Refusal {
     }
 
     /// An invalid value in one field.
-    pub fn invalid(field: &'static str, message: impl Into<String>) -> Refusal {
+    pub(crate) fn invalid(field: &'static str, message: impl Into<String>) -> Refusal {
         Refusal::at(field, Error::Invalid(message.into()))
     }
 }
@@ -138,7 +138,7 @@ impl From<Error> for Refusal {
 
 impl KeyEdit {
     /// An edit without any of the optional fields.
-    pub fn new(action: EditAction, db: u32, key: Blob) -> KeyEdit {
+    pub(crate) fn new(action: EditAction, db: u32, key: Blob) -> KeyEdit {
         KeyEdit {
             action,
             db,

@@ -7,11 +7,11 @@ use crate::Error;
 use crate::service_admin::{CommandError, execute};
 
 /// What HPTTL, HEXPIRE and HPERSIST reply for a field that does not exist.
-pub const NO_FIELD: i64 = -2;
+pub(super) const NO_FIELD: i64 = -2;
 
 /// The expiry of a hash field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FieldExpiry {
+pub(super) enum FieldExpiry {
     /// The primary runs a release without field expiry.
     Unsupported,
     /// The field does not exist, or has just expired.
@@ -22,7 +22,7 @@ pub enum FieldExpiry {
 
 impl FieldExpiry {
     /// Milliseconds until a field that was just read expires, if it does.
-    pub fn ttl_ms(self) -> Option<u64> {
+    pub(super) fn ttl_ms(self) -> Option<u64> {
         match self {
             FieldExpiry::Unsupported | FieldExpiry::Never => None,
             FieldExpiry::Missing => Some(0),
@@ -32,19 +32,19 @@ impl FieldExpiry {
 }
 
 /// The command `head` for one field. `field` is its name, and its value if the command takes one.
-pub fn field_command(head: &[&[u8]], field: &[&[u8]]) -> Command {
+pub(super) fn field_command(head: &[&[u8]], field: &[&[u8]]) -> Command {
     command(&[head, &[b"FIELDS", b"1"], field].concat())
 }
 
 /// The error for a change of a field's expiry on nodes that are too old.
-pub fn unsupported() -> Error {
+pub(super) fn unsupported() -> Error {
     let message = "this service runs a release without field expiry; upgrade its nodes first";
     Error::Conflict(message.into())
 }
 
 impl Database {
     /// The expiry of each of a hash's `fields`, in the same order.
-    pub async fn field_expiries(
+    pub(super) async fn field_expiries(
         &mut self,
         key: &[u8],
         fields: &[&[u8]],
@@ -70,7 +70,11 @@ impl Database {
     }
 
     /// The expiry of one field.
-    pub async fn field_expiry(&mut self, key: &[u8], field: &[u8]) -> Result<FieldExpiry, Error> {
+    pub(super) async fn field_expiry(
+        &mut self,
+        key: &[u8],
+        field: &[u8],
+    ) -> Result<FieldExpiry, Error> {
         let mut expiries = self.field_expiries(key, &[field]).await?;
         Ok(expiries.pop().unwrap_or(FieldExpiry::Missing))
     }

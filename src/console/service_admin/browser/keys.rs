@@ -12,7 +12,7 @@ use super::database::{Database, bytes, checked_glob, command, count, position};
 use crate::{Console, Error};
 
 /// The target number of keys or elements on a page. The last scan step can double it.
-pub const PAGE_LEN: usize = 100;
+pub(crate) const PAGE_LEN: usize = 100;
 
 /// The data type of a key, as TYPE reports it.
 #[derive(
@@ -84,7 +84,7 @@ impl DataType {
 
 /// A key without its value.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct KeySummary {
+pub(crate) struct KeySummary {
     /// The key's name, up to 4,096 bytes.
     pub name: Blob,
     /// Whether the name is longer than that.
@@ -101,7 +101,7 @@ pub struct KeySummary {
 
 /// A database that has keys.
 #[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct DatabaseSize {
+pub(crate) struct DatabaseSize {
     /// The database number.
     pub db: u32,
     /// The number of keys in it.
@@ -110,7 +110,7 @@ pub struct DatabaseSize {
 
 /// A page of search results.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct KeyPage {
+pub(crate) struct KeyPage {
     /// The matching keys. A page can be empty although later pages are not.
     pub keys: Vec<KeySummary>,
     /// The cursor of the next page, or null on the last page.
@@ -166,7 +166,7 @@ impl Console {
 
 impl Database {
     /// Describes those of the keys that exist, in the given order.
-    pub async fn describe(&mut self, names: &[Vec<u8>]) -> Result<Vec<KeySummary>, Error> {
+    pub(super) async fn describe(&mut self, names: &[Vec<u8>]) -> Result<Vec<KeySummary>, Error> {
         let mut commands = Vec::new();
         for name in names {
             commands.push(command(&[b"TYPE", name]));
@@ -204,13 +204,13 @@ impl Database {
     }
 
     /// Describes a key that must exist.
-    pub async fn summary(&mut self, key: &[u8]) -> Result<KeySummary, Error> {
+    pub(super) async fn summary(&mut self, key: &[u8]) -> Result<KeySummary, Error> {
         let found = self.describe(&[key.to_vec()]).await?.pop();
         found.ok_or_else(|| self.no_key(key))
     }
 
     /// The error for a key that does not exist.
-    pub fn no_key(&self, key: &[u8]) -> Error {
+    pub(super) fn no_key(&self, key: &[u8]) -> Error {
         Error::Missing(format!(
             "key {} does not exist in database {}; it may have expired or been deleted",
             quoted(key),

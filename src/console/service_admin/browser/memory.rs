@@ -18,9 +18,9 @@ use super::keys::KeySummary;
 use crate::{Console, Error};
 
 /// How long a sample runs by default, in milliseconds.
-pub const SAMPLE_MS: u64 = 2000;
+pub(crate) const SAMPLE_MS: u64 = 2000;
 /// How long a sample can run, in milliseconds. More is refused.
-pub const SAMPLE_MS_MAX: u64 = 10_000;
+pub(crate) const SAMPLE_MS_MAX: u64 = 10_000;
 /// Keys measured in one step.
 const STEP_LEN: usize = 250;
 /// Largest keys in a report.
@@ -34,7 +34,7 @@ const PREFIX_LEN_MAX: usize = 256;
 
 /// The parameters of a memory sample.
 #[derive(Debug)]
-pub struct Sampling {
+pub(crate) struct Sampling {
     /// Only keys that start with these bytes are measured.
     pub prefix: Vec<u8>,
     /// Keys are grouped by their name up to the next occurrence of this text.
@@ -45,7 +45,7 @@ pub struct Sampling {
 
 /// A number of keys and their memory, extrapolated to the whole database if the sample is partial.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub struct KeyUsage {
+pub(crate) struct KeyUsage {
     /// The number of keys.
     pub keys: u64,
     /// Their memory, in bytes.
@@ -68,7 +68,7 @@ impl KeyUsage {
 
 /// The keys that share a prefix.
 #[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct PrefixUsage {
+pub(crate) struct PrefixUsage {
     /// The prefix, including its separator.
     pub prefix: Blob,
     /// The keys with this prefix.
@@ -77,7 +77,7 @@ pub struct PrefixUsage {
 
 /// The result of sampling a database's memory use.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct MemoryReport {
+pub(crate) struct MemoryReport {
     /// The number of keys in the database.
     pub keys_total: u64,
     /// The number of keys that were examined.

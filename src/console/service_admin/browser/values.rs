@@ -18,7 +18,7 @@ use crate::{Console, Error};
 
 /// Bytes of a value that are returned by default. At six characters per byte, the worst case of a
 /// form's encoding, they still fit into a request body.
-pub const PART_LEN: usize = 8 * 1024;
+pub(crate) const PART_LEN: usize = 8 * 1024;
 /// Bytes of a value that a request can ask for. More is refused.
 const PART_LEN_MAX: usize = 1024 * 1024;
 /// The memory of a key that one page should cover. Larger elements make shorter pages.
@@ -26,7 +26,7 @@ const PAGE_BYTES: u64 = 1024 * 1024;
 
 /// All of a value, or a part of it.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Excerpt {
+pub(crate) struct Excerpt {
     /// The bytes.
     pub data: Blob,
     /// The position of the first byte within the value.
@@ -65,13 +65,13 @@ impl Excerpt {
     }
 
     /// Whether this is the whole value.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.length == self.total
     }
 }
 
 /// The version of the bytes `part` at `offset` in a value of `total` bytes.
-pub fn version(part: &[u8], offset: u64, total: u64) -> String {
+pub(crate) fn version(part: &[u8], offset: u64, total: u64) -> String {
     let mut hash = Xxh3::new();
     hash.update(&offset.to_le_bytes());
     hash.update(&total.to_le_bytes());
@@ -81,7 +81,7 @@ pub fn version(part: &[u8], offset: u64, total: u64) -> String {
 
 /// A field of a stream entry.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct EntryField {
+pub(crate) struct EntryField {
     /// The field's name, up to 4,096 bytes.
     pub name: Blob,
     /// Whether the name is longer than that.
@@ -92,7 +92,7 @@ pub struct EntryField {
 
 /// A hash field, list element, set member or stream entry. A string has one element.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub struct Element {
+pub(crate) struct Element {
     /// The field, list index, member or entry ID, up to 4,096 bytes. Empty for a string.
     pub name: Blob,
     /// Whether the name is longer than that.
@@ -159,7 +159,7 @@ impl Element {
 
 /// A key with a page of its value.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct KeyContents {
+pub(crate) struct KeyContents {
     /// The key.
     pub key: KeySummary,
     /// The elements on this page. Each value in a listing is limited to its first 4,096 bytes.
@@ -170,7 +170,7 @@ pub struct KeyContents {
 
 /// The part of a key to read.
 #[derive(Debug)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// A glob pattern for fields or members. Empty for all.
     pub pattern: String,
     /// The cursor of the page. Empty for the first.
@@ -278,7 +278,7 @@ impl Database {
     }
 
     /// The whole value, score or stream entry of an element, or `None` if it does not exist.
-    pub async fn lookup(
+    pub(super) async fn lookup(
         &mut self,
         kind: DataType,
         key: &[u8],

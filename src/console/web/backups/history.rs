@@ -24,7 +24,7 @@ fn state(verification: Verification) -> (&'static str, &'static str) {
     }
 }
 
-pub fn timeline(window: &RecoveryWindow) -> Markup {
+pub(super) fn timeline(window: &RecoveryWindow) -> Markup {
     let Some((from, to)) = window.from_ms.zip(window.to_ms) else {
         return html! {
             p.empty {
@@ -114,7 +114,7 @@ fn facts(window: &RecoveryWindow) -> Markup {
 }
 
 /// The full backups, newest first.
-pub fn table(backups: &[FullBackup]) -> Markup {
+pub(super) fn table(backups: &[FullBackup]) -> Markup {
     if backups.is_empty() {
         return html! { p.hint { "No full backups to show." } };
     }

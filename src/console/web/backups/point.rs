@@ -57,7 +57,7 @@ fn value_of(option: &RestoreOption) -> String {
 }
 
 /// The radio buttons for the states that every plan offers.
-pub fn states(form: &FormState, options: &[RestoreOption], has_history: bool) -> Markup {
+pub(super) fn states(form: &FormState, options: &[RestoreOption], has_history: bool) -> Markup {
     let (latest, earlier): (Vec<_>, Vec<_>) = options
         .iter()
         .partition(|option| value_of(option).is_empty());
@@ -85,7 +85,7 @@ pub fn states(form: &FormState, options: &[RestoreOption], has_history: bool) ->
 }
 
 /// The fields for a time or a log index, with IDs that start with `prefix`.
-pub fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
+pub(super) fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
     if !has_history {
         return html! {
             p.hint { "This plan keeps no history, so there is no time to choose." }
@@ -118,7 +118,7 @@ pub fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
 }
 
 /// A slider along the timeline. The script shows it, and copies its position into the pickers.
-pub fn slider() -> Markup {
+pub(super) fn slider() -> Markup {
     html! {
         div #point-slider hidden {
             label for="point-position" { "Choose a point to restore or fork" }
@@ -133,12 +133,12 @@ fn filled(fields: &Fields) -> impl Iterator<Item = &'static str> {
 }
 
 /// The field that names the point; empty for the latest state.
-pub fn field_of(fields: &Fields) -> &'static str {
+pub(super) fn field_of(fields: &Fields) -> &'static str {
     filled(fields).next().unwrap_or_default()
 }
 
 /// The choice that a form sent.
-pub fn choice(fields: &Fields) -> Result<RestoreChoice, FieldError> {
+pub(super) fn choice(fields: &Fields) -> Result<RestoreChoice, FieldError> {
     if let Some(second) = filled(fields).nth(1) {
         let why =
             "fill in only one of a listed state, the date and time, a typed time and an index";
@@ -169,7 +169,7 @@ pub fn choice(fields: &Fields) -> Result<RestoreChoice, FieldError> {
 }
 
 /// The name and value of the field that makes the same choice again.
-pub fn hidden_field(choice: &RestoreChoice) -> (&'static str, String) {
+pub(super) fn hidden_field(choice: &RestoreChoice) -> (&'static str, String) {
     match (&choice.timeline, &choice.target.moment) {
         (Some(timeline), PointInTime::Index(index)) => ("state", format!("{timeline}@{index}")),
         (timeline, PointInTime::Newest) => ("state", timeline.clone().unwrap_or_default()),
@@ -179,12 +179,12 @@ pub fn hidden_field(choice: &RestoreChoice) -> (&'static str, String) {
 }
 
 /// A time, with its zone spelled out.
-pub fn utc(ms: u64) -> String {
+pub(super) fn utc(ms: u64) -> String {
     format!("{} UTC", stamp(ms.cast_signed()).trim_end_matches('Z'))
 }
 
 /// Describes a choice: its time in the pages' format, or else its `description`.
-pub fn text(choice: &RestoreChoice, description: &str) -> String {
+pub(super) fn text(choice: &RestoreChoice, description: &str) -> String {
     match choice.target.moment {
         PointInTime::Time(_, ms) => utc(ms),
         _ => description.into(),

@@ -13,7 +13,11 @@ use crate::service_admin::browser::blob::Blob;
 use crate::web::layout::{Fields, field};
 
 /// The bytes that the parameter `what` or `what_hex` names, if either was sent.
-pub fn named(what: &str, text: Option<String>, hex: Option<String>) -> Result<Option<Blob>, Error> {
+pub(super) fn named(
+    what: &str,
+    text: Option<String>,
+    hex: Option<String>,
+) -> Result<Option<Blob>, Error> {
     match (text, hex) {
         (Some(_), Some(_)) => Err(Error::Invalid(format!(
             "both {what} and {what}_hex were given; use one of them"
@@ -29,12 +33,12 @@ pub fn named(what: &str, text: Option<String>, hex: Option<String>) -> Result<Op
 }
 
 /// The key of a request that needs one.
-pub fn required_key(key: Option<Blob>) -> Result<Blob, Error> {
+pub(super) fn required_key(key: Option<Blob>) -> Result<Blob, Error> {
     key.ok_or_else(|| Error::Invalid("no key was named; add the parameter key or key_hex".into()))
 }
 
 /// A numeric parameter or form field, which is 0 if it is empty.
-pub fn number<T: TryFrom<u64>>(fields: &Fields, name: &str) -> Result<T, Error> {
+pub(super) fn number<T: TryFrom<u64>>(fields: &Fields, name: &str) -> Result<T, Error> {
     let text = input::trim(field(fields, name));
     let number = if text.is_empty() {
         Ok(0)
@@ -52,7 +56,7 @@ pub fn number<T: TryFrom<u64>>(fields: &Fields, name: &str) -> Result<T, Error> 
 
 /// A database, key or element of a service.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Address {
+pub(super) struct Address {
     pub service: String,
     pub db: u32,
     /// The search pattern that links back to the key list preserve.
@@ -63,7 +67,7 @@ pub struct Address {
 
 impl Address {
     /// Reads the query of a page.
-    pub fn parse(service: &str, query: &Fields) -> Result<Address, Error> {
+    pub(super) fn parse(service: &str, query: &Fields) -> Result<Address, Error> {
         let name = |what: &str| {
             let hex = query.get(&format!("{what}_hex"));
             named(what, query.get(what).cloned(), hex.cloned())
@@ -78,12 +82,12 @@ impl Address {
     }
 
     /// The key, on a page that needs one.
-    pub fn key(&self) -> Result<Blob, Error> {
+    pub(super) fn key(&self) -> Result<Blob, Error> {
         required_key(self.key.clone())
     }
 
     /// A key of the same database, or with `None` its key list.
-    pub fn with_key(&self, key: Option<&Blob>) -> Address {
+    pub(super) fn with_key(&self, key: Option<&Blob>) -> Address {
         Address {
             key: key.cloned(),
             element: None,
@@ -92,7 +96,7 @@ impl Address {
     }
 
     /// An element of the same key, or with `None` the key itself.
-    pub fn with_element(&self, element: Option<&Blob>) -> Address {
+    pub(super) fn with_element(&self, element: Option<&Blob>) -> Address {
         Address {
             element: element.cloned(),
             ..self.clone()
@@ -100,7 +104,7 @@ impl Address {
     }
 
     /// The path of a page of the tab, such as `/edit`.
-    pub fn path(&self, page: &str) -> String {
+    pub(super) fn path(&self, page: &str) -> String {
         format!("/services/{}/data{page}", self.service)
     }
 
@@ -123,7 +127,7 @@ impl Address {
     }
 
     /// The URL of `page` for this address, with the non-empty parameters of `more`.
-    pub fn url(&self, page: &str, more: &[(&str, &str)]) -> String {
+    pub(super) fn url(&self, page: &str, more: &[(&str, &str)]) -> String {
         let mut query = Serializer::new(String::new());
         query.extend_pairs(self.parameters());
         query.extend_pairs(more.iter().filter(|(_, value)| !value.is_empty()));
@@ -131,7 +135,7 @@ impl Address {
     }
 
     /// This address as the hidden fields of a GET form.
-    pub fn hidden_fields(&self) -> Markup {
+    pub(super) fn hidden_fields(&self) -> Markup {
         html! {
             @for (name, value) in self.parameters() {
                 input type="hidden" name=(name) value=(value);

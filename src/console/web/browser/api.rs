@@ -21,7 +21,7 @@ use crate::web::problem::{Body, ErrorBody, Path, Problem, Query};
 use crate::web::user::TokenUser;
 
 /// The routes of this module.
-pub fn router() -> OpenApiRouter<Arc<Console>> {
+pub(super) fn router() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(search_keys))
         .routes(routes!(read_key))

@@ -19,10 +19,10 @@ use crate::web::problem::{Path, Query};
 use crate::web::user::SessionUser;
 
 /// Fields that the form for a stream entry has room for. The API takes more.
-pub const ENTRY_FIELDS_MAX: usize = 10;
+pub(super) const ENTRY_FIELDS_MAX: usize = 10;
 
 /// The type that a form or query names in `kind`.
-pub fn kind(fields: &Fields) -> Result<Option<DataType>, Error> {
+pub(super) fn kind(fields: &Fields) -> Result<Option<DataType>, Error> {
     let text = field(fields, "kind").trim();
     let parsed = (!text.is_empty()).then(|| text.parse::<DataType>());
     parsed.transpose().map_err(|_| {
@@ -48,7 +48,7 @@ fn edit_form(
 }
 
 /// The page for a new key.
-pub async fn new_key_page(
+pub(super) async fn new_key_page(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
@@ -62,7 +62,12 @@ pub async fn new_key_page(
 }
 
 /// The form for a new key with its first element.
-pub fn create_form(caller: &SessionUser, at: &Address, kind: DataType, form: &FormState) -> Markup {
+pub(super) fn create_form(
+    caller: &SessionUser,
+    at: &Address,
+    kind: DataType,
+    form: &FormState,
+) -> Markup {
     let content = html! {
         div.fields {
             (form.input("key", "key", "Key"))
@@ -96,7 +101,12 @@ pub fn create_form(caller: &SessionUser, at: &Address, kind: DataType, form: &Fo
 }
 
 /// The form that adds an element to an existing key.
-pub fn add_form(caller: &SessionUser, at: &Address, kind: DataType, form: &FormState) -> Markup {
+pub(super) fn add_form(
+    caller: &SessionUser,
+    at: &Address,
+    kind: DataType,
+    form: &FormState,
+) -> Markup {
     let title = format!("Add {}", kind.element());
 
     let content = html! {
@@ -169,7 +179,7 @@ fn format_choice(form: &FormState, initial: &str) -> Markup {
 }
 
 /// The fields that tie an edit to the bytes that were shown.
-pub fn version_fields(value: &Excerpt) -> [(&'static str, String); 3] {
+pub(super) fn version_fields(value: &Excerpt) -> [(&'static str, String); 3] {
     [
         ("version", value.version.clone()),
         ("offset", value.offset.to_string()),
@@ -178,7 +188,7 @@ pub fn version_fields(value: &Excerpt) -> [(&'static str, String); 3] {
 }
 
 /// The initial fields of [`update_form`] for an element.
-pub fn update_fields(kind: DataType, element: &Element) -> Fields {
+pub(super) fn update_fields(kind: DataType, element: &Element) -> Fields {
     let value = element.value.as_ref();
     let data = value
         .map(|value| value.data.0.as_slice())
@@ -204,7 +214,7 @@ pub fn update_fields(kind: DataType, element: &Element) -> Fields {
 }
 
 /// The form that changes a string or an element, filled in from `fields`.
-pub fn update_form(
+pub(super) fn update_form(
     caller: &SessionUser,
     at: &Address,
     kind: DataType,
@@ -240,7 +250,7 @@ pub fn update_form(
 }
 
 /// The form that sets or removes the expiry of a key, or of the hash field that `at` names.
-pub fn expiry_form(
+pub(super) fn expiry_form(
     caller: &SessionUser,
     at: &Address,
     ttl_ms: Option<u64>,

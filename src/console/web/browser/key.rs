@@ -35,7 +35,7 @@ fn selection(at: &Address, query: &Fields) -> Result<Selection, Error> {
 }
 
 /// Reads the element at an address, or the value of a string.
-pub async fn read_element(
+pub(super) async fn read_element(
     caller: &SessionUser,
     at: &Address,
     query: &Fields,
@@ -50,7 +50,7 @@ pub async fn read_element(
 }
 
 /// The page of a key.
-pub async fn page(caller: &SessionUser, id: &str, query: &Fields) -> Response {
+pub(super) async fn page(caller: &SessionUser, id: &str, query: &Fields) -> Response {
     let at = match Address::parse(id, query) {
         Ok(at) => at.with_element(None),
         Err(error) => return tab(caller, id, Err(error)),
@@ -63,7 +63,7 @@ pub async fn page(caller: &SessionUser, id: &str, query: &Fields) -> Response {
 }
 
 /// A key with its value and its forms.
-pub async fn view(
+pub(super) async fn view(
     caller: &SessionUser,
     at: &Address,
     query: &Fields,
@@ -223,7 +223,7 @@ fn summary(element: &Element) -> Markup {
 }
 
 /// The page of one element.
-pub async fn element_page(
+pub(super) async fn element_page(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
@@ -243,7 +243,7 @@ pub async fn element_page(
 }
 
 /// An element with its forms. `form` is the state of a hash field's expiry form.
-pub async fn element_cards(
+pub(super) async fn element_cards(
     caller: &SessionUser,
     at: &Address,
     query: &Fields,
@@ -261,7 +261,7 @@ pub async fn element_cards(
 }
 
 /// A card for one element or string, with a link back to its key.
-pub fn element_card(at: &Address, kind: DataType, content: &Markup) -> Markup {
+pub(super) fn element_card(at: &Address, kind: DataType, content: &Markup) -> Markup {
     let key = at.key.as_ref().map(|key| preview(&key.0));
 
     html! {
@@ -279,7 +279,7 @@ pub fn element_card(at: &Address, kind: DataType, content: &Markup) -> Markup {
 }
 
 /// The link from a page about an element or an action to the page of its key.
-pub fn back_to_key(at: &Address) -> Markup {
+pub(super) fn back_to_key(at: &Address) -> Markup {
     html! { a.back href=(at.with_element(None).url("", &[])) { "← Back to the key" } }
 }
 
@@ -326,7 +326,7 @@ fn element_view(
 }
 
 /// Renders a value that cannot be edited.
-pub fn read_only(value: &Excerpt) -> Markup {
+pub(super) fn read_only(value: &Excerpt) -> Markup {
     let (format, text) = Format::encode(&value.data.0);
 
     html! {
@@ -369,7 +369,7 @@ fn parts(at: &Address, value: &Excerpt, position: usize) -> Markup {
 }
 
 /// The confirmation before a key or an element is deleted.
-pub async fn delete_page(
+pub(super) async fn delete_page(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,

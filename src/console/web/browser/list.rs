@@ -18,7 +18,7 @@ use crate::web::user::SessionUser;
 const OTHER_DATABASES_MAX: usize = 16;
 
 /// The key list, or one key if the query names it.
-pub async fn page(
+pub(super) async fn page(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
@@ -81,7 +81,7 @@ pub async fn page(
 
 /// The form field that an error is about, or an empty string. `words` maps words in the message to
 /// fields.
-pub fn field_named_by(error: &Error, words: &[(&str, &'static str)]) -> &'static str {
+pub(super) fn field_named_by(error: &Error, words: &[(&str, &'static str)]) -> &'static str {
     let message = error.to_string();
     // The subject comes before the quoted input, which can contain any word.
     let subject = message.split('"').next().unwrap_or_default();
@@ -90,7 +90,7 @@ pub fn field_named_by(error: &Error, words: &[(&str, &'static str)]) -> &'static
 }
 
 /// The switch between the key list and the memory report. `current` is the page that is shown.
-pub fn views(at: &Address, current: &str) -> Markup {
+pub(super) fn views(at: &Address, current: &str) -> Markup {
     html! {
         nav.segments aria-label="Data" {
             @for (page, label) in [("", "Keys"), ("/memory", "Memory usage")] {
@@ -142,7 +142,12 @@ fn results(at: &Address, found: &KeyPage, cursor: &str) -> Markup {
 }
 
 /// Links to the first and the next page of a listing, where those differ from this one.
-pub fn page_links(at: &Address, more: &[(&str, &str)], cursor: &str, next: Option<&str>) -> Markup {
+pub(super) fn page_links(
+    at: &Address,
+    more: &[(&str, &str)],
+    cursor: &str,
+    next: Option<&str>,
+) -> Markup {
     html! {
         @if !cursor.is_empty() {
             a.button.plain.small href=(at.url("", more)) { "First page" }
@@ -155,7 +160,7 @@ pub fn page_links(at: &Address, more: &[(&str, &str)], cursor: &str, next: Optio
 }
 
 /// A key's length with its unit.
-pub fn length(key: &KeySummary) -> String {
+pub(super) fn length(key: &KeySummary) -> String {
     match key.kind {
         DataType::String => plural(key.length, "byte"),
         DataType::Stream if key.length != 1 => format!("{} entries", count(key.length)),
@@ -164,7 +169,7 @@ pub fn length(key: &KeySummary) -> String {
 }
 
 /// A table of keys, each with a link to its page.
-pub fn key_table(label: &str, at: &Address, keys: &[KeySummary]) -> Markup {
+pub(super) fn key_table(label: &str, at: &Address, keys: &[KeySummary]) -> Markup {
     let content = html! {
         thead {
             tr {

@@ -20,7 +20,7 @@ use crate::web::problem::{Path, Query};
 use crate::web::user::SessionUser;
 
 /// Samples a database and shows the report.
-pub async fn page(
+pub(super) async fn page(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,

@@ -23,7 +23,7 @@ use crate::web::problem::{Path, Query};
 use crate::web::user::SessionUser;
 
 /// Applies a form.
-pub async fn submit(
+pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,

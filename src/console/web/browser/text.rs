@@ -53,7 +53,7 @@ impl Format {
 }
 
 /// A name on one line: as it is, or quoted and escaped if it could be misread.
-pub fn label(bytes: &[u8]) -> String {
+pub(super) fn label(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok("") => "\"\" (empty)".into(),
         Ok(text)
@@ -66,7 +66,7 @@ pub fn label(bytes: &[u8]) -> String {
 }
 
 /// The start of a name or value, for a table.
-pub fn preview(bytes: &[u8]) -> String {
+pub(super) fn preview(bytes: &[u8]) -> String {
     if bytes.len() <= PREVIEW_LEN {
         return label(bytes);
     }
@@ -74,7 +74,7 @@ pub fn preview(bytes: &[u8]) -> String {
 }
 
 /// The name of a type on a page.
-pub fn type_label(kind: DataType) -> &'static str {
+pub(super) fn type_label(kind: DataType) -> &'static str {
     match kind {
         DataType::String => "String",
         DataType::Hash => "Hash",
@@ -86,7 +86,7 @@ pub fn type_label(kind: DataType) -> &'static str {
 }
 
 /// The time until a key or field expires, in its two largest units.
-pub fn expiry(ttl_ms: Option<u64>) -> String {
+pub(super) fn expiry(ttl_ms: Option<u64>) -> String {
     let Some(s) = ttl_ms.map(|ms| ms.div_ceil(1000)) else {
         return "never".into();
     };

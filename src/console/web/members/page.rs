@@ -21,7 +21,7 @@ use crate::{Error, auth, checked_name};
 const PATH: &str = "/members";
 
 /// The page, or with `remove=NAME` or `revoke=ID` the confirmation before that action.
-pub async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
+pub(crate) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
     let page = match (query.get("remove"), query.get("revoke")) {
         (Some(name), _) => confirm_removal(&caller, name),
         (_, Some(id)) => confirm_revocation(&caller, id),
@@ -233,7 +233,7 @@ fn own_password(caller: &SessionUser, form: &FormState) -> Markup {
 }
 
 /// Performs one of the page's forms.
-pub async fn act(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
+pub(crate) async fn act(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
     caller.check_csrf(field(&fields, "csrf"))?;
     let page = match perform(&caller, &fields) {
         Ok(result) => render(&caller, &FormState::default(), &result),

@@ -30,7 +30,7 @@ const STEP_HEIGHT: i64 = 1000;
 /// Letters of markers that fit side by side above the time axis.
 const LETTERS_MAX: i64 = 25;
 
-pub struct Plot {
+pub(super) struct Plot {
     pub svg: String,
     /// Where the time axis starts and ends, as fractions of the width.
     pub left: f64,
@@ -38,7 +38,7 @@ pub struct Plot {
 }
 
 /// Draws up to three `lines`, which have the same unit, and the changes of primary.
-pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::Result<Plot> {
+pub(super) fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::Result<Plot> {
     let lines: Vec<Metric> = lines.collect();
     let first = *lines.first().unwrap_or(&Metric::Operations);
     let values = lines

@@ -3,7 +3,7 @@
 use crate::metrics_history::Unit;
 
 /// A value with about three significant digits and its unit, such as `1.5 ms` or `12.3k/s`.
-pub fn format(value: f64, unit: Unit) -> String {
+pub(super) fn format(value: f64, unit: Unit) -> String {
     const BYTES: &[&str] = &[" B", " KiB", " MiB", " GiB", " TiB"];
     const COUNTS: &[&str] = &["", "k", "M", "G"];
     match unit {
@@ -31,7 +31,7 @@ fn scaled(mut value: f64, base: f64, suffixes: &[&str]) -> String {
 }
 
 /// The smallest round step, at least 1, of which five reach `max`.
-pub fn step(max: f64, unit: Unit) -> f64 {
+pub(super) fn step(max: f64, unit: Unit) -> f64 {
     let least = (max / 5.0).max(1.0);
     if matches!(unit, Unit::Bytes | Unit::BytesPerSecond) {
         return least.log2().ceil().exp2();

@@ -20,7 +20,7 @@ use crate::web::layout::{
 use crate::web::settings::settings_tab;
 use crate::web::user::SessionUser;
 
-pub async fn act(
+pub(super) async fn act(
     caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,

@@ -15,17 +15,17 @@ use crate::web::user::SessionUser;
 
 const DAY_MS: u64 = 86_400_000;
 
-pub async fn power_off(caller: SessionUser, Path(id): Path<String>) -> Response {
+pub(super) async fn power_off(caller: SessionUser, Path(id): Path<String>) -> Response {
     power_off_page(&caller, &id).unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
-pub async fn delete(caller: SessionUser, Path(id): Path<String>) -> Response {
+pub(super) async fn delete(caller: SessionUser, Path(id): Path<String>) -> Response {
     let page = delete_page(&caller, &id, &FormState::default());
     page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
 /// A service that the user may change.
-pub fn changeable(caller: &SessionUser, id: &str) -> Result<Overview, Error> {
+pub(super) fn changeable(caller: &SessionUser, id: &str) -> Result<Overview, Error> {
     let overview = caller.operations.overview(id)?;
     caller.operations.may(Role::Operator)?;
     Ok(overview)
@@ -56,7 +56,11 @@ fn power_off_page(caller: &SessionUser, id: &str) -> Result<Response, Error> {
     tab_page(caller, id, Tab::Overview, &card)
 }
 
-pub fn delete_page(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+pub(super) fn delete_page(
+    caller: &SessionUser,
+    id: &str,
+    form: &FormState,
+) -> Result<Response, Error> {
     let name = changeable(caller, id)?.service.name;
     let path = Tab::Overview.path(id);
     let grace = plural(GRACE_MS.unsigned_abs() / DAY_MS, "day");

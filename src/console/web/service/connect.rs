@@ -20,7 +20,7 @@ const MASK: &str = "••••••••";
 const FILE_NAME_PREFIX_LEN: usize = 30;
 
 /// The Connect card. `is_revealed` serves browsers without JavaScript.
-pub fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool) -> Markup {
+pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool) -> Markup {
     let Some(connection) = &overview.connection else {
         return html! {
             section.card {
@@ -148,7 +148,7 @@ fn ca_file_name(service: &Service) -> String {
 }
 
 /// Serves the service's CA certificate as a download.
-pub async fn download_ca(caller: SessionUser, Path(id): Path<String>) -> PageResult {
+pub(super) async fn download_ca(caller: SessionUser, Path(id): Path<String>) -> PageResult {
     let fail = |e: Error| error_response(Some(&caller), &e);
     let overview = caller.operations.overview(&id).map_err(fail)?;
     caller.operations.may(Role::Operator).map_err(fail)?;

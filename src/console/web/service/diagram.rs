@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use pontoon_control::model::Node;
 
 /// The clients, the primary, and the nodes that replicate from it; nothing without a primary.
-pub fn cluster(nodes: &[Node]) -> Markup {
+pub(super) fn cluster(nodes: &[Node]) -> Markup {
     let Some(primary) = nodes.iter().find(|n| n.role == "primary") else {
         return html! {};
     };

@@ -12,7 +12,11 @@ use crate::web::layout::{capitalized, csrf_field};
 use crate::web::user::SessionUser;
 
 /// The cards with these settings, for an operator.
-pub fn general_settings(caller: &SessionUser, service: &Service, state: &FormState) -> Markup {
+pub(crate) fn general_settings(
+    caller: &SessionUser,
+    service: &Service,
+    state: &FormState,
+) -> Markup {
     let console = caller.console();
     let path = Tab::Overview.path(&service.id);
     let rename = state.of("rename");
@@ -63,13 +67,13 @@ pub fn general_settings(caller: &SessionUser, service: &Service, state: &FormSta
     }
 }
 
-pub fn release_name<'a>(console: &'a Console, id: &'a str) -> &'a str {
+pub(super) fn release_name<'a>(console: &'a Console, id: &'a str) -> &'a str {
     let release = console.catalog().release(id);
     release.map_or(id, |release| release.name.as_str())
 }
 
 /// The service's release, and the upgrade that is scheduled for it.
-pub fn upgrade_result(console: &Console, service: &Service) -> String {
+pub(super) fn upgrade_result(console: &Console, service: &Service) -> String {
     let current = release_name(console, &service.release);
     match service.next_release.as_str() {
         "" => format!("The release is set to {current}. No upgrade is scheduled."),

@@ -60,7 +60,7 @@ fn view(caller: &SessionUser, id: &str, current: &str, content: Result<Markup, E
     }
 }
 
-pub async fn node_logs(caller: SessionUser, Path(id): Path<String>) -> Response {
+pub(super) async fn node_logs(caller: SessionUser, Path(id): Path<String>) -> Response {
     let content = log_cards(&caller, &id).await;
     view(&caller, &id, "logs", content)
 }
@@ -100,7 +100,7 @@ async fn log_cards(caller: &SessionUser, id: &str) -> Result<Markup, Error> {
     })
 }
 
-pub async fn slow_log(caller: SessionUser, Path(id): Path<String>) -> Response {
+pub(super) async fn slow_log(caller: SessionUser, Path(id): Path<String>) -> Response {
     let content = caller.operations.slow(&id).await.map(|commands| {
         let rows = html! {
             thead {
@@ -131,7 +131,7 @@ pub async fn slow_log(caller: SessionUser, Path(id): Path<String>) -> Response {
     view(&caller, &id, "slow", content)
 }
 
-pub async fn clients(caller: SessionUser, Path(id): Path<String>) -> Response {
+pub(super) async fn clients(caller: SessionUser, Path(id): Path<String>) -> Response {
     let content = caller.operations.clients(&id).await.map(|clients| {
         let rows = html! {
             thead {

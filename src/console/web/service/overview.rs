@@ -20,7 +20,7 @@ use crate::web::{events, live, plans};
 /// Events on the overview. The events page has the older ones.
 const EVENTS_SHOWN: usize = 8;
 
-pub async fn show(
+pub(super) async fn show(
     caller: SessionUser,
     Path(id): Path<String>,
     Query(query): Query<Fields>,
@@ -30,7 +30,7 @@ pub async fn show(
         .map_err(|e| error_response(Some(&caller), &e))
 }
 
-pub fn render(
+pub(super) fn render(
     caller: &SessionUser,
     id: &str,
     form: &FormState,
@@ -69,7 +69,10 @@ pub fn render(
 }
 
 /// The parts of the overview that are kept up to date.
-pub fn live_parts(caller: &SessionUser, overview: &Overview) -> Result<[live::Part; 5], Error> {
+pub(crate) fn live_parts(
+    caller: &SessionUser,
+    overview: &Overview,
+) -> Result<[live::Part; 5], Error> {
     parts(caller, overview, &FormState::default(), false)
 }
 

@@ -12,12 +12,12 @@ use crate::web::layout::{Fields, PageResult, csrf_field, field, redirect_with_no
 use crate::web::plans::{self, Picker};
 use crate::web::user::SessionUser;
 
-pub async fn show(caller: SessionUser, Path(id): Path<String>) -> Response {
+pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> Response {
     let page = render(&caller, &id, &FormState::default());
     page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
-pub fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+pub(super) fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
     let overview = changeable(caller, id)?;
     let console = caller.console();
     let path = Tab::Overview.path(id);
@@ -42,7 +42,7 @@ pub fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Respon
 }
 
 /// Changes the plan, unless that is a downgrade, which is confirmed first.
-pub async fn submit(
+pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
@@ -80,7 +80,7 @@ async fn ask_or_apply(caller: &SessionUser, id: &str, plan: &str) -> Result<Resp
     tab_page(caller, id, Tab::Overview, &card)
 }
 
-pub async fn apply(caller: &SessionUser, id: &str, plan: &str) -> Result<Response, Error> {
+pub(super) async fn apply(caller: &SessionUser, id: &str, plan: &str) -> Result<Response, Error> {
     let before = caller.operations.overview(id)?.service;
     caller.operations.change_plan(id, plan).await?;
     let after = caller.operations.overview(id)?.service;

@@ -16,8 +16,8 @@ pub struct KeyPattern {
     pub pattern: Vec<u8>,
 }
 
-pub const READ: u8 = 1;
-pub const WRITE: u8 = 2;
+pub(super) const READ: u8 = 1;
+pub(super) const WRITE: u8 = 2;
 
 const BITMAP_WORDS: usize = COUNT.div_ceil(64);
 

@@ -8,7 +8,7 @@ use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx};
 
 /// SETBIT key offset bit. Replies with the previous bit.
-pub fn setbit(
+pub(super) fn setbit(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -36,7 +36,7 @@ pub fn setbit(
 }
 
 /// GETBIT key offset
-pub fn getbit(
+pub(super) fn getbit(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -48,7 +48,7 @@ pub fn getbit(
 }
 
 /// Parses a bit offset, which must lie within the maximum string length.
-pub fn offset(ctx: &Ctx<'_>, arg: &[u8]) -> Result<u64, CommandError> {
+pub(super) fn offset(ctx: &Ctx<'_>, arg: &[u8]) -> Result<u64, CommandError> {
     check_offset(ctx, number::parse_i64(arg))
 }
 

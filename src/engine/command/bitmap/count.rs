@@ -9,7 +9,7 @@ use super::super::string::byte_range;
 use super::super::{Args, CommandError, Ctx};
 
 /// BITCOUNT key [start end [BYTE | BIT]]
-pub fn bitcount(
+pub(super) fn bitcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -40,7 +40,7 @@ pub fn bitcount(
 }
 
 /// BITPOS key bit [start [end [BYTE | BIT]]]
-pub fn bitpos(
+pub(super) fn bitpos(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

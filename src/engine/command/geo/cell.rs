@@ -23,13 +23,13 @@ const EVEN: u64 = 0x5555_5555_5555_5555;
 
 /// A closed interval of degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Span {
+pub(super) struct Span {
     pub min: f64,
     pub max: f64,
 }
 
 impl Span {
-    pub fn contains(&self, degrees: f64) -> bool {
+    pub(super) fn contains(&self, degrees: f64) -> bool {
         (self.min..=self.max).contains(&degrees)
     }
 
@@ -58,7 +58,7 @@ impl Span {
 
 /// A position in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Position {
+pub(super) struct Position {
     pub longitude: f64,
     pub latitude: f64,
 }
@@ -88,7 +88,7 @@ impl Position {
     }
 
     /// The score under which a sorted set keeps this position.
-    pub fn score(&self) -> f64 {
+    pub(super) fn score(&self) -> f64 {
         Cell::around(*self, STEP_MAX).first_score()
     }
 
@@ -110,14 +110,14 @@ impl Position {
 
 /// A rectangle of the map: `step` bits of each coordinate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cell {
+pub(super) struct Cell {
     bits: u64,
     step: u32,
 }
 
 impl Cell {
     /// The cell that holds a position.
-    pub fn around(position: Position, step: u32) -> Cell {
+    pub(super) fn around(position: Position, step: u32) -> Cell {
         Cell::within(LONGITUDE, LATITUDE, position, step)
     }
 
@@ -150,7 +150,7 @@ impl Cell {
     }
 
     /// The adjacent cell at the given offsets (-1, 0 or 1). The map wraps around.
-    pub fn neighbor(&self, east: i32, north: i32) -> Cell {
+    pub(super) fn neighbor(&self, east: i32, north: i32) -> Cell {
         let unused = 64 - 2 * self.step;
         Cell {
             bits: step_coordinate(self.bits, ODD, unused, east)

@@ -16,7 +16,7 @@ pub(crate) struct Polygon {
 }
 
 impl Polygon {
-    pub fn new(vertices: Vec<Position>) -> Polygon {
+    pub(super) fn new(vertices: Vec<Position>) -> Polygon {
         let mut x = 0.0;
         let mut y = 0.0;
         let mut z = 0.0;
@@ -36,7 +36,7 @@ impl Polygon {
     }
 
     /// Metres from the center to a position inside the polygon; `None` outside.
-    pub fn distance(&self, to: Position) -> Option<f64> {
+    pub(super) fn distance(&self, to: Position) -> Option<f64> {
         // A position is inside if a ray from it to the east crosses an odd number of edges.
         let previous = self.vertices.last().into_iter().chain(&self.vertices);
         let crossed = self.vertices.iter().zip(previous).filter(|(a, b)| {
@@ -49,7 +49,7 @@ impl Polygon {
     }
 
     /// The cells to search, in order.
-    pub fn cells(&self) -> Vec<Cell> {
+    pub(super) fn cells(&self) -> Vec<Cell> {
         let longitudes = self.span(|v| v.longitude);
         let latitudes = self.span(|v| v.latitude);
 

@@ -17,7 +17,7 @@ use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// The command variant, which determines the syntax.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub(super) enum Form {
     /// GEORADIUS, or GEORADIUS_RO, which has no STORE option.
     Radius {
         read_only: bool,
@@ -78,7 +78,7 @@ struct Match<'z> {
 }
 
 /// Runs any of the search commands.
-pub fn search(
+pub(super) fn search(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

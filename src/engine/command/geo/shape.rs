@@ -13,7 +13,7 @@ const MERCATOR_MAX: f64 = 20037726.37;
 pub(crate) const DEGREE: f64 = std::f64::consts::PI / 180.0;
 
 /// Metres between two positions, by the haversine formula.
-pub fn distance(a: Position, b: Position) -> f64 {
+pub(super) fn distance(a: Position, b: Position) -> f64 {
     let v = ((b.longitude * DEGREE - a.longitude * DEGREE) / 2.0).sin();
     if v == 0.0 {
         return along_meridian(a.latitude, b.latitude);
@@ -31,14 +31,14 @@ fn along_meridian(from: f64, to: f64) -> f64 {
 
 /// The dimensions of a search area, in the request's unit.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Size {
+pub(super) enum Size {
     Radius(f64),
     Box { width: f64, height: f64 },
 }
 
 /// A circular or rectangular search area.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape {
+pub(super) struct Shape {
     pub center: Position,
     pub size: Size,
     /// Metres in the unit of `size`.
@@ -47,7 +47,7 @@ pub struct Shape {
 
 impl Shape {
     /// Metres from the center to a position in the shape; `None` outside.
-    pub fn distance(&self, to: Position) -> Option<f64> {
+    pub(super) fn distance(&self, to: Position) -> Option<f64> {
         let center = self.center;
         match self.size {
             Size::Radius(radius) => {
@@ -72,7 +72,7 @@ impl Shape {
 
     /// Cells that cover the shape, in the order in which they are searched. On a large shape some
     /// may be the same.
-    pub fn cells(&self) -> Vec<Cell> {
+    pub(super) fn cells(&self) -> Vec<Cell> {
         let Position {
             longitude,
             latitude,
@@ -108,7 +108,7 @@ impl Shape {
 
 /// The cell of `middle` and those of its neighbors that a bounding box needs. No part of the box is
 /// more than `reach` metres from `middle`.
-pub fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cell> {
+pub(super) fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cell> {
     let west = across.min;
     let east = across.max;
     let south = along.min;

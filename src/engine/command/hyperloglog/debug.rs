@@ -16,7 +16,7 @@ const TEST_ELEMENTS: u64 = 1_000_000;
 const TEST_CYCLES: usize = 10;
 
 /// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key
-pub fn pfdebug(
+pub(super) fn pfdebug(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -67,7 +67,7 @@ fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, Comma
 
 /// PFSELFTEST: checks that registers round-trip, that both encodings agree, and that the estimate's
 /// error is within its theoretical bound.
-pub fn pfselftest(
+pub(super) fn pfselftest(
     ctx: &mut Ctx<'_>,
     _: Args<'_>,
     out: &mut ReplyBuffer,

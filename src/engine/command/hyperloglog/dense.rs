@@ -6,7 +6,7 @@
 pub(crate) const VALUE_MAX: u8 = 63;
 
 /// A register's value.
-pub fn get(registers: &[u8], index: usize) -> u8 {
+pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     let (byte, shift) = locate(index);
     let low = u16::from(registers[byte]);
     let high = u16::from(registers.get(byte + 1).copied().unwrap_or(0));
@@ -14,7 +14,7 @@ pub fn get(registers: &[u8], index: usize) -> u8 {
 }
 
 /// Sets a register to a value of at most [`VALUE_MAX`].
-pub fn set(registers: &mut [u8], index: usize, value: u8) {
+pub(super) fn set(registers: &mut [u8], index: usize, value: u8) {
     let (byte, shift) = locate(index);
     let mask = u16::from(VALUE_MAX) << shift;
     let bits = u16::from(value & VALUE_MAX) << shift;
@@ -27,7 +27,7 @@ pub fn set(registers: &mut [u8], index: usize, value: u8) {
 
 /// Expands the eight registers in six bytes to one byte each.
 #[inline]
-pub fn unpack(group: &[u8; 6]) -> [u8; 8] {
+pub(super) fn unpack(group: &[u8; 6]) -> [u8; 8] {
     let mut bytes = [0; 8];
     bytes[..6].copy_from_slice(group);
 

@@ -5,27 +5,27 @@ use super::hash::RUN_MAX;
 use super::sketch::REGISTERS;
 
 /// How many registers have each value. Values are of six bits.
-pub struct Histogram([u32; 64]);
+pub(super) struct Histogram([u32; 64]);
 
 impl Histogram {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Histogram([0; 64])
     }
 
     /// Builds the histogram of unpacked registers, one per byte.
-    pub fn of(registers: &[u8]) -> Self {
+    pub(super) fn of(registers: &[u8]) -> Self {
         let mut histogram = Histogram::new();
         registers.iter().for_each(|&value| histogram.add(value, 1));
         histogram
     }
 
     /// Records `count` registers with the given value.
-    pub fn add(&mut self, value: u8, count: usize) {
+    pub(super) fn add(&mut self, value: u8, count: usize) {
         self.0[usize::from(value & 63)] += count as u32;
     }
 
     /// The estimated number of distinct elements.
-    pub fn estimate(&self) -> u64 {
+    pub(super) fn estimate(&self) -> u64 {
         // 1 / (2 ln 2)
         const ALPHA: f64 = 0.721_347_520_444_481_7;
 

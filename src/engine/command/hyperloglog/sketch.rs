@@ -41,7 +41,7 @@ pub(crate) enum Encoding {
 
 /// Validates a string's header and length, but not its sparse opcodes. The other functions in this
 /// module require a string that has passed this check.
-pub fn check(bytes: &[u8]) -> Result<Encoding, CommandError> {
+pub(super) fn check(bytes: &[u8]) -> Result<Encoding, CommandError> {
     if bytes.len() < HEADER_LEN || !bytes.starts_with(MAGIC) {
         return Err(CommandError::HLL_WRONG_TYPE);
     }
@@ -59,12 +59,12 @@ pub(crate) fn cached_count(bytes: &[u8]) -> Option<u64> {
 }
 
 /// The bytes after the header.
-pub fn registers(bytes: &[u8]) -> &[u8] {
+pub(super) fn registers(bytes: &[u8]) -> &[u8] {
     &bytes[HEADER_LEN..]
 }
 
 /// Estimates the count from the registers.
-pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
+pub(super) fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = Histogram::new();
     for_each_run(bytes, |value, len| histogram.add(value, len))?;
     Ok(histogram.estimate())
@@ -102,7 +102,7 @@ pub(crate) fn for_each_run(bytes: &[u8], mut visit: impl FnMut(u8, usize)) -> Re
 }
 
 /// The opcodes of a sparse HyperLogLog, up to the first truncated one.
-pub fn ops(bytes: &[u8]) -> impl Iterator<Item = sparse::Op> + '_ {
+pub(super) fn ops(bytes: &[u8]) -> impl Iterator<Item = sparse::Op> + '_ {
     sparse::ops(&bytes[HEADER_LEN..])
 }
 
@@ -112,7 +112,7 @@ pub(crate) struct Sketch(Vec<u8>);
 
 impl Sketch {
     /// An empty HyperLogLog with a valid cached count of 0.
-    pub fn empty() -> Self {
+    pub(super) fn empty() -> Self {
         let mut bytes = vec![0; HEADER_LEN];
         bytes[..MAGIC.len()].copy_from_slice(MAGIC);
         bytes[ENCODING_OFFSET] = SPARSE;
@@ -121,12 +121,12 @@ impl Sketch {
     }
 
     /// Validates a string and copies it.
-    pub fn load(bytes: &[u8]) -> Result<Self, CommandError> {
+    pub(super) fn load(bytes: &[u8]) -> Result<Self, CommandError> {
         check(bytes)?;
         Ok(Sketch(bytes.to_vec()))
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub(super) fn bytes(&self) -> &[u8] {
         &self.0
     }
 
@@ -136,7 +136,7 @@ impl Sketch {
 
     /// Raises a register to `value`, and returns whether it changed. Converts to the dense encoding
     /// if the sparse one would exceed `sparse_bytes_max`.
-    pub fn raise(
+    pub(super) fn raise(
         &mut self,
         register: usize,
         value: u8,

@@ -18,7 +18,7 @@ const MERGE_OPS: usize = 5;
 
 /// A decoded opcode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Op {
+pub(super) struct Op {
     /// The opcode's byte offset.
     pub at: usize,
     /// The opcode's length in bytes.
@@ -30,7 +30,7 @@ pub struct Op {
 }
 
 /// Decodes the opcodes in order, omitting a truncated last one.
-pub fn ops(opcodes: &[u8]) -> impl Iterator<Item = Op> + '_ {
+pub(super) fn ops(opcodes: &[u8]) -> impl Iterator<Item = Op> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {
         let op = decode(opcodes, at)?;
@@ -78,7 +78,7 @@ fn value_op(value: u8, len: usize) -> u8 {
 }
 
 /// Encodes `len` zero registers, at most 16,384.
-pub fn zeros(len: usize) -> Vec<u8> {
+pub(super) fn zeros(len: usize) -> Vec<u8> {
     let mut opcodes = Vec::new();
     push_zeros(&mut opcodes, len);
     opcodes
@@ -94,7 +94,7 @@ pub(crate) enum RaiseOutcome {
 }
 
 /// Raises a register to `value` if it is lower. The opcodes may grow to `len_max` bytes.
-pub fn raise(
+pub(super) fn raise(
     opcodes: &mut Vec<u8>,
     register: usize,
     value: u8,

@@ -59,7 +59,11 @@ pub(crate) fn lset(
     Ok(())
 }
 
-pub fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn ltrim(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let start = args::int(args[2])?;
     let stop = args::int(args[3])?;
     let key = args[1];
@@ -82,7 +86,11 @@ pub fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     Ok(())
 }
 
-pub fn lrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn lrem(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let count = args::int(args[2])?;
     let key = args[1];
     let Some(list) = ctx.list_write(key)? else {

@@ -19,12 +19,16 @@ pub(crate) fn lindex(
     Ok(())
 }
 
-pub fn llen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn llen(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     out.len_int(ctx.list(args[1])?.map_or(0, |list| list.len()));
     Ok(())
 }
 
-pub fn lrange(
+pub(super) fn lrange(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

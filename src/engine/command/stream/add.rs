@@ -226,7 +226,11 @@ fn next_id(requested: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, Comm
     if id > last { Ok(id) } else { Err(SMALL_ID) }
 }
 
-pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn xadd(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     let options = Options::parse(ctx, args, true)?;
     let fields = args.get(options.fields..).unwrap_or_default();
@@ -274,7 +278,11 @@ pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     Ok(())
 }
 
-pub fn xtrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn xtrim(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     let options = Options::parse(ctx, args, false)?;
     let present = ctx.stream_write(key)?.is_some();
@@ -314,7 +322,7 @@ const BELOW_LEN: CommandError = CommandError::new(
     "ERR The entries_added specified in XSETID is smaller than the target stream length",
 );
 
-pub fn xsetid(
+pub(super) fn xsetid(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

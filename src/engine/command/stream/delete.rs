@@ -21,7 +21,7 @@ const TOO_FEW_IDS: CommandError =
 
 /// How a deletion treats an entry that consumer groups still refer to.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Policy {
+pub(super) enum Policy {
     /// Delete the entry and leave it pending.
     #[default]
     KeepRef,
@@ -33,7 +33,7 @@ pub enum Policy {
 
 impl Policy {
     /// Reads the next argument into `policy` if it names one and none was given before.
-    pub fn take(policy: &mut Option<Policy>, cursor: &mut Cursor<'_>) -> bool {
+    pub(super) fn take(policy: &mut Option<Policy>, cursor: &mut Cursor<'_>) -> bool {
         if policy.is_some() {
             return false;
         }
@@ -145,7 +145,11 @@ impl<'a> Deletion<'a> {
 }
 
 /// XDEL key id [id ...]
-pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn xdel(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut deleted = 0;
     if ctx.stream_write(args[1])?.is_some() {
         let mut deletion = Deletion::new(args[1], Policy::KeepRef);
@@ -173,7 +177,7 @@ fn parse_options(mut cursor: Cursor<'_>) -> Result<(Policy, Args<'_>), CommandEr
 }
 
 /// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
-pub fn xdelex(
+pub(super) fn xdelex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -195,7 +199,7 @@ pub fn xdelex(
 }
 
 /// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
-pub fn xackdel(
+pub(super) fn xackdel(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

@@ -45,7 +45,7 @@ fn require_group(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), CommandError> 
     }
 }
 
-pub fn create(
+pub(super) fn create(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -94,7 +94,11 @@ pub fn create(
     Ok(())
 }
 
-pub fn setid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn setid(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[2];
     let group = args[3];
     let (_, read) = parse_options(args, false)?;
@@ -120,7 +124,7 @@ pub fn setid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     Ok(())
 }
 
-pub fn destroy(
+pub(super) fn destroy(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -138,7 +142,7 @@ pub fn destroy(
     Ok(())
 }
 
-pub fn createconsumer(
+pub(super) fn createconsumer(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -181,7 +185,11 @@ pub(crate) fn delconsumer(
     Ok(())
 }
 
-pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn help(
+    _: &mut Ctx<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     help_reply::reply(
         out,
         "XGROUP",

@@ -16,22 +16,22 @@ const END: CommandError = CommandError::new("ERR invalid end ID for the interval
 const LEN_MAX: usize = 127;
 
 /// Combines a timestamp and a sequence number into an ID.
-pub fn of(ms: u64, seq: u64) -> Id {
+pub(super) fn of(ms: u64, seq: u64) -> Id {
     (Id::from(ms) << 64) | Id::from(seq)
 }
 
 /// The timestamp part of an ID.
-pub fn ms(id: Id) -> u64 {
+pub(super) fn ms(id: Id) -> u64 {
     (id >> 64) as u64
 }
 
 /// Writes an id as a bulk string.
-pub fn write(out: &mut ReplyBuffer, id: Id) {
+pub(super) fn write(out: &mut ReplyBuffer, id: Id) {
     out.bulk_display(format_args!("{}-{}", ms(id), id as u64));
 }
 
 /// An ID as `ms-seq`.
-pub fn text(id: Id) -> String {
+pub(super) fn text(id: Id) -> String {
     format!("{}-{}", ms(id), id as u64)
 }
 
@@ -61,18 +61,18 @@ fn parse_parts(arg: &[u8], seq: impl Fn(Option<&[u8]>) -> Option<u64>) -> Option
 }
 
 /// Parses an ID whose sequence number defaults to `default_seq`.
-pub fn parse(arg: &[u8], default_seq: u64) -> Result<Id, CommandError> {
+pub(super) fn parse(arg: &[u8], default_seq: u64) -> Result<Id, CommandError> {
     let seq = |text: Option<&[u8]>| text.map_or(Some(default_seq), parse_part);
     parse_parts(arg, seq).ok_or(INVALID)
 }
 
 /// Reads several IDs; a missing sequence number is 0.
-pub fn list(args: Args<'_>) -> Result<Vec<Id>, CommandError> {
+pub(super) fn list(args: Args<'_>) -> Result<Vec<Id>, CommandError> {
     args.iter().map(|arg| parse(arg, 0)).collect()
 }
 
 /// Takes the count that follows IDS and that many arguments, without parsing them as IDs yet.
-pub fn counted<'a>(
+pub(super) fn counted<'a>(
     cursor: &mut Cursor<'a>,
     invalid_count: CommandError,
     too_few: CommandError,
@@ -84,7 +84,7 @@ pub fn counted<'a>(
 }
 
 /// Parses an ID, or `-` and `+` for the smallest and largest possible IDs.
-pub fn parse_bound(arg: &[u8], default_seq: u64) -> Result<Id, CommandError> {
+pub(super) fn parse_bound(arg: &[u8], default_seq: u64) -> Result<Id, CommandError> {
     match arg {
         b"-" => Ok(0),
         b"+" => Ok(Id::MAX),
@@ -105,7 +105,7 @@ pub(crate) fn parse_for_xadd(arg: &[u8]) -> Result<(Id, bool), CommandError> {
 }
 
 /// Parses the start of a range into an inclusive bound.
-pub fn start(arg: &[u8]) -> Result<Id, CommandError> {
+pub(super) fn start(arg: &[u8]) -> Result<Id, CommandError> {
     match arg {
         [b'(', rest @ ..] if !rest.is_empty() => parse(rest, 0)?.checked_add(1).ok_or(START),
         _ => parse_bound(arg, 0),
@@ -113,7 +113,7 @@ pub fn start(arg: &[u8]) -> Result<Id, CommandError> {
 }
 
 /// Parses the end of a range into an inclusive bound.
-pub fn end(arg: &[u8]) -> Result<Id, CommandError> {
+pub(super) fn end(arg: &[u8]) -> Result<Id, CommandError> {
     match arg {
         [b'(', rest @ ..] if !rest.is_empty() => parse(rest, u64::MAX)?.checked_sub(1).ok_or(END),
         _ => parse_bound(arg, u64::MAX),

@@ -19,7 +19,7 @@ fn int_or_null(out: &mut ReplyBuffer, value: Option<i64>) {
     }
 }
 
-pub fn stream(
+pub(super) fn stream(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -153,7 +153,7 @@ fn write_delivery(out: &mut ReplyBuffer, pending: &Pending) {
     out.int(pending.count as i64);
 }
 
-pub fn groups(
+pub(super) fn groups(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -178,7 +178,7 @@ pub fn groups(
     Ok(())
 }
 
-pub fn consumers(
+pub(super) fn consumers(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -205,7 +205,11 @@ pub fn consumers(
     Ok(())
 }
 
-pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn help(
+    _: &mut Ctx<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     help_reply::reply(
         out,
         "XINFO",

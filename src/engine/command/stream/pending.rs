@@ -26,7 +26,7 @@ fn require_group(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), Comm
 }
 
 /// Removes an entry from a group's pending entries.
-pub fn acknowledge(
+pub(super) fn acknowledge(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     group: &[u8],
@@ -36,7 +36,11 @@ pub fn acknowledge(
     ctx.apply(Mutation::StreamAck { db, key, group, id })
 }
 
-pub fn xack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn xack(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     let group = args[2];
     let stream = ctx.stream(key)?;
@@ -90,7 +94,7 @@ impl<'a> PendingQuery<'a> {
 }
 
 /// Milliseconds since an entry was delivered; 0 if its delivery time is in the future.
-pub fn idle(now: u64, pending: &Pending) -> i64 {
+pub(super) fn idle(now: u64, pending: &Pending) -> i64 {
     now.saturating_sub(pending.time) as i64
 }
 
@@ -105,7 +109,7 @@ fn is_released(stream: &Stream, group: &[u8], id: Id, pending: &Pending) -> bool
     pending.time == 0 && stream.is_released(group, id)
 }
 
-pub fn xpending(
+pub(super) fn xpending(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

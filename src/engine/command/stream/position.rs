@@ -5,7 +5,7 @@ use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Group, Id};
 
 /// A group's last delivered ID and, if known, the number of entries that it has read.
-pub type Position = (Id, Option<u64>);
+pub(super) type Position = (Id, Option<u64>);
 
 /// Whether a deletion left a gap, at or after `id`, among the stream's remaining entries.
 fn has_gap_from(stream: &Stream, id: Id) -> bool {
@@ -37,7 +37,7 @@ fn count_up_to(stream: &Stream, id: Id) -> Option<u64> {
 }
 
 /// A group's position after the entry `id` is delivered to it.
-pub fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
+pub(super) fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
     if id <= last {
         return (last, read);
     }
@@ -50,7 +50,7 @@ pub fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
 }
 
 /// The number of entries that a group has yet to read, or `None` if it is unknown.
-pub fn lag(stream: &Stream, group: &Group) -> Option<i64> {
+pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     let added = stream.header.added;
     if added == 0 {
         return Some(0);

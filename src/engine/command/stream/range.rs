@@ -5,13 +5,17 @@ use pontoon_resp::ReplyBuffer;
 use super::{id, write_entries};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-pub fn xlen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn xlen(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     out.len_int(ctx.stream(args[1])?.map_or(0, |s| s.len()));
     Ok(())
 }
 
 /// XRANGE, or XREVRANGE, which names the end first.
-pub fn range(
+pub(super) fn range(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

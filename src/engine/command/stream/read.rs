@@ -175,7 +175,7 @@ pub(crate) fn parse_claim(args: Args<'_>) -> Option<(&[u8], u64)> {
 }
 
 /// XREAD and XREADGROUP.
-pub fn read(
+pub(super) fn read(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

@@ -17,7 +17,7 @@ const DIGEST_LEN: usize = 16;
 
 /// IFEQ, IFNE, IFDEQ or IFDNE, with its argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Comparison<'a> {
+pub(super) struct Comparison<'a> {
     operand: &'a [u8],
     by_digest: bool,
     wants_equal: bool,
@@ -25,7 +25,7 @@ pub struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     /// Takes the next two arguments if they are a comparison.
-    pub fn take(cursor: &mut Cursor<'a>) -> Result<Option<Self>, CommandError> {
+    pub(super) fn take(cursor: &mut Cursor<'a>) -> Result<Option<Self>, CommandError> {
         for (word, by_digest, wants_equal) in [
             ("IFEQ", false, true),
             ("IFNE", false, false),
@@ -45,7 +45,7 @@ impl<'a> Comparison<'a> {
 
     /// Whether the comparison holds. A missing key equals nothing. As in Redis, only a digest's
     /// length is validated, and only if there is a value to compare.
-    pub fn holds(self, value: Option<&Str>) -> Result<bool, CommandError> {
+    pub(super) fn holds(self, value: Option<&Str>) -> Result<bool, CommandError> {
         let equal = match value {
             None => false,
             Some(value) if !self.by_digest => value.as_bytes()[..] == *self.operand,
@@ -67,7 +67,7 @@ fn digest_of(value: &Str) -> String {
 }
 
 /// DIGEST key
-pub fn digest(
+pub(super) fn digest(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -78,7 +78,7 @@ pub fn digest(
 }
 
 /// DELIFEQ key value
-pub fn delifeq(
+pub(super) fn delifeq(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -89,7 +89,11 @@ pub fn delifeq(
 }
 
 /// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
-pub fn delex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn delex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     let deletes = match args.len() {
         2 => ctx.lookup_write(key).is_some(),

@@ -7,7 +7,7 @@ use super::super::{CommandError, Cursor};
 
 /// The unit of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+pub(crate) enum Unit {
     /// Seconds from now.
     Ex,
     /// Milliseconds from now.
@@ -20,7 +20,7 @@ pub enum Unit {
 
 impl Unit {
     /// Takes the next argument if it names a unit.
-    pub fn take(cursor: &mut Cursor<'_>) -> Option<Unit> {
+    pub(crate) fn take(cursor: &mut Cursor<'_>) -> Option<Unit> {
         let units = [
             ("EX", Unit::Ex),
             ("PX", Unit::Px),
@@ -33,12 +33,12 @@ impl Unit {
     }
 
     /// Whether the number is a point in time rather than a duration.
-    pub fn is_absolute(self) -> bool {
+    pub(crate) fn is_absolute(self) -> bool {
         matches!(self, Unit::ExAt | Unit::PxAt)
     }
 
     /// Parses an argument in this unit into Unix milliseconds. `command` appears in the error.
-    pub fn resolve(self, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
+    pub(crate) fn resolve(self, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
         let number = int(arg)?;
         let factor = match self {
             Unit::Ex | Unit::ExAt => 1000,
@@ -106,7 +106,7 @@ impl<'a> ExpiryOption<'a> {
     }
 
     /// The expiry time in Unix milliseconds, if the option gives one.
-    pub fn resolve(self, now: u64, command: &str) -> Result<Option<u64>, CommandError> {
+    pub(crate) fn resolve(self, now: u64, command: &str) -> Result<Option<u64>, CommandError> {
         match self {
             ExpiryOption::Until(unit, arg) => unit.resolve(arg, now, command).map(Some),
             _ => Ok(None),

@@ -8,7 +8,11 @@ use super::super::{Args, CommandError, Ctx, Cursor};
 use super::expiry::ExpiryOption;
 
 /// GET key
-pub fn get(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn get(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     reply_value(ctx, args[1], out)?;
     Ok(())
 }
@@ -28,7 +32,11 @@ pub(crate) fn reply_value(
 }
 
 /// MGET key [key ...]. A key of another type yields a null.
-pub fn mget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn mget(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     out.array(args.len() - 1);
     for key in &args[1..] {
         match ctx.find(key).and_then(|stored| stored.string()) {
@@ -40,7 +48,7 @@ pub fn mget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 }
 
 /// GETDEL key
-pub fn getdel(
+pub(super) fn getdel(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -52,7 +60,11 @@ pub fn getdel(
 }
 
 /// GETEX key [EX seconds | PX ms | EXAT time | PXAT time | PERSIST]
-pub fn getex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn getex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     let mut expiry_option = ExpiryOption::Unspecified;
     let mut cursor = Cursor::from(args, 2);

@@ -9,7 +9,11 @@ use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx};
 
 /// INCR key
-pub fn incr(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn incr(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     add(ctx, args[1], 1, out)
 }
 
@@ -61,7 +65,7 @@ fn add(
 }
 
 /// INCRBYFLOAT key increment
-pub fn incrbyfloat(
+pub(super) fn incrbyfloat(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

@@ -177,7 +177,7 @@ fn parse(args: Args<'_>) -> Result<(Increment, Options<'_>), CommandError> {
 /// [EX seconds | PX ms | EXAT time | PXAT time | PERSIST] [ENX]
 ///
 /// Replies with the counter's value and the increment that was applied.
-pub fn increx(
+pub(super) fn increx(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

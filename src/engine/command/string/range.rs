@@ -52,7 +52,7 @@ pub(crate) fn getrange(
 }
 
 /// SETRANGE key offset value
-pub fn setrange(
+pub(super) fn setrange(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -74,7 +74,7 @@ pub fn setrange(
 }
 
 /// APPEND key value
-pub fn append(
+pub(super) fn append(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -100,7 +100,7 @@ pub fn append(
 }
 
 /// STRLEN key
-pub fn strlen(
+pub(super) fn strlen(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

@@ -127,7 +127,11 @@ impl<'a> SetRequest<'a> {
 
 /// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]
-pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn set(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let set = SetRequest::parse(args)?;
     let is_set = set.run(ctx, out)?;
     match (set.get, is_set) {
@@ -139,7 +143,11 @@ pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
 }
 
 /// SETNX key value
-pub fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn setnx(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut set = SetRequest::new("setnx", args[1], args[2]);
     set.condition = Condition::Absent;
     let is_set = set.run(ctx, out)?;
@@ -148,12 +156,16 @@ pub fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 }
 
 /// SETEX key seconds value
-pub fn setex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn setex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     set_with_ttl(ctx, args, "setex", Unit::Ex, out)
 }
 
 /// PSETEX key milliseconds value
-pub fn psetex(
+pub(super) fn psetex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -176,7 +188,7 @@ fn set_with_ttl(
 }
 
 /// GETSET key value
-pub fn getset(
+pub(super) fn getset(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -188,7 +200,11 @@ pub fn getset(
 }
 
 /// MSET key value [key value ...]
-pub fn mset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn mset(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let pairs = pairs("mset", args)?;
     set_all(ctx, pairs)?;
     out.ok();
@@ -216,7 +232,7 @@ pub(crate) fn msetnx(
 
 /// MSETEX numkeys key value [key value ...] [NX | XX]
 /// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]: all of the keys, or none.
-pub fn msetex(
+pub(super) fn msetex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

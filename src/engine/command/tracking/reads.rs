@@ -28,7 +28,7 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub fn readers(&self) -> &[u64] {
+    pub(super) fn readers(&self) -> &[u64] {
         match &self.readers {
             Readers::One(id) => std::slice::from_ref(id),
             Readers::Many(ids) => ids,
@@ -36,7 +36,7 @@ impl Read {
     }
 
     /// The entry's memory use. It includes two 5-byte index slots, because about half are empty.
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let readers = match &self.readers {
             Readers::One(_) => 0,
             Readers::Many(ids) => size_of_val(&**ids).next_multiple_of(16),
@@ -56,17 +56,17 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Records that `client` has read `name`. If the name already had other readers, `prune` may
     /// remove some of them.
-    pub fn insert(&mut self, name: &[u8], client: u64, prune: impl FnOnce(&mut Vec<u64>)) {
+    pub(super) fn insert(&mut self, name: &[u8], client: u64, prune: impl FnOnce(&mut Vec<u64>)) {
         let hash = self.hasher.hash_one(name);
         let Some(at) = self.position(hash, name) else {
             return self.push(hash, name, client);
@@ -105,7 +105,7 @@ impl Reads {
         self.entries.push(read);
     }
 
-    pub fn remove(&mut self, name: &[u8]) -> Option<Read> {
+    pub(super) fn remove(&mut self, name: &[u8]) -> Option<Read> {
         let at = self.position(self.hasher.hash_one(name), name)?;
         Some(self.remove_at(at))
     }

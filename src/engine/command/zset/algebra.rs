@@ -21,7 +21,7 @@ use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// A set operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Op {
+pub(super) enum Op {
     Union,
     Inter,
     Diff,
@@ -60,7 +60,7 @@ enum Output {
 
 /// ZUNION, ZINTER, ZDIFF numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX|COUNT]
 /// [WITHSCORES]
-pub fn reply(
+pub(super) fn reply(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -74,7 +74,7 @@ pub fn reply(
 }
 
 /// ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys key [key ...] [options]
-pub fn store(
+pub(super) fn store(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

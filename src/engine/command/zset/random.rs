@@ -10,7 +10,7 @@ use crate::command::random::{self, Count};
 use crate::command::{Args, CommandError, Ctx};
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
-pub fn zrandmember(
+pub(super) fn zrandmember(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,

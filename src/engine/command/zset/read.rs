@@ -9,7 +9,11 @@ use crate::command::scratch::ScratchVec;
 use crate::command::{Args, CommandError, Ctx, scan};
 
 /// ZCARD key
-pub fn zcard(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn zcard(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     out.len_int(ctx.zset(args[1])?.map_or(0, ZSet::len));
     Ok(())
 }
@@ -46,7 +50,7 @@ fn score(zset: Option<&ZSet>, member: &[u8], out: &mut ReplyBuffer) {
 }
 
 /// ZRANK and ZREVRANK key member [WITHSCORE]
-pub fn rank(
+pub(super) fn rank(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     out: &mut ReplyBuffer,
@@ -80,7 +84,11 @@ pub fn rank(
 }
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count]
-pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+pub(super) fn zscan(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let cursor = scan::cursor(args[2])?;
     let Some(zset) = ctx.zset(args[1])? else {
         scan::nothing(out);

@@ -77,7 +77,7 @@ pub(crate) struct ExpiryIndex {
 }
 
 /// A field was added, removed or given another expiry time.
-pub struct Change {
+pub(super) struct Change {
     /// The hash of the field.
     pub hash: u64,
     /// The depth of the field's bucket before the change.
@@ -101,23 +101,23 @@ fn bucket_at(table: &Table<Pair>, node: usize) -> Option<&[Pair]> {
 
 impl ExpiryIndex {
     /// The index of a table in which no field expires.
-    pub fn new(table: &Table<Pair>) -> Self {
+    pub(super) fn new(table: &Table<Pair>) -> Self {
         Self {
             nodes: vec![Summary::NONE; 2 << table.depth()],
         }
     }
 
     /// The summary of the whole hash.
-    pub fn total(&self) -> Summary {
+    pub(super) fn total(&self) -> Summary {
         self.nodes[ROOT]
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         alloc_size(size_of::<Self>()) + vec_bytes(&self.nodes)
     }
 
     /// Records a change that was just made to `table`.
-    pub fn update(&mut self, table: &Table<Pair>, change: &Change) {
+    pub(super) fn update(&mut self, table: &Table<Pair>, change: &Change) {
         let &Change {
             hash, old_at, at, ..
         } = change;
@@ -190,7 +190,12 @@ impl ExpiryIndex {
 
     /// Counts due fields. Only buckets with both due and later times are read, and the count stops
     /// short after `buckets_max` of those.
-    pub fn count_due(&self, table: &Table<Pair>, now_ms: u64, mut buckets_max: usize) -> usize {
+    pub(super) fn count_due(
+        &self,
+        table: &Table<Pair>,
+        now_ms: u64,
+        mut buckets_max: usize,
+    ) -> usize {
         let mut stack: SmallVec<[usize; 32]> = smallvec![ROOT];
         let mut count = 0;
 

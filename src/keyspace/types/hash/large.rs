@@ -16,7 +16,7 @@ pub(crate) struct Large {
 }
 
 #[derive(Clone, Debug)]
-pub struct Pairs {
+pub(super) struct Pairs {
     pub seed: Seed,
     pub table: Table<Pair>,
     /// Heap bytes of all pairs.
@@ -24,7 +24,7 @@ pub struct Pairs {
 }
 
 impl Large {
-    pub fn new(seed: Seed) -> Self {
+    pub(super) fn new(seed: Seed) -> Self {
         Self {
             pairs: Box::new(Pairs {
                 seed,
@@ -35,19 +35,19 @@ impl Large {
         }
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         let index = self.index.as_ref().map_or(0, |index| index.heap_bytes());
         alloc_size(size_of::<Pairs>()) + self.pairs.table.heap_bytes() + self.pairs.bytes + index
     }
 
-    pub fn get(&self, field: &[u8]) -> Option<(&[u8], u64)> {
+    pub(super) fn get(&self, field: &[u8]) -> Option<(&[u8], u64)> {
         let pair = self.pairs.table.find(self.pairs.seed.hash(field), field)?;
         let (_, value, at) = pair.parts();
         Some((value, at))
     }
 
     /// Sets a field and clears its expiry time. Returns the old value.
-    pub fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
+    pub(super) fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
         let mut change = self.begin_change(field);
         let pairs = &mut *self.pairs;
         let old = match pairs.table.find_mut(change.hash, field) {
@@ -76,7 +76,7 @@ impl Large {
         old
     }
 
-    pub fn set_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
+    pub(super) fn set_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
         let hash = self.pairs.seed.hash(field);
         let pairs = &mut *self.pairs;
         let pair = pairs.table.find_mut(hash, field)?;
@@ -101,7 +101,7 @@ impl Large {
         Some(old_at)
     }
 
-    pub fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
+    pub(super) fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
         let mut change = self.begin_change(field);
         let pair = self.pairs.table.remove(change.hash, field)?;
         self.pairs.bytes -= pair.heap_bytes();

@@ -31,17 +31,17 @@ struct Offsets {
 }
 
 impl Pack {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len.into()
     }
 
-    pub fn expiring(&self) -> usize {
+    pub(super) fn expiring(&self) -> usize {
         self.expiring.into()
     }
 
     /// Whether a field and value of `bytes` in all can be set without a move to a hash table. The
     /// fixed cost of a table is about 500 bytes, which is too much for a few long values.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
         if self.oversized {
             self.len < OVERSIZED_FIELDS_MAX && self.buf.len() + bytes <= OVERSIZED_BYTES_MAX
         } else {
@@ -49,7 +49,7 @@ impl Pack {
         }
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         vec_bytes(&self.buf)
     }
 
@@ -59,7 +59,7 @@ impl Pack {
         self.expiring == 0 && packed::put_image(out, header, &self.buf, max_len)
     }
 
-    pub fn from_record(image: &[u8]) -> Self {
+    pub(super) fn from_record(image: &[u8]) -> Self {
         let (header, entries) = packed::get_image(image);
         Pack {
             buf: entries.to_vec(),
@@ -100,13 +100,13 @@ impl Pack {
         None
     }
 
-    pub fn get(&self, field: &[u8]) -> Option<(&[u8], u64)> {
+    pub(super) fn get(&self, field: &[u8]) -> Option<(&[u8], u64)> {
         let place = self.place(field)?;
         Some((&self.buf[place.value_bytes..place.value_end], place.at))
     }
 
     /// Sets a field and clears its expiry time. Returns the old value.
-    pub fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
+    pub(super) fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
         let Some(place) = self.place(field) else {
             packed::put(&mut self.buf, field);
             packed::put(&mut self.buf, value);
@@ -133,7 +133,7 @@ impl Pack {
         Some(old)
     }
 
-    pub fn set_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
+    pub(super) fn set_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
         let mut place = self.place(field)?;
         if place.at == at {
             return Some(at);
@@ -156,7 +156,7 @@ impl Pack {
         Some(place.at)
     }
 
-    pub fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
+    pub(super) fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
         let place = self.place(field)?;
         let old = self.buf[place.value_bytes..place.value_end].into();
         packed::replace(&mut self.buf, place.start, place.end, b"");
@@ -194,7 +194,7 @@ impl Pack {
     }
 
     /// Fields, values and expiry times.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], u64)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], u64)> {
         let mut next = 0;
         std::iter::from_fn(move || {
             if next == self.buf.len() {

@@ -9,10 +9,10 @@ use crate::types::packed;
 use crate::types::size::{alloc_size, relocate_bytes};
 
 #[derive(Clone, Debug)]
-pub struct Pair(Box<[u8]>);
+pub(super) struct Pair(Box<[u8]>);
 
 impl Pair {
-    pub fn new(field: &[u8], value: &[u8], at: u64) -> Self {
+    pub(super) fn new(field: &[u8], value: &[u8], at: u64) -> Self {
         let prefix = packed::len_size(field.len() as u64);
         let time = if at == 0 { 0 } else { 1 + packed::len_size(at) };
         let mut block = Vec::with_capacity(prefix + field.len() + time + value.len());
@@ -31,7 +31,7 @@ impl Pair {
 
     /// The field, the value and the expiry time.
     #[inline]
-    pub fn parts(&self) -> (&[u8], &[u8], u64) {
+    pub(super) fn parts(&self) -> (&[u8], &[u8], u64) {
         let (len, start) = packed::get_len(&self.0, 0);
         let end = start + len as usize;
         let (at, value) = if start > 1 && self.0[start - 1] == 0 {
@@ -43,21 +43,21 @@ impl Pair {
     }
 
     #[inline]
-    pub fn expiry(&self) -> u64 {
+    pub(super) fn expiry(&self) -> u64 {
         self.parts().2
     }
 
     /// Replaces the value with one of the same length.
-    pub fn overwrite(&mut self, value: &[u8]) {
+    pub(super) fn overwrite(&mut self, value: &[u8]) {
         let start = self.0.len() - value.len();
         self.0[start..].copy_from_slice(value);
     }
 
-    pub fn relocate(&mut self) {
+    pub(super) fn relocate(&mut self) {
         relocate_bytes(&mut self.0);
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         alloc_size(self.0.len())
     }
 }

@@ -129,13 +129,13 @@ impl Labels {
         })
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self) -> usize {
         let deque = alloc_size(self.blocks.capacity() * size_of::<Block>());
         alloc_size(size_of::<Labels>()) + deque + self.bytes
     }
 
     /// The labels from index `i` on.
-    pub fn iter_from(&self, i: usize) -> impl Iterator<Item = Label> {
+    pub(super) fn iter_from(&self, i: usize) -> impl Iterator<Item = Label> {
         let (b, start) = self.locate(i);
         let mut skip = i - start;
 
@@ -147,7 +147,7 @@ impl Labels {
         })
     }
 
-    pub fn insert(&mut self, i: usize, label: Label) {
+    pub(super) fn insert(&mut self, i: usize, label: Label) {
         let run = Run {
             first: label,
             step: 0,
@@ -159,7 +159,7 @@ impl Labels {
         });
     }
 
-    pub fn remove(&mut self, i: usize) {
+    pub(super) fn remove(&mut self, i: usize) {
         self.edit(i, |runs, k| {
             let at = split_run(runs, k);
             split_run(runs, k + 1);
@@ -187,7 +187,7 @@ impl Labels {
     }
 
     /// Reverses [`Labels::take_end`].
-    pub fn put_back(&mut self, front: bool, mut taken: Labels) {
+    pub(super) fn put_back(&mut self, front: bool, mut taken: Labels) {
         while let Some(last) = taken.blocks.len().checked_sub(1) {
             self.put_at_end(front, taken.take(if front { last } else { 0 }));
         }

@@ -6,19 +6,19 @@ use super::{CHUNK_COST, Chunk, ENTRY_COST, Id, Limits, Stream};
 pub(crate) struct Trimmed(Vec<Chunk>);
 
 impl Trimmed {
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Id, &[u8])> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Id, &[u8])> {
         self.0
             .iter()
             .flat_map(|chunk| chunk.iter(0, chunk.ids.len()))
     }
 
     /// The first and the last ID.
-    pub fn bounds(&self) -> Option<(Id, Id)> {
+    pub(crate) fn bounds(&self) -> Option<(Id, Id)> {
         Some((*self.0.first()?.ids.first()?, *self.0.last()?.ids.last()?))
     }
 
     /// The estimated heap bytes of the entries, without those of their chunks.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let bytes = |chunk: &Chunk| ENTRY_COST * chunk.ids.len() + chunk.bytes.len();
         self.0.iter().map(bytes).sum()
     }

@@ -14,7 +14,7 @@ use crate::tls_policy::Versions;
 
 /// How a number is written.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Unit {
+pub(super) enum Unit {
     Plain,
     /// With `k`, `kb`, `m`, `mb`, `g`, `gb`.
     Memory,
@@ -25,7 +25,7 @@ pub enum Unit {
 
 /// The values that a parameter accepts.
 #[derive(Clone, Copy)]
-pub enum Kind {
+pub(super) enum Kind {
     Bool,
     /// The minimum, the maximum and the unit.
     Number(i128, i128, Unit),
@@ -51,11 +51,11 @@ pub enum Kind {
 }
 
 /// The reason for rejecting a value, in Redis's wording.
-pub type ParseError = Cow<'static, str>;
+pub(super) type ParseError = Cow<'static, str>;
 
 impl Kind {
     /// A stored value as CONFIG GET shows it. Redis hides the event class `n` beside `A`.
-    pub fn shown(&self, stored: String) -> String {
+    pub(super) fn shown(&self, stored: String) -> String {
         match self {
             Kind::Events if stored.starts_with('A') => stored.replace('n', ""),
             _ => stored,
@@ -63,7 +63,7 @@ impl Kind {
     }
 
     /// Validates a value and returns its stored form. `current` is the parameter's present value.
-    pub fn parse(&self, value: &[u8], current: &str) -> Result<String, ParseError> {
+    pub(super) fn parse(&self, value: &[u8], current: &str) -> Result<String, ParseError> {
         let text = String::from_utf8_lossy(value).into_owned();
         match self {
             Kind::Bool => match text.to_ascii_lowercase().as_str() {
@@ -300,7 +300,7 @@ const EVENTS: [(u8, u32); 14] = [
 ];
 
 /// Parses the flags of notify-keyspace-events.
-pub fn events(text: &[u8]) -> Option<u32> {
+pub(super) fn events(text: &[u8]) -> Option<u32> {
     text.iter().try_fold(0, |flags, &byte| {
         let flag = if byte == b'A' {
             notify::ALL
@@ -312,7 +312,7 @@ pub fn events(text: &[u8]) -> Option<u32> {
 }
 
 /// The flags as they are stored, with all classes as `A`.
-pub fn events_text(flags: u32) -> String {
+pub(super) fn events_text(flags: u32) -> String {
     let all = flags & notify::ALL == notify::ALL;
     let mut text = String::from(if all { "A" } else { "" });
     for (byte, flag) in EVENTS {

@@ -19,7 +19,7 @@ use crate::clients::OUTPUT_LIMITS;
 use crate::replicaof;
 
 /// The getter and setter of a parameter. The setter gets a value that `Kind::parse` has validated.
-pub struct Row {
+pub(super) struct Row {
     pub name: &'static str,
     pub get: fn(&ReadContext<'_>) -> String,
     /// `None` for a read-only parameter.
@@ -27,18 +27,18 @@ pub struct Row {
 }
 
 /// The state that a getter reads.
-pub struct ReadContext<'a> {
+pub(super) struct ReadContext<'a> {
     pub core: &'a EngineState,
     pub server: &'a Server,
 }
 
 /// The state that a setter changes.
-pub struct WriteContext<'a> {
+pub(super) struct WriteContext<'a> {
     pub core: &'a mut EngineState,
     pub server: &'a Server,
 }
 
-pub const fn row(
+pub(super) const fn row(
     name: &'static str,
     get: fn(&ReadContext<'_>) -> String,
     set: fn(&mut WriteContext<'_>, &str),
@@ -50,7 +50,7 @@ pub const fn row(
     }
 }
 
-pub const fn fixed(name: &'static str, get: fn(&ReadContext<'_>) -> String) -> Row {
+pub(super) const fn fixed(name: &'static str, get: fn(&ReadContext<'_>) -> String) -> Row {
     Row {
         name,
         get,
@@ -75,12 +75,12 @@ fn limits<'a>(ctx: &'a mut WriteContext<'_>) -> &'a mut Limits {
     &mut ctx.core.ks.limits
 }
 
-pub fn yes_no(yes: bool) -> String {
+pub(super) fn yes_no(yes: bool) -> String {
     if yes { "yes" } else { "no" }.into()
 }
 
 /// The parameters that take effect, except those in `security`.
-pub static ROWS: &[Row] = &[
+pub(super) static ROWS: &[Row] = &[
     row(
         "maxmemory",
         |ctx| ctx.core.settings.maxmemory.to_string(),
@@ -385,7 +385,7 @@ pub static ROWS: &[Row] = &[
 ];
 
 /// The row of a parameter, by its canonical name.
-pub fn of(name: &str) -> Option<&'static Row> {
+pub(super) fn of(name: &str) -> Option<&'static Row> {
     let mut all = ROWS.iter().chain(security::ROWS);
     all.find(|row| row.name == name)
 }

@@ -11,7 +11,7 @@ use super::live::{ReadContext, Row, fixed, row, yes_no};
 use crate::dispatch::is_restricted;
 use crate::tls_policy::{Listener, Versions};
 
-pub static ROWS: &[Row] = &[
+pub(super) static ROWS: &[Row] = &[
     row(
         "tls-protocols",
         |ctx| ctx.server.live.tls.versions().text().into(),
@@ -63,7 +63,7 @@ pub static ROWS: &[Row] = &[
 ];
 
 /// Why CONFIG SET refuses to change a parameter that has no setter.
-pub fn refusal(name: &str) -> &'static str {
+pub(super) fn refusal(name: &str) -> &'static str {
     match name {
         "port" | "tls-port" => {
             "Unable to listen on this port: the port is set in the node's configuration"

@@ -9,13 +9,13 @@ use super::kinds::Kind::{self, *};
 use super::kinds::Unit::*;
 
 /// The parameter can be set only at startup.
-pub const IMMUTABLE: u8 = 1 << 0;
+pub(super) const IMMUTABLE: u8 = 1 << 0;
 /// CONFIG GET shows the parameter only by its exact name, not for a pattern.
-pub const HIDDEN: u8 = 1 << 1;
+pub(super) const HIDDEN: u8 = 1 << 1;
 /// CONFIG SET rejects the parameter as protected.
-pub const PROTECTED: u8 = 1 << 2;
+pub(super) const PROTECTED: u8 = 1 << 2;
 /// The value is a secret. This is informational: `monitor::redacted` has its own list.
-pub const SECRET: u8 = 1 << 3;
+pub(super) const SECRET: u8 = 1 << 3;
 
 const INT: i128 = i32::MAX as i128;
 const UINT: i128 = u32::MAX as i128;
@@ -23,7 +23,7 @@ const LONG: i128 = i64::MAX as i128;
 const ULLONG: i128 = u64::MAX as i128;
 
 /// One parameter.
-pub struct Parameter {
+pub(super) struct Parameter {
     pub name: &'static str,
     /// A second name, from before Redis renamed it or from Valkey; may be empty. Settings are
     /// stored under the first name.
@@ -51,7 +51,7 @@ const fn p(
 
 /// All parameters.
 #[rustfmt::skip]
-pub static PARAMETERS: &[Parameter] = &[
+pub(super) static PARAMETERS: &[Parameter] = &[
     p("acl-pubsub-default", "", Word(&["allchannels", "resetchannels"]), "resetchannels", 0),
     p("aclfile", "", Text, "", IMMUTABLE),
     p("acllog-max-len", "", Number(0, LONG, Plain), "128", 0),
@@ -250,7 +250,7 @@ pub static PARAMETERS: &[Parameter] = &[
 ];
 
 /// Finds a parameter by its name or alias, ignoring case.
-pub fn by_name(name: &[u8]) -> Option<&'static Parameter> {
+pub(super) fn by_name(name: &[u8]) -> Option<&'static Parameter> {
     PARAMETERS.iter().find(|p| {
         p.name.as_bytes().eq_ignore_ascii_case(name)
             || !p.alias.is_empty() && p.alias.as_bytes().eq_ignore_ascii_case(name)

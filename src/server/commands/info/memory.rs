@@ -58,7 +58,7 @@ impl Memory {
 }
 
 /// Returns `a / b`, or 1 if `b` is zero.
-pub fn ratio(a: u64, b: u64) -> f64 {
+pub(super) fn ratio(a: u64, b: u64) -> f64 {
     if b == 0 { 1.0 } else { a as f64 / b as f64 }
 }
 
@@ -91,7 +91,7 @@ fn logs_and_tables(exec: &Exec<'_>) -> usize {
 }
 
 /// INFO memory.
-pub fn section(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
     let memory = Memory::now(exec);
     let settings = &exec.core.settings;
 

@@ -7,7 +7,7 @@ use crate::replicaof::{Unapplied, lease::Lease};
 
 use super::field;
 
-pub fn fields(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn fields(exec: &Exec<'_>, text: &mut String) {
     let core = &*exec.core;
     let settings = &exec.core.settings;
     let lease = Lease::read(core);

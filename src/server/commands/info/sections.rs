@@ -51,7 +51,7 @@ fn kernel_setting(name: &str) -> String {
         .map_or_else(|_| "unknown".into(), |t| t.trim().into())
 }
 
-pub fn server(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
     let uptime = exec.server.started.elapsed().as_secs();
     field(text, "redis_version", REDIS_VERSION);
     field(text, "redis_git_sha1", "00000000");
@@ -96,7 +96,7 @@ pub fn server(exec: &Exec<'_>, text: &mut String) {
     field(text, "listener0", listener);
 }
 
-pub fn clients(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn clients(exec: &Exec<'_>, text: &mut String) {
     let all = exec.server.clients.list();
     let max_of = |of: fn(&crate::clients::About) -> usize| {
         all.iter().map(|c| of(&c.about.lock())).max().unwrap_or(0)
@@ -129,7 +129,7 @@ pub fn clients(exec: &Exec<'_>, text: &mut String) {
     );
 }
 
-pub fn persistence(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn persistence(exec: &Exec<'_>, text: &mut String) {
     let raft_stats = (exec.server.facts)();
     field(text, "loading", u8::from(exec.core.role == Role::Loading));
     field(text, "async_loading", 0);
@@ -237,7 +237,7 @@ fn hit_estimate(exec: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn stats(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn stats(exec: &Exec<'_>, text: &mut String) {
     let counters = &exec.server.counters;
     let rates = exec.server.stats.rates(counters.rated());
     let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
@@ -375,7 +375,7 @@ pub fn stats(exec: &Exec<'_>, text: &mut String) {
     field(text, "returned_connections", load(&counters.returned));
 }
 
-pub fn replication(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn replication(exec: &Exec<'_>, text: &mut String) {
     let raft_stats = (exec.server.facts)();
     let view = exec.server.view.borrow().clone();
     let position = Position::of(exec.server, exec.core, raft_stats.applied);
@@ -490,7 +490,7 @@ pub fn replication_id(cluster_id: &str) -> String {
     hex::encode(&Sha256::digest(cluster_id)[..20])
 }
 
-pub fn cpu(_: &Exec<'_>, text: &mut String) {
+pub(super) fn cpu(_: &Exec<'_>, text: &mut String) {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // Count the fields after the process name, which may contain spaces.
     let fields: Vec<u64> = stat
@@ -512,7 +512,7 @@ pub fn cpu(_: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn commandstats(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn commandstats(exec: &Exec<'_>, text: &mut String) {
     for spec in SPECS.iter().map(runs_as) {
         let [calls, usec, failed, rejected] =
             exec.server.counters.calls.of(spec.id).each_ref().map(load);
@@ -528,7 +528,7 @@ pub fn commandstats(exec: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn errorstats(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn errorstats(exec: &Exec<'_>, text: &mut String) {
     for (prefix, count) in exec.server.stats.errors() {
         let safe: String = prefix
             .chars()
@@ -538,7 +538,7 @@ pub fn errorstats(exec: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn latencystats(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn latencystats(exec: &Exec<'_>, text: &mut String) {
     if !exec.server.stats.tracking.load(Relaxed) {
         return;
     }
@@ -560,7 +560,7 @@ pub fn latencystats(exec: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn cluster(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn cluster(exec: &Exec<'_>, text: &mut String) {
     field(
         text,
         "cluster_enabled",
@@ -571,7 +571,7 @@ pub fn cluster(exec: &Exec<'_>, text: &mut String) {
 /// The expiring keys that are sampled per database for `avg_ttl`.
 const TTL_SAMPLES: usize = 1000;
 
-pub fn keyspace(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn keyspace(exec: &Exec<'_>, text: &mut String) {
     let now = exec.core.now_ms();
     for i in 0..exec.core.ks.databases() {
         let db = exec.core.ks.db_size(i);
@@ -592,7 +592,7 @@ pub fn keyspace(exec: &Exec<'_>, text: &mut String) {
     }
 }
 
-pub fn pontoon(exec: &Exec<'_>, text: &mut String) {
+pub(super) fn pontoon(exec: &Exec<'_>, text: &mut String) {
     let raft_stats = (exec.server.facts)();
     let view = exec.server.view.borrow().clone();
     let role = match exec.core.role {
