@@ -273,7 +273,7 @@ impl ClusterDir {
 
     /// Returns a check that gives the reason why the process `name` must not be started, if any: it
     /// is a node whose data is missing or corrupt.
-    pub(crate) fn data_loss_check(&self, name: &str) -> impl Fn() -> Option<&'static str> + use<> {
+    pub fn data_loss_check(&self, name: &str) -> impl Fn() -> Option<&'static str> + use<> {
         let node = self.spec.nodes.iter().find(|n| node_name(n.id) == name);
         let files = |n: &Node| (n.id, self.corrupt_marker(n));
         let dir = self.dir.clone();

@@ -158,7 +158,11 @@ impl Owner for Recorder<'_> {
     }
 
     fn confirm_due(&mut self) -> Result<bool, Error> {
-        self.was_due = self.console.is_base_due(&self.console.service(self.id)?)?;
+        // Nothing must be recorded for a service that was deleted in the meantime.
+        let service = self.console.service(self.id);
+        let service = service.inspect_err(|_| self.added.clear())?;
+
+        self.was_due = self.console.is_base_due(&service)?;
         Ok(self.was_due)
     }
 }

@@ -394,7 +394,13 @@ impl Job {
         let Ok(Ok(line)) = timeout(self.timeout, client.read_line()).await else {
             return Err(READ_FAILED);
         };
-        Ok(line.strip_prefix('-').map(String::from))
+
+        // Any other reply must not count as an acknowledgement, which would delete the key here.
+        match line.split_at_checked(1) {
+            Some(("+", _)) => Ok(None),
+            Some(("-", error)) => Ok(Some(error.into())),
+            _ => Err(READ_FAILED),
+        }
     }
 
     /// Deletes the keys that the target accepted.
