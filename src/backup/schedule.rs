@@ -164,6 +164,9 @@ mod tests {
         assert_eq!(due(started, 0, |s| s.is_log_requested = true), log);
         assert_eq!(due(started, DAY_MS, |s| s.is_backing_off = true), None);
 
+        let clock_set_back = |s: &mut Situation| s.now -= HOUR_MS;
+        assert_eq!(due(started, 0, clock_set_back), log);
+
         let urgent = |s: &mut Situation| (s.is_backing_off, s.archive_due) = (true, true);
         assert_eq!(due(started, DAY_MS, urgent), Some(Base::Never));
 

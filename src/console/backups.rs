@@ -384,6 +384,7 @@ impl From<backup::Error> for Error {
             error @ (backup::Error::Node(_) | backup::Error::LogPurged(_)) => {
                 Error::Conflict(error.to_string())
             }
+            error @ backup::Error::Store(_) => Error::Failed(anyhow::anyhow!(error.redacted())),
             error => Error::Failed(error.into()),
         }
     }
@@ -469,6 +470,22 @@ mod tests {
         let archived = console.store.timelines("s-1").unwrap();
         assert_eq!(archived, [("c-1".to_string(), 0)]);
         assert!(console.store.timelines("s-2").unwrap().is_empty());
+    }
+
+    #[test]
+    fn the_body_of_a_store_response_is_not_reported() {
+        let source = "Server returned non-2xx status code: 403 Forbidden: hunter2".into();
+        let error = backup::Error::Store(object_store::Error::Generic {
+            store: "S3",
+            source,
+        });
+
+        let message = Error::from(error).to_string();
+        assert!(
+            message.ends_with("the store returned 403 Forbidden"),
+            "{message}"
+        );
+        assert!(!message.contains("hunter2"), "{message}");
     }
 
     #[test]

@@ -520,6 +520,9 @@ mod tests {
 
         let cluster =
             supervisor::ClusterDir::open(&to, &supervisor::SpecOverrides::default()).unwrap();
-        assert_eq!(cluster.data_loss_check("node 1")(), Some("its data is missing"));
+        assert_eq!(
+            cluster.data_loss_check("node 1")(),
+            Some("its data is missing")
+        );
     }
 }

@@ -349,7 +349,7 @@ async fn run_due_job(
         hour: service.backup_hour,
         last: Some(LastBackups {
             base_ms: console.stored_time_ms("base", id)?,
-            archived_ms: console.stored_time_ms("archived", id)?.min(now),
+            archived_ms: console.stored_time_ms("archived", id)?,
         }),
         archive_due: overview.archive_due,
         segment_due: overview.segment_due,
