@@ -1,6 +1,6 @@
-//! Saves the anchor of the cluster time across restarts. A node that becomes the leader right after
-//! it starts has not heard the time from another leader. If all nodes restarted, they would
-//! otherwise have only their wall clocks.
+//! Saves the clock anchor, which relates the cluster time to this machine's boot clock, across
+//! restarts. A node that becomes the leader right after it starts has not heard the time from
+//! another leader. If all nodes restarted, they would otherwise have only their wall clocks.
 //!
 //! Invariant: a saved anchor is valid only during the same boot of the same machine, whose boot
 //! clock keeps running. The file therefore needs no sync.
@@ -25,7 +25,8 @@ struct SavedAnchor {
     course: ClockAnchor,
 }
 
-/// The anchor that was saved during boot `boot`. An unreadable file counts as missing.
+/// Reads the saved clock anchor, if it was saved during the machine boot whose id is `boot`. An
+/// unreadable file counts as missing.
 pub(crate) fn read(dir: &Path, boot: &str) -> Option<ClockAnchor> {
     let saved: SavedAnchor = serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()?;
     (saved.boot == boot).then_some(saved.course)

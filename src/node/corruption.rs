@@ -113,7 +113,7 @@ pub async fn scrub(
     }
 }
 
-/// Verifies the log and the store once. Returns the bytes of log that were read.
+/// Verifies the log and the store once. Returns the number of log bytes that were read.
 fn scrub_once(log: &Log, store: &Store, data_dir: &Path) -> anyhow::Result<u64> {
     let bytes = log.scrub().context("scrub of the log failed")?;
 

@@ -27,7 +27,8 @@ pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> (wal::Option
         space_low: config.disk_low_mib << 20,
         ballast_len: match config.disk_ballast_mib {
             0 => 0,
-            // The store must write its backlog before any delete.
+            // The ballast also covers the store's backlog, which must be written before any later
+            // delete can free space.
             mib => (mib << 20) + config.store_backlog_bytes,
         },
         disk,
@@ -37,7 +38,8 @@ pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> (wal::Option
     (options, estimate)
 }
 
-/// The store's backend, with compactions that leave room for deletes.
+/// Returns the store's backend. On a real machine, its compactions leave enough free disk space for
+/// deletes.
 pub(crate) fn store_backend(
     config: &config::Node,
     env: &impl Env,

@@ -162,7 +162,7 @@ impl Env for SystemEnv {
     }
 }
 
-/// A listener with a backlog that survives a flood of connections.
+/// Opens a client listener whose backlog is large enough for a burst of connections.
 fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
     let bind = || -> std::io::Result<TcpListener> {
         let socket = if addr.is_ipv4() {

@@ -1,5 +1,5 @@
 //! The limits of this crate, each with what happens when it is reached.
 
-/// Forwarded sessions that wait for a client thread. Further sessions are refused, and the
-/// forwarding node waits.
+/// The maximum number of forwarded sessions that wait for a client thread. Further sessions are
+/// refused, and the forwarding node waits.
 pub const RELAYS_QUEUED_MAX: usize = 256;

@@ -1,8 +1,9 @@
 //! Checks everything outside the configuration that a node needs in order to start: certificates,
 //! keys, the data directory, the listen addresses and the open file limit.
 //!
-//! Invariants: nothing is written. Each problem names the key whose value is at fault. A node that
-//! could serve is not kept from starting, so an expired certificate is only a warning then.
+//! Invariants: nothing is written. Each problem names the configuration key whose value is at
+//! fault. A node that could serve is not kept from starting, so at startup an expired certificate
+//! is only a warning.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,7 +36,7 @@ pub struct Findings {
     pub warnings: Vec<Problem>,
 }
 
-/// Finds all problems at once.
+/// Runs all preflight checks, and returns every problem instead of stopping at the first.
 pub fn inspect(config: &config::Node, purpose: Purpose) -> Findings {
     let mut inspection = Inspection {
         config,
@@ -66,7 +67,8 @@ pub fn check(config: &config::Node) -> anyhow::Result<()> {
     }
 }
 
-/// The restricted commands that do not exist. A misspelled one would stay allowed.
+/// Returns a problem for each name in `restricted_commands` that is not a command. A misspelling
+/// would leave the intended command allowed.
 fn unknown_commands(config: &config::Node) -> impl Iterator<Item = Problem> {
     let names = config.restricted_commands.iter();
     let unknown = names.filter(|name| by_full_name(name.as_bytes()).is_none());
@@ -82,7 +84,7 @@ fn unknown_commands(config: &config::Node) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// Converts a message of the form "what is wrong; the fix".
+/// Builds a [`Problem`] for the setting `key` from a message of the form "what is wrong; the fix".
 fn problem(key: &str, message: &str) -> Problem {
     let parts = message.rsplit_once("; ");
     let (wrong, right) = parts.unwrap_or((message, "correct this before starting the node"));
@@ -108,7 +110,8 @@ impl Inspection<'_> {
         result.is_ok()
     }
 
-    /// Records a problem that is an error for one purpose and a warning for the other.
+    /// Records `problem` as an error if the inspection's purpose is `is_error_for`, and as a
+    /// warning otherwise.
     fn report(&mut self, is_error_for: Purpose, problem: Problem) {
         if self.purpose == is_error_for {
             self.found.errors.push(problem);
@@ -123,7 +126,8 @@ impl Inspection<'_> {
             return;
         }
 
-        // A start reports corruption itself, before it reads anything else in the directory.
+        // Report the corruption marker only when checking. A starting node reports it itself,
+        // before it reads anything else in the directory.
         if let Err(error) = corruption::refuse(&config.data_dir) {
             if self.purpose == Purpose::Check {
                 self.found

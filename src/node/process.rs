@@ -19,7 +19,8 @@ pub fn prepare(config: &config::Node) -> anyhow::Result<()> {
     }
 
     let clients = open_files::clients(config.memory_mib);
-    // Only a warning, because all clients rarely connect to the same standby.
+    // A failure here is only a warning, because it is rare for all clients to connect to the same
+    // standby.
     let purpose =
         format!("{clients} clients on a standby, which uses two files per forwarded client");
     if let Err(why) = ensure_open_files(2 * clients + OWN_FILES, &purpose) {

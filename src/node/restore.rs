@@ -28,7 +28,7 @@ pub struct NewNode {
     pub member: Member,
     pub cluster: String,
     pub rules: Replacement,
-    /// Data that does not fit is refused. `None` accepts any size.
+    /// The node's memory size. The restore fails if the data does not fit; `None` accepts any size.
     pub capacity: Option<Capacity>,
 }
 
@@ -59,15 +59,16 @@ impl Target {
     }
 }
 
-/// Expiry times are shifted by one log entry for this many bytes of backup files. All changes of
-/// one entry must fit in memory.
+/// When a restore postpones expiry times, it uses one log entry per this many bytes of backup
+/// files, because all changes of one entry must fit in memory.
 const SHIFT_LEN: u64 = 4 * 1024 * 1024;
-/// The limits on the number of those entries. A small backup may hold much data that compresses
-/// well.
+/// The minimum and maximum number of log entries that postpone expiry times. There is a minimum
+/// because a small backup may hold much data that compresses well.
 const SHIFTS_MIN: u64 = 16;
 const SHIFTS_MAX: u64 = 256;
 
-/// Bytes of entries that are passed on together. One batch waits while another is applied.
+/// The size in bytes at which a batch of log entries is sent to the thread that applies them. One
+/// batch is queued while another is applied.
 const BATCH_LEN: usize = 256 * 1024;
 
 /// Log entries on their way to the state machine. An error ends the restore.
@@ -78,9 +79,9 @@ type Batch = Vec<anyhow::Result<Entry>>;
 pub struct Restored {
     /// The index of the last restored entry.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the last restored entry.
     pub term: u64,
-    /// The cluster time of that entry, in Unix milliseconds.
+    /// The cluster time of the last restored entry, in Unix milliseconds.
     pub time_ms: u64,
     /// The last index of the full backup from which the restore started.
     pub base: u64,
@@ -88,9 +89,9 @@ pub struct Restored {
     pub shifted_ms: Option<u64>,
 }
 
-/// Restores the archive to `target` as the data of `node`, in the new directory `data_dir`. Keys
-/// keep their expiry times. If the flag beside the target is set, they instead keep the time to
-/// live that they had at the target.
+/// Restores the archive up to `target.0` as the data of `node`, in the new directory `data_dir`.
+/// Keys keep their expiry times. If `target.1` is true, they instead keep the time to live that
+/// they had at the target.
 ///
 /// # Errors
 /// Fails if the archive does not reach the target, a backup file is corrupt, the data does not fit
@@ -177,8 +178,8 @@ async fn try_restore(
             let why = anyhow::anyhow!("{error}");
             let sent = tokio::task::spawn_blocking(move || out.send(vec![Err(why)]).is_ok()).await;
             return Err(match (sent, bootstrap.await) {
-                // That thread had already failed, for example on a full disk, so its error is the
-                // cause.
+                // The bootstrap thread had already failed, for example on a full disk, so its error
+                // is the cause.
                 (Ok(false), Ok(Err(cause))) => Error::Content(format!("{cause:#}")),
                 _ => error,
             });
@@ -243,7 +244,7 @@ fn newest_full_backup(chain: &[Manifest], target: Target) -> Result<&Manifest, E
 }
 
 /// Sends the log entries after `last` to `out`, up to the target. Returns the new position, and the
-/// bytes of the backup files that were read.
+/// total size in bytes of the backup files that were read.
 async fn replay(
     repository: &Repository,
     chain: &[Manifest],
@@ -322,7 +323,8 @@ fn replay_part(
             stopped = true;
             break;
         }
-        // A full backup from a standby may end in the middle of this file.
+        // Skip entries that are already restored: a full backup from a standby may end in the
+        // middle of this log file.
         if entry.id.index <= last.index {
             continue;
         }

@@ -184,8 +184,9 @@ fn discard_stale_state(log: &Log, state_machine: &StateMachine) -> anyhow::Resul
         );
     }
 
-    // A node that crashed while installing a snapshot still has its own older one, which the log
-    // no longer continues. If the store is ahead of the log, the log will restart from there.
+    // A node that crashed while installing a snapshot still has its own older snapshot, with a gap
+    // between that and the log. Delete snapshots that end before the log starts. If the store is
+    // ahead of the log, the log will restart at the store's position.
     let (purged, last) = log.bounds();
     let log_start = match applied {
         Some(applied) if applied.index > last.map_or(0, |id| id.index) => applied.index,

@@ -15,7 +15,8 @@ use pontoon_backup::spool::Spool;
 use pontoon_backup::{Error, Repository, download, format};
 use pontoon_store::sst::{Checkpoint, Files};
 
-/// The files of a full backup. They arrive one after another, but must be read side by side.
+/// The files of a full backup, buffered in an encrypted temporary file. They are downloaded one
+/// after another, but merging their rows reads several at once.
 struct SpooledFiles {
     spool: Spool,
     ranges: HashMap<String, Range<u64>>,

@@ -1,6 +1,7 @@
-//! Carries the primary's access data to its standbys, outside the log; see
-//! `keyspace/evict/hints.rs`. Each standby polls the primary. A primary of an earlier release
-//! answers that it has no such service, which is treated like any other failure.
+//! Sends access hints (how recently or often keys were used, for eviction) from the primary to its
+//! standbys, outside the log; see `keyspace/evict/hints.rs`. Each standby polls the primary. A
+//! primary of an earlier release answers that it has no such service, which is treated like any
+//! other failure.
 //!
 //! Invariant: nothing waits for hints, and none are requested unless the policy ranks keys by use.
 
@@ -20,11 +21,12 @@ use super::group::Group;
 use super::peers::Lane;
 use super::types::NodeId;
 
-/// The pause after a batch. With the size of a batch, it limits the rate of hints.
+/// The pause between polls while hints keep arriving. Together with the batch size, it limits the
+/// rate of hints.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause after an empty batch, a failure, or while no hints are wanted.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Limits a request together with the wait for the log entries that precede its hints.
+/// The timeout for one poll, including the wait to apply the log entries that precede its hints.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLIED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -104,8 +106,8 @@ impl Group {
         let mut era = self.engine.era();
 
         loop {
-            // After a change of role the data may have been reloaded without its access data, so
-            // start over.
+            // After a change of role the keys may have been reloaded without their access
+            // statistics, so fetch all hints again.
             if era != self.engine.era() {
                 era = self.engine.era();
                 cursor = HintCursor::default();
@@ -138,7 +140,7 @@ impl Group {
         let reply = client.fetch(*cursor).await.ok()?.into_inner();
         let batch = decode(&reply);
 
-        // A standby that is catching up does not have the keys yet.
+        // Wait until this standby has caught up with the reply, so that the hinted keys exist here.
         while self.engine.locked().await.applied.0 < reply.applied {
             tokio::time::sleep(APPLIED_CHECK_INTERVAL).await;
         }

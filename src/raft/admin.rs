@@ -49,7 +49,7 @@ fn lag(metrics: &RaftMetrics<Config>, id: NodeId) -> Option<u64> {
 }
 
 /// Returns the reason why voter `id` cannot be removed, if the other voters could not commit
-/// without it. `responsive` lists those that have just answered a probe.
+/// without it. `responsive` lists the voters that have just answered a probe.
 pub(super) fn removal_blocker(
     metrics: &RaftMetrics<Config>,
     id: NodeId,
@@ -126,7 +126,7 @@ impl Service {
             ms => TIMEOUT_MAX.min(Duration::from_millis(ms)),
         };
 
-        // An id that is in use gets its own error from `add`.
+        // Do not wait if the id already belongs to a member: `add` then reports that error.
         let started = Instant::now();
         while self.member(new.id).is_none()
             && fetch_extent(&self.0.peers, new.id, &new.peer_addr)
@@ -186,8 +186,8 @@ impl Service {
         Ok(response.log_id.index)
     }
 
-    /// Waits for a membership change, but releases the caller once the majority is gone: Raft would
-    /// keep it waiting until the majority is back.
+    /// Waits for a membership change, but fails if the leader loses its majority. Raft would
+    /// otherwise keep the caller waiting until the majority is back.
     async fn while_majority<T>(&self, change: impl Future<Output = T>) -> Result<T, Status> {
         let mut change = std::pin::pin!(change);
         loop {
@@ -210,7 +210,8 @@ impl Service {
         let changing = tokio::spawn(async move {
             let response = group.raft.change_membership(change, false).await;
             if response.is_err() {
-                // If only the second step failed, this leader must retry it.
+                // The change may have failed after entering the joint configuration. If so, this
+                // leader must retry the step that leaves it.
                 tokio::spawn(async move { group.finish_joint_consensus().await });
             }
             response
@@ -265,8 +266,8 @@ impl Admin for Service {
                     }
                 }
 
-                // Poll slowly for other changes: a node has several watchers, and each poll locks
-                // the engine.
+                // A role change wakes this loop at once. Poll slowly for all other changes, because
+                // a node has several watchers and each poll locks the engine.
                 roles.changed(Duration::from_millis(100)).await;
             }
         });

@@ -8,7 +8,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use pontoon_common::background;
 
-/// The most concurrent file reads. A leader sends to only a few nodes.
+/// The maximum number of concurrent file reads. It is small because a leader sends snapshots to
+/// only a few nodes.
 const READERS_MAX: usize = 4;
 
 /// The runtime for bulk transfers. Dropping it cancels its tasks.

@@ -118,16 +118,16 @@ pub(crate) async fn stream_entries(
         let m = metrics.borrow_watched();
         m.last_applied.as_ref().map_or(0, |id| id.index)
     };
-    // The engine replies to clients before Raft's metrics advance, and long before if the store's
-    // backlog is full.
+    // Also read the engine's applied index. The engine replies to clients before Raft's metrics
+    // advance, and long before if the store's backlog is full.
     let state = group.engine.locked_soon().await;
     let applied = state.map_or(0, |core| core.applied.0).max(applied);
 
     let log = group.log.clone();
     let first = log.first_index().unwrap_or(0);
     if from < first || from == 0 {
-        // The status code identifies this case, but 0.1.0 consoles match the text "take a new
-        // base".
+        // Keep the words "take a new base" in the message: 0.1.0 consoles match that text instead
+        // of the status code.
         return Err(Status::out_of_range(format!(
             "log entry {from} was purged (the log starts at {first}); take a new base backup"
         )));

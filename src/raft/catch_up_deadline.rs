@@ -1,7 +1,7 @@
-//! How long a replacement may take to catch up.
+//! The deadline by which a replacement node must catch up with the leader.
 //!
-//! Invariant: only a new best counts as progress, so a transfer that keeps starting over, or a
-//! learner that keeps falling behind, still times out.
+//! Invariant: only a new maximum of snapshot bytes sent or a new minimum of lag counts as progress.
+//! A transfer that keeps starting over, or a learner that keeps falling behind, still times out.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ pub(super) struct CatchUpDeadline {
 }
 
 impl CatchUpDeadline {
-    /// A limit on the total time.
+    /// Creates a deadline that passes after `limit`, regardless of progress.
     pub(crate) fn fixed(limit: Duration, now: Instant) -> Self {
         CatchUpDeadline {
             limit,
@@ -30,8 +30,8 @@ impl CatchUpDeadline {
         }
     }
 
-    /// A limit on the time without progress. The leader sees none while a snapshot is verified and
-    /// loaded, so the limit grows with `snapshot_bytes`.
+    /// Creates a deadline that restarts whenever the learner makes progress. The leader sees no
+    /// progress while a snapshot is verified and loaded, so the limit grows with `snapshot_bytes`.
     pub(crate) fn following_progress(snapshot_bytes: u64, now: Instant) -> Self {
         let loading = Duration::from_secs_f64(snapshot_bytes as f64 / SNAPSHOT_RATE_MIN);
         CatchUpDeadline {
@@ -40,7 +40,8 @@ impl CatchUpDeadline {
         }
     }
 
-    /// Records the bytes of a snapshot that were sent, and the entries that the learner lacks.
+    /// Records the number of snapshot bytes sent so far, and the number of entries that the learner
+    /// still lacks.
     pub(crate) fn observe(&mut self, sent: u64, lag: Option<u64>, now: Instant) {
         let lag = lag.unwrap_or(u64::MAX);
         if self.follows_progress && (sent > self.most_sent || lag < self.least_lag) {

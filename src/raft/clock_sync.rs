@@ -63,7 +63,8 @@ impl Group {
         let boot_us = self.clock.boottime_us();
         let mut anchor = self.engine.course.lock();
         let time_ms = known.unwrap_or_else(|| {
-            // This node's previous anchor, however old, still constrains the result.
+            // This node's last reading of the cluster time, however old, still constrains the
+            // result.
             anchor.resume_ms(0, middle(wall_clocks) * 1000, boot_us)
         });
         *anchor = ClockAnchor::told(time_ms, boot_us);

@@ -29,7 +29,8 @@ fn supported_version(reply: Option<ExtentReply>) -> u32 {
     reply.map_or(0, |reply| reply.vocabulary.max(1))
 }
 
-/// The newest version that each member supports. No node can be added while this exists.
+/// The newest cluster version that each member supports. Holds a lock that prevents nodes from
+/// being added until this value is dropped.
 pub(super) struct VersionPoll {
     pub known: Vec<(NodeId, u32)>,
     _joining: OwnedMutexGuard<()>,
@@ -40,8 +41,8 @@ pub(super) fn can_raise_version(core: &EngineState) -> bool {
     core.ks.system.vocabulary() < version::known()
 }
 
-/// Raises the version to the newest that all members in `core.settings.known` support. That list
-/// must be empty, or come from a [`VersionPoll`] that still exists.
+/// Raises the cluster version to the newest that all members in `core.settings.known` support. That
+/// list must be empty, or come from a [`VersionPoll`] that has not been dropped.
 pub(super) fn raise(core: &mut EngineState) {
     let common = core
         .settings
@@ -91,7 +92,8 @@ impl Group {
 
         let poll = self.poll_versions().await;
         let mut core = self.engine.locked().await;
-        // Another leader may have added a member since this node's epoch ended.
+        // Discard the poll if this node's epoch ended meanwhile: another leader may have added a
+        // member.
         if self.engine.era() != era || !core.serves() {
             return;
         }

@@ -13,11 +13,11 @@ use pontoon_wal::{KIND_BLANK, KIND_MEMBERSHIP, KIND_NORMAL};
 
 use super::types::{Entry, LogId, Payload, Vote};
 
-/// Bytes of an encoded log id.
+/// The size of an encoded log id, in bytes.
 pub(crate) const LOG_ID_LEN: usize = 16;
-/// Bytes of an encoded vote.
+/// The size of an encoded vote, in bytes.
 pub(crate) const VOTE_LEN: usize = 17;
-/// Bytes of an encoded entry before its body: log id, then kind.
+/// The size in bytes of an encoded entry's header: its log id and kind.
 pub(crate) const ENTRY_HEADER_LEN: usize = LOG_ID_LEN + 1;
 
 /// Why bytes could not be decoded.
@@ -28,9 +28,9 @@ pub enum Error {
     Short {
         /// The name of the value being decoded.
         what: &'static str,
-        /// The bytes that the value needs.
+        /// The number of bytes that the value needs.
         want: usize,
-        /// The bytes that remain in the buffer.
+        /// The number of bytes that remain in the buffer.
         have: usize,
     },
     /// A tag that this version does not know.
@@ -38,7 +38,7 @@ pub enum Error {
     Tag {
         /// The name of the value being decoded.
         what: &'static str,
-        /// The byte found.
+        /// The unknown tag.
         tag: u8,
         /// The highest known tag.
         max: u8,
@@ -180,7 +180,8 @@ pub(crate) fn encode_entry(entry: &Entry, out: &mut impl BufMut) {
     out.put_slice(&body);
 }
 
-/// Bytes that [`encode_entry`] would append, without encoding a normal body.
+/// Returns the number of bytes that [`encode_entry`] would append. Only a membership entry has to
+/// be encoded for this.
 pub(crate) fn entry_len(entry: &Entry) -> usize {
     ENTRY_HEADER_LEN
         + match &entry.payload {

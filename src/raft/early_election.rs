@@ -20,13 +20,14 @@ use super::group::Group;
 use super::peers::Lane;
 use super::types::{Config, NodeId, Vote};
 
-/// The minimum election timeout is divided into this many turns. Candidates take them in the order
-/// of their ids, so that they do not split the vote.
+/// The number of time slots into which the minimum election timeout is divided. Candidates campaign
+/// in one slot each, in the order of their ids, so that they do not split the vote.
 const TURNS: u32 = 8;
-/// The other voters' leases may expire this much later than this node's.
+/// The extra wait after this node's lease expires, because the other voters' leases may expire
+/// slightly later.
 const LEASE_MARGIN: Duration = Duration::from_millis(5);
 
-/// The leader's vote, and when this node last heard from it.
+/// The leader's Raft vote, and the time when this node last heard from the leader.
 type Contact = (Vote, InstantOf<Config>);
 
 impl Group {
@@ -42,7 +43,8 @@ impl Group {
             let left = lease.saturating_sub(contact.1.elapsed());
             if left.is_zero() {
                 self.campaign_if_leader_is_gone(contact).await;
-                // From here on, Raft's own timer applies.
+                // Try only once per loss of contact. Any further elections are left to Raft's own
+                // timer.
                 while self.last_contact().await == Some(contact) {
                     sleep(lease).await;
                 }
@@ -89,7 +91,8 @@ impl Group {
         let mut client = self.peers.client(leader, addr, Lane::Heartbeat);
         let probe = client.extent(ExtentRequest { admits: false });
         match timeout(self.options.election_timeout_min / 2, probe).await {
-            // A leader that was only stalled has lost its lease, but still tracks its followers.
+            // A leader that was only stalled has lost its lease (`leads` is false), but still
+            // reports this follower's `matched` index. It does not count as gone.
             Ok(Ok(reply)) => !reply.get_ref().leads && reply.get_ref().matched == 0,
             Ok(Err(_)) => true,
             Err(_) => false,

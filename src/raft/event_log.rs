@@ -16,11 +16,12 @@ use tonic::Status;
 
 use super::types::{Config, NodeId};
 
-/// Consecutive failed requests after which a peer is logged as unreachable. That takes a leader
-/// about a second, so a quick restart of a peer is not reported.
+/// The number of consecutive failed requests after which a peer is logged as unreachable. A leader
+/// reaches it in about a second, so a quick restart of a peer is not reported.
 const FAILED_REQUESTS_TO_WARN: u32 = 10;
-/// Consecutive rejected attempts to open an epoch after which a warning is logged, about a second's
-/// worth. A few are normal: Raft rejects writes until a majority has answered the new leader.
+/// The number of consecutive rejected attempts to open an epoch after which a warning is logged
+/// (about a second). A few rejections are normal: Raft rejects writes until a majority has answered
+/// the new leader.
 const REJECTED_EPOCHS_TO_WARN: u32 = 50;
 
 /// Remembers what one member has logged.
@@ -74,7 +75,8 @@ impl EventLog {
     /// Logs any change of leader that Raft's metrics show.
     pub(crate) fn observe(&self, metrics: &RaftServerMetrics<Config>) {
         let term = metrics.vote.leader_id.term;
-        // A node that restarts still has the vote of its last term as the leader.
+        // A restarted leader's saved vote still names it as the leader. Trust that only if its Raft
+        // state is `Leader` too.
         let is_current = |id: &NodeId| *id != metrics.id || metrics.state == ServerState::Leader;
         let leader = metrics.current_leader.filter(is_current);
         let leader = leader.map(|id| (id, term));

@@ -18,7 +18,8 @@ use super::types::NodeId;
 /// How long a node may take to answer an `Extent` request.
 pub(super) const EXTENT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Requests a node's extent. Returns `None` if the node does not answer in time.
+/// Asks a node for its log position and role with an `Extent` request. Returns `None` if the
+/// request fails or times out.
 pub(super) async fn fetch_extent(peers: &Peers, id: NodeId, addr: &str) -> Option<ExtentReply> {
     request_extent(peers, id, addr, false).await
 }

@@ -1,8 +1,8 @@
 //! Under load, sends entries to one of two followers at once and to the other in larger groups.
 //!
 //! A commit needs only the leader and one follower, so the other can save most of its messages and
-//! syncs. The followers first race for a few entries. The loser is then delayed until the next
-//! race.
+//! syncs. A "race" over a few entries measures which follower acknowledges first. Appends to the
+//! slower one are then delayed until the next race.
 //!
 //! Invariants: this changes only when entries are sent, never what counts as committed. No entry is
 //! held for longer than [`DELAY`], and the delay ends as soon as a commit is late.
@@ -20,23 +20,28 @@ use super::types::{Membership, NodeId};
 
 /// The time between two appends to the delayed follower. Zero disables the delay.
 const DELAY: Duration = Duration::from_millis(15);
-/// The delay saves nothing unless batches follow each other within this time, on average.
+/// The maximum average interval between batches at which a follower is delayed. With rarer batches,
+/// the delay would save nothing.
 const BATCH_INTERVAL_MAX: Duration = Duration::from_millis(10);
-/// Smaller batches come from a few clients, which gain more from the faster of two followers.
+/// The minimum average number of changes per batch at which a follower is delayed. Smaller batches
+/// mean few clients, which gain more if either follower can complete each commit.
 const BATCH_CHANGES_MIN: u64 = 4;
-/// The number of acknowledgements that decide a race.
+/// The number of acknowledgements over which the two followers are compared to find the slower one.
 const RACE_LEN: u32 = 16;
 const RACE_INTERVAL: Duration = Duration::from_secs(2);
 /// A commit is late after one and a half times the usual duration, plus this margin.
 const LATE_MARGIN: Duration = Duration::from_millis(2);
-/// The suspension if the first commit is already late, as when the leader has the slowest disk.
+/// How long delaying is suspended if the first commit of a delay is already late, as when the
+/// leader has the slowest disk.
 const FAILURE_SUSPENSION: Duration = Duration::from_millis(200);
-/// The suspension after a read index. It is short, because readiness checks ask for one too.
+/// How long delaying is suspended after a follower requests a read index. It is short, because
+/// readiness checks request one too.
 pub(crate) const READ_SUSPENSION: Duration = Duration::from_millis(50);
-/// The suspension after WAIT or for a switchover.
+/// How long delaying is suspended after a WAIT command or for a switchover.
 const WAIT_SUSPENSION: Duration = Duration::from_secs(10);
 
-/// Replicates to all followers at once for a while, because the caller waits for them.
+/// Suspends the follower delay for a while, because the caller is about to wait for the followers'
+/// acknowledgements.
 pub fn suspend(group: &Group) {
     group.factory.follower_delay().suspend(WAIT_SUSPENSION);
 }
@@ -69,7 +74,8 @@ pub(crate) struct FollowerDelay {
 
 #[derive(Default)]
 struct State {
-    /// `None` while the membership or the load rules a delay out.
+    /// The two followers, in the order of their ids. `None` while the membership or the load does
+    /// not allow delaying either.
     followers: Option<[NodeId; 2]>,
     /// How often each follower was the first to acknowledge an entry in the current race.
     wins: [u32; 2],
@@ -80,7 +86,7 @@ struct State {
     in_flight: VecDeque<Instant>,
     /// The moving average of the commit time while no follower is delayed.
     usual_commit: Duration,
-    /// The load since the last review.
+    /// The numbers of batches and of changes since the last call of [`FollowerDelay::review`].
     batches: u32,
     changes: u64,
 }
@@ -121,7 +127,8 @@ impl FollowerDelay {
         state.changes += changes;
     }
 
-    /// Each call must be followed by one of [`FollowerDelay::entry_finished`].
+    /// Records that an entry was proposed. Each call must be matched by a later call of
+    /// [`FollowerDelay::entry_finished`].
     pub(crate) fn entry_proposed(&self) {
         self.state.lock().in_flight.push_back(Instant::now());
     }
@@ -148,7 +155,7 @@ impl FollowerDelay {
     pub(crate) fn acknowledged(&self, follower: NodeId, index: u64) {
         let mut state = self.state.lock();
         let Some([lower, higher]) = state.followers else {
-            // A later term may use the same indexes again.
+            // Reset the index, because a later term may reuse the same log indexes.
             state.acknowledged_index = 0;
             return;
         };
@@ -165,7 +172,8 @@ impl FollowerDelay {
 
         let [lower_wins, higher_wins] = state.wins;
         if lower_wins + higher_wins >= RACE_LEN {
-            // The lower id is the first candidate in a failover, and needs the whole log to win.
+            // Prefer to delay the follower with the higher id. The one with the lower id campaigns
+            // first in a failover, and needs the whole log to win.
             let lower_is_slow = lower_wins < RACE_LEN / 4;
             state.delayed = Some(Delayed {
                 follower: if lower_is_slow { lower } else { higher },
@@ -175,7 +183,8 @@ impl FollowerDelay {
         }
     }
 
-    /// Waits until the next append may go to a follower that was just sent the end of the log.
+    /// If `follower` is being delayed, waits until its next append may be sent. Called after it was
+    /// sent the last entry of the log.
     pub(crate) async fn hold(&self, follower: NodeId) {
         let deadline = Instant::now() + DELAY;
         loop {

@@ -160,8 +160,8 @@ impl Survivor {
         let unapplied = || self.entries_after(position.as_ref());
         let in_log = self::rules::after(stored.clone(), position.as_ref(), unapplied())?;
 
-        // Newer rules are installed even if the store has them: an earlier attempt may have
-        // written them and stopped before it purged the log.
+        // Install newer rules (users and settings) even if the store already has them: an earlier
+        // attempt may have written them and stopped before it purged the log.
         let installed = if rules.applicable(self.last).is_none() && stored == in_log {
             drop(store);
             Installed {
@@ -218,7 +218,8 @@ impl Survivor {
     }
 }
 
-/// Changes the survivor's addresses for the new cluster. A copy of a disk runs at other addresses.
+/// Changes the survivor's addresses for the new cluster, because a node that starts from a copied
+/// disk has different addresses.
 pub fn relocate(
     survivor: &mut Survivor,
     peer_addr: String,
@@ -266,7 +267,8 @@ fn decode(entry: wal::Entry) -> anyhow::Result<Entry> {
     Ok(codec::entry_from_parts(id, entry.kind, entry.body)?)
 }
 
-/// The entries in `range`, read a few at a time. The caller stops at the first error.
+/// Returns an iterator that reads the entries in `range` in chunks. The caller must stop at the
+/// first error.
 fn read_log(log: &Log, mut range: Range<u64>) -> impl Iterator<Item = anyhow::Result<Entry>> {
     let mut read = Vec::new().into_iter();
     std::iter::from_fn(move || {
@@ -288,8 +290,8 @@ fn contains_entry(log: &Log, id: wal::Id) -> bool {
     was_purged || log.last_of_terms(id.index..id.index + 1) == [id]
 }
 
-/// Durably appends, after `last` and in the term after `term`, a membership that contains only node
-/// `id`. Returns the id of that entry.
+/// Makes node `id` the only voter, by durably appending a membership entry after `last`, in term
+/// `term + 1`. Returns the id of that entry.
 fn become_sole_voter(
     log: &Log,
     last: wal::Id,
@@ -320,8 +322,9 @@ fn become_sole_voter(
     Ok(last)
 }
 
-/// The entry after `last` that shifts the expiry of one slice of the keys
-/// (`mutation::Entry::Shift`).
+/// Builds the log entry that follows `last` and postpones expiry times by `by_ms`
+/// (`mutation::Entry::Shift`). The keys are divided into `slices` groups, and the entry covers
+/// group number `slice`.
 pub fn shift_after(last: wal::Id, by_ms: u64, (slice, slices): (u64, u64)) -> wal::Entry {
     let payload = Payload(mutation::entry::encode_shift(by_ms, slice, slices).into());
     let log_id = LogId::new_term_index(last.term, last.index + 1);
@@ -395,7 +398,8 @@ pub fn bootstrap_checked(
     let end = become_sole_voter(&log, last, last.term, id, member)?;
     log.close();
 
-    // Write the cluster id last: until then, the directory does not count as a node's.
+    // Write the cluster id last, so that an interrupted restore is not mistaken for a complete data
+    // directory.
     mark(data_dir, cluster)?;
     Ok((end, installed))
 }

@@ -70,7 +70,7 @@ pub struct Group {
     pub archive: Arc<Archive>,
     pub incoming: PathBuf,
     pub started: Instant,
-    /// Present only on a witness.
+    /// A witness's election timer. `None` on a data node.
     pub watchdog: Option<Arc<Watchdog>>,
     pub(super) factory: Factory,
     pub(super) reads: Reads,
@@ -190,8 +190,8 @@ impl Group {
         };
         let config = Arc::new(config.validate()?);
 
-        // Each part of a batch is copied for the log and for every follower, so a node with little
-        // memory uses small parts.
+        // A large batch is split into several log entries, each of which is copied for the log and
+        // for every follower. A node with little memory therefore uses small entries.
         let piece_len = (log.entry_len() / 2).min(memory::turn_len_max() / 4);
         engine.lock().set_piece_len(piece_len);
 
@@ -206,8 +206,8 @@ impl Group {
         let id = options.id;
         let (alone, was_leader) = raft
             .with_raft_state(move |state| {
-                // The only voter must be this node. A learner also sees one voter, but may have
-                // been promoted since.
+                // Check that the only voter is this node. A learner also sees a single voter, but
+                // may have been promoted without knowing it yet.
                 let alone = state.membership_state.effective().voter_ids().eq([id]);
                 (alone, state.vote_ref().leader_id.voted_for == id)
             })
@@ -216,15 +216,15 @@ impl Group {
         let gate = if empty {
             VoteGate::shut(clock.clone())
         } else if restarted && !alone {
-            // This applies even with no known voters: a heartbeat grants a lease before any entry
-            // arrives.
+            // A restarted node must wait before voting even if its log lists no voters: it may have
+            // granted a lease by answering a heartbeat before any entry arrived.
             VoteGate::closed_for(clock.clone(), options.election_timeout_max)
         } else {
             VoteGate::open(clock.clone())
         };
 
-        // A data node waits for the lease and one election timeout. A witness waits for one more,
-        // so that the data nodes campaign first.
+        // A data node campaigns after the leader's lease plus one election timeout. A witness waits
+        // one timeout longer, so that the data nodes campaign first.
         let witness_timeout = options.election_timeout_max * 3;
         let watchdog = options
             .witness
@@ -294,7 +294,8 @@ impl Group {
     }
 
     /// Allows elections once any lease that this node granted before its restart has expired. A
-    /// former leader lets the other nodes campaign first: they are warm, and it may crash again.
+    /// former leader lets the other nodes campaign first, because they are already warmed up and it
+    /// may crash again.
     async fn enable_elections(self: Arc<Self>, alone: bool, was_leader: bool) {
         self.gate.opened().await;
         tokio::spawn(self.clone().replace_lost_leaders());
@@ -313,8 +314,8 @@ impl Group {
         }
     }
 
-    /// A node that is loading its data could not serve as the leader, so it leaves elections to
-    /// others.
+    /// Lets this node start elections only if its data is loaded. It could not serve as the leader
+    /// while loading.
     fn allow_elections_if_loaded(&self) {
         self.raft.runtime_config().elect(!self.engine.loading());
     }
@@ -339,8 +340,9 @@ impl Group {
     async fn follow_raft_role(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut opened_term = 0;
-        // Only a first leader polls the members before it opens an epoch. After a failover the poll
-        // would wait for the failed node, and could raise nothing.
+        // Poll the members' cluster versions before opening an epoch only if this node is the first
+        // leader that it sees. After a failover, the poll would wait for the failed node and could
+        // not raise the version.
         let mut is_first = true;
         let mut poll: Option<(u64, VersionPoll)> = None;
 
@@ -368,8 +370,8 @@ impl Group {
                 self.lease.begin(term, &membership);
                 let must_poll;
                 let open_entry = {
-                    // A script may hold the engine's lock. Keep watching for lost leadership, which
-                    // must abort it.
+                    // A script may hold the engine's lock. Keep watching Raft's role while waiting
+                    // for the lock, because losing leadership must abort the script.
                     let mut core = tokio::select! {
                         core = self.engine.locked() => core,
                         changed = metrics.changed() => match changed {
@@ -417,8 +419,8 @@ impl Group {
                     let poll = poll.take();
                     tokio::spawn(async move {
                         let opened = group.raft.client_write(Payload(payload)).await;
-                        // Applying the entry has raised the cluster version, so members may join
-                        // again.
+                        // Applying the entry has raised the cluster version, so release the poll's
+                        // lock that keeps new members from joining.
                         drop(poll);
                         if let Err(error) = opened {
                             group.factory.events().epoch_rejected(term, &error);
@@ -562,7 +564,8 @@ impl Group {
             .review(followers, TICK_INTERVAL);
     }
 
-    /// Deletes due hash fields. This waits for commits, so it is not a part of `tick`.
+    /// Periodically deletes expired hash fields. This waits for commits, so it runs separately from
+    /// `tick`.
     async fn expire_fields(self: Arc<Self>) {
         let mut interval = tokio::time::interval(TICK_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -594,8 +597,9 @@ impl Group {
             .unwrap_or(Space::Ok)
     }
 
-    /// The highest `cost` among the cheapest reachable followers that complete a majority. `None`
-    /// if this node needs no follower, or has too few.
+    /// Sorts the reachable voting followers by `cost`, and returns the cost of the last one needed
+    /// for a majority. Returns `None` if this node is a majority by itself, or too few followers
+    /// are reachable.
     fn at_majority<T: Ord>(&self, cost: impl Fn(NodeId) -> T) -> Option<T> {
         let metrics = self.raft.metrics();
         let membership = metrics.borrow_watched().membership_config.clone();

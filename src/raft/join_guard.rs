@@ -58,7 +58,7 @@ const FAILED_ROUNDS_TO_WARN: u32 = 100;
 pub struct LogLost {
     /// This node.
     pub own: NodeId,
-    /// The node that remembers it.
+    /// The node that knows this node as a member of the cluster.
     pub by: NodeId,
 }
 
@@ -167,8 +167,8 @@ impl Group {
         LogLost { own: self.id, by }.into()
     }
 
-    /// Saves Raft's initial vote and opens the gate. Raft writes nothing while the gate is shut, so
-    /// the log may be written directly.
+    /// Admits this node to the cluster: saves Raft's initial vote and opens the `VoteGate`. Raft
+    /// writes nothing while that gate is shut, so the log may be written directly.
     async fn admit(&self) -> anyhow::Result<()> {
         let mut storage = LogStorage::new(self.log.clone());
         storage.save_vote(&Vote::new(0, self.id)).await?;
@@ -183,8 +183,9 @@ impl Group {
         self.log.last().is_none() && vote.is_none_or(|v| v.is_ok_and(|v| v.leader_id.term == 0))
     }
 
-    /// On the leader, admits learners that have never acknowledged an entry. Their configuration
-    /// may list no node that they could ask.
+    /// On the leader, tells learners that have never acknowledged an entry that they may join. A
+    /// learner cannot always ask for that itself, because its configuration may not list the
+    /// leader.
     pub(super) async fn admit_new_learners(self: Arc<Self>) {
         let mut server_metrics = self.raft.server_metrics();
         loop {

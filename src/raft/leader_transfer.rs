@@ -19,7 +19,8 @@ use super::types::NodeId;
 
 /// How long the successor may take to catch up. After that, this node stays the leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a stopping standby stays while the primary has asynchronous connections.
+/// The maximum time that a standby delays its shutdown while the primary may have asynchronous
+/// writes to commit.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -38,7 +39,7 @@ impl Group {
         self.raft.server_metrics().borrow_watched().current_leader == Some(self.id)
     }
 
-    /// The reachable voting data node with the longest log.
+    /// Returns the best target for a switchover: the reachable voting standby with the longest log.
     pub fn successor(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched().clone();
@@ -153,15 +154,16 @@ impl Group {
         }
     }
 
-    /// Waits while another primary may have acknowledged writes to commit. If the whole service is
-    /// stopping, it needs this standby for them.
+    /// On a standby, waits while the primary may have acknowledged writes that are not committed
+    /// yet. If the whole service is stopping, the primary needs this standby to commit them.
     async fn linger(&self) {
         while !self.leads() && durability::is_window_open(&*self.engine.locked().await) {
             tokio::time::sleep(LINGER_POLL_INTERVAL).await;
         }
     }
 
-    /// Commits the writes that this node acknowledged early. Returns false if they were undone.
+    /// Waits for the commit of the writes that this node has acknowledged in `async` mode. Returns
+    /// false if they were undone.
     async fn commit_acknowledged(&self) -> bool {
         if !self.engine.leading() {
             return true;

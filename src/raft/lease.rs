@@ -69,7 +69,8 @@ pub struct Lease {
 struct State {
     /// The term in which this node leads or led last.
     term: u64,
-    /// False before the first term, and from a revocation on until the next term.
+    /// Whether this node may hold the lease. False until it first leads, and after a revocation
+    /// until it leads in a later term.
     held: bool,
     /// The number of vote requests that are being answered.
     suspended: u32,
@@ -105,7 +106,8 @@ impl Lease {
         })
     }
 
-    /// The length of the lease in milliseconds, unless a voter promises less.
+    /// The maximum length of the lease in milliseconds. It is shortened if a voter reports a
+    /// shorter election timeout.
     pub fn length_ms(&self) -> u64 {
         self.length_ms
     }
@@ -212,7 +214,8 @@ impl Lease {
         Suspension(self)
     }
 
-    /// Whether no other node can have become leader by now. Call it after the read.
+    /// Whether no other node can have become leader by now. A linearizable read must call this
+    /// after reading the data.
     pub fn valid(&self) -> bool {
         if never_expires() {
             return true;
@@ -221,12 +224,14 @@ impl Lease {
         expires_at_ms != 0 && self.clock.boottime_ms() < expires_at_ms
     }
 
-    /// Like [`Lease::valid`], at the boot time `now_ms`, which must have been taken after the read.
+    /// Like [`Lease::valid`], but at the boot-clock time `now_ms`. The caller must take that time
+    /// after reading the data.
     pub fn valid_at(&self, now_ms: u64) -> bool {
         never_expires() || now_ms < self.expires_at_ms.load(Ordering::Acquire)
     }
 
-    /// Whether the lease has expired only because replies are late, so that they would renew it.
+    /// Whether the lease is invalid only because the followers' replies are late. Unlike a revoked
+    /// or suspended lease, it is renewed when they arrive.
     pub fn late(&self) -> bool {
         // This runs before every batch, and takes no lock while the lease is valid.
         !self.valid() && {
@@ -257,8 +262,9 @@ impl Lease {
         self.expires_at_ms.store(expires_at_ms, Ordering::Release);
     }
 
-    /// The length of the lease, limited by the shortest promise of any voter. That includes voters
-    /// outside the current quorum; see rule 7 in the module documentation.
+    /// Returns the length of the lease, limited by the shortest time for which any voter promised
+    /// not to elect another node. That includes voters outside the current quorum; see rule 7 in
+    /// the module documentation.
     fn effective_length_ms(&self, state: &State) -> u64 {
         let voters = state.configs.iter().flatten();
         let acks = voters.filter_map(|id| state.acks.get(id));

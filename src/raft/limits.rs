@@ -2,7 +2,8 @@
 
 pub(crate) use pontoon_common::limits::*;
 
-/// Proposed but uncommitted parts of one batch, each of up to `ENTRY_LEN_MAX` bytes.
+/// The maximum number of proposed but uncommitted log entries of one batch, each of up to
+/// `ENTRY_LEN_MAX` bytes. At the limit, the proposer waits.
 pub const PARTS_IN_FLIGHT_MAX: usize = 2;
 /// How long a linearizable read on a standby waits to get and apply the primary's read index. After
 /// that it fails with `STALE`.
@@ -10,40 +11,44 @@ pub const READ_INDEX_WAIT_MAX: std::time::Duration = std::time::Duration::from_s
 /// How long a node retains its log for an archiver that has stopped reporting: an hour more than a
 /// daily schedule. After that the log is purged as if there were no archive.
 pub const ARCHIVE_SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(25 * 3600);
-/// Bytes of entries in one replication message. A larger entry is sent on its own.
+/// The maximum bytes of entries in one replication message. A larger entry is sent on its own.
 pub const APPEND_LEN: usize = 1024 * 1024;
-/// Concurrent TLS handshakes on the peer port. Further connections wait in the listen backlog.
+/// The maximum number of concurrent TLS handshakes on the peer port. Further connections wait in
+/// the listen backlog.
 pub const PEER_HANDSHAKES_MAX: usize = 128;
-/// gRPC connections on the peer port. Further connections are closed after the handshake.
+/// The maximum number of gRPC connections on the peer port. Further connections are closed after
+/// the handshake.
 pub const PEER_CONNECTIONS_MAX: usize = 256;
 /// The largest message between peers, in bytes: an entry of `ENTRY_LEN_MAX` and its envelope.
 pub const PEER_MESSAGE_LEN_MAX: usize = ENTRY_LEN_MAX + 8 * 1024 * 1024;
-/// Unacknowledged bytes of entries per follower. At the limit, sending waits.
+/// The maximum bytes of unacknowledged entries per follower. At the limit, sending waits.
 pub const APPEND_INFLIGHT_BYTES: usize = 16 * 1024 * 1024;
-/// Unacknowledged appends per follower. At the limit, sending waits.
+/// The maximum number of unacknowledged appends per follower. At the limit, sending waits.
 pub const APPEND_INFLIGHT: usize = 256;
-/// Commits that wait to be applied. At the limit, Raft on this node blocks until one is applied. It
-/// is large enough to cover loading a snapshot of ten million keys.
+/// The maximum number of commits that wait to be applied. At the limit, Raft on this node blocks
+/// until one is applied. The limit is large enough to cover loading a snapshot of ten million keys.
 pub const COMMITS_WAITING_MAX: u64 = 16 * 1024;
-/// The highest initial rate of a snapshot or a full backup, in bytes per second. It applies while
-/// no client writes, and rises from there.
+/// The initial transfer rate of a snapshot or a full backup while no client writes, in bytes per
+/// second. Despite the name, the rate may then rise above it.
 pub const SNAPSHOT_RATE_MAX: f64 = 64.0 * 1024.0 * 1024.0;
 /// The initial rate of a snapshot while clients write, in bytes per second.
 pub const SNAPSHOT_RATE_BUSY: f64 = 32.0 * 1024.0 * 1024.0;
-/// The transfer rate of a snapshot that slows down replication, and of a full backup while clients
-/// write, in bytes per second.
+/// The lowest transfer rate, in bytes per second. A snapshot falls back to it if it slows down
+/// replication, and a full backup uses it while clients write.
 pub const SNAPSHOT_RATE_MIN: f64 = 8.0 * 1024.0 * 1024.0;
-/// A full backup that would take longer at `SNAPSHOT_RATE_MIN` is sent faster, because the log is
-/// archived every five minutes and waits for the backup.
+/// The target for the maximum duration of a full backup. A backup that would take longer at
+/// `SNAPSHOT_RATE_MIN` is sent faster, because log archiving runs every five minutes and waits for
+/// the backup.
 pub const BASE_TIME: std::time::Duration = std::time::Duration::from_secs(240);
-/// The initial rate to a follower that is far behind, in bytes per second. It applies while
-/// clients write, and only if the follower still catches up.
+/// The initial rate at which the log is sent to a follower that is far behind, in bytes per second.
+/// It applies while clients write, and only if the follower still catches up.
 pub const CATCH_UP_RATE: f64 = 12.0 * 1024.0 * 1024.0;
-/// Bytes per request to such a follower.
+/// The maximum bytes of entries per request to a follower whose catch-up is rate-limited. A larger
+/// entry is sent on its own.
 pub const CATCH_UP_LEN: usize = 64 * 1024;
 /// The most bytes of a snapshot file that the receiver leaves unsynced.
 pub const SNAPSHOT_SYNC_LEN: u64 = 512 * 1024;
-/// Bytes of a snapshot file per message.
+/// The maximum bytes of a snapshot file in one message.
 pub const SNAPSHOT_CHUNK_LEN: usize = 128 * 1024;
-/// Snapshot messages that the sender queues between the disk and the network.
+/// The maximum number of snapshot messages that the sender queues between the disk and the network.
 pub const SNAPSHOT_QUEUE: usize = 8;

@@ -113,8 +113,9 @@ pub async fn serve_with_hints<P: Peer, A: Admin>(
     served
 }
 
-/// Whether the caller closed the connection. A node that resumes after a pause finds its backlog
-/// full of connections that have timed out. A rejected certificate is a different error.
+/// Whether the error means that the caller closed the connection, as opposed to a rejected
+/// certificate. This is routine when a node resumes after a pause, because the connections in its
+/// listen backlog have timed out.
 fn is_disconnect(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)

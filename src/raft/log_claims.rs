@@ -1,10 +1,12 @@
 //! Decides which members the leader keeps its log for.
 //!
-//! A member that is present always has a claim. That includes learners, which would otherwise need
-//! another snapshot after each one. An absent data node keeps its claim while the entries that it
-//! lacks are cheaper than a snapshot.
+//! A member has a "claim" if the leader retains the entries that it lacks. A present member (one
+//! that answers or is receiving a snapshot) always has a claim. That includes learners, which would
+//! otherwise need one snapshot after another. An absent data node keeps its claim while the entries
+//! that it lacks are cheaper to send than a snapshot.
 //!
-//! Invariant: an absent member never holds the log above its cap or on a disk that is low.
+//! Invariant: nothing is retained for an absent member if the log exceeds its cap or disk space is
+//! low.
 
 use std::collections::BTreeSet;
 
@@ -28,15 +30,17 @@ struct Follower {
 
 #[derive(Default)]
 pub(super) struct LogClaims {
-    /// The members that were present at the previous check.
+    /// The members that were answering or receiving a snapshot at the previous check.
     present: BTreeSet<NodeId>,
 }
 
 impl LogClaims {
-    /// The followers that have a claim. An absent one must lack fewer than `budget` bytes.
+    /// Returns the followers for which the log is retained. An unreachable follower qualifies only
+    /// if it lacks fewer than `budget` bytes.
     fn holders(&mut self, followers: &[Follower], purged: u64, budget: u64) -> Vec<NodeId> {
         let present = followers.iter().filter(|f| f.is_present).map(|f| f.id);
-        // A member that has just loaded a snapshot takes a moment to answer.
+        // Also count the members that were present at the previous check, because one that has just
+        // loaded a snapshot takes a moment to answer.
         let was_present = std::mem::replace(&mut self.present, present.collect());
 
         let has_claim = |follower: &&Follower| {
@@ -48,7 +52,8 @@ impl LogClaims {
     }
 }
 
-/// The last entry that all other members with a claim have; `u64::MAX` if there are none.
+/// Returns the highest log index that is replicated to all other members for which `has_claim` is
+/// true, or `u64::MAX` if there are no such members.
 pub(super) fn matched(metrics: &RaftMetrics<Config>, has_claim: impl Fn(NodeId) -> bool) -> u64 {
     let progress = metrics.replication.iter().flatten();
     progress
@@ -59,7 +64,8 @@ pub(super) fn matched(metrics: &RaftMetrics<Config>, has_claim: impl Fn(NodeId) 
 }
 
 impl Group {
-    /// The last entry that no member has a claim on; `u64::MAX` if this node is not the leader.
+    /// Returns the index up to which the log is not retained for any member, or `u64::MAX` if this
+    /// node is not the leader.
     pub(super) async fn unclaimed_upto(
         &self,
         metrics: &RaftMetrics<Config>,
@@ -102,7 +108,8 @@ impl Group {
         matched(metrics, |id| holders.contains(&id))
     }
 
-    /// The work of a snapshot in bytes: the files to transfer, and the data to load from them.
+    /// Estimates the cost of sending a snapshot, in bytes: the size of the files to transfer plus
+    /// the size of the data to load from them.
     pub(super) async fn snapshot_cost(&self) -> u64 {
         if let Some(core) = self.engine.locked_soon().await {
             self.last_status.lock().bytes = core.ks.bytes();

@@ -23,7 +23,8 @@ use crate::limits::ARCHIVE_SILENCE_MAX;
 
 /// A node's record of the archived position. With several archives, the latest report counts.
 pub struct Archive {
-    /// Stores the position. Otherwise a restarted node would purge its log before the next report.
+    /// The file that persists the archived position. Without it, a restarted node could purge
+    /// unarchived entries before the archiver's next report.
     file: PathBuf,
     clock: Clock,
     /// The last reported position, and the wall time of that report in milliseconds.
@@ -39,15 +40,15 @@ pub struct Archive {
 pub struct RetentionBounds {
     /// The last index that is durable in this node's store.
     pub durable: u64,
-    /// The last index that all members with a claim on the log have.
+    /// The highest index that is replicated to all members for which the log is retained.
     pub matched: u64,
     /// The last archived index, or `u64::MAX` if there is no archive.
     pub archived: u64,
     /// The last index that is already purged.
     pub purged: u64,
-    /// The current size of the log.
+    /// The current size of the log, in bytes.
     pub bytes: u64,
-    /// The size in bytes from which the log is purged.
+    /// The log size in bytes at which purging starts.
     pub keep: u64,
     /// The size in bytes above which entries are purged even if they are still needed.
     pub cap: u64,
@@ -55,7 +56,7 @@ pub struct RetentionBounds {
     pub is_disk_low: bool,
 }
 
-/// The party whose entries are purged although it still needs them.
+/// The consumer of the log that loses entries which it still needs, when a purge is forced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleasedHold {
     Archive,
@@ -63,7 +64,8 @@ pub enum ReleasedHold {
 }
 
 impl RetentionBounds {
-    /// The last index that may be purged, and the party that loses entries by that, if any.
+    /// Returns the last index that may be purged, and the consumer that would lose entries which it
+    /// still needs, if any.
     pub fn purge_upto(&self) -> (u64, Option<ReleasedHold>) {
         let voters = self.durable.min(self.matched);
         let at_cap = self.bytes > self.cap;
@@ -79,8 +81,8 @@ impl RetentionBounds {
         (voters.min(self.archived), None)
     }
 
-    /// Whether a snapshot newer than index `snapshot` would free space. It costs several syncs,
-    /// which are wasted if a member or the archive holds the log anyway.
+    /// Whether a snapshot newer than index `snapshot` would free space. A snapshot costs several
+    /// syncs, which are wasted if the log is retained for a member or the archive anyway.
     pub fn wants_snapshot(&self, snapshot: u64) -> bool {
         self.durable > snapshot && (self.purge_upto().0 > snapshot || self.is_disk_low)
     }
@@ -145,7 +147,8 @@ impl Archive {
         let is_recent = |at_ms| age_ms(at_ms) < ARCHIVE_SILENCE_MAX.as_millis();
 
         let ends = [to.log, to.newest];
-        // If the log is purged beyond both positions, this node cannot continue the archive.
+        // The archive can continue after its last archived entry or its newest backup. If the log
+        // is purged beyond both, this node cannot continue it.
         let end = ends.into_iter().find(|end| *end >= purged);
         let end = end.filter(|_| is_recent(at_ms));
         let pending_backup = self

@@ -31,7 +31,7 @@ impl LogStorage {
         LogStorage { log }
     }
 
-    /// The log itself, for its statistics and space.
+    /// Returns the underlying write-ahead log.
     pub fn log(&self) -> &Log {
         &self.log
     }

@@ -55,8 +55,8 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delays between attempts to reach a peer, in milliseconds; the last one repeats. They are
 /// short, because a refused connection is cheap and a restarted peer should catch up at once.
 const BACKOFF_MS: [u64; 5] = [10, 20, 40, 80, 100];
-/// The delay after a stream could not be opened. Raft backs off only when it is polled for the next
-/// request, which never happens without a connection, so it would retry in a busy loop.
+/// The delay after an append stream could not be opened. Raft applies its own backoff only when an
+/// open stream polls it for a request, so without this delay it would retry in a busy loop.
 const STREAM_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 struct Shared {
@@ -68,7 +68,8 @@ struct Shared {
     snapshots: Mutex<HashMap<NodeId, Arc<Progress>>>,
     /// The disk state that each follower last reported.
     spaces: Mutex<HashMap<NodeId, Space>>,
-    /// The [`PROMISE`] that each follower last reported, in milliseconds.
+    /// For each follower, how long it refuses to elect another leader after a message, in
+    /// milliseconds, as last reported in [`PROMISE`].
     promises: Mutex<HashMap<NodeId, u64>>,
     round_trips: RoundTrips,
     follower_delay: Arc<FollowerDelay>,
@@ -126,7 +127,8 @@ impl Factory {
         snapshots.get(&node).is_some_and(|sent| sent.is_taken())
     }
 
-    /// Asks the leader for an index: a read that waits until it is applied here is linearizable.
+    /// Asks the leader for a read index. A read on this node is linearizable once that index is
+    /// applied here.
     pub async fn read_index(
         &self,
         leader: NodeId,
@@ -169,7 +171,7 @@ impl RaftNetworkFactory<Config> for Factory {
     }
 }
 
-/// Sends to one node on one lane.
+/// Sends Raft requests to one node, over the connection for one kind of traffic ([`Lane`]).
 pub struct Client {
     shared: Arc<Shared>,
     target: NodeId,
@@ -241,7 +243,8 @@ impl RaftNetworkV2<Config> for Client {
         let mut request = Request::new(Frame {
             body: wire::encode_append(&rpc),
         });
-        // A heartbeat names the last entry that its receiver is known to have.
+        // Tell the receiver if it is a voter or is known to have entries (a heartbeat's
+        // `prev_log_id`). If its log is empty, it then knows that it has lost its disk.
         if rpc.prev_log_id.is_some() || self.shared.lease.has_voter(self.target) {
             request.metadata_mut().insert(REMEMBERED, 1_u64.into());
         }
@@ -360,7 +363,8 @@ impl RaftNetworkV2<Config> for Client {
             return Err(Unreachable::from_string(error).into());
         }
 
-        // Raft retries for as long as the target is down, and each attempt would verify all files.
+        // Check first that the target is reachable. Raft retries for as long as it is down, and
+        // each attempt would otherwise verify all files of the snapshot.
         let probe = self.grpc.extent(pontoon_proto::ExtentRequest::default());
         if let Err(status) = with_timeout(APPEND_TIMEOUT, probe).await {
             let rpc_error = self.rpc_error(RPCTypes::InstallSnapshot, &status, APPEND_TIMEOUT);
@@ -398,7 +402,8 @@ impl RaftNetworkV2<Config> for Client {
                 .peers
                 .bulk()
                 .spawn(snapshot_stream::send(open_sender, make_throttle, out));
-        // The stream is first polled once a connection exists.
+        // Mark the transfer as started when gRPC takes the first chunk, which happens only once a
+        // connection exists.
         let parts =
             tokio_stream::wrappers::ReceiverStream::new(parts).inspect(move |_| taken.take());
 
@@ -466,8 +471,9 @@ impl Drop for TransferGuard<'_> {
 }
 
 impl Shared {
-    /// Reads the [`PROMISE`] from a follower's reply, and warns if it differs from this node's.
-    /// Older builds send none, and are assumed to use the same timeouts.
+    /// Returns the follower's maximum election timeout from the [`PROMISE`] metadata of its reply,
+    /// and warns if it differs from this node's. Older builds send none. They are assumed to use
+    /// the same timeouts, and get `u64::MAX`.
     fn promise_of(&self, follower: NodeId, metadata: &MetadataMap) -> u64 {
         let reported = metadata.get(PROMISE).and_then(|v| v.to_str().ok());
         let Some(theirs_ms) = reported.and_then(|v| v.parse::<u64>().ok()) else {

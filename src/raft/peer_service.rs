@@ -48,13 +48,14 @@ use super::witness::Watchdog;
 
 pub use self::vote_gate::VoteGate;
 
-/// Metadata of a heartbeat reply: the [`Space`] of the follower's disk, as a number.
+/// The gRPC metadata key under which a heartbeat reply reports the [`Space`] of the follower's
+/// disk, as a number.
 pub const SPACE: &str = "pontoon-space";
-/// Metadata of an append reply: for how many milliseconds this node will not vote for another
-/// leader.
+/// The gRPC metadata key under which an append reply reports for how many milliseconds the follower
+/// will not vote for another leader.
 pub const PROMISE: &str = "pontoon-promise";
-/// Metadata of a heartbeat: the receiver is a voter or has acknowledged entries. If its log is
-/// empty, it has therefore lost that log.
+/// A gRPC metadata key that a heartbeat carries if its receiver is a voter or has acknowledged
+/// entries. A receiver with an empty log then knows that it has lost its log.
 pub const REMEMBERED: &str = "pontoon-remembered";
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
@@ -152,9 +153,9 @@ where
         let response = self.install_full_snapshot(vote, snapshot).await;
         let mut response = response.map_err(|e| e.to_string())?;
 
-        // openraft before 0.10.2 acknowledges at once a snapshot that this node's committed entries
-        // already cover, although they may not be on disk yet. The leader would count them as
-        // durable here. The reply to a heartbeat does wait for the disk.
+        // openraft before 0.10.2 immediately acknowledges a snapshot that this node's committed
+        // entries already cover. The leader would count those entries as durable here, although
+        // they may not be on disk yet. Process a heartbeat too, whose reply does wait for the disk.
         if response.vote == vote {
             match self.append(heartbeat).await? {
                 AppendEntriesResponse::Success => {}
@@ -440,7 +441,8 @@ impl<R: RaftHandle> Peer for Service<R> {
             if !matches!(&response, Ok(response) if !response.vote_granted) {
                 lease.revoke();
             }
-            // A candidate that received the vote gets a full timeout to become the leader.
+            // Reset the witness's election timer after granting a vote, so that the candidate has a
+            // full timeout to become the leader.
             if let (
                 Some(watchdog),
                 Ok(VoteResponse {
@@ -599,7 +601,8 @@ async fn receive(
     while written.is_ok()
         && let Some(chunk) = chunks.message().await?
     {
-        // Abort however far the transfer is, because the log needs the remaining space.
+        // On a full disk, abort even a nearly complete transfer, because the log needs the
+        // remaining space.
         if disk.get() == Space::Full {
             return Err(disk_full());
         }

@@ -24,9 +24,10 @@ type Round = Shared<BoxFuture<'static, Result<u64, String>>>;
 /// Batches a node's read index requests into rounds.
 #[derive(Default)]
 pub struct Reads {
-    /// The next round, which new requests join until it starts.
+    /// The next read index request to the leader. All readers that arrive before it is sent share
+    /// it.
     next: Mutex<Option<Round>>,
-    /// Held by the round that runs.
+    /// Held while a request to the leader is in progress, so that only one runs at a time.
     running: tokio::sync::Mutex<()>,
 }
 

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 
 use super::types::NodeId;
 
-/// Heartbeats remembered for each follower: half a minute at the default interval.
+/// The maximum number of round-trip samples kept for each follower: half a minute at the default
+/// heartbeat interval.
 const SAMPLES_MAX: usize = 300;
 
 #[derive(Default)]

@@ -53,7 +53,7 @@ pub enum Error {
     /// A file does not have its declared length.
     #[error("{name}: found {found} bytes, expected {declared}")]
     Length {
-        /// The file.
+        /// The file's name.
         name: String,
         /// The declared length, in bytes.
         declared: u64,
@@ -63,7 +63,7 @@ pub enum Error {
     /// A file does not match the sender's checksum.
     #[error("{name}: checksum mismatch: found {found:016x}, expected {declared:016x}")]
     Checksum {
-        /// The file.
+        /// The file's name.
         name: String,
         /// The sender's checksum.
         declared: u64,
@@ -191,7 +191,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Bytes sent, or received and written.
+    /// The number of bytes sent so far or, on the receiver, written so far.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -207,7 +207,7 @@ impl Progress {
         self.taken.store(true, Ordering::Relaxed);
     }
 
-    /// Whether [`Progress::take`] has been called.
+    /// Whether the receiver has connected and started to read the snapshot.
     pub fn is_taken(&self) -> bool {
         self.taken.load(Ordering::Relaxed)
     }
@@ -351,9 +351,9 @@ impl OutgoingFile {
     }
 }
 
-/// Sends the chunks of the sender that `open_sender` creates to `out`. `make_throttle` receives the
-/// snapshot's total size. Dropping the receiver of `out` cancels the transfer with
-/// [`Error::Ended`].
+/// Opens a snapshot with `open_sender`, and sends its chunks to `out`. `make_throttle` creates the
+/// rate limiter from the snapshot's total size. Dropping the receiver of `out` cancels the transfer
+/// with [`Error::Ended`].
 pub async fn send(
     open_sender: impl FnOnce() -> Result<Sender, Error> + Send + 'static,
     make_throttle: impl FnOnce(u64) -> Throttle,
@@ -377,7 +377,8 @@ pub async fn send(
         };
         out.send(part).await.map_err(|_| Error::Ended)?;
 
-        // Even an empty sleep lasts until the timer's next millisecond, which would cap the rate.
+        // Skip a pause of zero: the sleep would last until the timer's next millisecond, and cap
+        // the rate.
         let pause = throttle.pause(len, Instant::now());
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;

@@ -98,8 +98,8 @@ impl Snapshots {
         })
     }
 
-    /// Deletes the snapshots that end before index `first`. The log cannot continue them, so a
-    /// follower could not catch up from one. Raft builds a new snapshot when it starts.
+    /// Deletes the snapshots that end before index `first`. There is a gap between them and the
+    /// log, so a follower could not catch up from one. Raft builds a new snapshot when it starts.
     pub(crate) fn drop_before(&self, first: u64) -> io::Result<()> {
         while let Some(dir) = self.newest()? {
             let index = dir.file_name().and_then(|n| n.to_str()?.parse().ok());
@@ -236,7 +236,8 @@ impl Builder {
                 delete_scheduler::remove_dir_all(&temp)?;
             }
             match store.checkpoint(&temp).await {
-                // An error would stop Raft, whereas deletes may soon free some space.
+                // Retry on a full disk: returning the error would stop Raft, and deletes may soon
+                // free some space.
                 Err(Error::Full { .. }) => tokio::time::sleep(DISK_FULL_RETRY_DELAY).await,
                 done => break done.map_err(io::Error::other)?,
             }
@@ -260,7 +261,8 @@ impl Builder {
         for entry in std::fs::read_dir(root)? {
             let path = entry?.path();
             match pinned.get_mut(&path) {
-                // The marker may exist again, if a sender has just found its snapshot corrupt.
+                // Keep the new snapshot and the rebuild marker. A sender that has just found its
+                // snapshot corrupt may have created the marker again.
                 _ if path == dir || path.ends_with(REBUILD_MARKER) => {}
                 Some(readers) if !store.is_crowded() => readers.is_superseded = true,
                 _ => match delete_scheduler::remove_dir_all(&path) {

@@ -58,11 +58,12 @@ pub struct StateMachine {
     load_threads: usize,
     garbage: std::sync::mpsc::Sender<Garbage>,
     freed: Arc<Freed>,
-    /// Garbage that has not been sent to the garbage thread yet.
+    /// Replaced and deleted data that has not yet been sent to the thread that frees it.
     pending_garbage: parking_lot::Mutex<Garbage>,
 }
 
-/// An entry of more bytes is slow to apply, so other tasks are first moved off the thread.
+/// The size in bytes above which an entry is slow to apply, so that other tasks are first moved off
+/// the thread.
 const LARGE_ENTRY_LEN: usize = 256 * 1024;
 /// The number of batches whose garbage is freed together.
 const GARBAGE_BATCHES: usize = 16;
@@ -133,7 +134,8 @@ impl StateMachine {
         // Wait until the old data is freed, because memory may not hold both data sets.
         for unloading in self.unloading.drain(..) {
             let _ = unloading.join();
-            // The loading threads use other arenas, and would not reuse the freed pages.
+            // Return the freed pages to the system: the loading threads use other allocator arenas,
+            // and would not reuse them.
             let _ = pontoon_common::memory::purge();
         }
 
@@ -272,8 +274,8 @@ impl StateMachine {
                     let id = LogId::new_term_index(e.id.term, e.id.index);
                     let mut core = self.engine.lock();
                     match codec::entry_from_parts(id, e.kind, e.body)?.payload {
-                        // A flushed store lacks only the parts of an incomplete batch, which yield
-                        // no rows.
+                        // After the flush, the only entries missing from the store belong to an
+                        // incomplete multi-entry batch, and produce no rows.
                         EntryPayload::Normal(payload) => {
                             let applied = core.apply(e.id.index, e.id.term, &payload.0)?;
                             anyhow::ensure!(
@@ -370,8 +372,9 @@ impl RaftStateMachine<Config> for StateMachine {
                             || core.within_batch()
                             || core.is_much(LARGE_ENTRY_LEN as u64, payload);
                         let mut apply = || core.apply(index, term, payload);
-                        // This thread also answers heartbeats. A large batch would block them on
-                        // all standbys at the same time.
+                        // This thread also answers heartbeats, so move other tasks off it for a
+                        // large batch. Otherwise all standbys would stop answering at the same
+                        // time.
                         let applied = if large {
                             background::in_place(apply)
                         } else {
@@ -382,14 +385,16 @@ impl RaftStateMachine<Config> for StateMachine {
                     _ => core.apply_other(index, term),
                 };
 
-                // A large batch may have replaced as much data as it wrote, so free that at once.
+                // A large batch may have replaced as much data as it wrote, so free the replaced
+                // data at once.
                 let free_now = applied.rows.is_empty() || applied.rows.weight() > LARGE_ENTRY_LEN;
                 if applied.complete {
                     let position = self.position(&core, index, term, applied.digest);
                     self.store.submit(applied.rows, position);
                 }
                 if !was_serving && core.serves() {
-                    // Do this under the same lock, so that it precedes every client's command.
+                    // Raise the cluster version before releasing the lock, so that the change
+                    // precedes every client's command.
                     super::cluster_version::raise(&mut core);
                 }
                 (applied.garbage, free_now)
@@ -398,8 +403,8 @@ impl RaftStateMachine<Config> for StateMachine {
             let pending_garbage = self.pending_garbage.get_mut();
             self.freed.add(garbage.objects());
             pending_garbage.append(garbage);
-            // Waking the thread costs more than freeing a typical batch. Large values are sent at
-            // once.
+            // Collect the garbage of several batches, because waking the garbage thread costs more
+            // than freeing a typical batch. Large values are sent at once.
             if free_now || pending_garbage.len() >= GARBAGE_BATCHES || pending_garbage.objects() > 0
             {
                 let _ = self.garbage.send(std::mem::take(pending_garbage));
@@ -420,8 +425,8 @@ impl RaftStateMachine<Config> for StateMachine {
         self.snapshots.builder()
     }
 
-    /// Raft answers no request, not even a vote, until this returns. The data is therefore loaded
-    /// later.
+    /// Installs a snapshot in the store, but defers loading it into memory: Raft answers no
+    /// request, not even a vote, until this returns.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
@@ -515,8 +520,8 @@ pub(crate) fn load_data(
     };
     let cuts = store.cuts()?;
 
-    // Access data is not stored, so each key counts as created at the store's position. The
-    // encoding of that time depends on the eviction policy.
+    // The access statistics for eviction are not stored, so treat each key as created at the
+    // store's cluster time. The encoding of that time depends on the eviction policy.
     let policy = rows::system_row(Table::Settings as u8, b"maxmemory-policy");
     if let Some(name) = store.row(&policy)? {
         let policy = evict::Policy::parse(&String::from_utf8_lossy(&name));

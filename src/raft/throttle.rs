@@ -18,19 +18,21 @@ const RATE_UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const BURST_MAX: Duration = Duration::from_millis(10);
 /// Replication counts as slowed down if replies take this many times as long as usual.
 const SLOWDOWN_FACTOR: f64 = 1.5;
-/// A margin in seconds that is added to that threshold, so that tiny differences are ignored.
+/// A margin in seconds that is added to the [`SLOWDOWN_FACTOR`] threshold, so that tiny differences
+/// in reply time are ignored.
 const SLOWDOWN_MIN_SECONDS: f64 = 0.000_5;
-/// The factors by which a rate rises at each update: up to its usual value, and beyond that while
-/// clients write.
+/// The factor by which a transfer's rate rises at each update, unless replication has slowed down.
 const RECOVERY_FACTOR: f64 = 1.25;
+/// Limits the rise per update once a transfer is above its normal rate while clients write.
 const PROBE_FACTOR: f64 = 1.05;
 /// This many new entries between two samples mean that clients are writing. An idle leader logs
 /// only two entries per second.
 const BUSY_ENTRIES: u64 = 2;
-/// A follower that lacks fewer committed entries is merely the slower of two.
+/// The minimum number of committed entries that a follower must lack to count as far behind. A
+/// smaller lag is normal for the slower of two followers.
 const CATCH_UP_LAG_MIN: u64 = 64;
-/// A transfer to a member may always be this many times as fast as the log grows. The log that
-/// accumulates meanwhile then stays smaller than the transfer, and within its cap.
+/// The minimum rate of a transfer to a member, as a multiple of the log's growth rate. The log that
+/// accumulates during the transfer then stays smaller than the transfer, and within its cap.
 const LOG_RATE_FACTOR: f64 = 2.0;
 
 /// Tracks whether clients are writing, and how long followers take to acknowledge entries.
@@ -41,7 +43,8 @@ pub struct Load(Mutex<LoadStats>);
 struct LoadStats {
     /// The moving average of the reply time over about 16 replies, in seconds.
     recent_latency: f64,
-    /// The same average over thousands of replies, sampled only while no transfer runs.
+    /// The moving average of the reply time over thousands of replies, in seconds. It is sampled
+    /// only while no transfer runs.
     usual_latency: f64,
     last_reply_at: Option<Instant>,
     /// The number of transfers in progress.
@@ -107,17 +110,18 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// For a snapshot that another node needs.
+    /// Creates the rate limiter for sending a snapshot to another node.
     pub fn for_snapshot(load: Arc<Load>) -> Throttle {
         Throttle::new(load, limits::SNAPSHOT_RATE_BUSY, true)
     }
 
-    /// For the log that a lagging follower needs.
+    /// Creates the rate limiter for sending the log to a lagging follower.
     pub fn for_catch_up(load: Arc<Load>) -> Throttle {
         Throttle::new(load, limits::CATCH_UP_RATE, true)
     }
 
-    /// For a full backup of `bytes`. Only the next archiving of the log waits for it.
+    /// Creates the rate limiter for a full backup of `bytes` bytes. A backup is not urgent, because
+    /// only the next archiving of the log waits for it.
     pub fn for_full_backup(load: Arc<Load>, bytes: u64) -> Throttle {
         let in_time = bytes as f64 / limits::BASE_TIME.as_secs_f64();
         Throttle::new(load, in_time.max(limits::SNAPSHOT_RATE_MIN), false)
@@ -161,7 +165,8 @@ impl Throttle {
     }
 
     fn next_rate(&mut self, now: Instant) -> f64 {
-        // Rising from the achieved rate keeps the limit close enough that halving it has an effect.
+        // Base increases on the achieved rate. A limit far above that rate could be halved without
+        // slowing the transfer.
         let achieved = self.sent as f64 / now.duration_since(self.updated_at).as_secs_f64();
         let stats = self.load.0.lock();
         let was_busy = std::mem::replace(&mut self.was_busy, stats.is_busy);
@@ -212,9 +217,10 @@ impl CatchUp {
         self.start.is_some()
     }
 
-    /// Whether a request that ends with entry `last` may be throttled. That requires that entries
-    /// commit without this follower, and that it receives two for each new one. If nothing commits,
-    /// either no client writes or the commits are waiting for this follower.
+    /// Whether a request that ends with entry `last` may be throttled. Entries must be committing
+    /// without this follower, and it must receive at least two entries for each newly committed
+    /// one. If nothing commits, either no client writes or the commits are waiting for this
+    /// follower.
     pub(crate) fn may_throttle(&mut self, last: u64, committed: u64) -> bool {
         let before = std::mem::replace(&mut self.committed, committed);
         if committed < last.saturating_add(CATCH_UP_LAG_MIN) {

@@ -40,7 +40,7 @@ pub enum Error {
         what: &'static str,
         /// The declared value.
         claimed: usize,
-        /// The bytes that remain.
+        /// The number of bytes that remain in the message.
         left: usize,
     },
     /// A field has an unknown tag.
@@ -48,10 +48,10 @@ pub enum Error {
     Tag {
         /// The name of the field.
         what: &'static str,
-        /// The byte found.
+        /// The unknown tag.
         tag: u8,
     },
-    /// Bytes after the message.
+    /// This many unexpected bytes follow a complete message.
     #[error("{0} bytes follow a complete message")]
     Trailing(usize),
     /// A membership has invalid JSON.
@@ -83,7 +83,7 @@ pub enum Kind {
     SnapshotReply = 9,
     /// A standby asks for a read index.
     ReadIndex = 10,
-    /// The read index.
+    /// The leader's reply, which holds the read index.
     ReadIndexReply = 11,
 }
 
@@ -142,7 +142,7 @@ fn decode_flag(buf: &mut Bytes, what: &'static str) -> Result<bool, Error> {
     }
 }
 
-/// Bytes that an entry takes within an AppendEntries.
+/// Returns the encoded size of an entry within an AppendEntries message, in bytes.
 pub fn entry_len(entry: &Entry) -> usize {
     4 + codec::entry_len(entry)
 }

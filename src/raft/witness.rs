@@ -86,9 +86,9 @@ impl Group {
         self.watchdog.is_some()
     }
 
-    /// Checks that each witness's log continues the store of each data node, among the voters that
-    /// result from removing `removed` and adding `added`. A witness has no snapshot to send, so it
-    /// could not bring a data node across a gap.
+    /// Checks that there is no gap between any data node's store and any witness's log, among the
+    /// voters that result from removing `removed` and adding `added`. A witness has no snapshot to
+    /// send, so a data node could not catch up from it across a gap.
     ///
     /// # Errors
     /// Names the node that is behind or did not answer.
@@ -142,7 +142,8 @@ impl Group {
     /// it.
     pub(super) async fn watch_leader(self: Arc<Self>, watchdog: Arc<Watchdog>) {
         let mut metrics = self.raft.server_metrics();
-        // Both actions are retried until they succeed. Only the first attempt is logged.
+        // Elections and leadership transfers are retried until they succeed. These variables keep
+        // the retries from being logged again.
         let mut logged_election = false;
         let mut logged_failure = None;
 

@@ -42,7 +42,7 @@ pub trait Directory: Send + Sync {
     fn checkpoint(&self, to: &Path) -> Result<(), Error>;
     /// Visits the rows from `from` up to but excluding `to`, in ascending order.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> Result<(), Error>;
-    /// Keys that divide the rows into parts of about the same size.
+    /// Returns keys that divide the rows into parts of about the same size.
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error>;
     /// The number of sorted runs that await compaction.
     fn runs(&self) -> u64;
@@ -51,7 +51,7 @@ pub trait Directory: Send + Sync {
     /// Whether a compaction would free much space. `data_bytes` is the size of the data set, in
     /// bytes.
     fn worth_merging(&self, data_bytes: u64) -> bool;
-    /// Compacts all runs into one. Blocks.
+    /// Compacts all sorted runs into one. Blocks until the compaction has finished.
     fn merge_all(&self);
     /// Pauses or resumes automatic compactions, which could use up a nearly full disk.
     fn hold_merges(&self, _held: bool) {}

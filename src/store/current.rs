@@ -103,8 +103,8 @@ pub(crate) fn create(
     create_in_steps(root, initialize, |_| Ok(()))
 }
 
-/// Starts a replacement: syncs `received` and renames it to the next `data-N`. Returns the new
-/// path, which is not current yet.
+/// Starts replacing the store's directory: syncs `received` and renames it to the next `data-N`.
+/// Returns the new path, which is not the current directory yet.
 pub(crate) fn adopt(root: &Path, received: &Path, live: &Path) -> Result<PathBuf, Error> {
     sync_tree(received)?;
     let next = live

@@ -27,20 +27,20 @@ pub enum Error {
         dir.display()
     )]
     Format {
-        /// The directory.
+        /// The store's directory.
         dir: PathBuf,
-        /// The version byte found.
+        /// The format version found in the store.
         found: u8,
         /// The version byte that this binary writes.
         expected: u8,
     },
-    /// Another process, or another `Store` of this one, has the directory open.
+    /// Another process, or another `Store` in this process, has the directory open.
     #[error(
         "the store in {} is already in use; stop the other process first ({what})",
         dir.display()
     )]
     InUse {
-        /// The directory.
+        /// The store's directory.
         dir: PathBuf,
         /// RocksDB's error message.
         what: String,
@@ -48,7 +48,7 @@ pub enum Error {
     /// The disk is full. The existing data is intact, and the operation may be retried.
     #[error("the store in {} is out of disk space: {what}", dir.display())]
     Full {
-        /// The directory.
+        /// The directory in which the operation failed.
         dir: PathBuf,
         /// The operation and the system's error message.
         what: String,
@@ -56,7 +56,7 @@ pub enum Error {
     /// Any other system error, such as a denied permission or a failed read.
     #[error("the store in {} failed: {what}", dir.display())]
     Io {
-        /// The directory.
+        /// The directory in which the operation failed.
         dir: PathBuf,
         /// The operation and the system's error message.
         what: String,
@@ -76,7 +76,8 @@ impl Error {
         let dir = dir.to_path_buf();
         match error.kind() {
             rocksdb::ErrorKind::Corruption => Self::Damage { dir, what },
-            // Check this first, because the path in the message may contain the words below.
+            // Check for a full disk first, because a path in the message may contain a word that
+            // the later arms match, such as "LOCK".
             rocksdb::ErrorKind::IOError if what.contains(NO_SPACE) => Self::Full { dir, what },
             rocksdb::ErrorKind::IOError if what.contains("lock ") || what.contains("LOCK") => {
                 Self::InUse { dir, what }

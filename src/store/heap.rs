@@ -11,7 +11,8 @@ unsafe extern "C" {
     safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
 }
 
-/// By itself, glibc returns only the free pages at the end of a heap.
+/// Returns all free heap pages to the system. By itself, glibc returns only those at the end of a
+/// heap.
 pub(super) fn trim() {
     #[cfg(target_env = "gnu")]
     malloc_trim(0);

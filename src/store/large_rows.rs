@@ -10,14 +10,15 @@ use pontoon_common::memory::{self, StoreReservation};
 use super::backend::Directory;
 use super::{RowOp, WriteBatch};
 
-/// The copies of a row in memory while RocksDB writes it: as read, in a block, and compressed.
+/// The number of copies of a row in memory while RocksDB writes it: the input, the uncompressed
+/// block and the compressed block.
 const WRITE_COPIES: usize = 3;
 
-/// Rows below this size, in bytes, need no special care.
+/// The minimum size in bytes of a large row. No memory is reserved for writing smaller rows.
 const LARGE_ROW: usize = memory::STEP;
 
-/// The large rows that wait to be written. From the moment they are queued they hold a reservation,
-/// so that no request is admitted to the memory that RocksDB is about to need.
+/// Reserves memory for the large rows that are queued for writing, so that client requests cannot
+/// take the memory that RocksDB is about to need.
 #[derive(Debug, Default)]
 pub(super) struct QueuedLargeRows {
     largest_row: usize,
@@ -43,7 +44,7 @@ impl QueuedLargeRows {
 /// The large rows that were written since the last compaction.
 #[derive(Default)]
 pub(super) struct LargeRows {
-    /// The sum of each run's largest row, in bytes.
+    /// The sum of the sizes of the largest row in each sorted run, in bytes.
     bytes: usize,
     /// The number of uncompacted runs after the last write.
     runs: u64,

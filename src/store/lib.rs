@@ -67,9 +67,10 @@ pub struct Options {
     /// The size in bytes at which the write buffer is flushed. A larger buffer coalesces more
     /// changes, but two buffers may be in memory at once.
     pub window_bytes: usize,
-    /// The unwritten bytes above which [`Store::over_limit`] returns true.
+    /// The number of unwritten bytes above which [`Store::over_limit`] returns true.
     pub backlog_bytes: usize,
-    /// The longest that a row waits to be written. Positions without rows wait six times as long.
+    /// The maximum time that a row waits to be written. If only the log position has changed, the
+    /// write is delayed six times as long.
     pub flush_interval: Duration,
     /// The storage backend.
     pub base: Arc<dyn Backend>,
@@ -153,12 +154,13 @@ impl Store {
         self.shared.submit(rows, position);
     }
 
-    /// Bytes submitted and not yet written.
+    /// The number of bytes submitted and not yet written.
     pub fn backlog(&self) -> usize {
         self.shared.backlog()
     }
 
-    /// Whether the backlog exceeds its limit. If so, propose nothing until [`Store::room`] returns.
+    /// Whether the backlog exceeds its limit. If so, the caller must propose no log entries until
+    /// [`Store::room`] returns.
     pub fn over_limit(&self) -> bool {
         self.shared.over_limit()
     }
@@ -187,8 +189,8 @@ impl Store {
             .is_ok_and(|db| self.shared.lacks_room(&*db))
     }
 
-    /// Whether enough rows were deleted to justify [`Store::reclaim`], which also describes
-    /// `data_bytes`.
+    /// Whether enough rows were deleted to justify [`Store::reclaim`]. `data_bytes` is the size of
+    /// the data set, in bytes.
     pub fn is_worth_reclaiming(&self, data_bytes: u64) -> bool {
         self.shared
             .db()
@@ -269,8 +271,8 @@ impl Store {
         self.call_blocking(|reply| Request::Install(from, reply))
     }
 
-    /// Passes every row on disk to `on_row` with the number of its part, using `threads` threads.
-    /// Blocks, and returns the number of rows.
+    /// Reads all rows on disk with `threads` threads, and calls `on_row(part, key, value)` for
+    /// each. Blocks, and returns the number of rows.
     ///
     /// The ascending keys in `cuts` divide the rows into parts: part 0 ends before the first cut,
     /// and part `i` starts at cut `i - 1`. One thread delivers each part, in key order. Use several
@@ -332,7 +334,7 @@ impl Store {
             return false;
         };
 
-        // The output is about as large as the data set, and no larger than the input.
+        // The compaction's output is about as large as the data set, and no larger than its input.
         let needed_bytes = db
             .disk_bytes()
             .min((data_bytes + data_bytes / 2).saturating_add(self.shared.window_bytes as u64));

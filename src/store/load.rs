@@ -65,7 +65,7 @@ where
     Ok(rows.into_inner())
 }
 
-/// Visits the rows on disk from `from` and before `to`, in ascending order. Blocks.
+/// Visits the rows on disk from `from` up to but excluding `to`, in ascending order. Blocks.
 ///
 /// # Errors
 /// As [`Store::load`].

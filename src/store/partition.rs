@@ -1,24 +1,25 @@
 //! Divides the key range into parts of similar size, so that several threads can load it.
 //!
-//! Each sorted run may span all keys, so file boundaries say little. The cuts are instead found by
-//! bisection on RocksDB's size estimates.
+//! Each sorted run may span all keys, so file boundaries make poor split points. The split keys
+//! ("cuts") are instead found by bisection on RocksDB's size estimates.
 //!
 //! Invariant: cuts ascend strictly. A poor estimate only makes the parts uneven.
 
-/// The smallest part, in bytes. A smaller one does not repay the cost of opening its iterators.
+/// The minimum size of a part, in bytes. A smaller part is not worth the cost of opening its
+/// iterators.
 const PART_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const PARTS_MAX: u64 = 32;
-/// Keys that share a longer prefix stay in one part.
+/// The maximum length of a split key, in bytes. Keys that share a longer prefix stay in one part.
 const CUT_LEN_MAX: usize = 64;
 
-/// The first keys of all parts but the first. `bytes_before` estimates the size of the rows that
-/// sort before a key.
+/// Returns the keys at which to split `total` bytes of rows into parts. `bytes_before` estimates
+/// the size of the rows that sort before a key.
 pub(crate) fn cuts(
     total: u64,
     threads: usize,
     bytes_before: impl Fn(&[u8]) -> u64,
 ) -> Vec<Vec<u8>> {
-    // More parts than threads, so that the threads finish at about the same time.
+    // Use more parts than threads, so that the threads finish at about the same time.
     let parts = (total / PART_BYTES_MIN)
         .min(PARTS_MAX)
         .min(4 * threads as u64);
@@ -29,7 +30,8 @@ pub(crate) fn cuts(
     cuts
 }
 
-/// A key with `offset` bytes before it, or up to `tolerance` fewer.
+/// Searches for a key such that the rows before it total between `offset - tolerance` and `offset`
+/// bytes.
 fn key_at(offset: u64, tolerance: u64, bytes_before: impl Fn(&[u8]) -> u64) -> Vec<u8> {
     let mut key = Vec::new();
     for at in 0..CUT_LEN_MAX {

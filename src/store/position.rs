@@ -16,15 +16,15 @@ const FIXED_LEN: usize = 1 + 5 * 8 + 16;
 pub struct Position {
     /// Raft index of the last applied entry.
     pub index: u64,
-    /// Raft term of that entry.
+    /// Raft term of the last applied entry.
     pub term: u64,
-    /// The current epoch after that entry.
+    /// The current epoch as of the last applied entry.
     pub epoch: u64,
-    /// Sequence number of the last batch applied in that epoch.
+    /// Sequence number of the last batch applied in `epoch`.
     pub sequence: u64,
-    /// The cluster time after that entry, in Unix milliseconds.
+    /// The cluster time as of the last applied entry, in Unix milliseconds.
     pub service_time_ms: u64,
-    /// The digest of the data set after that entry.
+    /// The digest of the data set as of the last applied entry.
     pub digest: u128,
     /// The last membership and its log id, encoded by the caller.
     pub membership: Bytes,

@@ -9,7 +9,8 @@ use rocksdb::{DB, DBRawIterator, ReadOptions};
 
 use super::{Error, rocks};
 
-/// Bytes that a cursor reads ahead in each run. Several cursors are open at once.
+/// The number of bytes that a cursor reads ahead in each sorted run. It is small because several
+/// cursors are open at once.
 const READAHEAD: usize = 64 * 1024;
 
 /// An open checkpoint.

@@ -3,7 +3,8 @@
 //! RocksDB's bindings can cancel only all background work, and only until the database is reopened.
 //! Reads, ingestion and checkpoints need no background work, so they continue meanwhile.
 //!
-//! Invariant: compactions write about [`CHECK_BYTES`] of values at most between two checks.
+//! Invariant: a compaction writes at most about [`CHECK_BYTES`] of rows between two checks of the
+//! free space.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -16,12 +17,12 @@ const CHECK_BYTES: usize = 256 * 1024;
 /// The disk space that compactions must leave free.
 #[derive(Clone)]
 pub struct Reserve {
-    /// Returns the free bytes of the disk, quickly.
+    /// Returns the number of free bytes on the disk. Compactions call it often, so it must be fast.
     pub free: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// The bytes that RocksDB's automatic compactions leave.
+    /// The number of bytes that RocksDB's automatic compactions must leave free.
     pub automatic: u64,
-    /// The bytes that a requested compaction leaves. It frees the space of deleted rows, so it may
-    /// use more.
+    /// The number of bytes that a manual compaction must leave free. It can be below `automatic`,
+    /// because a manual compaction frees the space of deleted rows.
     pub requested: u64,
 }
 
@@ -35,8 +36,9 @@ pub(super) struct CompactionGuard {
 }
 
 impl CompactionGuard {
-    /// The owner of `db` must wait for its background work before it drops it. Otherwise a
-    /// compaction could hold the last reference, and would wait for itself.
+    /// Starts enforcing `reserve` on `db`. The owner must wait for RocksDB's background work before
+    /// dropping `db`. Otherwise a compaction could drop the last reference, and deadlock waiting
+    /// for itself to finish.
     pub(crate) fn enforce(&self, db: &Arc<DB>, reserve: Reserve) {
         let _ = self.target.set((Arc::downgrade(db), reserve));
     }
@@ -45,7 +47,8 @@ impl CompactionGuard {
         self.cancelled.load(Relaxed)
     }
 
-    /// Runs a requested compaction.
+    /// Runs the manual compaction `compact`, with [`Reserve::requested`] as the space to leave
+    /// free.
     pub(crate) fn run_requested(&self, compact: impl FnOnce()) {
         self.requested.fetch_add(1, Relaxed);
         compact();

@@ -56,19 +56,20 @@ const AMPLIFICATION_PERCENT: i32 = 150;
 const FILE_BYTES: u64 = 32 * 1024 * 1024;
 /// The size of a data block, in bytes. Large blocks suit rows that are only ever scanned.
 const BLOCK_BYTES: usize = 16 * 1024;
-/// How fast LZ4 skips data without matches. At the default of 1, values that do not compress cost a
-/// fifth of the store's CPU time.
+/// LZ4's acceleration factor, which sets how fast it skips data without matches. At the default of
+/// 1, incompressible values cost a fifth of the store's CPU time.
 const LZ4_ACCELERATION: i32 = 12;
 /// The longest expected delay between RocksDB counting a background error and logging its cause.
 const ERROR_REPORT_DELAY: Duration = Duration::from_millis(200);
-/// A file that is being written is synced after every this many bytes.
+/// The number of bytes written to an SST file between two syncs.
 const SYNC_BYTES: u64 = 1024 * 1024;
 /// The readahead for each run during a compaction, in bytes.
 const COMPACTION_READAHEAD: usize = 256 * 1024;
 /// The readahead for each run during a load, in bytes.
 pub(crate) const LOAD_READAHEAD: usize = 512 * 1024;
 
-/// The size of an index as a fraction of its file, for keys of up to about 50 bytes.
+/// An SST file's size divided by this estimates the size of its index, for keys of up to about 50
+/// bytes.
 const INDEX_SIZE_DIVISOR: u64 = 256;
 
 /// The state that a database shares with its options and callbacks.
@@ -85,7 +86,8 @@ impl Default for Context {
     fn default() -> Context {
         let mut cache = LruCacheOptions::default();
         cache.set_capacity(limits::STORE_CACHE_BYTES);
-        // An index that is larger than its shard would be read again at every use.
+        // Use a single cache shard. An SST index that is larger than its shard would be read from
+        // disk again at every use.
         cache.set_num_shard_bits(0);
 
         Context {
@@ -134,7 +136,8 @@ impl Db {
         Self::from_opened(db, dir, options, context)
     }
 
-    /// Like [`Self::open`], but compactions wait for `hold_merges(false)` and leave `reserve` free.
+    /// Like [`Self::open`], but automatic compactions stay paused until `hold_merges(false)` is
+    /// called, and all compactions leave `reserve` free on the disk.
     fn open_with_reserve(dir: &Path, reserve: Reserve) -> Result<(Self, Option<Position>), Error> {
         let context: Arc<Context> = Arc::default();
         let mut options = options(Arc::clone(&context));
@@ -207,7 +210,7 @@ impl Db {
         Ok((db, position))
     }
 
-    /// Opens `dir` as [`Self::open_read_only`]; it must hold a position.
+    /// Like [`Self::open_read_only`], but fails if `dir` has no position record.
     fn open_complete(dir: &Path) -> Result<(Self, Position), Error> {
         let (db, position) = Self::open_read_only(dir)?;
         let position =
@@ -240,12 +243,14 @@ impl Db {
         position: &Position,
         throttle: &dyn Fn(),
     ) -> Result<(), rocksdb::Error> {
-        // RocksDB ingests a file by linking it and then removing this name. A process that was
-        // killed in between left both links, and writing to this one would corrupt the live run.
+        // RocksDB ingests the scratch file by hard-linking it and then removing the scratch name. A
+        // process killed in between leaves both links, and overwriting the scratch file would then
+        // corrupt a live SST file.
         let _ = std::fs::remove_file(&self.scratch);
         let mut run = SstFileWriter::create(&self.options);
         run.open(&self.scratch)?;
-        // RocksDB would sync the whole run at once, and the log's syncs would wait behind it.
+        // Sync the file incrementally. RocksDB would sync it all at once, and the log's syncs would
+        // wait behind that.
         let mut file = File::open(&self.scratch)
             .ok()
             .map(|f| IncrementalSyncWriter::new(f, SYNC_BYTES));
@@ -321,7 +326,8 @@ impl Db {
 
 impl Drop for Db {
     fn drop(&mut self) {
-        // See `CompactionGuard::enforce`.
+        // Stop background work first: a compaction that dropped the last reference to the database
+        // would deadlock. See `CompactionGuard::enforce`.
         self.cancel();
     }
 }
@@ -382,8 +388,8 @@ impl Directory for Db {
             // On a full disk, the partial run would occupy the space that deletes need.
             let _ = std::fs::remove_file(&self.scratch);
         }
-        // This matters most after a failure: deleted files occupy space for as long as they are
-        // open.
+        // Release the handles of deleted files even if the write failed: the disk may be full, and
+        // deleted files occupy space for as long as they are open.
         self.track_files();
         written.map_err(|e| Error::rocks(&self.dir, &e))
     }
@@ -409,7 +415,8 @@ impl Directory for Db {
 
     /// Uses hard links if `to` is on the same file system.
     fn checkpoint(&self, to: &Path) -> Result<(), Error> {
-        // Memtables are always empty, and a flush would fail once compactions are cancelled.
+        // `u64::MAX` makes the checkpoint skip the memtable flush. Memtables are always empty, and
+        // a flush would fail once background work has been cancelled.
         Checkpoint::new(&*self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(to, u64::MAX))
             .map_err(|e| Error::rocks(to, &e))?;
@@ -417,8 +424,8 @@ impl Directory for Db {
     }
 
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error> {
-        // Each estimate reads an index of every run. No data is loaded yet, so there is enough
-        // memory to cache them all.
+        // Each size estimate reads an index of every sorted run, so enlarge the cache to hold all
+        // indexes. There is enough memory, because no data is loaded yet.
         let mut cache = self.context.cache.clone();
         let indexes = (self.disk_bytes() / INDEX_SIZE_DIVISOR) as usize;
         cache.set_capacity(indexes.max(limits::STORE_CACHE_BYTES));
@@ -446,8 +453,8 @@ impl Directory for Db {
         self.int_property("rocksdb.live-sst-files-size")
     }
 
-    /// Estimates the share of deleted rows. Automatic compactions are triggered by new data, so
-    /// none may follow a mass deletion.
+    /// Returns whether a large share of the rows is deleted. Only new data triggers automatic
+    /// compactions, so a mass deletion may need a manual one.
     fn worth_merging(&self, data_bytes: u64) -> bool {
         let files = self.db.live_files().unwrap_or_default();
         let removed: u64 = files.iter().map(|file| file.num_deletions).sum();
@@ -456,7 +463,7 @@ impl Directory for Db {
         removed * 4 > rows || (removed > 0 && self.disk_bytes() > 2 * data_bytes + FILE_BYTES)
     }
 
-    /// Needs temporary disk space as large as its output.
+    /// Compacts all sorted runs into one. Needs temporary disk space as large as the output.
     fn merge_all(&self) {
         let compact = || self.db.compact_range::<&[u8], &[u8]>(None, None);
         self.context.guard.run_requested(compact);
@@ -496,8 +503,8 @@ impl Directory for Db {
 
         match (failed(), self.context.corruption.get()) {
             (0, _) => Ok(()),
-            // A restart might miss this corruption: a load skips deleted rows, which a compaction
-            // reads.
+            // Report the corruption now, because a restart might miss it: loading skips the deleted
+            // rows that a compaction reads.
             (_, Some(what)) => Err(Error::damage(&self.dir, what.clone())),
             (count, None) => Err(Error::Io {
                 dir: self.dir.clone(),
@@ -509,7 +516,7 @@ impl Directory for Db {
         }
     }
 
-    /// Keeps closing from waiting for a long compaction.
+    /// Cancels background work, so that closing the database does not wait for a long compaction.
     fn cancel(&self) {
         self.db.cancel_all_background_work(true);
     }
@@ -534,7 +541,8 @@ fn check_present(dir: &Path) -> Result<(), Error> {
 }
 
 fn options(context: Arc<Context>) -> rocksdb::Options {
-    // A compaction would otherwise allocate a whole file in one step, past the guard's checks.
+    // With fallocate, a compaction would allocate a whole file in one step and bypass the
+    // free-space checks of `CompactionGuard`.
     let mut options = rocksdb::Options::default()
         .get_options_from_string("allow_fallocate=false")
         .expect("a valid option");
@@ -567,8 +575,8 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     options.set_hard_pending_compaction_bytes_limit(0);
     options.set_target_file_size_base(FILE_BYTES);
     options.set_compaction_readahead_size(COMPACTION_READAHEAD);
-    // One flush and two compactions. A compaction of all data takes longer the more there is, so a
-    // second one must merge the new runs meanwhile, or writes would stop at `STORE_RUNS_MAX`.
+    // Allow one flush job and two compaction jobs. During a long compaction of all data, a second
+    // compaction must merge the new runs, or writes would stop at `STORE_RUNS_MAX`.
     options.set_max_background_jobs(3);
     options.set_max_subcompactions(1);
     // The filter keeps every row. It is the only hook that a compaction calls between rows.
@@ -578,8 +586,8 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
         CompactionDecision::Keep
     });
 
-    // Intermediate runs are soon rewritten. RocksDB also applies the bottommost setting to new
-    // runs.
+    // Do not compress intermediate runs, because they are soon rewritten. RocksDB applies the
+    // bottommost compression to newly written runs as well.
     options.set_compression_type(DBCompressionType::None);
     options.set_bottommost_compression_type(DBCompressionType::Lz4);
     options.set_bottommost_compression_options(0, -LZ4_ACCELERATION, 0, 0, true);
@@ -592,11 +600,12 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     table.set_cache_index_and_filter_blocks(true);
     options.set_block_based_table_factory(&table);
 
-    // Memtables hold the format row once and then nothing.
+    // Keep the memtable small: only the format row passes through it, when the store is created.
     options.set_write_buffer_size(256 * 1024);
     // Leave a margin for the files that are open briefly while a run is written or compacted.
     options.set_max_open_files(limits::STORE_OPEN_FILES_MAX as i32 - 128);
-    // Each shard would round its share of that limit up.
+    // Use a single table cache shard, because each shard rounds its share of the open-file limit
+    // up.
     options.set_table_cache_num_shard_bits(0);
     // Every checkpoint copies the manifest, which would otherwise grow without limit.
     options.set_max_manifest_file_size(4 * 1024 * 1024);
@@ -666,10 +675,11 @@ mod tests {
 
         let db = DB::open(&options, temp.path()).unwrap();
         let (db, _) = Db::from_opened(db, temp.path(), options, Arc::default()).unwrap();
-        // Dropped before the database, which waits for its compactions.
+        // This guard must be dropped before the database, whose drop waits for the blocked
+        // compaction.
         let _closed = gate.lock();
 
-        // The format record is a run too.
+        // The format row already forms one run, so the first compaction needs one write fewer.
         for (key, runs) in [
             (b"old", COMPACTION_TRIGGER - 1),
             (b"new", COMPACTION_TRIGGER + 4),

@@ -32,7 +32,7 @@ pub trait Files {
 /// An open checkpoint.
 pub struct Checkpoint<'a> {
     files: &'a dyn Files,
-    /// The files of a run are in key order, and do not overlap.
+    /// The table files of each sorted run. Within a run they are in key order and do not overlap.
     runs: Vec<Vec<TableFile>>,
 }
 

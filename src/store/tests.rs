@@ -657,7 +657,7 @@ fn a_failed_write_is_fatal_once_and_nobody_hangs() {
     submit(&store, 1..=10);
     store.flush_blocking().unwrap();
 
-    // The next run has no directory to be written to.
+    // Delete the data directory, so that the next flush fails.
     fs::remove_dir_all(current::find(temp.path()).unwrap().unwrap()).unwrap();
     submit(&store, 11..=20);
     assert!(store.flush_blocking().is_err());

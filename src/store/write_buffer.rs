@@ -17,10 +17,11 @@ use super::large_rows::QueuedLargeRows;
 /// Batches of up to this many bytes are copied into a shared buffer instead of being kept
 /// separately.
 const SMALL_BATCH_LEN: usize = 4096;
-/// The maximum size of such a shared buffer, in bytes.
+/// The maximum size of a buffer into which small batches are copied, in bytes.
 const SHARED_BUFFER_LEN: usize = 1024 * 1024;
 
-/// How many rows ahead memory is prefetched: in key order, the rows are scattered.
+/// The number of rows to prefetch ahead while draining. Rows that are adjacent in key order are
+/// scattered in memory.
 const PREFETCH_DISTANCE: usize = 8;
 
 /// The batches submitted since the last run, in order.
@@ -40,13 +41,16 @@ const PREFIX_PASSES: u32 = 4;
 /// A reference to one change. Slots are ordered by a part of the key, then by submission order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Slot {
-    /// The first bytes of the key after those that all compared keys share; see [`prefix`].
+    /// A sort key made of the first key bytes after the common prefix of the keys being compared;
+    /// see [`prefix`].
     prefix: u64,
-    /// The buffer's number and, in the lower [`OFFSET_BITS`], the offset in it.
+    /// Where the change is stored: the index of its buffer in the upper bits, and its offset in
+    /// that buffer in the lower [`OFFSET_BITS`].
     location: u64,
 }
 
-/// An offset needs more than 32 bits, because copying a large value can make a batch exceed 4 GiB.
+/// The number of bits of `Slot::location` that hold the offset. It exceeds 32, because copying a
+/// large value can make a batch larger than 4 GiB.
 const OFFSET_BITS: u32 = 40;
 
 impl Slot {
@@ -126,7 +130,7 @@ impl WriteBuffer {
         self.bytes
     }
 
-    /// Takes the reservation for the large rows among the batches.
+    /// Takes the memory reservation for writing this buffer's large rows.
     pub(super) fn take_large_rows(&mut self) -> QueuedLargeRows {
         std::mem::take(&mut self.large_rows)
     }
@@ -184,12 +188,13 @@ impl WriteBuffer {
     /// elements often have equal prefixes. These are sorted again by later bytes, because comparing
     /// whole keys causes cache misses.
     fn sort(&self, points: &mut [Slot], passes_left: u32) {
-        // As one number, two slots are compared without a branch.
+        // Combining both fields into one `u128` lets the sort compare slots without a branch.
         points
             .sort_unstable_by_key(|slot| u128::from(slot.prefix) << 64 | u128::from(slot.location));
 
         for group in points.chunk_by_mut(|a, b| a.prefix == b.prefix) {
-            // Equal whole keys are changes of one row, and are already in submission order.
+            // If the prefix covers the whole key, the group holds changes of a single row, which
+            // are already in submission order.
             if group.len() == 1 || group[0].covers_whole_key() {
                 continue;
             }

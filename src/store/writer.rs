@@ -30,17 +30,18 @@ const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The pause after each MiB of a run, which adds 0.8 s to a run of 16 MiB. Without it, every sync
 /// of the log would wait for a sync of the run until the run is complete.
 const WRITE_DELAY: Duration = Duration::from_millis(50);
-/// A write is throttled only while the backlog, including that write, exceeds one write buffer by
-/// at most this fraction. Clients without pipelining rarely produce more. With a larger backlog,
-/// throttling would make clients wait.
+/// A write is throttled only while the backlog, including that write, is at most `window_bytes +
+/// window_bytes / DELAY_BACKLOG_DIVISOR`. Clients without pipelining rarely produce more. With a
+/// larger backlog, throttling would make clients wait.
 const DELAY_BACKLOG_DIVISOR: usize = 8;
-/// Positions without rows, which only advance the cluster time, are flushed this many times less
-/// often than rows.
+/// The factor by which the flush interval grows when no rows are queued and only the position has
+/// changed, as when entries just advance the cluster time.
 const IDLE_FACTOR: u32 = 6;
 /// The nice value of the writer's and RocksDB's threads, so that they yield to those that serve
 /// clients.
 const NICENESS: i32 = 5;
-/// The store is idle when fewer bytes than this wait after [`HEALTH_INTERVAL`].
+/// Periodic maintenance treats the store as idle, and releases unused memory, if the backlog is
+/// below this many bytes.
 const IDLE_BYTES: usize = 256 * 1024;
 /// How often compaction is retried while the disk may still be too small for it.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -53,7 +54,7 @@ type Unwritten = (WriteBuffer, Option<Position>);
 
 /// A request to the writer.
 pub(crate) enum Request {
-    /// Write all that was submitted before.
+    /// Write all changes that were submitted before this request.
     Flush(Reply<Option<Position>>),
     /// Flush, then create a checkpoint in this new directory.
     Checkpoint(PathBuf, Reply<Position>),
@@ -157,8 +158,8 @@ impl Shared {
         }
 
         let full = before < self.window_bytes && queue.buffer.bytes() >= self.window_bytes;
-        // Rows have a shorter flush interval than bare positions, so the first row moves the
-        // deadline.
+        // The flush interval is shorter once the buffer holds rows, so the first row must wake the
+        // writer to recompute its deadline.
         let dirty = before == 0 && queue.buffer.bytes() > 0;
         drop(queue);
         if first || full || dirty {
@@ -192,7 +193,7 @@ impl Shared {
         self.backlog.load(Ordering::Relaxed)
     }
 
-    /// Whether no more should be proposed for now.
+    /// Whether the backlog exceeds its limit, so that no more log entries should be proposed.
     pub(crate) fn over_limit(&self) -> bool {
         self.backlog() > self.backlog_limit
     }
@@ -218,7 +219,7 @@ impl Shared {
     /// The writer thread: opens the store, passes the result to `opened`, and writes until it is
     /// closed.
     pub(crate) fn run(&self, opened: impl FnOnce(Result<Option<Position>, Error>)) {
-        // Threads that RocksDB starts while opening inherit this.
+        // The threads that RocksDB starts while opening inherit this priority.
         background::lower_priority(NICENESS);
         let result = self.start();
         let failed = result.is_err();
@@ -358,7 +359,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Checks on compactions, and releases the memory that they and the writes have left behind.
+    /// Checks for failed compactions. If the store is idle, also returns the memory that
+    /// compactions and writes have freed to the system.
     fn maintain(&self) -> Result<(), Error> {
         let db = self.db()?;
         db.health()?;
@@ -402,7 +404,8 @@ impl Shared {
             None => queue.requests.len(),
         };
 
-        // Changes submitted after a request for an exact checkpoint must wait until it is created.
+        // Changes submitted after a request for an exact checkpoint must stay queued until the
+        // checkpoint is created.
         let before = queue.requests.iter_mut().find_map(|request| match request {
             Request::ExactCheckpoint(before, ..) => Some(std::mem::take(&mut **before)),
             _ => None,
@@ -411,8 +414,9 @@ impl Shared {
         (buffer, last, queue.requests.drain(..count).collect())
     }
 
-    /// Whether the current write may be slowed down: no request waits and the backlog is small. On
-    /// a nearly full disk it may not, because an incomplete run uses space and frees none.
+    /// Whether the current write may be slowed down: no request is waiting and the backlog is
+    /// small. Returns `false` on a nearly full disk, because an incomplete run uses space and frees
+    /// none.
     fn may_throttle(&self, queue: &Queue) -> bool {
         let slack = self.window_bytes / DELAY_BACKLOG_DIVISOR;
         queue.requests.is_empty()
@@ -438,7 +442,8 @@ impl Shared {
         self.resume_compactions()?;
 
         let db = self.db()?;
-        // A compaction that does not fit would be wasted. `Store::reclaim` starts one that does.
+        // Pause automatic compactions if their output might not fit on the disk. `Store::reclaim`
+        // starts a compaction once it fits.
         db.hold_merges(self.lacks_room(&*db) && db.runs() < limits::STORE_RUNS_MAX);
         while db.runs() >= limits::STORE_RUNS_MAX && !self.is_crowded() && !db.lacked_room() {
             std::thread::sleep(STALL_POLL_INTERVAL);
@@ -456,7 +461,8 @@ impl Shared {
             if !matches!(error, Error::Full { .. }) || self.closing.load(Ordering::Relaxed) {
                 return Err(error);
             }
-            // A compaction may have filled the disk. When it fails, another must not start at once.
+            // A compaction may have filled the disk. Pause compactions, so that RocksDB does not
+            // start another as soon as that one fails.
             db.hold_merges(true);
             db.health()?;
             if !logged {

@@ -21,15 +21,18 @@ pub trait Disk: Send + Sync + 'static {
     fn free(&self, dir: &Path) -> io::Result<u64>;
 }
 
-/// Like [`Disk::free`], but in constant time. It may rely on the last call of that method.
+/// A function that estimates [`Disk::free`] in constant time. It may reuse the measurement from the
+/// last call of [`Disk::free`].
 pub type FreeEstimate = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
 
-/// The estimate for a disk that is cheap to measure.
+/// Returns a free-space estimator that simply calls [`Disk::free`], for a disk that is cheap to
+/// measure.
 pub fn exact_estimate(disk: Arc<dyn Disk>) -> FreeEstimate {
     Arc::new(move |dir| disk.free(dir))
 }
 
-/// The estimate for a quota, whose measurement walks a directory.
+/// Returns a free-space estimator for a quota. It avoids the directory walk that an exact
+/// measurement needs.
 pub fn quota_estimate(quota: Arc<Quota>) -> FreeEstimate {
     Arc::new(move |dir| quota.free_estimate(dir))
 }
@@ -83,7 +86,8 @@ pub struct Quota {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     limit: u64,
-    /// The bytes in use at the last walk of `dir`, plus those logged since.
+    /// The number of bytes in use at the last walk of `dir`, plus the bytes written to the log
+    /// since.
     used: AtomicU64,
 }
 
@@ -106,7 +110,8 @@ impl Quota {
 
 impl Disk for Quota {
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
-        // The segment is already allocated, but the store will soon write as much.
+        // A write to a preallocated segment uses no new space. Count it anyway, because the store
+        // will soon write about the same number of bytes.
         if path.extension().is_some_and(|extension| extension == "log") {
             self.used.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         }

@@ -14,7 +14,7 @@ pub enum Error {
         file.display()
     )]
     Damage {
-        /// The segment.
+        /// The path of the corrupt segment file, or of the log directory.
         file: PathBuf,
         /// The byte offset in the segment.
         offset: u64,
@@ -24,7 +24,7 @@ pub enum Error {
     /// A segment has a format version that this binary cannot read.
     #[error("{} has format {found}; this version reads format {known}", file.display())]
     Version {
-        /// The segment.
+        /// The path of the segment file.
         file: PathBuf,
         /// The segment's format version.
         found: u32,

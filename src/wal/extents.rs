@@ -1,5 +1,6 @@
-//! A sparse index of the entries on disk, with one element per extent instead of one per entry. It
-//! takes at most 256 KiB per GiB of log, however small the entries are.
+//! A sparse index of the entries on disk, with one element per extent (a byte range of consecutive
+//! records in one segment) instead of one per entry. It takes at most 256 KiB per GiB of log,
+//! however small the entries are.
 //!
 //! Invariants: the extents cover consecutive entries. An extent's bytes may also hold other records
 //! and truncated entries; the last record with a given index is the current one.
@@ -10,15 +11,15 @@ use std::ops::Range;
 use super::index::Slot;
 use super::record;
 
-/// The longest extent that holds more than one entry, in bytes.
+/// The maximum length of an extent in bytes. A larger entry gets an extent of its own.
 const EXTENT_LEN: u32 = 256 * 1024;
 
 /// Consecutive records of one segment, which are read together.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Extent {
-    /// The index of its first entry.
+    /// The log index of the extent's first entry.
     first: u64,
-    /// The value of `Extents::body_bytes` before that entry.
+    /// The value of `Extents::body_bytes` before the extent's first entry was added.
     body_bytes_before: u64,
     pub segment: u32,
     pub start: u32,
@@ -78,8 +79,8 @@ impl Extents {
         self.extents.partition_point(|extent| extent.first <= index) - 1
     }
 
-    /// The extents that hold at least the first `max` bytes of `range`, each with its part of that
-    /// range. All entries of `range` must exist.
+    /// Returns enough extents to cover the first `max` bytes of the entries in `range`. Each extent
+    /// is paired with the indexes of `range` that it holds. All entries of `range` must exist.
     pub(crate) fn select(&self, range: Range<u64>, max: usize) -> Vec<(Extent, Range<u64>)> {
         let mut selected: Vec<(Extent, Range<u64>)> = Vec::new();
         let mut next = range.start;
@@ -87,7 +88,8 @@ impl Extents {
         while next < range.end {
             let position = self.position(next);
             let extent = self.extents[position];
-            // The first extent does not count, because the range may start at its end.
+            // The first extent does not count toward `max`, because the range may start at that
+            // extent's last entry.
             if let Some((second, _)) = selected.get(1)
                 && extent.body_bytes_before - second.body_bytes_before > max as u64
             {
@@ -102,7 +104,8 @@ impl Extents {
         selected
     }
 
-    /// The bytes of all bodies from the extent of the entry `index` on. The entry must exist.
+    /// Returns the total size in bytes of the entry bodies in the extent that holds the entry
+    /// `index` and in all later extents. The entry must exist.
     pub(crate) fn body_bytes_from(&self, index: u64) -> u64 {
         self.body_bytes - self.extents[self.position(index)].body_bytes_before
     }

@@ -124,7 +124,8 @@ impl LogIndex {
         self.extents.push(id.index, slot);
     }
 
-    /// Adds an entry that is not written yet, and returns its ticket.
+    /// Adds an entry that is not written yet. Returns its ticket, a sequence number that identifies
+    /// the entry even if a truncation lets another entry reuse its index.
     pub(crate) fn push(&mut self, entry: &Entry) -> u64 {
         self.push_id(entry.id);
         self.next_ticket += 1;
@@ -188,8 +189,8 @@ impl LogIndex {
         }
     }
 
-    /// Removes entries up to `id`, which may be beyond the last. An id below an earlier one is
-    /// ignored.
+    /// Removes the entries up to and including `id`, which may be beyond the last entry. Does
+    /// nothing if the log is already purged that far.
     pub(crate) fn purge(&mut self, id: Id) {
         if self.state.purged.is_some_and(|p| p.index >= id.index) {
             return;
@@ -216,7 +217,8 @@ impl LogIndex {
         }
     }
 
-    /// Locates the existing entries of `range`: at least one, and all within its first `max` bytes.
+    /// Locates the existing entries of `range` for a read of at most `max` bytes. The first entry
+    /// is selected whatever its size.
     pub(crate) fn select(&self, range: Range<u64>, max: usize) -> Selection {
         let start = range.start.max(self.first);
         let end = range.end.min(self.first + self.len);

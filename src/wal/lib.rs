@@ -149,7 +149,7 @@ enum Op {
         id: Id,
         last: Option<Id>,
     },
-    /// Completes when all earlier operations are on disk.
+    /// Calls `done` when all earlier operations are on disk.
     Flush {
         done: Done,
     },
@@ -379,7 +379,8 @@ impl Log {
         for entry in &entries {
             ticket = inner.index.push(entry);
         }
-        // Tickets are consecutive, so the writer needs only the first entry's.
+        // Each entry has a ticket (a unique sequence number). The tickets are consecutive, so the
+        // writer needs only that of the first entry.
         let ticket = (ticket + 1).saturating_sub(entries.len() as u64);
         inner.queued_bytes += cost;
         self.enqueue(
@@ -584,7 +585,7 @@ impl Log {
         self.shared.options.space.get()
     }
 
-    /// On the leader, records the state of the disk space of the followers that a majority needs.
+    /// On the leader, records the disk-space state of the followers that are needed for a quorum.
     pub fn note_others_space(&self, space: Space) {
         self.shared.options.space.set_others(space);
     }

@@ -30,7 +30,7 @@ impl Collector {
         }
     }
 
-    /// Returns whether all of `entries` fit.
+    /// Adds `entries` until the size limit is reached. Returns whether all of them fit.
     pub(crate) fn extend(&mut self, entries: impl IntoIterator<Item = Entry>) -> bool {
         for entry in entries {
             if !self.entries.is_empty() && entry.body.len() > self.bytes_left {
@@ -48,7 +48,7 @@ struct DiskRead {
     extent: Extent,
     indexes: Range<u64>,
     salt: u64,
-    /// The last of those entries in each term.
+    /// The id of the last entry of each term within `indexes`.
     terms: Vec<Id>,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn read(shared: &Shared, range: Range<u64>, max: usize) -> Result<Vec
                     let what = "the segment was deleted or truncated";
                     return Err(Error::damage(&path, 0u64, what));
                 }
-                // A purge deleted the segment meanwhile.
+                // A purge deleted the segment after the entries were selected, so select again.
                 continue 'select;
             };
             if !collector.extend(read.decode(&path, &bytes)?) {
@@ -121,7 +121,7 @@ impl DiskRead {
         }
     }
 
-    /// The offset and header of each wanted entry.
+    /// Returns the offset and record header of each entry in `self.indexes`.
     fn locate(&self, path: &Path, bytes: &[u8]) -> Result<Vec<(u32, Head)>, Error> {
         let mut found = Vec::new();
         let mut offset = self.extent.start;
@@ -137,7 +137,8 @@ impl DiskRead {
             };
 
             if head.kind == Kind::Entry && self.indexes.contains(&head.index) {
-                // An index that appears again was truncated, with everything after it.
+                // If an index appears a second time, the log was truncated there. Discard the
+                // earlier entry with that index and all entries after it.
                 found.truncate((head.index - self.indexes.start) as usize);
                 found.push((offset, head));
             }

@@ -26,11 +26,11 @@ pub const ALIGN: u32 = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// A log entry. The header holds its id, and its kind in `sub`.
+    /// A log entry. The header holds the entry's term and index, and `Head::sub` holds its kind.
     Entry = 1,
-    /// The vote, in the body.
+    /// Saves the Raft vote, which is the record's body.
     Vote = 2,
-    /// The committed id, in the header. `sub` is 0 if there is no committed id.
+    /// Saves the committed log id, which is in the header. `Head::sub` is 0 if there is none.
     Committed = 3,
     /// Removes the entries from `index` on.
     Truncate = 4,
@@ -198,8 +198,8 @@ fn mask_word(mask: u32) -> [u8; 8] {
     (z ^ (z >> 31)).to_le_bytes()
 }
 
-/// The first mask that leaves the body nonzero in every sector. One always exists, because each
-/// sector rules out at most one mask and there are more masks than sectors.
+/// Returns the first XOR mask with which no sector of the stored body is all zeros. Such a mask
+/// always exists, because each sector rules out at most one and there are more masks than sectors.
 fn pick_mask(at: u32, body: &[u8]) -> u32 {
     let fits = |mask: u32| {
         let word = mask_word(mask);
@@ -227,7 +227,8 @@ pub fn is_whole(head: &Head, stored: &[u8]) -> bool {
     crc32fast::hash(stored) == head.crc
 }
 
-/// The largest body that fits a segment of `segment_len` bytes beside its own header and state.
+/// Returns the maximum length of a record body in a segment of `segment_len` bytes, leaving room
+/// for the segment header and the initial state record.
 pub fn body_max(segment_len: u32) -> u32 {
     let state = total(super::state::State::LEN_MAX as u32);
     let rest = segment_len.saturating_sub(super::segment::FIRST_RECORD + state + 2 * SECTOR);

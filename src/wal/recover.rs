@@ -80,8 +80,8 @@ pub(super) fn recover(
     let mut data = Vec::new();
     for seq in seqs.iter().rev() {
         let (file, header) = segment::load_into(dir, *seq, &mut data)?;
-        // A spare segment has zeros in place of its state record. A corrupt record counts as used,
-        // so that the replay below reports it.
+        // A spare segment has zeros in place of its state record. A segment with a corrupt state
+        // record counts as used, so that the replay below reports the corruption.
         let is_used = record::head(&data[FIRST_RECORD as usize..], header.salt, FIRST_RECORD)
             != Found::Nothing;
         if is_used || has_head_after(&data, &header, FIRST_RECORD, |_| true) || *seq == seqs[0] {
@@ -138,8 +138,8 @@ pub(super) fn recover(
     });
     replay.check_complete(&segment::path(dir, seqs[0]))?;
 
-    // A killed process's last batch may be only in the page cache, so it must be synced before it
-    // counts. It is also rewritten: after a failed sync the kernel marks the pages as clean, and
+    // A killed process's last batch may be only in the page cache, so sync it before treating it as
+    // durable. Rewrite it first: after a failed sync the kernel marks the pages as clean, and
     // another sync alone would do nothing. All earlier batches are known to be on disk.
     let last_batch = &data[replay.batch as usize..end.pos as usize];
     disk.write_at(&file, &path, last_batch, replay.batch.into())
@@ -175,7 +175,7 @@ fn keep_spare(
     let keep = unused.pop().filter(|(_, header, _)| header.len == len);
     let first = keep.as_ref().map(|(_, h, _)| h.seq);
 
-    // Delete the highest first, so that a crash leaves no gap in the numbers.
+    // Delete the highest-numbered segment first, so that a crash leaves no gap in the numbering.
     for seq in segment::list(dir)
         .map_err(|e| Error::io("read", dir, e))?
         .into_iter()

@@ -90,7 +90,8 @@ fn verify_segment(dir: &Path, seq: u32, is_active: bool) -> Result<u64, Error> {
         }
     }
 
-    // Only a diagnosis needs the whole segment in memory, for which a full node has little room.
+    // The streaming check did not pass, so load the whole segment to find out why. This is only a
+    // fallback, because a node near its memory limit has little room for a segment.
     let (_, header, data) = segment::load(dir, seq)?;
     let end = Replay::default().replay_segment(&path, &header, &data)?;
     let is_corrupt = if is_active {
@@ -105,7 +106,8 @@ fn verify_segment(dir: &Path, seq: u32, is_active: bool) -> Result<u64, Error> {
     Ok(data.len() as u64)
 }
 
-/// The length of a segment that holds only valid records and then zeros, read one record at a time.
+/// Checks a segment one record at a time. Returns its length if it holds only valid records
+/// followed by zeros, and `None` otherwise.
 fn intact_len(file: File, path: &Path, seq: u32) -> io::Result<Option<u64>> {
     let len = file.metadata()?.len();
     let mut reader = BufReader::with_capacity(LOG_READ_LEN as usize, file);

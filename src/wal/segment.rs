@@ -23,8 +23,8 @@ const MAGIC: &[u8; 8] = b"PONTLOG\n";
 /// The version of the format that this code writes, and the only one so far that it reads.
 const VERSION: u32 = 1;
 const ZEROS: &[u8] = &[0; 256 * 1024];
-/// A new segment is synced after every this many bytes, so that the log's own syncs never wait long
-/// behind it.
+/// The number of bytes of zeros written to a new segment between two syncs. Small steps keep
+/// preallocation from delaying the log writer's syncs for long.
 pub(super) const SYNC_STEP: u32 = 1024 * 1024;
 
 /// A segment header.
@@ -176,7 +176,8 @@ pub(super) fn load(dir: &Path, seq: u32) -> Result<(File, Header, Vec<u8>), Erro
     Ok((file, header, data))
 }
 
-/// Like [`load`], but reuses a buffer. Faulting in a new one takes longer than the read.
+/// Like [`load`], but reuses the buffer `data`, because the page faults of a new buffer take longer
+/// than the read itself.
 pub(super) fn load_into(dir: &Path, seq: u32, data: &mut Vec<u8>) -> Result<(File, Header), Error> {
     let path = path(dir, seq);
     let io = |e| Error::io("read", &path, e);

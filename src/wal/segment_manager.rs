@@ -25,8 +25,8 @@ pub(super) const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest pause between two steps of preallocation; a 64 MiB segment then takes 6 s. Without
-/// pauses, the zeros block syncs for about 100 ms, on all nodes at the same log index. Pauses of 25
-/// ms still halve the rate of syncs when three nodes share a disk.
+/// pauses, writing the zeros blocks the log's syncs for about 100 ms, on all nodes at the same log
+/// index. Pauses of 25 ms still halve the rate of syncs when three nodes share a disk.
 const STEP_DELAY_MAX: Duration = SPACE_POLL_INTERVAL;
 /// Preallocation aims to be this many times faster than the writer filled the previous segment.
 const PREALLOCATION_SPEEDUP: u32 = 4;
@@ -69,8 +69,8 @@ impl State {
         self.is_out_of_space() && !self.obsolete.is_empty()
     }
 
-    /// The pause after each of the `steps` of preallocation. The faster the writer, the shorter it
-    /// is.
+    /// Returns the pause after each step of a preallocation that has `steps` steps. The faster the
+    /// writer filled the previous segment, the shorter the pause.
     fn step_delay(&self, steps: u32, hurry: bool) -> Duration {
         if hurry {
             Duration::ZERO
@@ -91,7 +91,8 @@ impl SegmentManager {
             obsolete,
             error: None,
             taken_at: Instant::now(),
-            // At full speed, the first segment would delay the syncs of the first election.
+            // Preallocate the first spare segment as slowly as possible. At full speed, it would
+            // delay the syncs of the first election.
             fill_time: Duration::MAX,
             writer_waiting: false,
             closing: false,
@@ -120,8 +121,8 @@ impl SegmentManager {
         let deadline = Instant::now() + SEGMENT_TIMEOUT;
         loop {
             if state.spare.is_some() && state.spare_needs_dir_sync {
-                // Otherwise a power failure could lose the file with its acknowledged entries. The
-                // sync is done here so that it does not delay startup.
+                // Without a directory sync, a power failure could lose the segment file and the
+                // acknowledged entries in it. Syncing here avoids delaying startup.
                 sync_dir(&shared.dir)?;
                 state.spare_needs_dir_sync = false;
             }
@@ -268,8 +269,8 @@ fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<(
     let disk = &*shared.options.disk;
     let len = shared.options.segment_len;
     let create = || {
-        // The store needs disk space to apply deletes, so a new segment may use that reserve only
-        // when the active segment starts to fill.
+        // Some free space is reserved for the store to apply deletes. A new segment may use that
+        // reserve only once the active segment is a quarter full.
         let floors = SpaceFloors::of(&shared.options);
         let floor = if shared.counters.quarter_used.load(Ordering::Relaxed) {
             floors.reclaim
@@ -295,7 +296,8 @@ fn create_spare(shared: &Shared, seq: u32, writer_waiting: bool) -> io::Result<(
             if checked_at.elapsed() >= SPACE_POLL_INTERVAL {
                 checked_at = Instant::now();
                 space::measure(shared);
-                // Preallocation is slow, and a new node should not lack its ballast for that long.
+                // Preallocation takes seconds, so create a new node's ballast file now instead of
+                // afterwards.
                 space::create_ballast(shared);
             }
         })

@@ -13,22 +13,23 @@ use pontoon_common::disk_space::Space;
 
 use super::{Options, Shared};
 
-/// The pause after a measurement, as a multiple of the measurement's duration.
+/// The pause after a measurement of free space, as a multiple of the measurement's duration.
 const PAUSE_FACTOR: u32 = 100;
 /// Replaces [`PAUSE_FACTOR`] when free space is below twice the low-space threshold.
 const PAUSE_FACTOR_NEAR_MARK: u32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The free bytes that each kind of writer must leave, in descending order.
+/// The minimum number of bytes that each kind of work must leave free on the disk. The fields are
+/// in descending order.
 #[derive(Debug, Clone, Copy)]
 pub struct SpaceFloors {
-    /// For background work that can wait. It must not use the space that deleting the ballast
-    /// frees.
+    /// The bytes that deferrable background work must leave free. Such work must not use the space
+    /// gained by deleting the ballast file.
     pub background: u64,
-    /// For the compaction that frees the space of deleted keys.
+    /// The bytes that must stay free during a compaction that reclaims the space of deleted keys.
     pub reclaim: u64,
-    /// For deletes. The space below this floor is for votes and for writes that are already
-    /// accepted.
+    /// With fewer free bytes than this, even deletes are refused. The remaining space is for votes
+    /// and for writes that are already accepted.
     pub deletes: u64,
 }
 
@@ -49,7 +50,8 @@ impl SpaceFloors {
 #[derive(Default)]
 pub(super) struct Monitor {
     next_measurement: Mutex<Option<Instant>>,
-    /// Keeps a reading from before the ballast's release from being published after it.
+    /// Serializes free-space checks, so that a value read before the ballast file was deleted is
+    /// not published after the deletion.
     checking: Mutex<()>,
 }
 
@@ -64,8 +66,8 @@ pub(super) fn spare(shared: &Shared) -> u64 {
     free.saturating_sub(SpaceFloors::of(&shared.options).reclaim)
 }
 
-/// Like [`check`], but first refreshes the estimate if that is due. This is too slow for the writer
-/// thread.
+/// Like [`check`], but first measures the free space exactly if a measurement is due. This is too
+/// slow for the writer thread.
 pub(super) fn measure(shared: &Shared) {
     let started = Instant::now();
     let mut next = shared.monitor.next_measurement.lock();
@@ -109,7 +111,8 @@ fn publish(shared: &Shared, free: u64) {
     let before = space.get();
     let is_below = |mark, was_below| free < if was_below { with_margin(mark) } else { mark };
     let lacks_segment = shared.segment_manager.is_out_of_space();
-    // The second half of the last segment is for votes and for writes that are already accepted.
+    // If no new segment can be created, reserve the second half of the active segment for votes and
+    // for writes that are already accepted.
     let log_is_full = lacks_segment && shared.counters.half_used.load(Ordering::Relaxed);
     let floor = SpaceFloors::of(&shared.options).deletes;
     let now = if is_below(floor, before == Space::Full) || log_is_full {

@@ -87,27 +87,28 @@ impl WindowedMax {
 pub struct Stats {
     /// The number of segments that hold records.
     pub segments: usize,
-    /// The total size of those segments, in bytes.
+    /// The total size of the segments that hold records, in bytes.
     pub bytes: u64,
     /// The first entry's index.
     pub first: Option<u64>,
     /// The id of the last entry, or of the last purged entry if the log is empty.
     pub last: Option<Id>,
-    /// The last index in a completed segment, if there is one.
+    /// The highest entry index in the newest completed (no longer active) segment that holds
+    /// entries.
     pub complete: Option<u64>,
     /// The id of the last purged entry.
     pub purged: Option<Id>,
     /// The approximate memory used by cached entries, in bytes.
     pub memory: usize,
-    /// The bytes queued for the writer.
+    /// The number of bytes queued for the writer.
     pub queued: usize,
     /// The free bytes of the disk at the last check.
     pub free: u64,
     /// The number of syncs since the log was opened.
     pub syncs: u64,
-    /// The bytes written since the log was opened.
+    /// The number of bytes written since the log was opened.
     pub bytes_written: u64,
-    /// Times that the writer had to wait for a new segment.
+    /// The number of times that the writer had to wait for a new segment.
     pub stalls: u64,
     /// The durations of the syncs, in microseconds.
     pub sync_us: Histogram<u64>,

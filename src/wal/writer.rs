@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 pub(super) const PAGE: u32 = 4096;
 /// The log is idle when no batch has exceeded a page for this long.
 const IDLE_DELAY: Duration = Duration::from_secs(2);
-/// The bytes that an idle log keeps of its cache, and of its write buffer.
+/// The size in bytes to which an idle log shrinks both its entry cache and its write buffer.
 const IDLE_BUFFER_LEN: usize = 256 * 1024;
 
 /// Appends records to the active segment.
@@ -42,7 +42,7 @@ pub(super) struct Writer {
     /// Whether anything has been written since the last sync.
     dirty: bool,
     synced_at: Instant,
-    /// When a batch last exceeded a page.
+    /// When the last batch larger than a page was synced. Used to detect that the log is idle.
     busy_at: Instant,
     /// The bytes written since the writer last checked the free space.
     unchecked_bytes: u64,
@@ -128,7 +128,8 @@ impl Writer {
     /// Releases memory when the log is idle. This needs no timer, because an idle primary still
     /// logs the cluster time.
     fn shrink_if_idle(&mut self, batch_len: usize) {
-        // The simulation's checks read entries from the cache.
+        // A simulated log never counts as idle, because the simulation's checks read entries from
+        // the cache.
         if batch_len > PAGE as usize || self.shared.options.pace.is_some() {
             self.busy_at = self.synced_at;
         } else if self.synced_at.saturating_duration_since(self.busy_at) >= IDLE_DELAY {
@@ -275,8 +276,8 @@ impl Writer {
         written.fetch_add(len, Ordering::Relaxed);
         self.publish_fill(self.pos);
 
-        // The store will soon write as much again, and the segment manager may be too busy to check
-        // the free space in time.
+        // Check the free space here too: the store will soon write about as many bytes as the log
+        // did, and the segment manager may be too busy to check in time.
         self.unchecked_bytes += len;
         if self.unchecked_bytes >= limits::LOG_LOOK_LEN {
             self.unchecked_bytes = 0;
@@ -400,7 +401,8 @@ pub(super) fn take_batch(inner: &mut Inner) -> Option<Batch> {
         };
     }
 
-    // The previous batch has been subtracted, so all queued bytes belong to this one.
+    // The previous batch's size was already subtracted from `queued_bytes`, so the remainder is the
+    // size of this batch.
     let len = inner.queued_bytes;
     Some(Batch {
         ops,

@@ -13,17 +13,19 @@ use pontoon_engine::EngineState;
 use pontoon_keyspace::Keys;
 
 const MIB: u64 = 1 << 20;
-/// How far a transaction or an unfinished eviction may take a full cache above its limit.
+/// The percentage by which a full cache may exceed `maxmemory` because of a transaction or an
+/// unfinished eviction.
 const OVERSHOOT_PERCENT: u64 = 3;
-/// How far one large key may exceed the limit in addition to that.
+/// The maximum allowance for the largest key, as a percentage of `maxmemory`. It is added to
+/// [`OVERSHOOT_PERCENT`].
 const LARGE_KEY_PERCENT_MAX: u64 = 25;
 
 /// The size of the node that a restore creates.
 #[derive(Debug, Clone, Copy)]
 pub struct Capacity {
-    /// The node's memory.
+    /// The node's memory, in MiB.
     pub memory_mib: u64,
-    /// The share of that memory that data may use.
+    /// The percentage of the node's memory that data may use.
     pub maxmemory_percent: u64,
     /// The memory of the node that was backed up, if the caller knows it.
     pub source_memory_mib: Option<u64>,
@@ -50,8 +52,8 @@ impl Capacity {
             return Ok(());
         }
 
-        // Earlier releases counted less memory for some types, and the difference causes no
-        // eviction.
+        // Earlier releases counted less memory for some types. Allow for the difference, because it
+        // causes no eviction.
         let newly_counted = keyspace.bytes().saturating_sub(keyspace.classic_bytes());
         let keys = (0..keyspace.databases()).flat_map(|db| keyspace.keys(db));
         let largest_key = keys.map(|key| key.bytes()).max().unwrap_or(0);
@@ -94,7 +96,8 @@ impl Capacity {
         };
 
         match self.is_smaller_than_source() {
-            // The setting was chosen for a larger node.
+            // The `maxmemory` setting was chosen for a larger node, so cap it at this node's
+            // default.
             Some(true) => configured.min(default),
             _ => configured,
         }

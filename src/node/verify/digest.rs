@@ -1,7 +1,8 @@
 //! Recomputes the digest of a checkpoint from its rows.
 //!
-//! One pass reads the keys and sorts those with elements by generation. A second pass reads the
-//! elements, which are stored in that order.
+//! A collection's element rows are stored under its generation, a number that identifies the
+//! collection. One pass reads the keys and sorts those with elements by generation. A second pass
+//! reads the elements, which are stored in that order.
 //!
 //! Invariant: every row is read, including those that a load would ignore.
 
@@ -18,7 +19,8 @@ use pontoon_keyspace::rows;
 use pontoon_keyspace::system::Table;
 use pontoon_store::sst::{Checkpoint, Rows};
 
-/// The bytes of keys that are sorted in memory. Beyond that, sorted runs are written to the spool.
+/// The maximum bytes of keys that are sorted in memory. With more keys, sorted runs are written to
+/// a temporary file.
 const SORT_LEN_MAX: usize = 48 << 20;
 const AFTER_ELEMENTS: &[u8] = &[rows::ELEMENT + 1];
 
@@ -33,7 +35,7 @@ pub(super) fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Re
         !position.extra.is_empty(),
         "the checkpoint is from a witness and has no data"
     );
-    // The rows of a newer cluster version would look malformed.
+    // Check the cluster version first, because the rows of a newer version would look malformed.
     let version_row = rows::system_row(Table::Vocabulary as u8, version::NAME);
     if let Some(entry) = checkpoint.get(&version_row)? {
         version::check(&entry)?;
@@ -65,7 +67,8 @@ impl RowCursor for DeltaRows<'_> {
     }
 }
 
-/// Adds all rows but the elements, and collects the keys that have elements.
+/// Adds all rows except collection elements to `digest`, and collects in `owners` the keys that
+/// have element rows.
 fn add_keys(
     checkpoint: &Checkpoint<'_>,
     digest: &mut RowDigest,
@@ -124,7 +127,9 @@ fn add_elements(
     Ok(())
 }
 
-/// Passes a generation's rows to `add`. Like a load, it ignores earlier rows that no key owns.
+/// Passes to `add` the element rows of generation `wanted`, the number that identifies their
+/// collection. Rows of lower generations belong to no key, and are skipped as they are when a node
+/// loads its data.
 fn read_generation(
     cursor: &mut Rows<'_>,
     wanted: u64,

@@ -90,8 +90,8 @@ impl Service {
             })
             .collect();
 
-        // If only a witness holds the second copy, raise an alarm so that the standby gets
-        // replaced.
+        // If no standby is reachable, only the witness's log holds a second copy of new writes.
+        // Raise an alarm so that the standby gets replaced.
         let second_copy_at_witness = metrics.replication.is_some()
             && membership.nodes().any(|(_, n)| !n.data)
             && !membership.nodes().any(|(id, n)| {

@@ -67,7 +67,8 @@ pub(super) fn replay(
         term: applied.leader_id.term,
         index: applied.index,
     };
-    // This is before `last` if the entries end within a batch, which then never takes effect.
+    // The store's position is before `last` if the entries end in the middle of a multi-entry
+    // batch. That incomplete batch never takes effect.
     let position = store.flush_blocking()?.context("the node has no data")?;
 
     let mut core = engine.lock();

@@ -13,7 +13,7 @@ use pontoon_store::{Position, Store};
 
 use crate::types::Entry as RaftEntry;
 
-/// The rules in a store, as of its position. Blocks.
+/// Reads the users and settings from a store, as of its log position. Blocks.
 pub fn in_store(store: &Store) -> anyhow::Result<Rules> {
     let table = |table: Table| store.rows_with_prefix(&rows::system_row(table as u8, b""));
     Ok(Rules {
@@ -23,8 +23,8 @@ pub fn in_store(store: &Store) -> anyhow::Result<Rules> {
     })
 }
 
-/// The rules after `entries`, which follow `position` in the log. Batches take effect by the
-/// same conditions as in `engine::apply`.
+/// Applies the changes of users and settings in `entries` to `rules`, and returns the result. The
+/// entries follow `position` in the log. Batches are accepted or skipped as in `engine::apply`.
 pub(super) fn after(
     mut rules: Rules,
     position: Option<&Position>,
@@ -36,7 +36,8 @@ pub(super) fn after(
         time_ms: at.service_time_ms,
     });
 
-    // The parts of an unfinished batch: how many there are, and their mutations.
+    // A batch may span several entries. These hold the number of its entries seen so far, and their
+    // mutations.
     let mut parts = 0;
     let mut batch = Vec::new();
     for next in entries {

@@ -20,18 +20,21 @@ use crate::types::{Config, Payload};
 
 /// How often an expired lease is checked for renewal.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How many times a batch yields to requests that are ready. If they trickle in, every round brings
-/// some, and waiting for all of them would delay every client.
+/// The maximum number of times that the proposer yields, so that requests which have already
+/// arrived can join the batch. Without a limit, a steady trickle of requests would delay every
+/// client.
 const READY_TURNS_MAX: u32 = 2;
-/// A batch with this many changes is proposed at once, so that its sync overlaps the next one's
-/// execution.
+/// A batch with this many changes is proposed without yielding, so that its sync overlaps the
+/// execution of the next batch.
 const READY_CHANGES_MAX: u64 = 128;
 
 impl Group {
-    /// Proposes batches until the proposer must move to another thread.
+    /// Proposes batches. Returns when Raft stops, or when the cluster changes between one node and
+    /// several and the proposer must move to another thread.
     ///
-    /// A single node proposes `among_clients`, on a client thread. There it wakes no other thread,
-    /// does not wait for the engine's lock, and lets ready requests join the batch.
+    /// `among_clients` is true if this runs on a client thread, as in a single-node cluster. There
+    /// it wakes no other thread, does not wait for the engine's lock, and lets requests that have
+    /// already arrived join the batch.
     pub async fn propose(self: Arc<Self>, among_clients: bool) {
         while self.is_alone() == among_clients {
             self.engine.propose.notified().await;
@@ -68,7 +71,8 @@ impl Group {
         metrics.membership_config.membership().nodes().count() == 1
     }
 
-    /// Returns the next batch if it is ready, and how long the pending one may wait for writes.
+    /// Returns the next batch if it is ready, and how long a batch that is not ready may wait for
+    /// more writes.
     async fn take_batch(&self) -> (Option<Proposal>, Option<Duration>) {
         let mut core = self.engine.locked().await;
         let changes = core.turn_count();
@@ -97,7 +101,8 @@ impl Group {
         let now_ms = self.clock.boottime_ms();
         self.last_proposal_ms.store(now_ms, Ordering::Relaxed);
 
-        // The log's queue is limited, and Raft sends no heartbeat while it waits for room there.
+        // Limit the batch's entries in flight. The log's queue is bounded, and Raft sends no
+        // heartbeats while it waits for space in that queue.
         let window = Arc::new(Semaphore::new(PARTS_IN_FLIGHT_MAX));
         let era = proposal.era;
         for (part, payload) in proposal.payloads.into_iter().enumerate() {
@@ -106,13 +111,15 @@ impl Group {
                 self.wait_for_majority().await;
             }
             if self.engine.era() != era {
-                // All nodes skip a batch that lacks its last part.
+                // The epoch has ended. Stopping here is safe, because all nodes skip a batch whose
+                // last entry is missing.
                 break;
             }
 
             let (responder, done) = ProgressResponder::complete_only();
             if proposal.batch.is_multiple_of(25) && fault_injection::staged("refused-proposal") {
-                // Raft may reject one entry, and accept the next before it reports that.
+                // This failpoint imitates Raft rejecting one entry, and accepting the next before
+                // it reports the rejection.
                 tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                     drop(responder);
@@ -142,7 +149,7 @@ impl Group {
             self.engine.end_script();
             self.engine.end_epoch_of(era).await;
         }
-        // An epoch that the engine has already closed needs a successor too.
+        // Request a new epoch even if the engine had already closed the rejected one.
         self.reopen.notify_one();
     }
 
@@ -154,8 +161,8 @@ impl Group {
             tokio::time::sleep(LEASE_POLL_INTERVAL).await;
         }
 
-        // The lease learns of a reply slightly before Raft does, and Raft rejects entries until
-        // then.
+        // A follower's reply renews the lease slightly before Raft processes the reply. Wait for
+        // Raft too, because it rejects entries until then.
         let recently = self.options.election_timeout_min;
         if !self.lease.is_own() && !self.has_quorum_ack(recently) {
             let recent = InstantOf::<Config>::now() - recently;

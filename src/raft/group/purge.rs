@@ -57,7 +57,8 @@ impl Group {
         }
     }
 
-    /// Takes a snapshot, and purges the entries in it that no member and no archive has a claim on.
+    /// Takes a snapshot if one is needed, and purges the log entries that the snapshot covers,
+    /// except those retained for a member or the archive.
     async fn purge_once(&self, claims: &mut LogClaims) -> anyhow::Result<()> {
         // Copy the metrics. Borrowing the watch twice deadlocks if a writer is waiting.
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -126,7 +127,8 @@ async fn reclaim_store_space(store: Arc<Store>, data_bytes: u64, free: u64) -> b
     });
     let compacted = compaction.await.unwrap_or(false);
     if compacted {
-        // The last snapshot pins the old files. Only a snapshot at a later position replaces it.
+        // The last snapshot still hard-links the files from before the compaction. Flush to advance
+        // the store's position, so that a newer snapshot can replace it.
         let _ = store.flush().await;
     }
     compacted

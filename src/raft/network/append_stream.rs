@@ -33,7 +33,8 @@ const COMMIT_WAIT: Duration = Duration::from_millis(4);
 const BUSY_ENTRY_GAP: Duration = Duration::from_millis(10);
 /// The send window, in KiB.
 const WINDOW_KIB: usize = limits::APPEND_INFLIGHT_BYTES / 1024;
-/// The least that one append uses of the window, which also limits the number of appends in flight.
+/// The minimum KiB of the send window that one append uses. This also limits the number of appends
+/// in flight.
 const APPEND_KIB_MIN: usize = WINDOW_KIB / limits::APPEND_INFLIGHT;
 
 /// One stream of appends to one follower.
@@ -54,14 +55,14 @@ struct InFlight {
     last_index: Option<u64>,
 }
 
-/// Reads a session's replies, and closes its window when dropped. Otherwise a request could wait
-/// for the window forever. If [`CoalescedRequests`] had already polled Raft for the next request,
-/// that poll would keep Raft from opening a new stream.
+/// Reads the replies of an append stream, and closes the stream's send window when dropped.
+/// Otherwise a request could wait for window space forever. If [`CoalescedRequests`] had already
+/// polled Raft for the next request, that poll would keep Raft from opening a new stream.
 pub(super) struct ReplyReader(pub Arc<Session>);
 
 impl ReplyReader {
-    /// The stream of replies from a follower whose promise is `promise_ms`. It ends at the first
-    /// failure.
+    /// Returns the stream of a follower's replies, which ends at the first failure. `promise_ms` is
+    /// how long the follower refuses to elect another leader after each append.
     pub(super) fn replies(
         self,
         replies: Streaming<Frame>,
@@ -172,11 +173,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> RequestSender<S> {
 
 /// Raft's requests in order, without the commit notifications that the next entries make redundant.
 ///
-/// Raft notifies a follower of each commit at once. The clients that the commit released write
-/// again within milliseconds, so under load each batch would cost two round trips per follower. A
-/// reply to entries also acknowledges all earlier requests.
+/// Raft notifies a follower of each commit at once. The clients that were waiting for that commit
+/// write again within milliseconds, so under load each batch would cost two round trips per
+/// follower. A reply to entries also acknowledges all earlier requests.
 struct CoalescedRequests<S> {
-    /// Fused, because it may be polled again after it has ended.
+    /// Raft's requests. The stream is fused, because it may be polled again after it has ended.
     input: stream::Fuse<S>,
     /// When entries were last sent.
     entries_at: Option<Instant>,

@@ -249,7 +249,8 @@ fn group() -> StoredMembership {
     StoredMembership::new(Some(id(1)), Membership::new_with_defaults(voters, []))
 }
 
-/// A lease that is longer than the promise, so that tests can see the reported promise limit it.
+/// Creates a lease whose own length exceeds the election timeout that followers report, so that
+/// tests can see the reported timeout shorten it.
 fn lease(node_id: NodeId) -> Arc<Lease> {
     let [claimed, promised] = [60, 50].map(Duration::from_secs);
     Lease::new(node_id, claimed, promised, Clock::system())
@@ -337,7 +338,7 @@ impl Fixture {
         }
     }
 
-    /// Another service of node 2.
+    /// Creates a second `Peer` service for node 2, with the same mock Raft and lease.
     fn service(&self) -> Service<MockRaft> {
         let gate = VoteGate::open(Clock::system());
         let incoming = self.dir.path().join("again");
@@ -461,8 +462,8 @@ async fn requests_do_not_wait_for_answers() {
     let fixture = Fixture::start().await;
     let (mut client, _) = fixture.client().await;
 
-    // The input gives the second request only once the first has been answered, and never ends: an
-    // answer must arrive while the stream is open.
+    // Send each request only after the previous one was answered, without closing the input.
+    // Replies must therefore arrive while the stream is open.
     let (more, input) = mpsc::channel(4);
     let input = tokio_stream::wrappers::ReceiverStream::new(input);
     let mut answers = client.stream_append(input, option()).await.unwrap();

@@ -1,4 +1,5 @@
-//! The gate that keeps a node from voting while it may have forgotten an earlier promise.
+//! The gate that keeps a node from voting while it may have forgotten an earlier vote, or a lease
+//! that it granted to a leader.
 //!
 //! Invariant: once open, a gate never closes again.
 
@@ -32,7 +33,7 @@ pub struct VoteGate {
 }
 
 impl VoteGate {
-    /// A gate that is open.
+    /// Creates an open gate, with which the node may vote at once.
     pub fn open(clock: Clock) -> Self {
         Self {
             clock,
@@ -42,7 +43,7 @@ impl VoteGate {
         }
     }
 
-    /// A gate that opens `time` from now.
+    /// Creates a gate that withholds the node's votes until `time` has passed.
     pub fn closed_for(clock: Clock, time: Duration) -> Self {
         // Add a millisecond, because the clock rounds down.
         let opens_at = clock.boottime_ms() + time.as_millis() as u64 + 1;
@@ -54,7 +55,7 @@ impl VoteGate {
         }
     }
 
-    /// A gate that waits for [`VoteGate::open_now`].
+    /// Creates a gate that refuses votes and entries until [`VoteGate::open_now`] is called.
     pub fn shut(clock: Clock) -> Self {
         Self {
             clock,
@@ -70,7 +71,7 @@ impl VoteGate {
         Duration::from_millis(opens_at.saturating_sub(self.clock.boottime_ms()))
     }
 
-    /// Whether the gate waits for [`VoteGate::open_now`].
+    /// Whether the node refuses votes and entries until [`VoteGate::open_now`] admits it.
     pub fn is_shut(&self) -> bool {
         self.opens_at.load(Ordering::Relaxed) == u64::MAX
     }
@@ -85,7 +86,8 @@ impl VoteGate {
         self.remembered_by.store(node, Ordering::Relaxed);
     }
 
-    /// Opens a shut gate. The caller must know that this node has made no promise to a leader.
+    /// Opens a shut gate, so that the node may vote. The caller must know that no leader's lease
+    /// depends on this node.
     pub fn open_now(&self) {
         self.opens_at.store(0, Ordering::Relaxed);
         self.opened.notify_waiters();
@@ -114,8 +116,8 @@ impl VoteGate {
     }
 
     pub(super) fn check_may_vote(&self, candidate: NodeId) -> Result<(), Status> {
-        // Only voters are asked for votes, and every voter has written to its log
-        // (`join_guard.rs`).
+        // Only voters are asked for votes, and every voter has written to its log. If this node's
+        // log is empty, the request therefore proves that it was lost (`join_guard.rs`).
         self.note_remembered_by(candidate);
         self.check_admitted()?;
         match self.remaining() {

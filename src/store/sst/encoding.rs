@@ -4,7 +4,7 @@
 
 use std::io::{self, Read};
 
-/// The types of entry that the store writes.
+/// RocksDB's type codes for the kinds of SST entry that the store writes.
 pub(super) const DELETE: u8 = 0;
 pub(super) const PUT: u8 = 1;
 pub(super) const DELETE_RANGE: u8 = 15;
@@ -54,7 +54,7 @@ pub(super) fn string<'a>(input: &mut &'a [u8]) -> io::Result<&'a [u8]> {
     slice(input, len)
 }
 
-/// A row's key with the version and type of one entry.
+/// RocksDB's internal key: a row's key, followed by the entry's sequence number and type.
 pub(super) struct InternalKey<'a> {
     pub key: &'a [u8],
     pub sequence: u64,

@@ -22,11 +22,11 @@ const CRC_MASK: u32 = 0xa282_ead8;
 const TAG_COMPARATOR: u64 = 1;
 const TAG_DELETED_FILE: u64 = 6;
 const TAG_NEW_FILE: u64 = 103;
-/// Counters that only a writer needs, such as the next file number.
+/// The tags of manifest counters, such as the next file number, which this reader skips.
 const COUNTER_TAGS: [u64; 7] = [2, 3, 4, 9, 10, 203, 300];
 /// A tag with this bit is followed by a string that readers may ignore.
 const OPTIONAL_TAG: u64 = 1 << 13;
-/// Ends the attributes of a new file.
+/// The tag that ends the attribute list of a new-file record.
 const ATTRIBUTES_END: u64 = 1;
 
 /// A live table file.
@@ -36,7 +36,8 @@ pub(super) struct TableFile {
     /// The file covers the keys from `from` up to but excluding `to`.
     pub from: Vec<u8>,
     pub to: Vec<u8>,
-    /// An ingested file stores 0 as every sequence number, and its entries all have this one.
+    /// The smallest sequence number in the file. An ingested file stores 0 in every entry, and this
+    /// number applies to all of its entries instead.
     pub first_sequence: u64,
 }
 
@@ -121,7 +122,8 @@ fn new_file(number: u64, edit: &mut &[u8]) -> io::Result<TableFile> {
         string(edit)?;
     }
 
-    // The end of a deleted range is exclusive already.
+    // Append a zero byte to turn the largest key into an exclusive bound. The end of a deleted
+    // range is already exclusive.
     let mut to = largest.key.to_vec();
     if largest.kind != DELETE_RANGE {
         to.push(0);

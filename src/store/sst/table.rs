@@ -12,15 +12,17 @@ use super::encoding::{DELETE, InternalKey, PUT, array, bytes, corrupt, fixed32, 
 use super::manifest::TableFile;
 
 const FOOTER_LEN: usize = 53;
-/// The checksum type XXH3, and the marker of format versions from 6 on.
+/// The first bytes of a table's footer: the checksum type (XXH3), then the magic number that format
+/// versions 6 and later put there.
 const FOOTER_START: [u8; 5] = [4, 0x3e, 0, 0x7a, 0];
-/// Format version 7, and the magic number of block-based tables.
+/// The last bytes of a table's footer: format version 7, then the magic number of block-based
+/// tables.
 const FOOTER_END: &[u8] = b"\x07\0\0\0\xf7\xcf\xf4\x85\xb7\x41\xe2\x88";
-/// A block is followed by its compression type and its checksum.
+/// The size in bytes of a block's trailer, which holds its compression type and checksum.
 const TRAILER_LEN: u64 = 5;
 const UNCOMPRESSED: u8 = 0;
 const LZ4: u8 = 4;
-/// LZ4 cannot expand data by more than this factor.
+/// An upper bound on LZ4's decompression ratio.
 const LZ4_RATIO_MAX: u64 = 255;
 
 /// The location of a block, without its trailer.
@@ -64,7 +66,8 @@ impl Block {
         })
     }
 
-    /// Moves to the next entry. An index's values are handles, whose length is not stored.
+    /// Moves to the next entry, and returns whether there is one. In an index block (`is_index`),
+    /// the values are block handles and are stored without a length.
     fn advance(&mut self, is_index: bool) -> io::Result<bool> {
         let rest = &mut &self.bytes[self.value.end..];
         if rest.is_empty() {
@@ -91,7 +94,8 @@ impl Block {
     }
 }
 
-/// A block ends with the offsets of its restart points and their count.
+/// Returns the length in bytes of a block's entries, excluding the restart offsets and their count
+/// at the end of the block.
 fn entries_len(block_len: u64, restarts: u32) -> io::Result<u64> {
     let len = block_len.checked_sub(4 * (u64::from(restarts) + 1));
     len.ok_or_else(|| corrupt("unsupported block layout"))
@@ -105,7 +109,7 @@ pub(super) struct Table<'a> {
     salt: u32,
     index: Handle,
     deleted_ranges: Option<Handle>,
-    /// Consecutive blocks share a reader, which is at `offset`.
+    /// A reader positioned at `offset` in the file. It is reused for consecutive blocks.
     reader: Box<dyn Read + 'a>,
     offset: u64,
 }
@@ -146,7 +150,8 @@ impl<'a> Table<'a> {
             match &directory.key[..] {
                 b"rocksdb.index" => table.index = handle,
                 b"rocksdb.range_del" => table.deleted_ranges = Some(handle),
-                // RocksDB needs the properties to open the file, so they must be intact.
+                // Read the other blocks only to verify their checksums: RocksDB cannot open a file
+                // whose properties block is corrupt.
                 _ => _ = table.read_block(handle)?,
             }
         }
@@ -220,8 +225,9 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// All ranges of a file are in one block. There may be millions, so it is not loaded: it is
-    /// read once for its checksum, and again for the ranges.
+    /// Returns a cursor over the file's deleted ranges. They are all in one block and may number
+    /// millions, so the block is streamed instead of loaded: once to verify its checksum, and again
+    /// to read the ranges.
     pub(super) fn into_deleted_ranges(mut self) -> io::Result<DeletedRanges<'a>> {
         let mut len = 0;
         if let Some(handle) = self.deleted_ranges {
@@ -274,12 +280,14 @@ impl Entries<'_> {
                 }
             }
 
-            // A block is as large as its largest row, so it is freed before the next is read.
+            // Free the current block before reading the next, because one large row makes a block
+            // large.
             self.data = Block::default();
             if !self.index.advance(true)? {
                 return Ok(false);
             }
-            // No key of a block is above the block's key in the index.
+            // A block's key in the index is an upper bound on its keys, so skip the blocks whose
+            // index key is below `from`.
             if &self.index.key[..] >= from {
                 self.data = self
                     .table
@@ -297,7 +305,8 @@ impl Entries<'_> {
     }
 }
 
-/// Hides the entries from `from` up to but excluding `to` that have a lower sequence number.
+/// A range tombstone. It hides the entries from `from` up to but excluding `to` that have a lower
+/// sequence number.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DeletedRange {
     pub from: Vec<u8>,
@@ -326,7 +335,8 @@ impl DeletedRanges<'_> {
         let start = InternalKey::parse(&start)?;
         let end = bytes(input, value_len)?;
 
-        // A compaction may have split the range among several files.
+        // Clamp the range to this file's bounds, because a compaction may have split it among
+        // several files.
         Ok(Some(DeletedRange {
             from: start.key.max(&self.file.from).to_vec(),
             to: end.as_slice().min(&self.file.to).to_vec(),

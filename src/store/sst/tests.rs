@@ -102,7 +102,8 @@ fn rows_equal_those_of_rocksdb_through_compactions() {
     let db = create(temp.path());
     let mut rng = SmallRng::seed_from_u64(1);
 
-    // Above a large first run, compactions are partial and must keep the deleted ranges.
+    // Start with one large run. Later compactions then merge only the small runs, and must keep
+    // their range tombstones.
     write_run(&db, &mut rng, 30_000);
     db.merge_all();
     for run in 0..40 {

@@ -20,7 +20,8 @@ fn an_exact_checkpoint_holds_no_later_entry() {
     let (store, _) = open(&dir.path().join("store"));
     let path = |index: u64| dir.path().join(index.to_string());
 
-    // The first reply blocks the writer, so that everything below is queued at once.
+    // Block the writer in the callback of a first flush, so that everything below is queued before
+    // the writer sees any of it.
     let (resume, blocked) = mpsc::channel::<()>();
     let block = move |_| blocked.recv().unwrap();
     store.shared.request(Request::Flush(Box::new(block)));
@@ -30,7 +31,8 @@ fn an_exact_checkpoint_holds_no_later_entry() {
     for index in 1..=300 {
         store.submit(entry(index), at(index));
         if checkpoint_indexes.contains(&index) {
-            // An earlier request must not write the entries that follow the checkpoint.
+            // This flush is queued before the checkpoint. It must not write the entries that are
+            // submitted after the checkpoint.
             store.shared.request(Request::Flush(Box::new(drop)));
             let done = done.clone();
             store.begin_exact_checkpoint(&path(index), move |checkpoint| {

@@ -90,7 +90,7 @@ fn compactions_pause_while_they_could_fill_the_disk() {
     options.disk_room = Arc::new(move || reported_room.load(Ordering::Relaxed));
     let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
 
-    // Each run has the same key.
+    // Writes one more run, always with the same key, and returns the number of uncompacted runs.
     let runs_after = |index| {
         let mut rows = WriteBatch::new();
         rows.put(b"key", &[0; 2000]);

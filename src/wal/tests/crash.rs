@@ -140,7 +140,8 @@ fn run_until_power_failure(
         let mut rng = StdRng::seed_from_u64(rng.random());
         *disk.before.lock() = Some(Box::new(move |n, files| {
             if n == at {
-                // Completion callbacks run on this same thread, so the count is exact.
+                // Completion callbacks run on the same thread as this hook, so `reported` cannot
+                // change while the crash image is taken.
                 let done = reported.load(Ordering::SeqCst) as usize;
                 *cut.lock() = Some(CrashImage {
                     files: cut_power(files, &mut rng),

@@ -1,4 +1,5 @@
-//! Tests that two replies wait until the log is on disk. openraft before 0.10.2 sends them earlier.
+//! Tests that a bootstrap and a snapshot installation are acknowledged only once the log is on
+//! disk. openraft before 0.10.2 acknowledges them earlier.
 
 use std::fs::File;
 use std::io;
@@ -39,7 +40,7 @@ impl Disk for StallingDisk {
 
     fn sync(&self, file: &File, path: &Path) -> io::Result<()> {
         let mut stalled = self.stalled.lock();
-        // Bounded, so that a failed test can still close its log.
+        // The wait has a timeout, so that a failed test can still close its log.
         self.resumed
             .wait_while_for(&mut stalled, |stalled| *stalled, Duration::from_secs(30));
         drop(stalled);
@@ -94,7 +95,8 @@ fn a_snapshot_of_committed_entries_is_acknowledged_once_they_are_on_disk() {
         let request = append(None, first, EntryPayload::Membership(membership.clone()));
         group.raft.append(request).await.unwrap();
 
-        // The other two have the second entry, so it is committed while this disk lacks it.
+        // The other two nodes have the second entry, so it is committed before it reaches this
+        // node's disk.
         disk.stall(true);
         let raft = group.raft.clone();
         let request = append(Some(first), second, EntryPayload::Blank);
