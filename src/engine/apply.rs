@@ -1,7 +1,8 @@
 //! Applies the entries that Raft has committed, in order, on every node.
 //!
-//! On the primary the next entry is normally its oldest executed batch, whose effects are then
-//! simply released. Any other entry rolls back the uncommitted batches and is then applied.
+//! On the primary, the next entry is normally the oldest batch that it has already executed, so
+//! only the batch's replies and events remain to be released. Any other entry makes the primary
+//! roll back its uncommitted batches before it applies that entry.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -27,13 +28,15 @@ const REMOVAL_COST_BYTES: u64 = 256;
 /// The result of applying an entry, which the caller passes on to the store.
 #[derive(Default)]
 pub struct Applied {
-    /// Rows to write.
+    /// The RocksDB rows that the store must write for this entry.
     pub rows: WriteBatch,
-    /// False until the last part of a batch. The store must not record a log position before then.
+    /// False while a batch that spans several log entries still lacks its last part. The store must
+    /// not record a log position in the middle of a batch.
     pub complete: bool,
     /// Digest of the committed data after the entry.
     pub digest: u128,
-    /// Large values to drop off the apply path.
+    /// Large values that the caller should free in the background, so that freeing them does not
+    /// delay the next entry.
     pub garbage: Garbage,
 }
 
@@ -110,7 +113,7 @@ impl EngineState {
         })
     }
 
-    /// The result for an entry that changed no data.
+    /// Returns the result for an entry that changed no data.
     fn unchanged(&self) -> Applied {
         Applied {
             complete: self.parts.is_empty(),
@@ -126,8 +129,8 @@ impl EngineState {
         }
 
         let is_own = self.role == Role::Opening { epoch };
-        // A node in `Role::Opening` has executed nothing, so it keeps its role while it applies the
-        // entries that precede its own.
+        // A node in `Role::Opening` has executed no commands yet, so it keeps that role while it
+        // applies the entries that precede its own `Entry::Open`.
         if !is_own && self.leading_role() {
             self.end_epoch();
         }
@@ -208,7 +211,7 @@ impl EngineState {
         }
         self.queue_ready_events(batch.later_events);
 
-        // Undo records can hold large values, so they are freed off the apply path.
+        // Undo records can hold large values, so hand them to the caller to free in the background.
         let mut garbage = Garbage::default();
         let objects = batch.effects.undo.as_ref().map_or(0, Undos::objects);
         garbage.push(Box::new(batch.effects.undo), objects);
@@ -228,7 +231,7 @@ impl EngineState {
         mutations: &[u8],
     ) -> Result<Applied, ApplyError> {
         let mut effects = Effects {
-            // Rows are usually a little larger than their mutations.
+            // The store's rows are usually a little larger than the mutations that produce them.
             rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),
             access: evict::fresh(header.time_ms, &self.settings.eviction),
             ..Effects::default()
@@ -249,7 +252,8 @@ impl EngineState {
             }
             if cut || !reassembled.is_empty() {
                 reassembled.extend_from_slice(mutations);
-                // Otherwise the allocator would retain the memory of the parts already copied.
+                // Return freed memory to the OS. Otherwise the allocator would retain the memory of
+                // the parts that were already copied.
                 memory::relieve();
             }
 
@@ -302,8 +306,9 @@ impl EngineState {
         !self.parts.is_empty()
     }
 
-    /// Whether an entry is expensive to apply regardless of its size. It is if it starts or ends an
-    /// epoch, or touches more than `bytes` of data, as COPY or a SETRANGE at a large offset can.
+    /// Whether an entry is expensive to apply even if it is short. That is the case if it is not a
+    /// batch, forces a rollback, or touches more than `bytes` of data, as COPY or a SETRANGE at a
+    /// large offset can.
     pub fn is_much(&self, bytes: u64, payload: &[u8]) -> bool {
         let Ok(Entry::Batch(header, mutations)) = decode(payload) else {
             return true;
@@ -391,7 +396,8 @@ impl EngineState {
         }
     }
 
-    /// Counts a write as an access, because hints may be lost and an older primary sends none.
+    /// Counts a replicated write as an access to its key, for eviction. The primary also reports
+    /// accesses to standbys, but those reports may be lost, and an older primary sends none.
     fn record_access(&mut self, db: u32, key: &[u8]) {
         let now_ms = self.sequence.time_ms;
         let eviction = &self.settings.eviction;
@@ -426,7 +432,7 @@ impl EngineState {
     }
 }
 
-/// The key that a mutation changes, if it is in database `db`.
+/// Returns the key that a mutation changes, if that key is in database `db`.
 fn key_in<'a>(db: u32, mutation: &Mutation<'a>) -> Option<&'a [u8]> {
     let (key_db, key) = mutation.key()?;
     (key_db == db).then_some(key)

@@ -20,7 +20,8 @@ use crate::command::acl::Denied;
 use crate::command::blocking::{BlockedReply, Kind, Ran, Waiter};
 use crate::command::{self, CommandError};
 
-/// A blocked read with a longer reply is refused while memory is low.
+/// Maximum length in bytes of a reply to a blocked stream read while memory is low. A longer reply
+/// is replaced by an OOM error.
 const SMALL_REPLY_LEN: usize = 4096;
 
 impl EngineState {
@@ -105,7 +106,8 @@ impl EngineState {
             (result, ctx.wait.max(acl_batch), ctx.block.take())
         });
 
-        // One write can answer thousands of readers, each with a copy, before any reply is sent.
+        // Report the reply's memory now: one write can unblock thousands of readers, each with its
+        // own copy of the data, before any reply is sent.
         pressure::note_growth(out.len());
         let is_large_copy = out.len() > SMALL_REPLY_LEN && waiter.block.kind == Kind::Stream;
         let refusal = if self.bytes_since(&savepoint) > BATCH_LEN_MAX {
@@ -196,8 +198,9 @@ impl EngineState {
         self.release_all(|_| false);
     }
 
-    /// Releases all blocked clients when an era ends. A client may block again on the next leader,
-    /// unless its request depended on a batch after `committed`, which was rolled back.
+    /// Releases all blocked clients when this node stops leading or its data is replaced. A client
+    /// may block again on the next leader, unless its request depended on a batch after
+    /// `committed`, which was rolled back.
     pub(super) fn release_blocked_for_retry(&mut self, committed: u64) {
         self.release_all(|waiter| waiter.wait <= committed);
     }

@@ -1,5 +1,5 @@
-//! The engine's side of the memory budget: which commands are exempt, and room for a batch that a
-//! standby cannot refuse.
+//! Applies the node's memory budget in the engine: exempts commands that free memory, and frees
+//! memory on a standby for a large batch, which a standby cannot refuse.
 
 use bytes::Bytes;
 
@@ -21,14 +21,14 @@ pub fn frees_memory(spec: &Spec) -> bool {
     }
 }
 
-/// Exempts a command that frees memory from the plan's budget, for as long as the result lives.
+/// Exempts a command that frees memory from the memory budget, until the returned guard is dropped.
 #[inline]
 pub fn exempt(spec: &Spec) -> Option<Freeing> {
     frees_memory(spec).then(Freeing::begin)
 }
 
-/// Makes a standby's clients give way to a log entry of `len` bytes. The primary admitted the write
-/// by its own free memory.
+/// On a standby, reclaims memory from clients so that a log entry of `len` bytes can be applied.
+/// The primary checked only its own free memory when it accepted the write.
 pub async fn make_room_for_entry(engine: &Engine, len: usize) {
     if len < STEP / 2 || !memory::is_planned() || engine.leading() {
         return;

@@ -8,7 +8,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The minimum and maximum advance of cluster time during `elapsed_us`, in microseconds.
+/// Returns the minimum and maximum number of microseconds by which cluster time can advance during
+/// `elapsed_us` of boot time.
 fn advance_bounds(elapsed_us: u64) -> (u64, u64) {
     (elapsed_us / 2, elapsed_us + elapsed_us / 2)
 }
@@ -40,24 +41,27 @@ impl ServiceClock {
 
 /// Relates the cluster time in entries from live leaders to this node's boot clock.
 ///
-/// Two kinds of timestamp are not trusted. Those of a log replay advance faster than a leader's
-/// clock can, and those of old entries that commit late lag behind that clock.
+/// Two kinds of timestamp are not trusted. Timestamps seen during a log replay advance faster than
+/// a leader's clock can, and timestamps of old entries that commit late lag behind that clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockAnchor {
-    /// (Cluster time, boot time) of the first in a run of plausible observations; zero if none.
+    /// The (cluster time, boot time) in microseconds at which the current unbroken series of
+    /// plausible timestamps started; zero if no timestamp was observed.
     since: (u64, u64),
-    /// (Cluster time, boot time) of the latest plausible observation.
+    /// The (cluster time, boot time) in microseconds of the latest plausible timestamp.
     last: (u64, u64),
 }
 
-/// How far a timestamp may lag behind the earliest expected value before it is ignored.
+/// Maximum lag of an entry's timestamp behind the earliest expected cluster time. An older
+/// timestamp is ignored.
 const LAG_TOLERANCE_US: u64 = 1_000_000;
-/// How far a timestamp may exceed the latest expected value, as happens while a node catches up.
+/// Maximum lead of an entry's timestamp over the latest expected cluster time. A small lead is
+/// normal while a node catches up; a larger one discards the earlier observations.
 const LEAD_TOLERANCE_US: u64 = 10_000_000;
 /// How long a node must observe live leaders before it prefers their time to its wall clock.
 const OBSERVATION_MIN_US: u64 = 3_000_000;
-/// How long the last observation stays valid. A wrong wall clock can skew cluster time by at most
-/// half of this.
+/// How long the last timestamp observed from a leader stays valid. A wrong wall clock can skew
+/// cluster time by at most half of this duration.
 const OBSERVATION_TTL_US: u64 = 60_000_000;
 
 impl ClockAnchor {
@@ -79,7 +83,8 @@ impl ClockAnchor {
 
         let (advance, min, _) = advance_since(self.last);
         if advance + LAG_TOLERANCE_US >= min {
-            // Shortly after boot, `anchor` sets a boot time that is still in the future.
+            // Keep the later boot time: shortly after boot, `ClockAnchor::told` sets one that is
+            // still in the future.
             self.last = (self.last.0.max(time_us), self.last.1.max(boot_us));
         }
     }
@@ -104,7 +109,7 @@ impl ClockAnchor {
             && boot_us.saturating_sub(self.last.1) <= OBSERVATION_TTL_US
     }
 
-    /// The boot time between the first and the latest observation.
+    /// Returns the microseconds elapsed between the first and the latest observed timestamp.
     fn observed_for_us(&self) -> u64 {
         self.last.1.saturating_sub(self.since.1)
     }
@@ -121,7 +126,8 @@ impl ClockAnchor {
     }
 }
 
-/// The lower median of several nodes' wall clocks, so that one fast clock cannot expire keys early.
+/// Returns the lower median of several nodes' wall clocks, so that one fast clock cannot expire
+/// keys early.
 pub fn middle(mut wall_times: Vec<u64>) -> u64 {
     wall_times.sort_unstable();
     let at = wall_times.len().saturating_sub(1) / 2;

@@ -1,10 +1,10 @@
 //! The size above which data is evicted or writes are refused. Normally that is `maxmemory`.
 //!
-//! Releases before cluster version 3 need more memory for small keys, and count too little for a
-//! few shapes, such as small streams.
+//! Releases before cluster version 3 account for memory differently: they need more for small keys,
+//! and undercount a few kinds of value, such as small streams.
 //!
-//! Invariants: while such a node may be a member, the primary admits what that node would admit.
-//! Afterwards, no key is evicted only because the count has changed.
+//! Invariants: while a node of such a release may be a member, the primary accepts as much data as
+//! that node would. After the upgrade, no key is evicted only because the accounting has changed.
 
 use pontoon_common::memory::pressure;
 use pontoon_keyspace::Keys;

@@ -1,7 +1,8 @@
 //! Background defragmentation, on primaries and standbys alike.
 //!
-//! Slabs do not fragment, but the blocks of larger values do. When the allocator's pages hold too
-//! much unused space, this thread runs a [`DefragPass`] over the data.
+//! The slabs that hold small keys do not fragment, but the heap allocations of larger values do.
+//! When the allocator's pages hold too much unused space, this thread runs a [`DefragPass`] over
+//! the data.
 //!
 //! Invariant: the thread holds the engine's lock for about `SLICE` at a time.
 
@@ -19,10 +20,11 @@ use crate::Engine;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SLICE: Duration = Duration::from_micros(500);
-/// The pause after each slice, which leaves clients three quarters of the lock's time.
+/// How long the thread sleeps after holding the engine's lock for `SLICE`. It leaves the lock free
+/// for clients three quarters of the time.
 const PAUSE: Duration = Duration::from_micros(1500);
-/// A pass starts when the unused space has grown by this many bytes, and by this share of what is
-/// allocated.
+/// A defragmentation pass starts when the allocator's unused space has grown by both this many
+/// bytes and `WASTE_PERCENT_MIN` percent of the allocated bytes.
 const WASTE_BYTES_MIN: usize = 8 << 20;
 const WASTE_PERCENT_MIN: usize = 5;
 
@@ -49,10 +51,12 @@ pub fn total_ms() -> u64 {
 }
 
 fn watch(engine: &Weak<Engine>) -> tikv_jemalloc_ctl::Result<()> {
-    // The thread cache would reuse each block that was just freed, which defeats the pass.
+    // Disable jemalloc's thread cache: it would hand back each block that was just freed, so values
+    // would not move to fuller pages.
     b"thread.tcache.enabled\0"[..].name().write(false)?;
 
-    // Unused space that a pass could not reclaim must not start the next one.
+    // Bytes of unused space that an earlier pass could not reclaim. They must not trigger another
+    // pass.
     let mut unreclaimable = 0;
     while engine.strong_count() > 0 {
         thread::sleep(CHECK_INTERVAL);
@@ -66,8 +70,8 @@ fn watch(engine: &Weak<Engine>) -> tikv_jemalloc_ctl::Result<()> {
         run_pass(engine);
         memory::purge()?;
 
-        // Deletions during a pass leave new gaps behind it, so only a pass that changed little
-        // shows what is unreclaimable.
+        // Treat the remaining waste as unreclaimable only if the pass changed it little. Otherwise
+        // it may be new gaps from deletions that ran during the pass.
         let (_, left) = measure()?;
         if left.abs_diff(waste) < tolerated / 4 {
             unreclaimable = left;
@@ -76,7 +80,8 @@ fn watch(engine: &Weak<Engine>) -> tikv_jemalloc_ctl::Result<()> {
     Ok(())
 }
 
-/// The allocated bytes, and the unused bytes in the pages that hold them.
+/// Returns the number of allocated bytes, and the number of unused bytes in the pages that hold
+/// them.
 fn measure() -> tikv_jemalloc_ctl::Result<(usize, usize)> {
     epoch::advance()?;
     let allocated = stats::allocated::read()?;
@@ -96,7 +101,7 @@ fn run_pass(engine: &Weak<Engine>) {
     IS_RUNNING.store(false, Relaxed);
 }
 
-/// Returns whether the pass has more to do.
+/// Defragments under the engine's lock for about `SLICE`. Returns whether the pass has more to do.
 fn run_slice(engine: &Engine, pass: &mut DefragPass) -> bool {
     let mut state = engine.lock();
     let deadline = Instant::now() + SLICE;

@@ -1,13 +1,16 @@
-//! Asynchronous durability: decides when a reply may leave before its batch is committed.
+//! Asynchronous durability: decides when a reply may be sent early, before its batch is committed.
 //!
-//! Execution, the log and undo are the same for both modes. Only the time of the reply differs.
+//! Execution, the log and undo are the same in `sync` and `async` mode. Only the time of the reply
+//! differs.
 //!
 //! Invariants:
-//! - A reply leaves early only under the lease, and while the uncommitted batches are within the
-//!   limits of age and size. Batches commit in order, so a loss is a suffix within those limits.
-//! - No reply leaves early while a change of users or settings is uncommitted.
-//! - Early replies lie between the commit of the marker row and its deletion. A primary that does
-//!   not find the row therefore knows that its predecessor lost no acknowledged write.
+//! - A reply is sent early only while the lease is valid and the uncommitted batches are within the
+//!   limits on age and size. Batches commit in order, so only the newest writes, within those
+//!   limits, can be lost.
+//! - No reply is sent early while a change of users or settings is uncommitted.
+//! - Replies are sent early only after a marker row (`ASYNC_MARKER`) has been committed to a system
+//!   table, and until that row is deleted. A new primary that does not find the row therefore knows
+//!   that its predecessor lost no acknowledged write.
 
 mod status;
 
@@ -29,16 +32,18 @@ use crate::{Engine, EngineState, Outcome};
 
 /// The default of `async-lag-ms`.
 const DEFAULT_LAG_LIMIT_MS: u64 = 100;
-/// How long a batch may be deferred if no client waits for its commit, in microseconds.
+/// Maximum time, in microseconds, for which a batch's proposal is delayed to collect more writes
+/// when no client waits for its commit.
 const DEFERRAL_MAX_US: u64 = 10_000;
 
 /// When a connection gets its replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Durability {
-    /// After the commit.
+    /// Replies are sent after the write has committed.
     #[default]
     Sync,
-    /// After execution, while the log keeps up.
+    /// Replies are sent right after execution, as long as the uncommitted writes stay within the
+    /// limits on age and size.
     Async,
 }
 
@@ -67,18 +72,18 @@ pub(crate) struct AsyncWrites {
     statistics: Statistics,
 }
 
-/// State that is reset at the start of each era.
+/// Asynchronous write state that is reset whenever this node starts or stops leading.
 #[derive(Default)]
 struct EraState {
-    /// The batch that wrote the marker row, while the row exists.
+    /// The number of the batch that wrote the `ASYNC_MARKER` row, while that row exists.
     marker: Option<u64>,
-    /// The last batch with an early reply.
+    /// The number of the last batch for which a reply was sent before its commit.
     acknowledged: u64,
     /// When the pending batch's first write was executed, in microseconds of the boot clock.
     started_us: Option<u64>,
-    /// The pending batch must not be deferred any longer.
+    /// Whether the pending batch must be proposed without waiting for more writes.
     is_due: bool,
-    /// The running request must wait for its commit in either mode.
+    /// Whether the running request must wait for its commit even on an asynchronous connection.
     is_barrier: bool,
 }
 
@@ -98,7 +103,7 @@ impl AsyncWrites {
         self.era = EraState::default();
     }
 
-    /// Whether an early reply depends on this batch.
+    /// Whether a reply that depends on this batch or a later one was sent before its commit.
     pub(crate) fn has_acknowledged(&self, batch: u64) -> bool {
         self.era.acknowledged >= batch
     }
@@ -107,7 +112,8 @@ impl AsyncWrites {
         self.era.started_us.is_some() && self.has_acknowledged(pending_batch) && !self.era.is_due
     }
 
-    /// How much longer the pending batch may grow. Most of the lag limit is left for its commit.
+    /// Returns how much longer the pending batch's proposal may be delayed to collect writes. At
+    /// least three quarters of `async-lag-ms` are left for its commit.
     pub(crate) fn deferral_left(&self, now_us: u64) -> Duration {
         let deferral_us = DEFERRAL_MAX_US.min(self.lag_limit_ms * 1000 / 4);
         let due_us = self.era.started_us.unwrap_or(now_us) + deferral_us;
@@ -122,14 +128,15 @@ impl AsyncWrites {
 }
 
 impl EngineState {
-    /// Starts the pending batch's clock once it has a write.
+    /// Records the time of the pending batch's first write, from which the batch's age is measured.
     pub(crate) fn note_first_write(&mut self) {
         if self.async_writes.era.started_us.is_none() && !self.pending.is_empty() {
             self.async_writes.era.started_us = Some(self.boottime_us());
         }
     }
 
-    /// Stops deferring the pending batch. An empty one may still be deferred once it has writes.
+    /// Stops delaying the pending batch's proposal. If the batch is still empty, it may be delayed
+    /// again once it has writes.
     pub(crate) fn end_deferral(&mut self) {
         self.async_writes.era.is_due = !self.pending.is_empty();
     }
@@ -189,14 +196,15 @@ pub fn is_supported(state: &EngineState) -> bool {
     state.ks.system.vocabulary() >= version::ASYNC_WRITES
 }
 
-/// Whether the data has the marker row, so that the primary may hold acknowledged writes that are
-/// not committed.
+/// Whether the `ASYNC_MARKER` row exists, which means that the primary may have acknowledged writes
+/// that are not committed.
 pub fn is_window_open(state: &EngineState) -> bool {
     state.ks.system.get(Table::Source, ASYNC_MARKER).is_some()
 }
 
-/// Writes the marker row, unless it exists or this node may not reply early. Returns the batch that
-/// writes it. Must be called between requests, where no rollback can remove the row.
+/// Writes the `ASYNC_MARKER` row, which must commit before any reply is sent early, and returns the
+/// number of its batch. Returns `None` if the row exists or this node may not reply early. Must be
+/// called between requests, where no rollback can remove the row.
 pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
     if state.async_writes.era.marker.is_some() || !is_supported(state) || !is_steady(engine, state)
     {
@@ -213,8 +221,8 @@ pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
     Some(state.batch())
 }
 
-/// Deletes the marker row, if this node is the primary and has it. Once the returned batch is
-/// committed, so is every acknowledged write.
+/// Deletes the `ASYNC_MARKER` row, which stops early replies, if this node is the primary and the
+/// row exists. Once the returned batch is committed, so is every acknowledged write.
 pub fn close_window(state: &mut EngineState) -> Option<u64> {
     if !state.leading_role() || !is_window_open(state) {
         return None;
@@ -225,12 +233,13 @@ pub fn close_window(state: &mut EngineState) -> Option<u64> {
         table: Table::Source as u8,
         name: ASYNC_MARKER,
     };
-    // Only a full batch refuses this. The row then stays, which reports a loss that did not occur.
+    // The deletion fails only if the batch is full. The row then stays, so the next primary warns
+    // of lost writes even if none were lost.
     let _ = state.ctx(0).apply(delete);
     Some(state.want_mark())
 }
 
-/// The last batch of this era with an early reply.
+/// Returns the last batch of the current epoch for which a reply was sent before its commit.
 pub fn last_acknowledged(state: &EngineState) -> Option<u64> {
     Some(state.async_writes.era.acknowledged).filter(|batch| *batch > 0)
 }
@@ -248,8 +257,9 @@ fn is_steady(engine: &Engine, state: &EngineState) -> bool {
         && engine.lease_valid()
 }
 
-/// Decides whether `replies` of an asynchronous connection, which depend on batches up to `batch`,
-/// may leave now. If so, the caller must close the connection should that batch be undone.
+/// Decides whether an asynchronous connection may send its replies, which depend on batches up to
+/// `batch`, before the commit. If so, the caller must close the connection if that batch is later
+/// rolled back. `replies` is their number, for the statistics.
 pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies: u64) -> bool {
     state.note_first_write();
     let marker = state.async_writes.era.marker;
@@ -265,7 +275,7 @@ pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies
     state.async_writes.statistics.replies += replies;
     if !state.async_writes.has_acknowledged(batch) {
         state.async_writes.era.acknowledged = batch;
-        // The proposer must start its timer for a deferred batch.
+        // The batch's proposal may now be delayed, so the proposer must start a timer for it.
         state.needs_hold_timer = true;
     }
     if fault_injection::is("async-leak") {
@@ -281,7 +291,7 @@ pub fn require_commit(state: &mut EngineState) {
     state.end_deferral();
 }
 
-/// Whether [`require_commit`] was called since the last call.
+/// Returns and clears the flag that [`require_commit`] sets.
 #[inline]
 pub fn take_barrier(state: &mut EngineState) -> bool {
     std::mem::take(&mut state.async_writes.era.is_barrier)
@@ -319,7 +329,7 @@ pub fn take_invalidations(
     taken
 }
 
-/// Waits until a batch is committed or its era ends. Returns whether it was committed.
+/// Waits until a batch is committed or this node stops leading. Returns whether it was committed.
 pub async fn committed(engine: &Engine, era: u64, batch: u64) -> bool {
     poll_fn(|cx| {
         let Some(mut state) = engine.try_lock() else {

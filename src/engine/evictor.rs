@@ -7,7 +7,8 @@ use super::state::{EngineState, Role};
 use crate::command::settings::notify;
 use crate::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
 
-/// The most bytes that one command evicts to make up for what was written since the last eviction.
+/// Maximum number of bytes that one command must evict to offset the data written since the
+/// previous, unfinished eviction.
 const CATCH_UP_MAX: u64 = 2 << 20;
 
 /// Adapts the hit-ratio estimator and the other eviction state to the settings and the role.
@@ -35,7 +36,9 @@ impl EngineState {
         }
 
         let started_us = self.boottime_us();
-        // With a fixed number of keys per command, large writes would outrun small evictions.
+        // Evict at least back to the size at which the previous eviction stopped. With only a fixed
+        // number of keys per command, large writes could add data faster than evicting small keys
+        // removes it.
         let catch_up_target = match self.evicted_to {
             0 => u64::MAX,
             last => last.max(self.memory().saturating_sub(CATCH_UP_MAX)),
@@ -66,7 +69,8 @@ impl EngineState {
     }
 
     /// Evicts some keys for a request that needs `bytes` more than the node has free, as Redis does
-    /// for its query buffers, but not below half of maxmemory. Returns whether it is making room.
+    /// for its query buffers, but not below half of maxmemory. Returns true if memory was freed, or
+    /// if eviction must wait because the pending batch is full.
     pub fn evict_ahead(&mut self, bytes: usize) -> bool {
         let max = self.settings.maxmemory;
         let before = self.memory();
@@ -89,8 +93,9 @@ impl EngineState {
         self.settings.maxmemory != 0 && !paused && !self.settings.follows
     }
 
-    /// Stops early after `EVICT_PER_COMMAND_MAX` keys, once the data takes at most
-    /// `catch_up_target`.
+    /// Evicts keys until the data fits in `max` bytes. Stops early once `EVICT_PER_COMMAND_MAX`
+    /// keys are evicted and the data fits in `catch_up_target` bytes. Returns false if no further
+    /// key can be evicted.
     fn evict_down_to(&mut self, max: u64, catch_up_target: u64) -> bool {
         let mut evicted = 0;
         while self.memory() > max {
@@ -134,7 +139,7 @@ impl EngineState {
         }
     }
 
-    /// The current time if active expiry may run now.
+    /// Returns the current cluster time, or `None` if background expiry must not run now.
     pub(super) fn expiry_time(&mut self) -> Option<u64> {
         if !matches!(self.role, Role::Leading { .. }) || !self.settings.active_expire {
             return None;

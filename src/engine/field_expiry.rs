@@ -1,7 +1,8 @@
 //! Active expiry of hash fields, its counter, and its effect on WATCH.
 //!
-//! Invariants: one hold of the engine's lock deletes one bounded slice. Expiry adds to a batch only
-//! one slice more than clients have written, so commits stay short and writers cannot outrun it.
+//! Invariants: fields are deleted in bounded slices, and the engine's lock is released between
+//! them. Expiry adds to a batch about as many deletions as clients have made changes, plus one
+//! slice, so commits stay short and expiry still keeps up with writers.
 
 #[cfg(test)]
 mod tests;
@@ -20,8 +21,8 @@ impl Engine {
     /// the log is full.
     pub async fn expire_fields(&self, has_space: impl Fn() -> bool) {
         const SLICE: u64 = EXPIRE_FIELDS_PER_SLICE_MAX as u64;
-        // `credit` counts client changes that expiry has not matched with deletions yet. `executed`
-        // is the mutation count after the previous slice.
+        // Each change by a client earns `credit` for one more deletion without waiting for a
+        // commit. `executed` is the node's mutation count after the previous round of deletions.
         let mut credit = 0;
         let mut executed = u64::MAX;
         while self.leading() && has_space() {
@@ -49,7 +50,7 @@ impl Engine {
         }
     }
 
-    /// Returns when a batch has committed or its era has ended.
+    /// Waits until a batch has committed or this node has stopped leading.
     async fn wait_for_outcome(&self, era: u64, batch: u64) {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         {
@@ -60,7 +61,8 @@ impl Engine {
             state.wait(batch, &waker);
         }
 
-        // `Guard` publishes the era and the committed batch before it wakes any task.
+        // No lock is needed to poll: `Guard` updates the atomic `era` and `committed` before it
+        // wakes any task.
         let is_pending = || self.era() == era && self.committed.load(Ordering::Acquire) < batch;
         poll_fn(|_| {
             if is_pending() {
@@ -74,8 +76,8 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Deletes one slice of expired fields, and returns how many. Below
-    /// `EXPIRE_FIELDS_PER_SLICE_MAX`, there is nothing more to delete now.
+    /// Deletes about `EXPIRE_FIELDS_PER_SLICE_MAX` expired hash fields, and returns the number
+    /// deleted. A smaller number means that there is nothing more to delete now.
     pub fn expire_due_fields(&mut self) -> usize {
         let Some(now) = self.expiry_time() else {
             return 0;
@@ -101,7 +103,8 @@ impl EngineState {
         deleted
     }
 
-    /// Hash fields that have expired on this node since the last CONFIG RESETSTAT.
+    /// Returns the number of hash fields that have expired on this node since the last CONFIG
+    /// RESETSTAT.
     pub fn expired_fields(&self) -> u64 {
         self.record.expired_fields
     }
@@ -113,15 +116,15 @@ impl EngineState {
         pontoon_keyspace::evict::reset_estimate(&mut self.ks);
     }
 
-    /// Starts a session's watch of a key. `dirty` is raised when the key changes.
+    /// Starts a session's WATCH of a key. `dirty` is set when the key changes.
     pub fn watch(&mut self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) {
         let expired = self.ks.has_expired(db, key, self.now_ms());
         let since = self.ctx(db).expired_until();
         self.watches.add_since(db, key, expired, since, dirty);
     }
 
-    /// Whether a watched key, or one of its fields, has expired since the watch began and is not
-    /// deleted yet. The deletion would have raised `dirty`.
+    /// Whether a watched key, or one of its fields, has expired since WATCH but is not deleted yet.
+    /// `dirty` misses this case, because only the deletion sets it.
     pub fn expired_since_watch(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> bool {
         let now = self.now_ms();
         if self.ks.has_expired(db, key, now) {

@@ -5,36 +5,40 @@
 //! pending batch waits until it has about as many changes as both groups together. This applies
 //! only to replicated services: on a single node, a sync is faster than most clients' round trip.
 //!
-//! Invariants: the wait lasts no longer than that many requests take to arrive, and at most
-//! [`HOLD_MAX`]. After a wait that gained nothing, or took far longer than the previous commit,
-//! waits become rare.
+//! Invariants: this wait, called a hold, lasts no longer than the expected requests take to arrive,
+//! and at most [`HOLD_MAX`]. A hold fails if too few changes arrive, or if it takes far longer than
+//! the previous commit. Failed holds cause an exponential backoff.
 
 use std::time::Duration;
 
 /// The longest time for which a pending batch is held back for more writes.
 const HOLD_MAX: Duration = Duration::from_millis(3);
-/// The shortest time limit of a hold.
+/// Minimum timeout when a pending batch is held back for more writes.
 const HOLD_MIN: Duration = Duration::from_millis(1);
-/// The time allowed per expected change: about the CPU time of one request and its reply, including
-/// the client's share.
+/// How long a batch is held back per expected change: about the CPU time of one request and its
+/// reply, including the client's share.
 const HOLD_PER_CHANGE: Duration = Duration::from_micros(75);
-/// The minimum and maximum number of commits for which holds are suspended after a failed hold.
+/// The minimum and maximum number of commits for which no batch is held back, after a wait for more
+/// writes did not pay off.
 const BACKOFF_MIN: u32 = 16;
 const BACKOFF_MAX: u32 = 4096;
-/// A hold has failed if it lasts longer than this multiple of the previous commit's latency. The
-/// factor exceeds 1 because a hold saves every node the work of one entry.
+/// Holding a batch back counts as a failure if it takes longer than this multiple of the previous
+/// commit's latency. The factor exceeds 1 because merging two batches saves every node the work of
+/// one log entry.
 const BREAK_EVEN_FACTOR: u64 = 4;
-/// An empty batch waits too if the commit replied to this many clients. Otherwise the first of them
-/// to return would get an entry of its own, and the rest would wait for that commit.
+/// Minimum number of clients that a commit must have answered for the next batch to be held back
+/// even though it is still empty. Otherwise the first of them to write again would get a log entry
+/// of its own, and the rest would wait for that commit.
 const RETURNING_CLIENTS_MIN: usize = 8;
-/// An empty batch waits only after a commit of at most this many changes. With more, it is better
-/// to overlap their execution with a commit.
+/// Maximum number of changes in a commit after which an empty batch is held back. With more
+/// changes, it is better to execute the next requests while a commit is in progress.
 const RETURNING_CHANGES_MAX: u64 = 128;
-/// While returning clients are expected, failed holds suspend waiting for at most this many
-/// commits.
+/// Maximum backoff, in commits, when a commit meets the two limits above and its clients are
+/// expected to write again.
 const RETURNING_SKIP_MAX: u32 = 256;
 
-/// The current hold on the pending batch, and the backoff after failed holds.
+/// Group commit state: the current hold (a delay of the pending batch to collect more writes), and
+/// the backoff after holds that did not pay off.
 #[derive(Debug, Default)]
 pub(crate) struct GroupCommit {
     /// Set when the log is replicated to other nodes.
@@ -61,13 +65,15 @@ impl GroupCommit {
         self.enabled = enabled;
     }
 
-    /// Cancels the current hold at the end of an era.
+    /// Stops holding back the pending batch, without updating the backoff. Called when this node's
+    /// role changes.
     pub(crate) fn cancel_hold(&mut self) {
         self.hold = None;
     }
 
-    /// Records that `batch` changes, for which `clients` waited, committed after `latency_us`.
-    /// Returns whether the pending batch, which has `pending` changes, waits for more.
+    /// Records a commit of `batch` changes, which took `latency_us` and for which `clients` clients
+    /// waited. Returns whether the pending batch, which has `pending` changes, is held back for
+    /// more.
     pub(crate) fn record_commit(
         &mut self,
         now_us: u64,
@@ -91,7 +97,8 @@ impl GroupCommit {
             return false;
         }
 
-        // Expect slightly fewer changes, because some clients write less often than others.
+        // Wait for slightly fewer changes than both batches have together, because some clients
+        // write less often than others.
         let wanted = (batch + pending) * 7 / 8;
         if wanted <= pending {
             return false;

@@ -99,10 +99,11 @@ pub struct Engine {
     /// This node's observations of cluster time. They have their own lock, so that reading the time
     /// does not wait for a command.
     pub course: Arc<Mutex<ClockAnchor>>,
-    /// The last era in which this node lost leadership. Slow scripts of that era must abort.
+    /// The last value of `era` at which this node lost leadership. Slow scripts must abort while
+    /// `era` still has this value.
     ended_era: AtomicU64,
-    /// Increases when an epoch starts or ends, or the data is replaced. Batch numbers are valid
-    /// within one era.
+    /// A local counter that increases when an epoch starts or ends, or the data is replaced. Batch
+    /// numbers restart each time, so a batch is identified by its era and its number.
     era: AtomicU64,
     committed: AtomicU64,
     leading: AtomicBool,
@@ -112,7 +113,8 @@ pub struct Engine {
     loading: Pause,
     /// Broadcasts each change of `leading`.
     leading_sender: watch::Sender<bool>,
-    /// A `OnceLock`, because every read checks the lease and a replaceable value would be slower.
+    /// Checks the leader's lease. It is a `OnceLock` because every read calls it, and a replaceable
+    /// value would be slower to access.
     lease: OnceLock<LeaseCheck>,
 }
 
@@ -135,12 +137,12 @@ pub fn unparks() -> Waker {
 pub enum Outcome {
     Pending,
     Committed,
-    /// The epoch ended before it was seen to commit. It may still take effect.
+    /// The epoch ended before this node saw the batch commit. The batch may still take effect.
     Unknown,
 }
 
 impl Engine {
-    /// An engine that serves nothing until it is given data and a role.
+    /// Creates an engine, which serves no commands until it is given data and a role.
     pub fn new(ks: Keyspace, settings: crate::command::Settings) -> Arc<Engine> {
         Engine::with_clock(ks, settings, Clock::system())
     }
@@ -233,7 +235,8 @@ impl Engine {
         background::in_place(|| state.end_epoch());
     }
 
-    /// Like [`Engine::end_epoch`], but only if `era` is still current once the lock is acquired.
+    /// Like [`Engine::end_epoch`], but only if [`Engine::era`] still equals `era` once the lock is
+    /// acquired, so that a later epoch is not ended by mistake.
     pub async fn end_epoch_of(&self, era: u64) {
         let mut state = self.locked().await;
         if state.era() == era {
@@ -285,13 +288,14 @@ impl Engine {
         }
     }
 
-    /// Whether [`Engine::end_script`] was called in this era, so that scripts must abort and roll
-    /// back.
+    /// Whether [`Engine::end_script`] was called in the current epoch, so that scripts must abort
+    /// and roll back.
     pub fn scripts_ended(&self) -> bool {
         self.ended_era.load(Ordering::SeqCst) == self.era()
     }
 
-    /// The current era.
+    /// Returns the era: a local counter that increases when an epoch starts or ends, or the data is
+    /// replaced. Batch numbers are only meaningful within one era.
     pub fn era(&self) -> u64 {
         self.era.load(Ordering::Acquire)
     }
@@ -311,8 +315,8 @@ impl Engine {
         self.loading.over().await;
     }
 
-    /// Whether the proposer has work. This avoids the lock, because the proposer is notified for
-    /// every request and would otherwise block Raft's thread each time.
+    /// Whether the proposer has work. Reads an atomic instead of taking the lock, because the
+    /// proposer is notified for every request and would otherwise block Raft's thread each time.
     pub fn proposable(&self) -> bool {
         self.proposable.load(Ordering::Acquire)
     }
@@ -322,7 +326,8 @@ impl Engine {
         self.leading_sender.subscribe()
     }
 
-    /// Returns the commit status of a batch. Takes the lock only for a past era.
+    /// Returns the commit status of a batch. Takes the lock only if `era` is no longer the current
+    /// [`Engine::era`].
     pub fn outcome(&self, era: u64, batch: u64) -> Outcome {
         if batch == 0
             || self.era.load(Ordering::Acquire) == era
@@ -347,7 +352,7 @@ impl Engine {
 /// Holds the engine's lock. Dropping it publishes state changes and wakes waiting tasks.
 pub struct Guard<'a> {
     engine: &'a Engine,
-    /// `None` only during `drop`.
+    /// The mutex guard; `None` only during `drop`.
     state: Option<MutexGuard<'a, EngineState>>,
 }
 
@@ -401,8 +406,8 @@ impl Drop for Guard<'_> {
         state.note_first_write();
         state.release_ready(|| self.engine.lease_valid());
 
-        // Reset `committed` before publishing a new era, so that `outcome` never compares a new
-        // era's batch with the old era's count.
+        // Batch numbers restart in each era. Reset `committed` before publishing a new era, so that
+        // `outcome` never compares a new batch number with the old era's last commit.
         if self.engine.era.load(Ordering::Relaxed) != state.era {
             self.engine.committed.store(0, Ordering::Release);
             self.engine.era.store(state.era, Ordering::Release);

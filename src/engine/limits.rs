@@ -2,45 +2,51 @@
 
 pub(crate) use pontoon_common::limits::*;
 
-/// Bytes of store rows and undo records in one batch; a small command can produce many. Beyond: the
-/// command is rolled back and refused.
+/// Maximum bytes of store rows and undo records in one batch; even a small command can produce
+/// many. A command that exceeds the limit is rolled back and refused.
 pub const EFFECTS_LEN_MAX: usize = 2 * 1024 * 1024 * 1024;
-/// Batches that are proposed but not yet committed. Beyond: the pending batch grows. Only slow
-/// links use more than one (`pipeline.rs`).
+/// Maximum number of batches that are proposed but not yet committed. At the limit, new writes
+/// accumulate in the pending batch. Only high-latency links use more than one (`pipeline.rs`).
 pub const IN_FLIGHT_ENTRIES_MAX: usize = 32;
-/// Bytes of the batches in flight, if there are several. Beyond: the pending batch waits.
+/// Maximum total bytes of proposed but uncommitted batches, if there are several. A pending batch
+/// that would exceed the limit waits for earlier batches to commit.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Past eras whose last committed batch is remembered, for replies that are still pending.
+/// Number of past eras (see `state/epoch.rs`) whose last committed batch is remembered, to resolve
+/// replies that are still pending. The outcome of an older batch is reported as unknown.
 pub const ERAS_REMEMBERED: usize = 64;
-/// Recent entries whose digest a node can report, so that nodes can be compared during writes.
+/// Number of recent log entries whose digest a node can report, so that nodes can be compared
+/// during writes.
 pub const DIGESTS_REMEMBERED: usize = 8192;
-/// Keys evicted on behalf of one command. Beyond: the next command continues.
+/// Number of evicted keys after which a command may proceed although the data still exceeds
+/// maxmemory. The next command continues the eviction.
 pub const EVICT_PER_COMMAND_MAX: usize = 1000;
-/// Expired keys deleted under one hold of the engine's lock.
+/// Maximum number of expired keys that background expiry deletes before releasing the engine's
+/// lock.
 pub const EXPIRE_PER_TICK_MAX: usize = 200;
-/// Expired hash fields deleted in the background under one hold of the engine's lock. Beyond: the
-/// next slice continues.
+/// Maximum number of expired hash fields that background expiry deletes in one slice, that is,
+/// before releasing the engine's lock.
 pub const EXPIRE_FIELDS_PER_SLICE_MAX: usize = 256;
-/// Slices of field expiry that may join one batch when clients write as much. Beyond: expiry waits
-/// for the commit.
+/// Maximum number of slices of hash field expiry that may run in a row, without waiting for a
+/// commit, to keep up with client writes.
 pub const EXPIRE_SLICES_PER_BATCH_MAX: usize = 64;
-/// Expired fields deleted by one lookup of a hash. Beyond: they stay hidden until a later lookup or
-/// background expiry deletes them.
+/// Maximum number of expired fields that one lookup of a hash deletes. The rest stay hidden until a
+/// later lookup or background expiry deletes them.
 pub const EXPIRE_FIELDS_PER_LOOKUP_MAX: usize = 16;
-/// Reply bytes of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER with a negative count, which may ask for
-/// more than there is. Beyond: "ERR value is out of range".
+/// Maximum reply size in bytes of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER with a negative count,
+/// which may repeat elements without bound. A larger reply fails with "ERR value is out of range".
 pub const RANDOM_REPLY_LEN_MAX: usize = REPLY_LEN_MAX / 2;
-/// Bytes of one user's stored rules. Beyond: ACL SETUSER is refused.
+/// Maximum length in bytes of one user's stored ACL rules. ACL SETUSER refuses longer rules.
 pub const USER_RULES_LEN_MAX: usize = 1024 * 1024;
-/// Keys that one command removes from an oversized tracking table. Beyond: the next command
-/// continues.
+/// Maximum number of keys that one command removes from the client tracking table when it exceeds
+/// tracking-table-max-keys. The next command removes more.
 pub const TRACKING_FORGET_PER_COMMAND_MAX: usize = 1000;
-/// How long a slow script waits for earlier commands to commit. Beyond: it starts, and their
-/// replies wait for the script too.
+/// Maximum time for which a slow script waits for earlier commands to commit. The script then
+/// starts anyway, and the replies to those commands wait until it has finished.
 pub const SETTLE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Bytes of uncommitted batches, with their rows and undo steps. Beyond: asynchronous connections
-/// wait for the commit.
+/// Maximum bytes of uncommitted batches, including their rows and undo steps, at which replies are
+/// still sent early. Above it, asynchronous connections wait for the commit.
 pub const ASYNC_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of a batch that is deferred because no client waits for it. Beyond: it is proposed.
+/// Size in bytes at which a batch of asynchronous writes is proposed without waiting for more
+/// writes.
 pub(crate) const DEFERRED_BYTES_MAX: usize = 512 * 1024;

@@ -1,9 +1,11 @@
 //! Decides whether a batch may be proposed while earlier ones are still uncommitted.
 //!
-//! Between close nodes, one batch in flight is best: a second would halve the batches and double
-//! the syncs. On a slow link it would make a write wait for two round trips, so the depth follows
-//! the link's round-trip time. A further batch must hold its share of the changes in flight. That
-//! spreads batches over the round trip without a timer, and lets them grow with the load.
+//! On a low-latency link, one batch in flight is best: a second would halve the batch size and
+//! double the number of disk syncs. On a high-latency link, a single batch in flight would make a
+//! write wait for two round trips, so the pipeline's depth grows with the round-trip time. A
+//! further batch is proposed only once it has about 1/depth as many changes as are already in
+//! flight. That spreads batches over the round trip without a timer, and lets them grow with the
+//! load.
 //!
 //! Invariant: overlapping batches stay within `IN_FLIGHT_ENTRIES_MAX` and `IN_FLIGHT_BYTES_MAX`.
 
@@ -24,14 +26,15 @@ pub(crate) struct BatchSize {
 
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
-    /// How many batches of equal size may follow the first.
+    /// The number of equally sized batches that may be in flight in addition to the first.
     extra: u64,
 }
 
 impl Pipeline {
     pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
         let extra = round_trip.div_duration_f64(ENTRY_TIME) as u64;
-        // Batches start small after a pause, so half of the limit is left for them.
+        // Use at most half of the limit. The rest is for the many small batches that are proposed
+        // when writes resume after an idle period.
         self.extra = extra.min(IN_FLIGHT_ENTRIES_MAX as u64 / 2);
     }
 
@@ -39,7 +42,7 @@ impl Pipeline {
         self.extra > 0
     }
 
-    /// Whether `next` may follow the batches in flight.
+    /// Whether the batch `next` may be proposed while the batches `in_flight` are uncommitted.
     pub(crate) fn admits(
         &self,
         in_flight: impl ExactSizeIterator<Item = BatchSize>,

@@ -37,7 +37,8 @@ use crate::limits::{DIGESTS_REMEMBERED, EFFECTS_LEN_MAX};
 /// How many of a batch's most recent wakers are checked for a duplicate.
 const WAKERS_COMPARED: usize = 8;
 
-/// Memory that a request's changes may take without asking the budget: enough for a 1 MiB value.
+/// Number of bytes that a request's changes may use before the memory budget is checked. It is
+/// enough for a 1 MiB value.
 const UNCHECKED_BYTES: usize = 4 * memory::STEP;
 
 /// Determines whether this node executes commands.
@@ -45,9 +46,10 @@ const UNCHECKED_BYTES: usize = 4 * memory::STEP;
 pub enum Role {
     /// Has no valid data, and replies with LOADING.
     Loading,
-    /// Follows the log.
+    /// Applies committed log entries, and executes no writes of its own.
     Standby,
-    /// Has proposed the open entry of an epoch and executes nothing until it is applied.
+    /// Has proposed the `Entry::Open` that starts its epoch, and executes nothing until that entry
+    /// is applied.
     Opening { epoch: u64 },
     /// Executes commands as the primary.
     Leading { epoch: u64 },
@@ -93,16 +95,16 @@ pub struct EngineState {
     pub role: Role,
     /// The epoch, number and time of the last applied batch.
     pub sequence: Sequence,
-    /// Log index and term last applied.
+    /// The index and term of the last applied log entry.
     pub applied: (u64, u64),
     pub(super) era: u64,
-    /// The number of the last committed batch in this era.
+    /// The number of the last committed batch. Batch numbers restart whenever `era` increases.
     pub(super) committed: u64,
     /// Tasks to wake once the lock is released.
     pub(super) wake: Vec<Waker>,
     pub(super) pending: PendingBatch,
     pub(super) in_flight: VecDeque<InFlight>,
-    /// The parts of an incomplete batch that have committed so far.
+    /// The committed log entries of a multi-part batch whose last part has not committed yet.
     pub(super) parts: Vec<Bytes>,
     pub(super) sink: Option<EventSink>,
     /// The users as last reported to `on_users`.
@@ -118,19 +120,20 @@ pub struct EngineState {
     is_placeholder: bool,
     /// Events that can be delivered as soon as leadership is confirmed.
     ready_events: Vec<Event>,
-    /// Bytes of messages that were published since the last commit.
+    /// Total size in bytes of the published messages that may still be waiting for a commit.
     published: usize,
     pub(super) committed_digest: u128,
     /// The log index and resulting digest of recent entries.
     digests: VecDeque<(u64, u128)>,
     pub(super) committed_gen: u64,
     waiters: BTreeMap<u64, Vec<Waker>>,
-    /// Recent eras, each with the number of its last committed batch.
+    /// Recent values of `era`, each with the number of its last committed batch. They resolve
+    /// replies that were still waiting when the role changed.
     past_eras: VecDeque<(u64, u64)>,
     /// The machine's clocks.
     pub(super) time: Clock,
     clock: ServiceClock,
-    /// See [`super::Engine::course`].
+    /// This node's observations of cluster time, shared with [`super::Engine::course`].
     pub(super) clock_anchor: Arc<Mutex<ClockAnchor>>,
     now_ms: u64,
     pending_next_gen: u64,
@@ -158,12 +161,13 @@ pub struct EngineState {
     changes: u64,
     /// The number of mutations executed before the last SAVE or BGSAVE.
     saved: u64,
-    /// A command of the running transaction or script was refused for lack of memory.
+    /// Whether a write in the running transaction or script was refused for lack of memory.
     pub out_of_memory: bool,
     /// The size of the data when eviction last stopped above maxmemory; 0 if it finished.
     pub(super) evicted_to: u64,
-    /// The most bytes that data may exceed maxmemory by; see `data_limit`. Each era starts
-    /// unlimited.
+    /// Maximum number of bytes by which data may exceed maxmemory because an upgrade changed the
+    /// memory accounting; see `data_limit.rs`. After a role change it is `u64::MAX`, meaning not
+    /// yet computed.
     pub(super) upgrade_allowance: u64,
     /// Injected bug: fragments of transactions, each proposed as a separate batch.
     #[cfg(feature = "planted-bugs")]
@@ -234,8 +238,8 @@ impl EngineState {
         }
     }
 
-    /// An empty state in the leader role. It runs connection commands while a script holds the
-    /// engine's lock.
+    /// Creates a state without data, in the leader role. It is used to run connection commands
+    /// while a script holds the engine's lock.
     pub fn without_data(users: Users) -> EngineState {
         let ks = Keyspace::new(1, pontoon_keyspace::types::Seed::default());
         EngineState {
@@ -246,7 +250,8 @@ impl EngineState {
         }
     }
 
-    /// Bytes that count against maxmemory. INFO's used_memory adds the state of clients.
+    /// Returns the number of bytes that count against maxmemory. Unlike INFO's used_memory, it
+    /// excludes the memory of clients.
     pub fn memory(&self) -> u64 {
         MEMORY_BASE + self.ks.bytes() + evict::ghost_bytes(&self.ks)
     }
@@ -256,7 +261,7 @@ impl EngineState {
         self.executed().saturating_sub(self.saved)
     }
 
-    /// Mutations executed on this node.
+    /// Returns the total number of mutations executed on this node.
     pub(super) fn executed(&self) -> u64 {
         self.changes + self.pending.count
     }
@@ -301,7 +306,8 @@ impl EngineState {
         old
     }
 
-    /// The generation counter of the committed state.
+    /// Returns the keyspace's generation counter as of the last commit. A generation is the ID
+    /// under which the store keeps the rows of one collection or long string.
     pub fn committed_next_gen(&self) -> u64 {
         self.committed_gen
     }
@@ -329,7 +335,8 @@ impl EngineState {
             .push_back((self.applied.0, self.committed_digest));
     }
 
-    /// The generation counter at the start of the pending batch.
+    /// Returns the keyspace's generation counter (see [`Self::committed_next_gen`]) as of the start
+    /// of the pending batch.
     pub(super) fn pending_next_gen(&self) -> u64 {
         self.pending_next_gen
     }
@@ -412,7 +419,7 @@ impl EngineState {
         }
     }
 
-    /// Reads the clock; commands until the next call see this time.
+    /// Updates and returns the cluster time. Commands see this time until the next call.
     pub fn tick(&mut self) -> u64 {
         self.now_ms = match self.role {
             Role::Leading { .. }
@@ -497,8 +504,8 @@ impl EngineState {
         self.pending.mark(self.ks.next_gen(), self.record.len())
     }
 
-    /// Runs one request. Once its changes exceed `UNCHECKED_BYTES` they must fit in the memory
-    /// budget; where they do not, the caller rolls the request back.
+    /// Runs one request with memory checks enabled. Once its changes exceed `UNCHECKED_BYTES`, they
+    /// must fit in the memory budget. If they do not, the caller must roll the request back.
     #[inline]
     pub fn within_budget<T>(&mut self, request: impl FnOnce(&mut EngineState) -> T) -> T {
         self.pending.mutations.check_at = Some(self.pending.bytes() + UNCHECKED_BYTES);
@@ -539,8 +546,8 @@ impl EngineState {
         self.pending.events.len() > savepoint.events || !self.tracking.is_quiet()
     }
 
-    /// Bytes of mutations since `savepoint`, or `usize::MAX` if the batch's effects exceed their
-    /// limit.
+    /// Returns the number of bytes of mutations added since `savepoint`, or `usize::MAX` if the
+    /// batch's rows and undo records exceed `EFFECTS_LEN_MAX`.
     pub fn bytes_since(&self, savepoint: &Savepoint) -> usize {
         if self.pending.effects.weight() > EFFECTS_LEN_MAX {
             return usize::MAX;
@@ -558,7 +565,7 @@ impl EngineState {
         self.pending.batch
     }
 
-    /// Wakes a task when a batch of the current era is committed or the era ends.
+    /// Registers `waker` to be woken when `batch` commits or this node stops leading.
     pub fn wait(&mut self, batch: u64, waker: &Waker) {
         let wakers = self.waiters.entry(batch).or_default();
         // Checking every waker would be quadratic, and a duplicate wakeup is harmless.

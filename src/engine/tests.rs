@@ -547,7 +547,7 @@ fn begin_loading_returns_the_old_data() {
     assert_eq!((old.len(), engine.lock().ks.len()), (1, 0));
 }
 
-/// A read waits like this while a standby installs a snapshot.
+/// A read waits in `Engine::loaded` while a standby installs a snapshot.
 #[tokio::test]
 async fn readers_are_woken_when_loading_ends() {
     let engine = engine();
@@ -576,7 +576,7 @@ async fn ending_a_past_epoch_does_not_end_the_current_one() {
     assert!(!engine.leading());
 }
 
-/// Raft's tasks share the runtime, and must not stall.
+/// A slow rollback must not stall Raft's tasks, which share the runtime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_run_during_a_rollback() {
     let (engine, _) = leader(1);
@@ -592,7 +592,8 @@ async fn other_tasks_run_during_a_rollback() {
     ending.await.expect("the task finishes");
 }
 
-/// A leader whose followers are so far away that its batches overlap.
+/// Returns a leader with a 10 ms round trip to its followers, so that several batches can be in
+/// flight.
 fn distant_leader() -> Arc<Engine> {
     let (engine, _) = leader(1);
     engine.lock().set_round_trip(Duration::from_millis(10));

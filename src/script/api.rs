@@ -22,7 +22,8 @@ const VERSION: &str = "7.2.6";
 const VERSION_NUMBER: u32 = 0x0007_0206;
 /// The maximum length of a `redis.log` message, as in Redis.
 const LOG_LINE_MAX: usize = 1024;
-/// Larger integer arguments are written with an exponent, as in Redis.
+/// The largest integer that `redis.call` passes to a command as plain digits. Larger numbers are
+/// formatted as doubles, as in Redis.
 const PLAIN_INTEGER_MAX: u64 = i64::MAX as u64 / 2;
 
 const CONSTANTS: &[(&str, u32)] = &[
@@ -70,8 +71,8 @@ pub(crate) fn push_loading_library(lua: &Lua) -> Result<()> {
 
 /// Pushes the table `os`, which has only `clock`.
 ///
-/// The clock measures elapsed time. The process's CPU time would include the other threads' work,
-/// and a thread's own would jump, because scripts run on several threads.
+/// The clock measures elapsed time rather than CPU time. The process's CPU time would include other
+/// threads' work, and per-thread CPU time would jump, because scripts run on several threads.
 pub(crate) fn push_os_library(lua: &Lua) -> Result<()> {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     LazyLock::force(&START);
@@ -87,7 +88,7 @@ fn set_constants(lua: &Lua, more: &[(&str, u32)]) -> Result<()> {
     lua.set_strings(&[
         ("REDIS_VERSION", VERSION),
         ("VALKEY_VERSION", VERSION),
-        // As in the reply to HELLO.
+        // This matches the server name in the reply to HELLO.
         ("SERVER_NAME", "redis"),
     ])
 }
@@ -117,7 +118,8 @@ fn acl_check_cmd(lua: &Lua) -> Result<()> {
     }
 }
 
-/// Passes the arguments to `f` as a command. Strings are not copied, and numbers lose no digit.
+/// Converts the Lua call's arguments to a command, and passes it to `f` with the host. Strings are
+/// not copied, and numbers are formatted at full precision.
 fn with_command<T>(
     lua: &Lua,
     f: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T,
@@ -184,7 +186,7 @@ fn sha1hex(lua: &Lua) -> Result<()> {
     lua.push_string(sha1_hex(&text).as_bytes())
 }
 
-/// The first argument without its fraction, if it is a number or a numeric string.
+/// Returns the first argument truncated to an integer, if it is a number or a numeric string.
 fn first_integer(lua: &Lua) -> Result<Option<i64>> {
     Ok(lua.try_number(0)?.map(|n| n as i64))
 }
@@ -201,7 +203,8 @@ fn setresp(lua: &Lua) -> Result<()> {
     Ok(())
 }
 
-/// Has no effect, because every write goes to the log.
+/// `redis.set_repl`. Validates its argument but has no effect, because every write is replicated
+/// through the log.
 fn set_repl(lua: &Lua) -> Result<()> {
     if lua.count() != 1 {
         return Err(error::table("redis.set_repl() requires one argument."));
@@ -247,7 +250,8 @@ fn randomseed(lua: &Lua) -> Result<()> {
     Ok(())
 }
 
-/// Uses POSIX's 48-bit generator, as Redis does, so that every machine draws the same numbers.
+/// `math.random`. Uses POSIX's 48-bit generator, as Redis does, so that every machine draws the
+/// same numbers.
 fn random(lua: &Lua) -> Result<()> {
     let state = &lua.context().random;
     state.set(state.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & 0xFFFF_FFFF_FFFF);

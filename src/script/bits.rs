@@ -22,7 +22,8 @@ pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
     ("tohex", to_hex),
 ];
 
-/// An argument modulo 2^32. Numbers beyond 2^51 give the same results as in LuaBitOp.
+/// Converts argument `at` to an integer modulo 2^32. Numbers above 2^51 give the same results as in
+/// LuaBitOp.
 fn bits(lua: &Lua, at: usize) -> Result<i32> {
     Ok((lua.number(at)? + SHIFT).to_bits() as i32)
 }

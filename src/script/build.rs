@@ -9,9 +9,11 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// The distance between the bytes that Lua's loop hashes. A step beyond the length skips the loop.
+/// The statement in `lstring.c` to replace. It sets the distance between the bytes that Lua's loop
+/// hashes; a step greater than the length skips the loop.
 const SAMPLING: &str = "step = (l>>5)+1;";
-/// Short strings hash as in Redis, so that `pairs` and `cjson` list them in the same order.
+/// The C code that replaces `SAMPLING`. Strings of up to 128 bytes hash as in Redis, so that
+/// `pairs` and `cjson` list table keys in the same order.
 const REPLACEMENT: &str = "step = 1; if (l > 128) { h = hash_long_string(str, l); step = l + 1; }";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -37,7 +39,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// `lua-src` does not reveal where its sources are, but with `-E` its object files contain them.
+/// Returns the preprocessed source of `lstring.c`. `lua-src` does not reveal where its sources are,
+/// but when it is built with `-E`, its object files contain the preprocessor's output.
 fn preprocessed_string_table(directory: &Path) -> Result<String, Box<dyn Error>> {
     let flags = env::var("CFLAGS").unwrap_or_default();
     set_c_flags(&format!("{flags} -E -P"));

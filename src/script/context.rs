@@ -32,7 +32,7 @@ impl Context {
         }
     }
 
-    /// Lends an empty buffer, which usually has capacity from an earlier use.
+    /// Calls `f` with an empty scratch buffer, which usually has capacity from an earlier use.
     #[inline]
     pub(crate) fn with_buffer<T>(&self, f: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let mut buffer = self.buffer.take();

@@ -71,7 +71,7 @@ pub(crate) fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()
             lua.push_record("string", || lua.push_string(text))?;
             lua.set_field("format", || lua.push_string(&format[..3]))
         }),
-        // Scripts do not see attributes.
+        // Skip a RESP3 attribute, which scripts do not see, and push the reply after it.
         (b'|', _) => {
             for _ in 0..2 * count()? {
                 push_reply(lua, input, resp3)?;
@@ -83,7 +83,7 @@ pub(crate) fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()
     }
 }
 
-/// An error's text as a code, a space and a message. A single word gets the code `ERR`.
+/// Normalizes an error's text to the form `CODE message`. A single word gets the code `ERR`.
 pub(crate) fn error_text(mut text: &[u8]) -> Vec<u8> {
     while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
@@ -125,8 +125,8 @@ pub(crate) fn write_reply(
     Ok(())
 }
 
-/// Whether the memory budget lets a reply grow by another step. `ReplyBuffer` itself checks the
-/// budget only for bulk strings.
+/// Whether the memory budget lets a reply grow by another `STEP` bytes. `ReplyBuffer` itself checks
+/// the budget only for bulk strings.
 #[cold]
 fn may_grow(out: &mut ReplyBuffer) -> bool {
     let len = out.len();
@@ -134,7 +134,8 @@ fn may_grow(out: &mut ReplyBuffer) -> bool {
     len < 2 * STEP || memory::fits(STEP + if is_copied { len } else { 0 })
 }
 
-/// Converts as C does to `long long` on x86: NaN and out-of-range values give `i64::MIN`.
+/// Truncates a number like C's cast to `long long` on x86: NaN and out-of-range values give
+/// `i64::MIN`.
 fn truncated(n: f64) -> i64 {
     if (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&n) {
         n as i64
@@ -143,7 +144,8 @@ fn truncated(n: f64) -> i64 {
     }
 }
 
-/// The fields that make a table something other than an array, in order of precedence.
+/// The field names that make a returned Lua table a reply type other than an array, in order of
+/// precedence.
 const TYPE_FIELDS: [&str; 7] = [
     "err",
     "ok",

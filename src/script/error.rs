@@ -7,7 +7,7 @@ pub(crate) const SANDBOX: &str = "@sandbox";
 /// The field that marks an error table as already counted in the error statistics.
 pub(crate) const COUNTED: &str = "ignore_error_stats_update";
 
-/// Boxed, so that a result fits in a register.
+/// The error of a native function. It is boxed so that a `Result` fits in a register.
 pub(crate) type Error = Box<Raised>;
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -21,7 +21,7 @@ pub(crate) enum Raised {
     OnStack,
 }
 
-/// A message that starts with the position of the call in the script.
+/// Creates a string error, prefixed with the calling script's chunk name and line number.
 #[cold]
 pub(crate) fn text(lua: &Lua, text: impl Into<String>) -> Error {
     // If the caller is a C function such as pcall, there is no position.
@@ -46,7 +46,7 @@ pub(crate) fn argument(lua: &Lua, at: usize, reason: &str) -> Error {
     }
 }
 
-/// An error table with the code `ERR`.
+/// Creates an error that is raised as the Lua table `{err = "ERR text"}`.
 #[cold]
 pub(crate) fn table(text: &str) -> Error {
     Box::new(Raised::Table {
@@ -72,7 +72,7 @@ pub(crate) fn push(lua: &Lua, error: &Raised) -> Result<()> {
     }
 }
 
-/// Pushes the table that stands for an error reply.
+/// Pushes the table `{err = ...}`, which represents an error reply in Lua.
 pub(crate) fn push_table(lua: &Lua, err: &[u8], counted: bool) -> Result<()> {
     lua.push_record("err", || lua.push_string(err))?;
     if counted {
@@ -81,7 +81,7 @@ pub(crate) fn push_table(lua: &Lua, err: &[u8], counted: bool) -> Result<()> {
     Ok(())
 }
 
-/// An error's text, for callers outside Lua.
+/// Returns an error's text, for callers outside Lua.
 pub(crate) fn message(lua: &Lua, error: &Raised) -> String {
     let lossy = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
     match error {

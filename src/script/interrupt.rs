@@ -16,14 +16,15 @@ use crate::lua::Lua;
 use crate::memory;
 
 const KILLED: &str = "Script killed by user with SCRIPT KILL...";
-/// Bytes or items that native functions process between two checks.
+/// Number of bytes or items that native functions process between two checks of the deadline and
+/// the kill flag.
 const STEPS: usize = 16 * 1024;
-/// Spending this much forces a check. For work whose size is unknown.
+/// Passing this amount to [`spend`] forces a deadline check. Use it for work of unknown size.
 pub(crate) const FORCE_CHECK: usize = STEPS;
-/// Instructions between two checks.
+/// Number of Lua instructions between two deadline checks.
 const INSTRUCTIONS: u16 = 1000;
-/// The interval after two checks were more than `SLOW_GAP` apart. A single instruction can be slow,
-/// for example if it concatenates large strings.
+/// Number of Lua instructions between deadline checks, once two checks were more than `SLOW_GAP`
+/// apart. A single instruction can be slow, for example if it concatenates large strings.
 const SLOW_INSTRUCTIONS: u16 = 20;
 const SLOW_GAP: Duration = Duration::from_millis(5);
 
@@ -40,7 +41,7 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Scripts stop soon after `kill` is raised.
+    /// Creates a watchdog that stops the running script soon after `kill` is set.
     pub(crate) fn new(kill: Arc<AtomicBool>) -> Watchdog {
         Watchdog {
             kill,
@@ -64,7 +65,7 @@ impl Watchdog {
         self.kill.store(false, Relaxed);
     }
 
-    /// Ends a run. Returns the error with which it was stopped, if it was.
+    /// Ends a script's run. If the script was interrupted, returns the error message.
     pub(crate) fn finish(&self) -> Option<&'static str> {
         self.deadline.set(None);
         self.interval.set(INSTRUCTIONS);

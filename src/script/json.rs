@@ -8,12 +8,14 @@ mod encode;
 use crate::error::{self, Result};
 use crate::lua::{Lua, Native, Value};
 
-/// Limits the depth settings, because recursion here uses the thread's stack.
+/// Upper bound on `encode_max_depth` and `decode_max_depth`, because encoding and decoding recurse
+/// on the thread's stack.
 const DEPTH_MAX: i64 = 1000;
 const INT_MAX: i64 = i32::MAX as i64;
 const SWITCH: &[&str] = &["off", "on"];
 
-/// A setting's index in the upvalue, and its default. A keyword value is stored as its list index.
+/// A cjson setting: its index in the settings table (the functions' upvalue), and its default
+/// value. A keyword such as `on` is stored as its index in the list of allowed words.
 #[derive(Clone, Copy)]
 struct Setting(i64, i64);
 

@@ -61,7 +61,8 @@ struct Shared {
     protected: Cell<bool>,
     /// The registry index of [`run_operation`].
     operation: Cell<c_int>,
-    /// Valid during [`State::enter`], and taken while it is in use.
+    /// The server that runs the script's commands. The pointer is valid only during
+    /// [`State::enter`], and is taken out of the cell while it is in use.
     host: Cell<Option<NonNull<dyn Host>>>,
     panic: RefCell<Option<Box<dyn Any + Send>>>,
     /// The registry indexes of dropped references.
@@ -121,7 +122,8 @@ impl State {
                 ffi::lua_call(main, 0, 0);
             }
 
-            // The only source of userdata; see rule 2.
+            // Remove `newproxy`, the only way for a script to create userdata, whose finalizers
+            // would run script code during garbage collection (rule 2 at the top of this file).
             ffi::lua_pushnil(main);
             ffi::lua_setglobal(main, c"newproxy".as_ptr());
 
@@ -146,7 +148,7 @@ impl State {
         &self.shared().context
     }
 
-    /// Bytes that Lua has allocated, garbage included.
+    /// Returns the number of bytes that Lua currently has allocated, including garbage.
     pub(crate) fn used_memory(&self) -> usize {
         self.shared().used.get()
     }
@@ -257,7 +259,8 @@ fn call_rust(lua: &Lua, f: Native) -> Option<c_int> {
     let shared = lua.shared();
     shared.protected.set(false);
 
-    // A script can catch the error that stands for a panic, but must not reach the host again.
+    // A Rust panic becomes a Lua error, which the script can catch. Run no more native functions
+    // after a panic, so that the script cannot reach the host again.
     let has_panicked = shared.panic.borrow().is_some();
     let run = || match f(lua) {
         Ok(()) => Ok(Some(lua.pushed() as c_int)),

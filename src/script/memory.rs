@@ -1,14 +1,16 @@
-//! Fits a Lua VM's memory limit and its full collections to the node's free memory.
+//! Derives a Lua VM's memory limit, and when it runs a full garbage collection, from the node's
+//! free memory.
 
 use pontoon_common::limits::SCRIPT_MEMORY_MAX;
 use pontoon_common::memory;
 
 use crate::limits::SCRIPT_MEMORY_KEPT;
 
-/// Bytes that a script may allocate however little memory the node has free.
+/// Number of bytes that a script may allocate even if the node has no free memory.
 const ALLOWANCE_MIN: usize = 8 * 1024 * 1024;
 
-/// The limit for a script that is about to run in a VM of `used` bytes.
+/// Returns the VM's memory limit in bytes for the next script, given that the VM already uses
+/// `used` bytes.
 pub(crate) fn limit(used: usize) -> usize {
     // Leave a margin, because Lua counts neither allocator rounding nor the old block of a table
     // that is being resized.
@@ -29,7 +31,8 @@ pub(crate) fn needs_collection(live: usize, used: usize, limit: usize) -> bool {
             .min(near_maximum)
 }
 
-/// Lets the next script use the `freed` bytes of a garbage collection.
+/// After a garbage collection has freed many bytes on a node that is short of memory, returns them
+/// to the OS and remeasures the free memory, so that the next script's limit includes them.
 pub(crate) fn release_freed(freed: usize, limit: usize) {
     if limit < SCRIPT_MEMORY_MAX && freed > 2 * ALLOWANCE_MIN {
         let _ = memory::purge();

@@ -5,9 +5,9 @@ use crate::interrupt::{check_string_len, spend};
 use crate::lua::{Lua, Native, Table, Value};
 use crate::values::integer;
 
-/// Tables nested deeper are packed as nil.
+/// Maximum nesting depth when packing. Tables that are nested deeper are packed as nil.
 const NESTING_MAX: usize = 16;
-/// The maximum nesting depth when unpacking. Beyond: "reached lua stack limit".
+/// Maximum nesting depth when unpacking. Deeper input fails with "reached lua stack limit".
 const UNPACK_DEPTH_MAX: usize = 200;
 
 const FUNCTIONS: &[(&str, Native)] = &[
@@ -72,7 +72,7 @@ fn unpack(lua: &Lua, limit: i64, offset: i64) -> Result<()> {
 }
 
 /// Writes a length with the shortest header that fits. `fix` is the tag and maximum length of the
-/// one-byte form. The 32-bit form's tag follows `tag16`.
+/// one-byte form. The 32-bit form's tag is `tag16 + 1`.
 fn write_header(out: &mut Vec<u8>, length: usize, fix: (u8, usize), tag8: Option<u8>, tag16: u8) {
     if length <= fix.1 {
         out.push(fix.0 | length as u8);
@@ -197,7 +197,7 @@ impl Reader<'_> {
         Ok(taken)
     }
 
-    /// A big-endian number of `n` bytes.
+    /// Reads a big-endian unsigned integer of `n` bytes.
     fn uint(&mut self, n: usize) -> Result<u64> {
         Ok(self
             .take(n)?

@@ -45,7 +45,8 @@ pub(crate) struct Matcher<'a> {
 type MatchEnd = Result<Option<usize>>;
 
 impl<'a> Matcher<'a> {
-    /// `pattern` must not include the leading `^`. As in Lua 5.1, it ends at its first NUL.
+    /// Creates a matcher. `pattern` must not include the leading `^` and, as in Lua 5.1, ends at
+    /// its first NUL.
     pub(crate) fn new(lua: &'a Lua, text: &'a [u8], pattern: &'a [u8]) -> Self {
         let end = pattern.iter().position(|&b| b == 0);
         Matcher {
@@ -68,9 +69,11 @@ impl<'a> Matcher<'a> {
         self.run(from, 0)
     }
 
-    /// The first match that starts at `from`, or later unless `anchor` is set.
+    /// Returns the start and end of the first match at or after `from`. If `anchor` is set, the
+    /// match must start exactly at `from`.
     pub(crate) fn search(&mut self, from: usize, anchor: bool) -> Result<Option<(usize, usize)>> {
-        // Most positions fail at the first item, which is cheap to test alone.
+        // Most start positions already fail the pattern's first item, so test that item before
+        // running the full matcher.
         let first = if anchor { None } else { self.required_item() };
         for at in from..self.text.len() + 1 {
             if first.is_some_and(|(p, end)| !self.matches_item(at, p, end)) {
@@ -84,7 +87,8 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// The bounds of an item that the first byte of every match must satisfy, if there is one.
+    /// Returns the range within the pattern of the character or class that the first byte of every
+    /// match must satisfy, if there is one.
     fn required_item(&self) -> Option<(usize, usize)> {
         let p = usize::from(self.byte(0) == b'(');
         match (self.byte(p), self.byte(p + 1)) {
@@ -111,7 +115,8 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// One capture of the match `whole`: a string or a position.
+    /// Returns capture `i` as a string or a position. If the pattern has no captures, capture 0 is
+    /// the `whole` match.
     pub(crate) fn capture(&self, i: usize, whole: (usize, usize)) -> Result<Value<'a>> {
         let Some(&Capture { from, end }) = self.captures.get(i) else {
             return match i {
@@ -149,7 +154,8 @@ impl<'a> Matcher<'a> {
         self.pattern.get(p).copied().unwrap_or(0)
     }
 
-    /// The end of the single-character item that starts at `p`.
+    /// Returns the pattern index after the single-character item (a literal, `%x` or `[set]`) that
+    /// starts at `p`.
     #[inline]
     fn item_end(&self, p: usize) -> Result<usize> {
         match self.byte(p) {

@@ -47,7 +47,7 @@ fn find_plain(lua: &Lua, text: &[u8], needle: &[u8]) -> Result<Option<usize>> {
         if text[found + 1..].starts_with(rest) {
             return Ok(Some(found));
         }
-        // Charge for the worst case, in which the whole needle was compared.
+        // Count the work toward the deadline check, assuming that the whole needle was compared.
         steps += next + 1 + rest.len() / 8;
         if steps > 4096 {
             spend(lua, steps)?;
@@ -206,7 +206,7 @@ fn replace(
     })
 }
 
-/// Appends a template of `gsub`, with `%0` to `%9` replaced.
+/// Appends a `gsub` replacement string to `out`, substituting the captures for `%0` to `%9`.
 fn expand_template(
     lua: &Lua,
     matcher: &Matcher<'_>,

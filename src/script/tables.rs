@@ -11,7 +11,7 @@ use crate::lua::{Lua, Native, Table, Value};
 
 /// The maximum total size of the strings that `sort_plain` copies.
 const SORTED_BYTES_MAX: usize = 1024 * 1024;
-/// Items that are sorted between two checks of the deadline, in the first pass.
+/// Number of items that the first pass of `sort_into` sorts between two deadline checks.
 const INITIAL_RUN_LEN: usize = 16 * 1024;
 
 pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
@@ -19,7 +19,7 @@ pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
     ("insert", insert),
     ("remove", remove),
     ("unpack", unpack),
-    // The sandbox builds the other functions from these.
+    // Helpers from which `sandbox.lua` builds other functions, such as `table.sort`.
     ("sort_plain", |lua| lua.push_boolean(sort_plain(lua)?)),
     ("look", |lua| spend(lua, FORCE_CHECK)),
     ("is_native", |lua| {
@@ -31,7 +31,7 @@ pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
 fn writable(lua: &Lua) -> Result<(Table<'_>, i64)> {
     let table = lua.table(0)?;
     let length = table.len() as i64;
-    // A read-only table is an empty proxy.
+    // A read-only table is an empty proxy for the real one, so only empty tables need the check.
     if length == 0 {
         table.push()?;
         lua.upvalue().get();
@@ -124,8 +124,8 @@ fn concat(lua: &Lua) -> Result<()> {
     })
 }
 
-/// Sorts a table of only numbers or only strings, which has a single correct order. Returns false
-/// for any other table, and for one with too much text.
+/// Sorts a table of only numbers or only strings, which has a single correct order. Returns false,
+/// without sorting, for any other table or if the strings exceed `SORTED_BYTES_MAX`.
 fn sort_plain(lua: &Lua) -> Result<bool> {
     let table = lua.table(0)?;
     let mut numbers = Vec::new();
@@ -155,8 +155,8 @@ fn sort_plain(lua: &Lua) -> Result<bool> {
     Ok(true)
 }
 
-/// Sorts `items` and stores them in `table`. Runs double in length with each pass, so that the
-/// deadline can be checked between them.
+/// Sorts `items` and stores them in `table`. Each pass sorts chunks twice as long as the previous
+/// pass, so that the deadline can be checked between chunks.
 fn sort_into<T>(
     lua: &Lua,
     table: Table<'_>,

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use crate::error::{self, Error, Result};
 use crate::lua::{Lua, Native, Table, Value};
 
-/// The significant digits with which Lua converts a number to a string.
+/// Number of significant digits with which Lua converts a number to a string.
 const LUA_PRECISION: usize = 14;
 
 impl<'a> Value<'a> {
@@ -43,7 +43,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A string, or a number converted to one.
+    /// Returns a string's bytes, or a number formatted as a string. Returns `None` for other types.
     #[inline]
     pub(crate) fn to_text(self) -> Option<Cow<'a, [u8]>> {
         match self {
@@ -59,13 +59,13 @@ impl<'a> Value<'a> {
 }
 
 impl Table<'_> {
-    /// A copy of a field that holds a string.
+    /// Returns a copy of the field `name`, if it holds a string.
     pub(crate) fn text(self, name: &str) -> Result<Option<Vec<u8>>> {
         self.field(name, |value| Ok(value.as_bytes().map(<[u8]>::to_vec)))
     }
 }
 
-/// The number as an integer, if it is one.
+/// Converts `n` to an `i64` if it is a whole number within range.
 #[inline]
 pub(crate) fn integer(n: f64) -> Option<i64> {
     Some(n as i64).filter(|&whole| whole as f64 == n && whole != i64::MAX)
@@ -109,7 +109,7 @@ impl Lua {
         text.ok_or_else(|| self.wrong_type(at, "string"))
     }
 
-    /// An argument that is a number or a numeric string.
+    /// Returns argument `at` as a number, if it is a number or a numeric string.
     #[inline]
     pub(crate) fn try_number(&self, at: usize) -> Result<Option<f64>> {
         match self.argument(at) {
@@ -125,7 +125,7 @@ impl Lua {
         number.ok_or_else(|| self.wrong_type(at, "number"))
     }
 
-    /// A number without its fraction, or `default` for nil.
+    /// Returns argument `at` truncated to an integer, or `default` if it is nil.
     #[inline]
     pub(crate) fn integer_or(&self, at: usize, default: i64) -> Result<i64> {
         match self.argument(at) {
@@ -205,7 +205,8 @@ impl Lua {
         self.set_natives(natives, None)
     }
 
-    /// Lends a new table to `f`, and keeps what `f` pushes.
+    /// Calls `f` with a new table, and then removes that table from the stack. Values that `f`
+    /// pushes stay on the stack.
     pub(crate) fn with_new_table(&self, f: impl FnOnce(Table<'_>) -> Result<()>) -> Result<()> {
         self.push_table(0, 0)?;
         self.replace(|value| match value {

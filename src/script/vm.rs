@@ -30,12 +30,12 @@ pub struct Script(Arc<Compiled>);
 struct Compiled {
     function: Reference,
     was_slow: AtomicBool,
-    /// See [`compiled_bytes`].
+    /// The number of bytes that compiling the script allocated; see [`compiled_bytes`].
     bytes: AtomicUsize,
 }
 
 impl Script {
-    /// Takes the function on top of the stack.
+    /// Pops the function on top of the Lua stack, and wraps it as a `Script`.
     pub(crate) fn pop(lua: &Lua) -> Result<Script> {
         Ok(Script(Arc::new(Compiled {
             function: lua.pop_reference()?,
@@ -55,13 +55,14 @@ impl Script {
     }
 }
 
-/// One run of a script.
+/// The parameters of one run of a script or function.
 pub struct Run<'a> {
     /// The script's SHA-1 or the function's name, for error messages.
     pub name: &'a str,
     pub keys: &'a [&'a [u8]],
     pub args: &'a [&'a [u8]],
-    /// A function gets its keys and arguments as parameters, a script as globals.
+    /// Whether this is a library function, which gets its keys and arguments as parameters. A
+    /// script gets them as the globals KEYS and ARGV.
     pub function: bool,
     /// The deadline at which the script is interrupted.
     pub until: Instant,
@@ -90,7 +91,7 @@ pub struct Vm {
 
 /// The values that `sandbox.lua` returns.
 struct Sandbox {
-    /// The writable table behind the globals of scripts.
+    /// The real, writable table of globals, which scripts see through a read-only proxy.
     globals: Reference,
     error_handler: Reference,
     start_loading: Reference,
@@ -134,10 +135,10 @@ impl Sandbox {
 }
 
 impl Vm {
-    /// A VM with all libraries. A running script fails soon after `kill` is raised.
+    /// Creates a VM with all built-in libraries. A running script fails soon after `kill` is set.
     ///
     /// # Errors
-    /// The sandbox cannot be built.
+    /// Fails if the sandbox cannot be built.
     pub fn new(kill: Arc<AtomicBool>) -> Result<Vm, String> {
         let mut state = State::new(Context::new(kill));
         let sandbox = enter(&mut state, None, Sandbox::build);
@@ -149,7 +150,8 @@ impl Vm {
         })
     }
 
-    /// Runs `f` under the memory limit, and collects the garbage afterwards if there is much.
+    /// Runs `f` under the memory limit, and then runs a full collection if enough garbage has
+    /// accumulated.
     fn with_memory_limit<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         let state = &mut *self.state.lock();
         let limit = memory::limit(state.used_memory());
@@ -177,7 +179,7 @@ impl Vm {
         self.state.lock().release();
     }
 
-    /// Bytes that the VM holds.
+    /// Returns the VM's memory use in bytes, as of its last operation.
     pub fn memory(&self) -> usize {
         self.used.load(Relaxed)
     }
@@ -233,7 +235,8 @@ impl Vm {
         });
 
         let registered = state.context().loading.take();
-        // Other libraries need their globals back even if this one ran out of time or memory.
+        // Lift the deadline and the memory limit: `finish_loading` must restore the globals that
+        // other libraries use, even if this library ran out of time or memory.
         state.context().watchdog.finish();
         state.set_memory_limit(usize::MAX);
         enter(state, None, |lua| {
@@ -315,12 +318,13 @@ pub fn collect_garbage(vm: &Vm) {
     vm.collect(&mut vm.state.lock());
 }
 
-/// The bytes that compiling a script allocated: an upper bound of what it holds.
+/// Returns the number of bytes that compiling a script allocated, which is an upper bound on the
+/// compiled script's size.
 pub fn compiled_bytes(script: &Script) -> usize {
     script.0.bytes.load(Relaxed)
 }
 
-/// Like [`State::enter`], with an error as text.
+/// Like [`State::enter`], but converts an error to its message.
 fn enter<T>(
     state: &mut State,
     host: Option<&mut dyn Host>,
@@ -360,9 +364,10 @@ fn is_counted(error: Value<'_>) -> Result<bool> {
     }
 }
 
-/// The reply to a script that has thrown a value.
+/// Builds the error reply for a script that has thrown the value `thrown`.
 fn failure(thrown: Value<'_>, name: &str) -> Result<Ended> {
-    // The handler makes a table of every error, but Lua does not call it when memory runs out.
+    // The sandbox's error handler wraps every error in a table, but Lua does not call the handler
+    // when memory runs out.
     let Value::Table(table) = thrown else {
         return Err(Box::new(Raised::OnStack));
     };

@@ -3,8 +3,8 @@
 //! A user is represented as ACL SETUSER rules: in the system table `Users` (`keyspace::system`), in
 //! replies, and between nodes.
 //!
-//! Invariant: all user state here is derived from that table and from the configured password of
-//! `default`. A user whose row this node cannot parse is denied everything.
+//! Invariant: all user state here is derived from the `Users` table and from the configured
+//! password of the `default` user. A user whose row this node cannot parse is denied everything.
 
 mod check;
 mod selector;

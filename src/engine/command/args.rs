@@ -40,7 +40,7 @@ impl<'a> Cursor<'a> {
         &self.args[self.at.min(self.args.len())..]
     }
 
-    /// The next argument, without taking it.
+    /// Returns the next argument without consuming it.
     pub fn peek(&self) -> Option<&'a [u8]> {
         self.args.get(self.at).copied()
     }
@@ -60,12 +60,12 @@ impl<'a> Cursor<'a> {
         matches
     }
 
-    /// The next argument as an integer.
+    /// Consumes the next argument and parses it as an integer.
     pub fn int(&mut self) -> Result<i64, CommandError> {
         int(self.next()?)
     }
 
-    /// The next argument as a float.
+    /// Consumes the next argument and parses it as a float.
     pub fn float(&mut self) -> Result<f64, CommandError> {
         float(self.next()?)
     }

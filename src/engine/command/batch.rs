@@ -31,9 +31,10 @@ pub enum Event {
     },
     /// An invalidation for client-side caches.
     Invalidate(Invalidation),
-    /// Commands for the replication stream.
+    /// Commands for the replication stream that external Redis replicas read.
     Propagate(Unit),
-    /// The replication stream ends, because the era has ended.
+    /// Ends the stream to Redis replicas, because this node stopped leading or its data was
+    /// replaced.
     StreamEnds,
 }
 
@@ -72,8 +73,8 @@ impl PendingBatch {
         }
     }
 
-    /// The empty batch that follows. Under load it will be about as large, so its buffers start at
-    /// that size instead of being copied as they double.
+    /// Creates the next, empty batch. Under load it will be about as large as this one, so its
+    /// buffers are preallocated at that size instead of being copied as they double.
     pub(crate) fn successor(&self) -> Self {
         let mut next = PendingBatch::new(self.batch + 1);
         if self.bytes() <= PRESIZED_MAX {
@@ -94,7 +95,7 @@ impl PendingBatch {
         self.mutations.is_empty()
     }
 
-    /// Bytes that the mutations, their rows and their undo steps take.
+    /// Returns the total size in bytes of the mutations, their store rows and their undo steps.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.mutations.len() + self.effects.weight()

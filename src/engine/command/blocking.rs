@@ -76,14 +76,17 @@ impl Block {
     }
 }
 
-/// A reply for a client that waited.
+/// The reply to a blocked command, with the commit that it must wait for.
 #[derive(Debug)]
 pub struct BlockedReply {
     pub reply: BytesMut,
-    /// The era and the batch that the reply waits for.
+    /// The engine's era (see `state/epoch.rs`) in which the reply was produced. Batch numbers are
+    /// only meaningful within one era.
     pub era: u64,
+    /// The number of the batch that must commit before the reply is sent; 0 if none.
     pub wait: u64,
-    /// `None` if the wait ended because the node lost leadership or its data was replaced.
+    /// Details for the slow log and statistics. `None` if the wait ended because the node lost
+    /// leadership or its data was replaced.
     pub ran: Option<Ran>,
     /// Set if the session can block again on the next leader instead of sending `reply`.
     pub unserved: Option<UnservedRequest>,
@@ -103,7 +106,7 @@ pub struct Ran {
 pub struct UnservedRequest {
     args: Vec<Bytes>,
     timeout_at: usize,
-    /// The timeout argument is in milliseconds rather than seconds.
+    /// Whether the timeout argument is in milliseconds rather than seconds.
     in_ms: bool,
 }
 
@@ -154,14 +157,13 @@ impl ReplySlot {
 
 /// A blocked client and its request.
 pub struct Waiter {
-    /// The client's id.
     pub client: u64,
     pub command: CommandId,
     pub args: Vec<Bytes>,
     pub db: u32,
     pub proto: Proto,
     pub no_touch: bool,
-    /// The command was preceded by CLIENT CACHING.
+    /// Whether the command was preceded by CLIENT CACHING.
     pub caching: bool,
     /// The user's name, so that permissions can be checked again before the rerun.
     pub user: Bytes,
@@ -175,8 +177,8 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// The request to retry on the next leader. `None` for WAIT, which has no keys and refers to
-    /// this leader's standbys.
+    /// Returns the request to retry on the next leader. Returns `None` for WAIT, which has no keys
+    /// and refers to this leader's standbys.
     pub fn unserved(self) -> Option<UnservedRequest> {
         (!self.block.keys.is_empty()).then(|| UnservedRequest {
             args: self.args,
@@ -185,7 +187,8 @@ impl Waiter {
         })
     }
 
-    /// The waiter's claim on each of its keys; empty unless the command is XREADGROUP CLAIM.
+    /// Returns what a blocked XREADGROUP CLAIM waits for on each of its keys. The result is empty
+    /// for any other command.
     fn claims(&self) -> Vec<Claim> {
         if self.command != CommandId::Xreadgroup {
             return Vec::new();
@@ -206,7 +209,8 @@ impl Waiter {
     }
 }
 
-/// A group's pending entries that have been idle for `min_idle` milliseconds.
+/// What a blocked XREADGROUP CLAIM waits for: a pending entry of `group` that has been idle for
+/// `min_idle` milliseconds.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
     db: u32,
@@ -215,13 +219,13 @@ struct Claim {
     min_idle: u64,
 }
 
-/// Client IDs by arrival number.
+/// The clients blocked on one key, in FIFO order: maps an arrival sequence number to a client ID.
 type Queue = BTreeMap<u64, u64>;
 
 /// All blocked clients.
 #[derive(Default)]
 pub struct Blocking {
-    /// The arrival number and request of each client.
+    /// Maps each blocked client's ID to its arrival sequence number and its request.
     waiters: HashMap<u64, (u64, Waiter)>,
     /// The queue for each database and key.
     queues: HashMap<(u32, Box<[u8]>), Queue>,
@@ -229,7 +233,8 @@ pub struct Blocking {
     /// duplicates.
     ready: VecDeque<(u32, Box<[u8]>)>,
     ready_set: HashSet<(u32, Box<[u8]>)>,
-    /// The number of waiters for each claim. The consumers of a group usually share one.
+    /// The number of XREADGROUP CLAIM clients that wait for each `Claim`. The consumers of a group
+    /// usually wait for the same `Claim`.
     claims: BTreeMap<Claim, usize>,
     arrivals: u64,
 }
@@ -329,7 +334,8 @@ impl Blocking {
         }
     }
 
-    /// Marks the streams as ready in which a waiting XREADGROUP CLAIM finds an entry at `now`.
+    /// Marks a stream as ready if a blocked XREADGROUP CLAIM could claim one of its entries at
+    /// `now`.
     pub fn touch_claimable(&mut self, ks: &Keyspace, now: u64) {
         let due = self.claims.keys().filter(|claim| {
             let entry = ks.entry(claim.db, &claim.key);
@@ -381,8 +387,8 @@ impl Blocking {
     }
 }
 
-/// The longest timeout. Adding the Unix time in milliseconds, which is below 2^41 until 2039, does
-/// not overflow an `i64`.
+/// Maximum blocking timeout in milliseconds. Adding the Unix time in milliseconds, which is below
+/// 2^41 until 2039, does not overflow an `i64`.
 const TIMEOUT_MS_MAX: i64 = i64::MAX - (1 << 41);
 
 /// Parses a timeout in seconds, as for BLPOP. Returns milliseconds, rounded up; 0 means no timeout.

@@ -49,7 +49,7 @@ pub struct Ctx<'a> {
     pub tracking: &'a mut Tracking,
     /// Commands recorded for the replication stream.
     pub record: &'a mut Record,
-    /// Clients that wait for a key.
+    /// The clients that are blocked on keys.
     pub blocking: &'a mut Blocking,
     pub settings: &'a Settings,
     pub stats: &'a mut Stats,
@@ -58,7 +58,8 @@ pub struct Ctx<'a> {
     pub db: u32,
     /// Cluster time in Unix milliseconds. Commands must not read any other clock.
     pub now: u64,
-    /// A standby changes no data, so it hides expired keys instead of deleting them.
+    /// Whether the command runs on a standby. A standby changes no data, so it hides expired keys
+    /// instead of deleting them.
     pub standby: bool,
     /// The calling client's ID; 0 for internal work.
     pub client: u64,
@@ -66,13 +67,15 @@ pub struct Ctx<'a> {
     pub no_touch: bool,
     /// The calling user, or `None` if that user is unrestricted.
     pub user: Option<Arc<User>>,
-    /// The command comes from the replication source, for which keys exist until it deletes them.
+    /// Whether the command comes from an external Redis server that this service replicates. Such
+    /// commands treat expired keys as present, because that server sends the deletions itself.
     pub source: bool,
-    /// The command is called by a script, so its reply must not depend on a set's internal order.
+    /// Whether a script called the command. If so, its reply must not depend on a set's internal
+    /// order.
     pub script: bool,
-    /// The current mutation deletes an expired key or field.
+    /// Whether the mutation being applied deletes an expired key or field.
     pub expires: bool,
-    /// The batch that the reply waits for; 0: none.
+    /// The number of the batch that must commit before the reply is sent; 0 if none.
     pub wait: u64,
     /// Set by a command that blocks instead of replying.
     pub block: Option<Block>,
@@ -96,8 +99,9 @@ impl Audience {
         waiters: false,
     };
 
-    /// Changes to consumer groups do not count for watchers. Waiters are woken only by changes that
-    /// could unblock them, because rerunning XREADGROUP itself changes the group.
+    /// Returns the clients that `mutation` must notify. Changes to consumer groups do not notify
+    /// watchers. Waiters are woken only by changes that could unblock them, because rerunning
+    /// XREADGROUP itself changes the group.
     fn of(mutation: &Mutation<'_>) -> Audience {
         use Mutation::*;
         let (watchers, waiters) = match mutation {
@@ -159,11 +163,13 @@ impl Ctx<'_> {
                 self.record_write(to_db, to, Audience::ALL);
             }
             Mutation::Copy { to_db, to, .. } => self.record_write(to_db, to, Audience::ALL),
-            // `expire_fields` notifies only the watchers for which the field had not yet expired.
+            // Notify nobody here: `expire_fields` notifies only the clients that ran WATCH before
+            // the field expired.
             Mutation::HashDel { db, key, .. } if self.expires => {
                 self.record_write(db, key, Audience::NONE)
             }
-            // These rows change with every replicated write, and no reply depends on them.
+            // The `Source` table changes with every write replicated from an external server, and
+            // no reply depends on it, so replies need not wait for these changes to commit.
             Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
                 if table == Table::Source as u8 => {}
             Mutation::SystemPut { .. } | Mutation::SystemDel { .. } => {
@@ -182,7 +188,7 @@ impl Ctx<'_> {
         Ok(())
     }
 
-    /// Fails unless cluster version `version` is in force. A command that needs a newer kind of
+    /// Fails unless the cluster version is at least `version`. A command that needs a newer kind of
     /// mutation calls this before its first change.
     pub fn require_cluster_version(&mut self, version: u32) -> Result<(), CommandError> {
         if version > self.ks.system.vocabulary() {
@@ -235,7 +241,7 @@ impl Ctx<'_> {
         }
     }
 
-    /// The key that a mutation will create, if `new` notifications are enabled.
+    /// Returns the key that a mutation will create, if `new` keyspace notifications are enabled.
     fn created_key<'mutation>(
         &mut self,
         mutation: &Mutation<'mutation>,
@@ -308,12 +314,14 @@ impl Ctx<'_> {
         self.block = Some(block);
     }
 
-    /// Whether an expiry time has passed, as this command sees it. 0 means no expiry.
+    /// Whether an expiry time has passed; 0 means no expiry. Always false during an import and for
+    /// commands from a replication source.
     pub fn is_past(&self, expire_at: u64) -> bool {
         self.ks.is_past(expire_at, self.now) && !self.source
     }
 
-    /// Whether the key, or every one of its fields, has expired, as this command sees it.
+    /// Whether the key, or every one of its hash fields, has expired. Always false during an import
+    /// and for commands from a replication source.
     #[inline]
     pub fn is_gone(&self, entry: &Entry) -> bool {
         self.has_expired(KeyRef::Entry(entry))
@@ -339,7 +347,8 @@ impl Ctx<'_> {
     /// Deletes an expired key, or some expired fields of a hash, unless deletion is suspended.
     ///
     /// The deletion also makes the reply wait for a batch that carries the current time. A later
-    /// primary's clock starts from there, so what the reply treats as expired never returns.
+    /// primary's clock never starts before that time, so a key that the reply treated as expired
+    /// cannot reappear after a failover.
     #[cold]
     fn delete_due(&mut self, db: u32, key: &[u8]) {
         let is_paused = self.now < self.settings.paused_until;
@@ -355,7 +364,8 @@ impl Ctx<'_> {
         }
     }
 
-    /// Deletes an expired key, with its statistics and notifications.
+    /// Deletes an expired key, counts it in the statistics, and notifies subscribers and Redis
+    /// replicas.
     pub fn expire_now(&mut self, db: u32, key: &[u8]) {
         self.expires = true;
         let deleted = self.apply(Mutation::Del { db, key }).is_ok();
@@ -373,7 +383,8 @@ impl Ctx<'_> {
         }
     }
 
-    /// Returns a prepared key without recording an access, or `None` if it is missing or expired.
+    /// Returns a key without recording an access, or `None` if it is missing or expired. Call
+    /// [`Ctx::prepare`] or a lookup on the key first.
     pub fn peek(&self, db: u32, key: &[u8]) -> Option<&Entry> {
         let entry = self.ks.entry(db, key);
         entry.filter(|e| !self.is_gone(e))
@@ -468,7 +479,8 @@ impl Ctx<'_> {
         check_type(self.lookup(key), Value::as_str)
     }
 
-    /// The stored hash, which can include expired fields; [`Ctx::live_hash`] hides them.
+    /// Looks up a hash for reading. The result can include expired fields; [`Ctx::live_hash`] hides
+    /// them.
     pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
         check_type(self.lookup(key), as_hash)
     }

@@ -108,7 +108,8 @@ impl CommandError {
         "UNKNOWNOUTCOME the primary changed while this command was in flight; it may or may not have taken effect",
     );
 
-    /// The error that replaces the reply in `out` if a part of that reply was left out.
+    /// Returns the error to send instead of the reply in `out`, if that reply was truncated because
+    /// it exceeded the size limit or the free memory.
     pub fn of_overflow(out: &mut ReplyBuffer) -> Option<CommandError> {
         match (out.take_overflown(), out.take_out_of_memory()) {
             (false, _) => None,
@@ -127,7 +128,7 @@ impl CommandError {
         CommandError(Cow::Owned(text.into()))
     }
 
-    /// `ERR wrong number of arguments for 'name' command`.
+    /// Builds the error `ERR wrong number of arguments for 'name' command`.
     pub fn arity(name: &str) -> CommandError {
         CommandError::text(format!(
             "ERR wrong number of arguments for '{}' command",
@@ -145,7 +146,7 @@ impl CommandError {
         ))
     }
 
-    /// `ERR invalid expire time in 'name' command`.
+    /// Builds the error `ERR invalid expire time in 'name' command`.
     pub fn expire_time(name: &str) -> CommandError {
         CommandError::text(format!(
             "ERR invalid expire time in '{}' command",

@@ -30,7 +30,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("pfselftest", debug::pfselftest),
 ];
 
-/// Changed bytes at most this far apart are written as one range.
+/// Maximum gap, in bytes, between two changed bytes that are written by one mutation.
 const GAP_MAX: usize = 256;
 /// The size of the blocks that are compared to find changed bytes.
 const DIFF_BLOCK_LEN: usize = 128;
@@ -41,7 +41,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
     let string = bytes_of(ctx.find_write(key))?;
 
-    // Most elements raise no register, and then nothing needs to be copied.
+    // Fast path: most elements increase no register, in which case the value need not be copied.
     let mut updates = args[2..]
         .iter()
         .map(|element| hash::register_and_run(element))
@@ -107,7 +107,8 @@ fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     Ok(())
 }
 
-/// PFMERGE destination [key ...]: the destination becomes the union of all, itself included.
+/// PFMERGE destination [key ...]. Stores the union of the destination and the source keys in the
+/// destination.
 fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let mut union = Union::new();
@@ -181,7 +182,8 @@ fn write(
     let old = old.map_or(&b""[..], Sketch::bytes);
     let new = new.bytes();
     if new.len() < old.len() {
-        // Opcodes were merged. A range write cannot shorten a string, so replace the whole value.
+        // The value shrank because sparse opcodes were merged. A range write cannot shorten a
+        // string, so replace the whole value.
         let expire_at = ctx.peek(ctx.db, key).map_or(0, |entry| entry.expire_at);
         return ctx.set_string(key, new, expire_at);
     }

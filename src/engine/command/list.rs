@@ -1,5 +1,5 @@
-//! The list commands. `pop` has the code that the blocking commands (`waiting`) share with the
-//! others.
+//! The list commands. The `pop` module has the code shared by the non-blocking pops and their
+//! blocking forms in `waiting`.
 
 mod edit;
 pub mod pop;
@@ -145,7 +145,8 @@ fn drop_elements(
     })
 }
 
-/// Raises `event` for removed elements, and `del` if the list is now empty.
+/// Raises the keyspace notification `event` after elements were removed, and also `del` if the list
+/// is now empty.
 fn notify_removed(ctx: &mut Ctx<'_>, event: &'static str, key: &[u8]) {
     ctx.notify(notify::LIST, event, key);
     if ctx.ks.entry(ctx.db, key).is_none() {

@@ -27,13 +27,14 @@ pub struct Op {
     pub args: Vec<Bytes>,
 }
 
-/// Commands that take effect together.
+/// A group of commands in the replication stream that take effect together, such as those of one
+/// transaction or script.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unit {
     /// A sequence number, by which a replica skips the units that precede its snapshot.
     pub number: u64,
     pub ops: Vec<Op>,
-    /// The commands are wrapped in MULTI and EXEC.
+    /// Whether the commands are wrapped in MULTI and EXEC.
     pub together: bool,
 }
 
@@ -50,14 +51,15 @@ impl Unit {
     }
 }
 
-/// The encoded length of a request.
+/// Returns the length in bytes of a request's RESP encoding.
 fn request_len(words: &[Bytes]) -> u64 {
     let header = |n: usize| 4 + u64::from(n.checked_ilog10().unwrap_or(0));
     let word = |word: &Bytes| header(word.len()) + word.len() as u64 + 2;
     header(words.len()) + words.iter().map(word).sum::<u64>()
 }
 
-/// Collects the commands of the current unit, and tracks the stream's position.
+/// Records the commands to send to Redis replicas as the next [`Unit`], and tracks the replication
+/// stream's offset.
 #[derive(Debug, Default)]
 pub struct Record {
     /// Whether recording is enabled, because a replica is connected.
@@ -66,18 +68,20 @@ pub struct Record {
     /// The keys and hash fields that expired during the command, in order. Their deletion is
     /// already recorded.
     expired: VecDeque<(u32, Bytes, Option<Bytes>)>,
-    /// The command is replaced by its mutations.
+    /// Whether replicas receive the current command's mutations instead of the command itself.
     by_changes: bool,
     /// Commands to send instead of the current one.
     replacement: Commands,
-    /// Hash fields that have expired, for INFO. `Stats` is public and cannot gain a field.
+    /// The number of hash fields that have expired, for INFO. It is kept here because adding a
+    /// field to `Stats` would break the public API.
     pub(crate) expired_fields: u64,
-    /// The command counts as a write although it made no mutation.
+    /// Whether the current command counts as a write even if it made no mutation.
     touched: bool,
     number: u64,
     /// The stream's offset after the last unit, in bytes.
     pub offset: u64,
-    /// The database that the stream has selected; `None` makes the next unit select one.
+    /// The database of the last SELECT in the replication stream. `None` makes the next unit send a
+    /// SELECT.
     pub db: Option<u32>,
 }
 
@@ -97,13 +101,13 @@ impl Record {
         self.ops.truncate(len);
     }
 
-    /// The number of the last unit.
+    /// Returns the sequence number of the last finished [`Unit`].
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Records an eviction or expiry. If `expired` is set, the deletion is left out of the current
-    /// command's own changes.
+    /// Records a DEL or UNLINK for an evicted or expired key. If `expired` is set, the deletion is
+    /// left out of the current command's own mutations, so that it is not sent twice.
     pub fn deleted(&mut self, db: u32, key: &[u8], unlink: bool, expired: bool) {
         let key = Bytes::copy_from_slice(key);
         let args = vec![Bytes::from_static(delete_command(unlink)), key.clone()];
@@ -191,7 +195,8 @@ impl Record {
             .extend(commands.into_iter().map(|(db, args)| Op { db, args }));
     }
 
-    /// Finishes the current unit. Returns `None` if nothing was recorded.
+    /// Takes the commands recorded so far as one [`Unit`], and advances the stream's offset.
+    /// Returns `None` if nothing was recorded.
     pub fn end(&mut self, together: bool) -> Option<Unit> {
         if self.ops.is_empty() {
             return None;
@@ -228,7 +233,8 @@ fn delete_command(unlink: bool) -> &'static [u8] {
     if unlink { b"UNLINK" } else { b"DEL" }
 }
 
-/// A command that was executed.
+/// An executed command with its mutations and reply, from which the commands for Redis replicas are
+/// derived.
 pub struct Done<'a> {
     pub spec: &'static Spec,
     pub args: Args<'a>,
@@ -246,7 +252,7 @@ pub struct Done<'a> {
     pub expire_at: u64,
 }
 
-/// Commands with the database of each.
+/// A list of commands, each as a database index and its arguments.
 type Commands = Vec<(u32, Vec<Bytes>)>;
 
 fn command(parts: &[&[u8]]) -> Vec<Bytes> {

@@ -12,7 +12,8 @@ use pontoon_resp::ReplyBuffer;
 use super::{Args, CommandError, args};
 use crate::limits::RANDOM_REPLY_LEN_MAX;
 
-/// A collection of up to this size is sampled in one pass rather than by random draws.
+/// A collection with at most this many elements is always sampled in one pass rather than by random
+/// draws.
 const WALK_MAX: usize = 512;
 
 /// The count argument of a sampling command.

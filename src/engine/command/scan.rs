@@ -9,20 +9,21 @@ use pontoon_resp::glob;
 
 use super::{Args, CommandError, Cursor};
 
-/// An option that omits the second half of each pair, and the one command that accepts it.
+/// A scan option that omits values or scores from the reply (NOVALUES or NOSCORES), and the only
+/// command that accepts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NamesOnly {
     option: &'static str,
     command: &'static str,
 }
 
-/// HSCAN's option to return fields alone.
+/// HSCAN's option to return fields without their values.
 pub const NOVALUES: NamesOnly = NamesOnly {
     option: "NOVALUES",
     command: "HSCAN",
 };
 
-/// ZSCAN's option to return members alone.
+/// ZSCAN's option to return members without their scores.
 pub const NOSCORES: NamesOnly = NamesOnly {
     option: "NOSCORES",
     command: "ZSCAN",
@@ -31,7 +32,7 @@ pub const NOSCORES: NamesOnly = NamesOnly {
 /// The options that follow the cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ScanArgs<'a> {
-    /// MATCH; `None` where everything matches.
+    /// The MATCH pattern; `None` if it is absent or `*`.
     pub pattern: Option<&'a [u8]>,
     /// COUNT: about how many elements to visit, at least 1.
     pub count: usize,
@@ -45,7 +46,8 @@ impl<'a> ScanArgs<'a> {
         Ok(Self::parse_with(args, with_type, None)?.0)
     }
 
-    /// Also accepts the option `allowed`, and returns whether it was given.
+    /// Like [`Self::parse`], but also accepts the option `allowed`, and returns whether it was
+    /// given.
     fn parse_with(
         mut args: Cursor<'a>,
         with_type: bool,

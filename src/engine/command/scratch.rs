@@ -7,7 +7,7 @@ use pontoon_keyspace::types::alloc_size;
 
 use super::CommandError;
 
-/// Fails unless `count` items of type `T` may be allocated.
+/// Fails unless the memory budget has room for `count` items of type `T`.
 pub(crate) fn check<T>(count: usize) -> Result<(), CommandError> {
     if memory::fits_scratch(count.saturating_mul(size_of::<T>())) {
         Ok(())
@@ -16,13 +16,15 @@ pub(crate) fn check<T>(count: usize) -> Result<(), CommandError> {
     }
 }
 
-/// Fails unless a hash table for `count` items may be allocated. It can be half empty.
+/// Fails unless the memory budget has room for a hash table of `count` items, including its empty
+/// buckets, which can be about half of all buckets.
 pub(crate) fn check_table<T>(count: usize) -> Result<(), CommandError> {
     let buckets = (count + count / 7).next_power_of_two();
     check::<u8>(buckets.saturating_mul(size_of::<T>() + 1))
 }
 
-/// Fails unless this many small collections may be unpacked at once.
+/// Fails unless the memory budget has room to read `count` source keys at once. Each small
+/// collection must be unpacked from its compact record to be read.
 pub(crate) fn check_sources(count: usize) -> Result<(), CommandError> {
     const UNPACKED_BYTES: usize = 1024;
     check::<[u8; UNPACKED_BYTES]>(count)
@@ -43,11 +45,12 @@ impl Meter {
     }
 }
 
-/// A vector of intermediate results. After a refusal it ignores further items, so that a visitor
-/// that cannot fail may fill it.
+/// A vector of intermediate results that checks the memory budget as it grows. Once a check fails,
+/// it ignores further items and `finish` returns the error, so it can be filled from a callback
+/// that cannot return one.
 pub(crate) struct ScratchVec<T> {
     items: Vec<T>,
-    /// Heap bytes of the copies that the items own.
+    /// Counts the heap bytes that `push_copy` has allocated for the items.
     copied: Meter,
     state: Result<(), CommandError>,
 }
@@ -61,7 +64,7 @@ impl<T> ScratchVec<T> {
         }
     }
 
-    /// Adds an item. Returns false if it was refused.
+    /// Adds an item. Returns false if the memory budget is exhausted.
     pub(super) fn push(&mut self, item: T) -> bool {
         if self.state.is_ok() && self.items.len() == self.items.capacity() {
             self.state = check::<T>(2 * self.items.len());
@@ -72,7 +75,8 @@ impl<T> ScratchVec<T> {
         self.state.is_ok()
     }
 
-    /// Adds an item that is made from a copy of `bytes`. Returns false if it was refused.
+    /// Adds an item that is made from a copy of `bytes`. Returns false if the memory budget is
+    /// exhausted.
     pub(crate) fn push_copy(&mut self, bytes: &[u8], make: impl FnOnce(Box<[u8]>) -> T) -> bool {
         if self.state.is_ok() {
             self.state = self.copied.add(bytes.len());
@@ -85,7 +89,8 @@ impl<T> ScratchVec<T> {
     }
 }
 
-/// Collects items that own no memory.
+/// Collects items into a vector within the memory budget. The items must own no heap memory,
+/// because it would not be counted.
 pub(crate) fn collect<T>(mut items: impl Iterator<Item = T>) -> Result<Vec<T>, CommandError> {
     let mut result = ScratchVec::new();
     items.all(|item| result.push(item));

@@ -26,31 +26,33 @@ pub mod notify {
 /// Settings of a service that take effect without a restart.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Bytes of data at which eviction begins; 0: no limit.
+    /// The data size in bytes above which eviction starts; 0 means no limit.
     pub maxmemory: u64,
     pub eviction: evict::Settings,
     /// The enabled classes of keyspace notifications; see [`notify`].
     pub notify: u32,
-    /// proto-max-bulk-len, bytes: also the longest string a command may build.
+    /// proto-max-bulk-len: the maximum length in bytes of an argument, and of a string that a
+    /// command builds.
     pub bulk_len_max: u64,
     /// hll-sparse-max-bytes: the size above which a sparse HyperLogLog becomes dense.
     pub hll_sparse_bytes_max: usize,
-    /// DEBUG SET-ACTIVE-EXPIRE 0 turns the background deletion of expired keys off.
+    /// Whether expired keys are deleted in the background. DEBUG SET-ACTIVE-EXPIRE 0 clears it.
     pub active_expire: bool,
-    /// slowlog-log-slower-than, microseconds; negative: off.
+    /// slowlog-log-slower-than, in microseconds. A negative value disables the slow log.
     pub slowlog_slower_than_us: i64,
-    /// slowlog-max-len.
+    /// slowlog-max-len: the maximum number of slow log entries.
     pub slowlog_len_max: usize,
-    /// latency-monitor-threshold, milliseconds; 0: off.
+    /// latency-monitor-threshold, in milliseconds. 0 disables the latency monitor.
     pub latency_monitor_ms: u64,
     /// The end of CLIENT PAUSE, in cluster time. Until then writes, expiry and eviction are
     /// suspended.
     pub paused_until: u64,
     /// min-replicas-to-write: writes are refused while fewer standbys are healthy.
     pub replicas_to_write: usize,
-    /// REPLICAOF is active, so expiry and eviction are left to the source.
+    /// Whether the service replicates an external server (REPLICAOF). If so, expiry and eviction
+    /// are left to that server.
     pub follows: bool,
-    /// CLIENT PAUSE applies to all commands, not only to writes.
+    /// Whether the current CLIENT PAUSE applies to all commands, not only to writes.
     pub pause_all: bool,
     /// Each member's ID and the newest cluster version that it supports; 0 if it did not respond.
     pub known: Vec<(u64, u32)>,

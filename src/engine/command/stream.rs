@@ -66,7 +66,7 @@ fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     std::iter::from_fn(move || get_bytes(&mut fields).ok())
 }
 
-/// Writes an entry: its id, and its names and values.
+/// Writes an entry to the reply: its ID, then its field names and values.
 fn write_entry(out: &mut ReplyBuffer, id: Id, fields: &[u8]) {
     out.array(2);
     id::write(out, id);
@@ -104,7 +104,7 @@ fn no_key_or_group(key: &[u8], group: &[u8], suffix: &str) -> CommandError {
     ))
 }
 
-/// `NOGROUP No such consumer group 'group' for key name 'key'`.
+/// Builds the error `NOGROUP No such consumer group 'group' for key name 'key'`.
 fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let key = quoted(key);
     let group = quoted(group);

@@ -38,7 +38,7 @@ pub struct Spec {
     pub arity: i16,
     /// The group in COMMAND DOCS.
     pub group: Group,
-    /// The version of Redis that introduced it, or of Valkey if Redis lacks it.
+    /// The Redis version that introduced the command, or the Valkey version if Redis lacks it.
     pub since: &'static str,
     pub flags: Flags,
     /// ACL categories, including those that the flags imply.
@@ -47,16 +47,17 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// The positions of the command's keys, and how it accesses them.
     pub key_specs: &'static [KeySpec],
-    /// The legacy key range: position of the first key, 0 where there is none.
+    /// The argument index of the first key, or 0 if there is none. This and the next two fields are
+    /// COMMAND INFO's legacy key range, which predates key specs.
     pub first_key: i16,
-    /// The legacy key range: position of the last key; negative counts from the end.
+    /// The argument index of the last key. A negative index counts from the end.
     pub last_key: i16,
-    /// The legacy key range: distance between keys.
+    /// The number of arguments from one key to the next.
     pub key_step: i16,
 }
 
 impl Spec {
-    /// The name without container: `get` of `config|get`.
+    /// Returns the name without the parent command, such as `get` for `config|get`.
     pub fn name(&self) -> &'static str {
         self.full_name
             .split_once('|')
@@ -128,7 +129,7 @@ impl CommandId {
     }
 }
 
-/// How many subcommands follow each entry.
+/// The number of subcommands of each command, indexed by command ID. They follow it in the table.
 static SUBCOMMAND_COUNTS: [u8; COUNT] = {
     let mut counts = [0; COUNT];
     let mut i = 0;
@@ -251,7 +252,7 @@ bits! {
         SKIP_MONITOR "skip_monitor",
         /// Not in the slow log.
         SKIP_SLOWLOG "skip_slowlog",
-        /// Counts as preceded by ASKING.
+        /// Behaves as if the client had sent ASKING first.
         ASKING "asking",
         /// Takes constant or logarithmic time.
         FAST "fast",
@@ -263,7 +264,7 @@ bits! {
         NO_ASYNC_LOADING "no_async_loading",
         /// Refused within MULTI.
         NO_MULTI "no_multi",
-        /// The legacy key range does not find all keys.
+        /// `first_key`, `last_key` and `key_step` do not locate all of the command's keys.
         MOVABLEKEYS "movablekeys",
         /// Allowed while a script runs for too long.
         ALLOW_BUSY "allow_busy",
@@ -273,7 +274,7 @@ bits! {
         TOUCHES_ARBITRARY_KEYS "",
         /// Superseded by a newer command.
         DEPRECATED "",
-        /// Used between servers.
+        /// An internal command that is not meant for applications.
         SYSCMD "",
     }
 }
@@ -359,7 +360,7 @@ pub mod key {
 pub struct KeySpec {
     /// A combination of the [`key`] flags.
     pub flags: u16,
-    /// Where the search begins.
+    /// Where in the arguments the search for keys starts.
     pub begin: Begin,
     /// Selects the keys, starting from `begin`.
     pub find: Find,
@@ -379,7 +380,7 @@ pub enum Begin {
     Keyword(&'static str, i16),
 }
 
-/// Which arguments are keys, from where the search begins.
+/// Selects which arguments are keys, starting at the position that [`Begin`] gives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Find {
     /// The keys can be found only by parsing the command.

@@ -56,7 +56,7 @@ impl Default for Shell {
 }
 
 impl Shell {
-    /// Suspends key expiry for `ms` milliseconds, as an import's lease does.
+    /// Suspends key expiry for `ms` milliseconds, as happens during an import.
     pub fn suspend_expiry(&mut self, ms: u64) {
         let until = (self.now + ms).to_string();
         let lease = pontoon_keyspace::mutation::Mutation::SystemPut {
@@ -69,7 +69,8 @@ impl Shell {
         }
     }
 
-    /// 16 empty databases at the newest cluster version; the time is 1,000,000,000,000 ms.
+    /// Creates a shell with 16 empty databases at the newest cluster version, and the clock at
+    /// 1,000,000,000,000 ms.
     pub fn new() -> Shell {
         Shell::at_version(version::known())
     }
@@ -115,7 +116,8 @@ impl Shell {
         self.call(&args)
     }
 
-    /// Runs each line and renders all as `> line` with its reply beneath: for `expect!`.
+    /// Runs each line, and returns a transcript for `expect!`: each command as `> line`, followed
+    /// by its reply.
     pub fn transcript(&mut self, lines: &str) -> String {
         let mut text = String::new();
         for line in lines.lines().map(str::trim).filter(|l| !l.is_empty()) {
@@ -324,7 +326,7 @@ impl Shell {
     }
 }
 
-/// A reply on one line.
+/// Renders a reply on one line, in the notation described at the top of this file.
 pub fn render(value: &Value) -> String {
     let list = |values: &[Value]| values.iter().map(render).collect::<Vec<_>>().join(", ");
     match value {

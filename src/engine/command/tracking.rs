@@ -23,10 +23,11 @@ use super::Args;
 use super::table::{self, Flags, Spec};
 use crate::limits::TRACKING_FORGET_PER_COMMAND_MAX;
 
-/// The table's size limit on any plan, which keeps entry positions within 32 bits.
+/// Maximum size in bytes of the table of tracked keys, however much memory the node has. It keeps
+/// the table's indexes within 32 bits.
 const TABLE_BYTES_MAX: usize = 2 << 30;
 
-/// Bytes that the table of tracked keys takes.
+/// Returns the memory used by the table of tracked keys, in bytes.
 pub fn table_bytes(tracking: &Tracking) -> usize {
     tracking.reads.bytes
 }
@@ -53,7 +54,7 @@ pub type Recipient = (u64, u64);
 /// Keys that some clients must drop from their caches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invalidation {
-    /// `None`: all keys.
+    /// The keys to invalidate, or `None` for all keys.
     pub keys: Option<Vec<Bytes>>,
     pub to: Vec<Recipient>,
 }
@@ -65,18 +66,21 @@ struct Prefix {
     changed: BTreeMap<Bytes, u64>,
 }
 
-/// Everything that is tracked at this node.
+/// This node's CLIENT TRACKING state: the tracking clients, their keys and prefixes, and the
+/// invalidations not yet sent.
 pub struct Tracking {
     clients: BTreeMap<u64, Options>,
     reads: Reads,
-    /// The limit of `reads`: an eighth of the plan. Beyond: random keys are invalidated.
+    /// Returns the maximum size of `reads` in bytes, which is an eighth of the plan's memory. Above
+    /// that size, random keys are invalidated.
     bytes_max: fn() -> usize,
-    /// Bytes of the keys in `pending` that were invalidated for that limit.
+    /// Total size of the entries that were evicted from `reads` to meet `bytes_max` and whose
+    /// invalidations are still in `pending`.
     evicted_bytes: usize,
     prefixes: BTreeMap<Bytes, Prefix>,
     changed: bool,
     pending: Vec<Invalidation>,
-    /// tracking-table-max-keys; 0 is unlimited.
+    /// tracking-table-max-keys: the maximum number of tracked keys; 0 is unlimited.
     pub keys_max: usize,
 }
 
@@ -148,7 +152,8 @@ impl Tracking {
         let Some(options) = self.clients.remove(&client) else {
             return;
         };
-        // Free only a large table, so that INFO normally keeps counting the keys, as in Redis.
+        // When the last tracking client leaves, free the table only if it is large. A small one is
+        // kept so that INFO still counts its keys, as in Redis.
         if self.clients.is_empty() && self.reads.bytes > STEP {
             self.reads = Reads::default();
         }
@@ -177,14 +182,16 @@ impl Tracking {
         let bytes_max = (self.bytes_max)();
         for key in table::keys(spec, args) {
             self.reads.insert(args[key.at], client, |readers| {
-                // A key may never change, so clients that have left are removed here.
+                // Remove readers that no longer track. A key that never changes would otherwise
+                // keep them forever.
                 if readers.len() > 2 * self.clients.len() {
                     readers.retain(|id| self.clients.contains_key(id));
                 }
             });
 
-            // Invalidating this many keys by name would take more memory than tracking them, so
-            // flush. The flush follows the reply, and so also covers the command's remaining keys.
+            // The table is far over its limit. Invalidating that many keys by name would take more
+            // memory than tracking them, so invalidate all keys. That message follows the reply,
+            // and so also covers the command's remaining keys.
             if self.reads.bytes > bytes_max + bytes_max / 8 {
                 return self.touch_all();
             }
@@ -233,7 +240,8 @@ impl Tracking {
         }
     }
 
-    /// Returns whether any client is notified.
+    /// Queues an invalidation for the readers of one key, which client `by` changed. Returns
+    /// whether any client is notified.
     fn invalidate(&mut self, read: &Read, by: u64) -> bool {
         let recipient_of = |client: &u64| {
             let options = self.clients.get(client)?;
@@ -294,7 +302,8 @@ impl Tracking {
     pub fn take_own(&mut self, client: u64) -> Vec<Bytes> {
         let mut own = Vec::new();
         self.pending.retain_mut(|invalidation| {
-            // Recipients are sorted by ID. There may be thousands, and this runs for each command.
+            // Use a binary search: the recipients are sorted by ID, there may be thousands, and
+            // this runs for each command.
             let at = invalidation.to.binary_search(&(client, 0));
             if let (Ok(at), Some(keys)) = (at, &invalidation.keys) {
                 own.extend(keys.iter().cloned());

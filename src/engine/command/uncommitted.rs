@@ -11,7 +11,7 @@ use hashbrown::{HashMap, HashSet};
 /// Pairs of database and key hash.
 type Keys = HashSet<(u32, u64)>;
 
-/// The largest capacity of a set that is reused for the next batch.
+/// Maximum capacity of a committed batch's key set that is kept for reuse. A larger set is freed.
 const SPARE_CAPACITY_MAX: usize = 16 * 1024;
 
 /// The uncommitted changes by key. Batch numbers count within the current epoch.
@@ -19,7 +19,7 @@ const SPARE_CAPACITY_MAX: usize = 16 * 1024;
 pub struct UncommittedKeys {
     /// Each uncommitted batch and the keys that it changed, oldest first.
     batches: VecDeque<(u64, Keys)>,
-    /// An empty set, for the next batch.
+    /// An empty set whose allocation the next batch reuses.
     spare: Keys,
     /// Per database, the last batch that changed it as a whole (flush, swap).
     databases: HashMap<u32, u64>,
@@ -55,7 +55,8 @@ impl UncommittedKeys {
         self.system = batch;
     }
 
-    /// The batch that a read of a system table must wait for, or 0. Every request reads the users.
+    /// Returns the batch that a read of a system table must wait for, or 0. This affects every
+    /// request, because the ACL check reads the `Users` table.
     pub fn system(&self) -> u64 {
         if self.system > self.committed {
             self.system

@@ -12,7 +12,8 @@ use hashbrown::HashMap;
 /// The number of watched keys that triggers the first sweep for watchers of closed sessions.
 const SWEEP_MIN: usize = 1024;
 
-/// Adding this many bytes of key names also triggers a sweep, because a few keys can be very long.
+/// Minimum total length of newly watched key names that triggers a sweep for closed sessions.
+/// Counting keys is not enough, because a few keys can be very long.
 const SWEEP_BYTES_MIN: usize = 1024 * 1024;
 
 /// The state of a watched key.
@@ -29,7 +30,8 @@ struct Watcher {
     dirty: Weak<AtomicBool>,
     /// The key is still stored, but had already expired when the watch began.
     expired: bool,
-    /// Hash fields that expire up to this time were already gone when the watch began.
+    /// Hash fields that expire at or before this time had already expired when WATCH ran, so their
+    /// deletion is not a change.
     since: u64,
 }
 
@@ -59,8 +61,9 @@ pub struct Watches {
     dbs: HashMap<u32, HashMap<Box<[u8]>, Vec<Watcher>>>,
     keys: usize,
     sweep_at: usize,
-    /// Bytes of the keys that the last sweep kept, and of those added since.
+    /// Total length of the key names that remained after the last sweep.
     kept_bytes: usize,
+    /// Total length of the key names added since the last sweep.
     added_bytes: usize,
 }
 
@@ -71,7 +74,8 @@ impl Watches {
         self.add_since(db, key, expired, 0, dirty);
     }
 
-    /// Like [`Self::add`], but ignores the expiry of hash fields that were due by `since`.
+    /// Like [`Self::add`], but ignores the deletion of hash fields that had expired by time
+    /// `since`.
     pub(crate) fn add_since(
         &mut self,
         db: u32,
@@ -106,7 +110,7 @@ impl Watches {
         });
     }
 
-    /// Whether a session watches a key, and no change was seen since.
+    /// Whether the session that owns `dirty` watches the key, and that watch has not fired yet.
     pub fn has(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> bool {
         self.find_watcher(db, key, dirty).is_some()
     }

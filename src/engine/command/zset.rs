@@ -87,9 +87,9 @@ pub type Member = (Box<[u8]>, f64);
 /// The layout of members in a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// Members alone.
+    /// Members without their scores.
     Members,
-    /// Member, score, member, score.
+    /// One flat array of alternating members and scores.
     Flat,
     /// A two-element array of member and score for each member.
     Pairs,

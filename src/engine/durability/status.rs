@@ -18,15 +18,16 @@ pub struct Status {
     pub lag_peak_ms: u64,
     /// The size of the uncommitted batches; 0 if all acknowledged writes are committed.
     pub lag_bytes: u64,
-    /// Replies that left before their commit.
+    /// The number of replies that were sent before their batch committed.
     pub replies: u64,
-    /// Replies of asynchronous connections that had to wait for their commit.
+    /// The number of replies on asynchronous connections that had to wait for their commit.
     pub waits: u64,
-    /// Connections that were closed because they saw undone writes.
+    /// The number of connections that were closed because they saw writes that were rolled back.
     pub closed_clients: u64,
     /// The last term in which this node succeeded a primary that may have lost writes; 0 if none.
     pub loss_term: u64,
-    /// The cluster time of that primary's last commit.
+    /// The cluster time of the last commit before `loss_term`. Later writes of the previous primary
+    /// may be lost.
     pub loss_after_ms: u64,
 }
 
@@ -37,7 +38,7 @@ pub(super) struct Statistics {
     closed_clients: u64,
     loss_term: u64,
     loss_after_ms: u64,
-    /// The peaks of the last even and the last odd period.
+    /// The peak lag of the last two sampling periods, indexed by the period's number modulo 2.
     peaks: [Peak; 2],
 }
 
@@ -69,7 +70,7 @@ impl Statistics {
 }
 
 impl EngineState {
-    /// Records the age of a batch at its commit, if an early reply depended on it.
+    /// Records the age of a batch at its commit, if a reply that depends on it was already sent.
     pub(crate) fn record_async_lag(&mut self, committed: &InFlight) {
         if self.async_writes.has_acknowledged(committed.batch) {
             let now_us = self.boottime_us();

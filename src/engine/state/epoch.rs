@@ -79,7 +79,8 @@ impl EngineState {
         self.next_era();
     }
 
-    /// Starts a new era. The old era's last committed batch is kept to resolve its pending replies.
+    /// Starts a new era, in which batch numbers restart at 1. The old era's last committed batch is
+    /// remembered, to resolve the replies that still wait for that era.
     pub(super) fn next_era(&mut self) {
         self.past_eras.push_back((self.era, self.committed));
         if self.past_eras.len() > ERAS_REMEMBERED {

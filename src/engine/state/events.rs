@@ -21,8 +21,8 @@ impl EngineState {
     /// Schedules the pending events, and returns the batch that their command's reply must wait for
     /// (0 for none).
     ///
-    /// Events without mutations need no log entry. They follow the last batch in flight, or are
-    /// delivered under the lease when the lock is released.
+    /// Events without mutations need no log entry. They are delivered after the last batch in
+    /// flight or, if there is none, when the lock is released and the lease is valid.
     pub fn settle_events(&mut self) -> u64 {
         self.flush_invalidations(self.pending.mutations.is_empty());
         if self.pending.events.is_empty() {
@@ -67,8 +67,8 @@ impl EngineState {
         }
     }
 
-    /// Invalidates all client caches and ends the replication stream, because neither can be kept
-    /// consistent across eras.
+    /// Invalidates all client caches and ends the stream to Redis replicas, because neither can be
+    /// kept consistent when this node's role changes or its data is replaced.
     pub(super) fn reset_tracking_and_stream(&mut self) {
         self.tracking.touch_all();
         let events = self.tracking.drain(true);
@@ -98,7 +98,7 @@ impl EngineState {
                 sink(events);
             }
         } else if let Some(next) = self.in_flight.front_mut() {
-            // That batch was proposed after these events, so they go before its own.
+            // `next` was proposed after these events were raised, so they precede its own events.
             next.events.splice(0..0, events);
         } else {
             self.pending.events.splice(0..0, events);

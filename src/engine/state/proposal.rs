@@ -46,7 +46,8 @@ impl EngineState {
         self.is_deferred() || !self.group_commit.may_propose(self.pending.count)
     }
 
-    /// Whether the pending batch may grow, because no client or subscriber waits for it.
+    /// Whether the pending batch's proposal may be delayed to collect more asynchronous writes,
+    /// because no client or subscriber waits for its commit.
     fn is_deferred(&self) -> bool {
         self.async_writes.may_defer(self.pending.batch)
             && !self.waiters.contains_key(&self.pending.batch)

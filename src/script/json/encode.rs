@@ -93,7 +93,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The length of a table that is written as an array, or 0 for an object.
+    /// Returns a table's length if it is encoded as a JSON array, or 0 if it is encoded as an
+    /// object.
     fn array_len(&self, table: Table<'_>) -> Result<i64> {
         let lua = self.lua;
         let mut max = 0;

@@ -24,7 +24,7 @@ const GROWTH_MAX: usize = 8;
 /// An upper bound of the bytes that a new table takes per slot.
 const TABLE_SLOT_BYTES: usize = 80;
 
-/// The arguments of a call, and the values pushed since.
+/// The Lua stack of one call into Rust: the call's arguments, and the values pushed above them.
 pub(crate) struct Lua {
     state: *mut lua_State,
     shared: *const Shared,
@@ -62,7 +62,7 @@ pub(crate) struct Frame {
     pub source: String,
     pub short_source: String,
     pub line: Option<u32>,
-    /// The function's name in its caller.
+    /// The name by which the caller referred to the function.
     pub name: Option<String>,
     pub is_method: bool,
 }
@@ -117,7 +117,7 @@ impl Lua {
         self.arguments as usize
     }
 
-    /// An argument, counted from 0; nil beyond the last.
+    /// Returns the argument at zero-based index `at`, or nil if there is none.
     #[inline]
     pub(crate) fn argument(&self, at: usize) -> Value<'_> {
         if at < self.count() {
@@ -127,7 +127,7 @@ impl Lua {
         }
     }
 
-    /// The table that the running function was created with.
+    /// Returns the table that was bound to the running native function as its upvalue.
     ///
     /// # Panics
     /// Panics if the function has no such table.
@@ -139,7 +139,8 @@ impl Lua {
         }
     }
 
-    /// `slot` must stay at or below the floor for as long as the result is used.
+    /// Borrows the value in a stack slot. `slot` must stay at or below `self.floor`, so that it
+    /// cannot be popped, for as long as the result is used.
     #[inline]
     fn read(&self, slot: c_int) -> Value<'_> {
         let state = self.state;
@@ -169,7 +170,8 @@ impl Lua {
         (self.top.get() - self.floor.get()) as usize
     }
 
-    /// The slot of the `depth`th value from the top, which must be one that can be popped.
+    /// Returns the stack index of the `depth`th value from the top, where 1 is the top. Panics if
+    /// that value is an argument or is borrowed.
     #[inline]
     fn slot(&self, depth: usize) -> c_int {
         assert!((1..=self.pushed()).contains(&depth));
@@ -227,7 +229,8 @@ impl Lua {
     #[inline]
     pub(crate) fn reserve(&self, count: usize) -> Result<()> {
         if count > (self.capacity.get() - self.top.get()) as usize {
-            // Growing the stack is unprotected, so it can exceed the limit, but only once.
+            // The stack grows outside a protected call, where the allocator ignores the memory
+            // limit. Check the limit here, so that it is exceeded by at most one resize.
             if self.shared().used.get() > self.shared().limit.get() {
                 return Err(error::out_of_memory());
             }
@@ -241,7 +244,8 @@ impl Lua {
         Ok(())
     }
 
-    /// `push` must push exactly one value, and must not throw.
+    /// Reserves a stack slot and calls `push`, which must push exactly one value and must not
+    /// throw.
     #[inline]
     fn push_with(&self, push: impl FnOnce(*mut lua_State)) -> Result<()> {
         self.reserve(1)?;
@@ -267,8 +271,8 @@ impl Lua {
         }
     }
 
-    /// Runs an operation in a protected call. Its stack holds the top `count` values, which are
-    /// replaced by the one that it leaves on top.
+    /// Runs `operation` in a protected call, with the top `count` values as its stack. Those values
+    /// are then replaced by the value that it leaves on top.
     #[cold]
     fn protect(&self, count: usize, operation: Operation<'_>) -> Result<()> {
         self.push_registered(self.shared().operation.get())?;
@@ -347,7 +351,8 @@ impl Lua {
 
     #[inline]
     pub(crate) fn push_string(&self, bytes: &[u8]) -> Result<()> {
-        // C requires a valid pointer even for no bytes.
+        // C requires a valid pointer even for an empty string, and an empty slice's may be
+        // dangling.
         let start = bytes
             .first()
             .map_or(c"".as_ptr(), |_| bytes.as_ptr().cast());
@@ -357,7 +362,7 @@ impl Lua {
         })
     }
 
-    /// Pushes an empty table with room for `items` at indexes and `fields` under other keys.
+    /// Pushes an empty table with capacity for `items` array elements and `fields` other keys.
     #[inline]
     pub(crate) fn push_table(&self, items: usize, fields: usize) -> Result<()> {
         // Sizes are only hints, and Lua would throw on a huge one.
@@ -368,7 +373,8 @@ impl Lua {
         })
     }
 
-    /// Replaces the top value with a function that has it as its [`Lua::upvalue`].
+    /// Pops the top value, and pushes `f` as a Lua function with that value as its
+    /// [`Lua::upvalue`].
     pub(crate) fn push_native(&self, f: Native) -> Result<()> {
         // SAFETY: the operation's stack holds one value, and has room for a second.
         self.protect(1, &|state| unsafe {
@@ -392,7 +398,8 @@ impl Lua {
         })
     }
 
-    /// Discards the call's values and pushes an error. It must be the last use of this stack.
+    /// Discards the pushed values and pushes the error "not enough memory". This `Lua` must not be
+    /// used afterwards.
     pub(super) fn replace_with_memory_error(&self) {
         // SAFETY: no slot is borrowed any more, and Lua keeps this string interned.
         unsafe {
@@ -443,7 +450,8 @@ impl Lua {
         self.table_at(3).set()
     }
 
-    /// Level 0 is the running function, and level 1 its caller.
+    /// Describes one level of the call stack. Level 0 is the running function, and level 1 its
+    /// caller.
     pub(crate) fn frame(&self, level: u16) -> Option<Frame> {
         // SAFETY: zero is valid for every field. These options push nothing, and set each string to
         // null or to text that ends with a zero byte.
@@ -543,7 +551,7 @@ impl Table<'_> {
         }
     }
 
-    /// Pops a key and the value above it, and stores them.
+    /// Pops a key and the value above it, and stores the pair in this table.
     fn set(self) -> Result<()> {
         let Table(lua, slot) = self;
         assert!(!lua.is_traversing.get());

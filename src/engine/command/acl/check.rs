@@ -1,4 +1,4 @@
-//! Whether a user may send a request: its command, the keys and the channels that it names.
+//! Checks a request's command, keys and channels against a user's permissions.
 
 use pontoon_resp::glob;
 
@@ -6,8 +6,8 @@ use super::selector::{READ, Selector, WRITE};
 use super::user::User;
 use crate::command::table::{self, Keys, Spec, key};
 
-/// The part of a request that was denied. If selectors fail for different reasons, the greatest is
-/// reported.
+/// The part of a request that was denied. If a user's selectors deny different parts, the variant
+/// that is declared last is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Why {
     Command,
@@ -58,7 +58,7 @@ impl Denied {
         text
     }
 
-    /// The error that EXEC returns for a command that was still allowed when it was queued.
+    /// Returns EXEC's error for a queued command that the user has since lost permission to run.
     pub fn in_exec(self) -> String {
         let reason = match self.why {
             Why::Command => "no permission to execute the command or subcommand",
@@ -88,7 +88,8 @@ impl Selector {
                 .any(|p| p.access & wanted == wanted && glob::matches(&p.pattern, name))
     }
 
-    /// Whether the channel matches an allowed pattern. A PSUBSCRIBE pattern must equal one exactly.
+    /// Whether the channel matches an allowed pattern. If `name` is itself a pattern (PSUBSCRIBE),
+    /// it must equal an allowed pattern exactly.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels
             || self.channels.iter().any(|c| {

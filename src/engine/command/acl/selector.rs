@@ -26,17 +26,18 @@ const BITMAP_WORDS: usize = COUNT.div_ceil(64);
 pub struct Selector {
     pub all_keys: bool,
     pub all_channels: bool,
-    /// No command is denied.
+    /// Whether every command is allowed.
     pub all_commands: bool,
-    /// The rules start with `+@all`, so commands added in later versions are allowed too.
+    /// Whether the rules start with `+@all`, which also allows commands added in later versions.
     from_all: bool,
-    /// A bitmap indexed by command ID.
+    /// A bitmap of the allowed commands, indexed by command ID.
     allowed: [u64; BITMAP_WORDS],
     /// For an otherwise denied command, the first arguments with which it is allowed.
     first_args: BTreeMap<u16, BTreeSet<Vec<u8>>>,
     pub patterns: Vec<KeyPattern>,
     pub channels: Vec<Vec<u8>>,
-    /// The command rules in order: allow or deny, and a lowercase command or `@category`.
+    /// The command rules in order. Each is a flag (true to allow, false to deny) and a lowercase
+    /// command name or `@category`.
     rules: Vec<(bool, Vec<u8>)>,
 }
 
@@ -173,7 +174,7 @@ impl Selector {
         Ok(())
     }
 
-    /// `+command`, `+command|subcommand`, or `+command|first-argument`.
+    /// Applies a rule of the form `+command`, `+command|subcommand` or `+command|first-argument`.
     fn allow(&mut self, name: &[u8]) -> Result<(), RuleError> {
         let Some(bar) = name.iter().rposition(|&b| b == b'|') else {
             let spec = table::by_name(name).ok_or(RuleError::UnknownCommand)?;
@@ -208,8 +209,8 @@ impl Selector {
         let bit = 1 << (spec.id as usize % 64);
         if allow {
             self.allowed[word] |= bit;
-            // Match the result of reparsing the rules, from which a reversed denial has been
-            // dropped.
+            // `+@all -get +get` is stored as `+@all +get`, which parses with `all_commands` set.
+            // Set it here too, so that the selector equals its reparsed form.
             self.all_commands = self.from_all && self.allowed == [u64::MAX; BITMAP_WORDS];
         } else {
             self.allowed[word] &= !bit;
@@ -264,7 +265,7 @@ impl Selector {
         named.map(Spec::cluster_version).max().unwrap_or(1)
     }
 
-    /// The rules about commands, beginning with `+@all` or `-@all`.
+    /// Formats the command rules, starting with `+@all` or `-@all`.
     pub fn commands(&self) -> Vec<u8> {
         let mut text = if self.from_all { b"+@all" } else { b"-@all" }.to_vec();
         for (allow, rule) in &self.rules {
@@ -274,7 +275,7 @@ impl Selector {
         text
     }
 
-    /// The key patterns, as space-separated rules.
+    /// Formats the key patterns as space-separated rules.
     pub fn keys(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -290,7 +291,7 @@ impl Selector {
         texts.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The channel patterns, as space-separated rules.
+    /// Formats the channel patterns as space-separated rules.
     pub fn channel_rules(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();

@@ -236,7 +236,8 @@ fn stored_rules_round_trip() {
         assert_eq!(read, user, "{rules}");
     }
 
-    // Once stored, this selector would end early, at the parenthesis in its pattern.
+    // The selector below cannot be stored: when its row is parsed, the `)` in its key pattern would
+    // close the selector early.
     assert!(user("on").row().is_ok());
     let mut odd = user("on");
     odd.set(b"(~a) +get)", false).unwrap();

@@ -14,7 +14,7 @@ use crate::limits::USER_RULES_LEN_MAX;
 pub struct Operator(Option<String>);
 
 impl Operator {
-    /// An empty password means that no password is required.
+    /// Hashes the configured password. An empty password means that no password is required.
     pub fn new(password: &[u8]) -> Operator {
         Operator((!password.is_empty()).then(|| hash(password)))
     }
@@ -36,18 +36,19 @@ pub struct User {
     /// The `nopass` flag: any password is accepted.
     pub no_password: bool,
     pub skip_sanitize: bool,
-    /// SHA-256 in lower-case hexadecimal.
+    /// The SHA-256 hash of each password, in lowercase hexadecimal.
     pub passwords: Vec<String>,
     /// Set if one of `passwords`, or `no_password`, comes from the node's configuration.
     operator: Option<Operator>,
-    /// The first element is the root selector.
+    /// The user's permission sets. The first element is the root selector.
     pub selectors: Vec<Selector>,
     /// Caches whether some selector allows everything.
     unrestricted: bool,
     durability: Option<Durability>,
 }
 
-/// The mode of a user's connections, if the user overrides the service's.
+/// Returns the durability mode of a user's connections, or `None` if the user does not override the
+/// service's mode.
 pub fn durability_of(user: &User) -> Option<Durability> {
     user.durability
 }
@@ -75,7 +76,7 @@ impl User {
         user.enabled = true;
         user.use_configured_password(operator);
         for rule in ["~*", "+@all"] {
-            // These two cannot fail.
+            // Both rules are valid, so `set` cannot fail.
             let _ = user.selectors[0].set(rule.as_bytes());
         }
         user.update_unrestricted();
@@ -219,12 +220,12 @@ impl User {
         flags
     }
 
-    /// The user's rules as ACL LIST shows them.
+    /// Formats the user's rules as ACL LIST shows them.
     pub fn describe(&self) -> Vec<u8> {
         self.rules(false)
     }
 
-    /// The user's rules as a row for the `Users` table.
+    /// Serializes the user's rules as a row for the `Users` table.
     ///
     /// # Errors
     /// Fails if the rules are too long or would not parse back to the same user, as happens when a
@@ -251,7 +252,8 @@ impl User {
 
         let operator = stored && self.operator.is_some();
         for flag in self.flags() {
-            // Each node's configuration then decides whether a password is required.
+            // Store a placeholder instead of `nopass`, so that each node's configuration decides
+            // whether a password is required.
             if flag == "nopass" && operator {
                 add(CONFIGURED_PASSWORD_RULE);
             } else {

@@ -9,14 +9,15 @@ use pontoon_keyspace::system::{System, Table};
 
 use super::user::{Operator, User};
 
-/// A user and the row that it was read from; `default` may have none.
+/// A user and the table row that it was parsed from. The `default` user has no row until it is
+/// changed.
 #[derive(Debug, Clone)]
 struct CachedUser {
     row: Option<Bytes>,
     user: Arc<User>,
 }
 
-/// The users of a service as of one version of its table.
+/// The ACL users of a service, parsed from one version of the system table `Users`.
 #[derive(Debug, Clone)]
 pub struct Users {
     version: u64,

@@ -1,4 +1,4 @@
-//! One bit: SETBIT and GETBIT.
+//! SETBIT and GETBIT, which access a single bit.
 
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;

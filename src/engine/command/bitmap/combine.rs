@@ -24,7 +24,8 @@ enum Op {
     One,
 }
 
-/// Bytes that ONE combines at a time, so that it needs no second buffer of the result's size.
+/// Number of bytes that BITOP ONE combines at a time. Working in blocks avoids a second buffer as
+/// large as the result.
 const BLOCK_LEN: usize = 4096;
 
 /// BITOP operation destination key [key ...]. Replies with the result's length in bytes.
@@ -128,7 +129,8 @@ fn combine(ctx: &Ctx<'_>, op: Op, keys: Args<'_>) -> Vec<u8> {
     result
 }
 
-/// Combines each source into the result, as far as the source reaches.
+/// Combines each source into `result` byte by byte with `op`. Bytes beyond the end of a source are
+/// left unchanged.
 fn merge(result: &mut [u8], sources: &[&[u8]], op: impl Fn(u8, u8) -> u8) {
     for source in sources {
         for (a, b) in result.iter_mut().zip(*source) {

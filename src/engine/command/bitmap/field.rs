@@ -14,8 +14,8 @@ use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::bit::field_offset;
 
-/// Changed bytes at most this far apart are written as one range. Each range rewrites a much larger
-/// row in the store, and one command can have very many operations.
+/// Maximum gap, in bytes, between two changed bytes that are written by one mutation. Each mutation
+/// rewrites a much larger row in the store, and one command can have very many operations.
 const GAP_MAX: usize = 1024;
 
 /// The handling of a value that does not fit in its field.
@@ -47,7 +47,7 @@ struct Op {
 #[derive(Debug, Clone, Copy)]
 struct Field {
     signed: bool,
-    /// 1 to 64 if signed, 1 to 63 if unsigned.
+    /// The width in bits: 1 to 64 if signed, 1 to 63 if unsigned.
     bits: u32,
     /// The bit offset from the start of the string.
     offset: u64,
@@ -232,7 +232,8 @@ impl Op {
     fn evaluate(&self, old_value: i128) -> Option<(i128, i128)> {
         let wanted = match self.action {
             Action::Get => return Some((old_value, old_value)),
-            // As in Redis: a negative value for an unsigned field counts as a huge one.
+            // As in Redis, a negative value for an unsigned field is reinterpreted as a large
+            // `u64`.
             Action::Set(value) if !self.field.signed => i128::from(value as u64),
             Action::Set(value) => i128::from(value),
             Action::Add(by) => old_value + i128::from(by),
@@ -254,7 +255,7 @@ impl Op {
 }
 
 impl Field {
-    /// The first byte that holds a part of the field.
+    /// Returns the index of the first byte that holds a part of the field.
     fn first(&self) -> usize {
         (self.offset >> 3) as usize
     }

@@ -1,4 +1,4 @@
-//! Asks the memory budget before a command's changes grow large.
+//! Checks the node's memory budget before a command's changes grow large.
 //!
 //! A small request can change a lot (SETRANGE far beyond the end, COPY, SUNIONSTORE, a script), so
 //! the check is made where data changes, once per `memory::STEP` bytes.
@@ -14,7 +14,8 @@ use pontoon_keyspace::mutation::Mutation;
 use super::Ctx;
 use crate::command::CommandError;
 
-/// The total length of a mutation's variable-size fields, for the kinds that add data.
+/// Returns the total length of a mutation's variable-size fields, or 0 if the mutation adds no
+/// data.
 #[inline]
 fn payload_len(mutation: &Mutation<'_>) -> usize {
     use Mutation::*;
@@ -53,14 +54,14 @@ impl Ctx<'_> {
         }
     }
 
-    /// Roughly the bytes that `mutation` allocates: in the keyspace, the log entry and the store's
-    /// rows.
+    /// Estimates the number of bytes that `mutation` allocates in the keyspace, the log entry and
+    /// the store's rows.
     #[inline]
     fn cost_of(&self, mutation: &Mutation<'_>) -> usize {
         let len = payload_len(mutation);
         let size = |db, key| self.ks.entry(db, key).map_or(0, Entry::bytes) as usize;
         match *mutation {
-            // The rows of a large string share its bytes.
+            // Two copies instead of three: a large string's store rows share its buffer.
             Mutation::StrSet { .. } => 2 * len,
             Mutation::StrRange {
                 db, key, offset, ..
@@ -81,8 +82,8 @@ impl Ctx<'_> {
         batch_bytes: usize,
         cost: usize,
     ) -> Result<(), CommandError> {
-        // With a fixed interval, a loop of writes and deletions could hit every check on a
-        // deletion.
+        // Randomize the distance to the next check. With a fixed distance, every check in a loop of
+        // writes and deletions could fall on a deletion, which is never refused.
         let next_check = Some(batch_bytes + self.rng.random_range(STEP * 7 / 8..=STEP));
 
         // Key deletion and expiry are always allowed. Other removals are exempted by
@@ -99,8 +100,8 @@ impl Ctx<'_> {
         let needed = payload_len(mutation) + STEP;
         // Growing a buffer copies it, but only one buffer grows at a time.
         let copied = log.copied_by(needed).max(self.turn.effects.weight());
-        // A small mutation reaches this check only after many others, so request memory for a whole
-        // step of them.
+        // A small mutation reaches this check only once per `STEP` bytes of changes, so request
+        // enough memory for all mutations until the next check.
         if !memory::draw(cost.max(3 * STEP)) && !memory::fits(cost.saturating_add(copied + STEP)) {
             return Err(CommandError::NO_MEMORY);
         }

@@ -2,7 +2,8 @@
 //!
 //! Invariants: an expired field stays stored, but hidden, until a mutation deletes it. One call
 //! deletes a bounded number of fields, or the whole key with one mutation if no field is live. An
-//! expired field is deleted before it is written again, so a Redis replica never builds on it.
+//! expired field is deleted before it is written again, so a Redis replica never applies a write to
+//! the expired value.
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
@@ -14,13 +15,13 @@ use crate::command::hash::LiveHash;
 use crate::command::settings::notify;
 
 impl Ctx<'_> {
-    /// The command treats fields that expire up to this time as missing. It is 0 during an import
-    /// and for the commands of a replication source.
+    /// Returns the cutoff time: this command treats hash fields that expire at or before it as
+    /// missing. Returns 0 during an import and for the commands of a replication source.
     pub fn expired_until(&self) -> u64 {
         if self.is_past(self.now) { self.now } else { 0 }
     }
 
-    /// The hash of a key without its expired fields, for reading.
+    /// Looks up a hash for reading, and returns a view that hides its expired fields.
     pub fn live_hash(&mut self, key: &[u8]) -> Result<Option<LiveHash<'_>>, CommandError> {
         let Some(position) = self.locate_for_read(key) else {
             return Ok(None);
@@ -58,7 +59,8 @@ impl Ctx<'_> {
         Ok(true)
     }
 
-    /// The value and expiry time (0: none) of a live field, in a hash that was already looked up.
+    /// Returns the value and expiry time (0 if none) of an unexpired field. The hash must already
+    /// have been looked up.
     pub(crate) fn field(&self, key: &[u8], field: &[u8]) -> Option<(&[u8], u64)> {
         let entry = self.ks.entry(self.db, key)?;
         let (value, at) = as_hash(&entry.value)?.get_with_expiry(field)?;
@@ -89,7 +91,8 @@ impl Ctx<'_> {
         self.expire_fields(db, key, due)
     }
 
-    /// Deletes expired fields of a hash that also has a live one. Returns how many it deleted.
+    /// Deletes the given expired fields from a hash that still has an unexpired field. Returns the
+    /// number of deleted fields.
     fn expire_fields(&mut self, db: u32, key: &[u8], mut fields: Vec<Box<[u8]>>) -> usize {
         let watched = self
             .stored_hash(db, key)
@@ -115,7 +118,7 @@ impl Ctx<'_> {
         fields.len()
     }
 
-    /// Deletes a hash whose `len` fields have all expired. Returns how many it deleted.
+    /// Deletes a hash whose `len` fields have all expired. Returns the number of deleted fields.
     fn expire_hash(&mut self, db: u32, key: &[u8], len: usize) -> usize {
         self.expires = true;
         let deleted = self.apply(Mutation::Del { db, key }).is_ok();
@@ -127,7 +130,7 @@ impl Ctx<'_> {
         // A later write to this key must raise a `new` notification.
         self.deleted = None;
         if self.record.on {
-            // UNLINK, because the hash can be of any size.
+            // Send Redis replicas UNLINK rather than DEL, because the hash can be very large.
             self.record.deleted(db, key, true, true);
         }
         self.record.expired_fields += len as u64;

@@ -17,7 +17,8 @@ pub(super) fn dbsize(
     Ok(())
 }
 
-/// ASYNC and SYNC are the same here: memory is always freed in the background.
+/// Validates the optional ASYNC or SYNC argument. Both behave the same: memory is always freed in
+/// the background.
 fn check_flush_mode(args: Args<'_>) -> Result<(), CommandError> {
     match args {
         [_] => Ok(()),

@@ -1,7 +1,8 @@
 //! DUMP and RESTORE, with the payload formats of Redis and Valkey.
 //!
 //! A payload is decoded completely before anything is changed, so an invalid one changes nothing.
-//! As in both servers, RESTORE keeps hash fields whose time has passed, and they then expire.
+//! As in Redis and Valkey, RESTORE also restores hash fields that are past their expiry time;
+//! normal expiry then deletes them.
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::{Mutation, version};
@@ -181,10 +182,12 @@ pub(super) fn restore(
     Ok(())
 }
 
-/// Sends Redis replicas a value whose payload some of them would refuse.
+/// Sends a restored value to Redis replicas in a portable form. Used when the original payload's
+/// format is too new for some replicas.
 fn propagate_portably(ctx: &mut Ctx<'_>, key: &[u8], value: ValueRef<'_>, expire_at: u64) {
     if matches!(value, ValueRef::Hash(hash) if hash.expiring() > 0) {
-        // Redis and Valkey share the commands for field times, but no payload format.
+        // Send plain commands: Redis and Valkey have the same commands for field expiry, but
+        // incompatible payload formats for it.
         ctx.propagate_changes();
         return;
     }
@@ -264,8 +267,9 @@ pub fn build<E>(
     Ok(())
 }
 
-/// The header is set after the entries, because adding them changes it. Setting it also creates the
-/// stream if it has no entries.
+/// Passes to `apply` the mutations that create a stream and its consumer groups. The header is set
+/// after the entries, because adding entries changes it. Setting the header also creates a stream
+/// that has no entries.
 fn build_stream<E>(
     (db, key): (u32, &[u8]),
     stream: &Stream,

@@ -6,7 +6,7 @@ use pontoon_resp::ReplyBuffer;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx};
 
-/// DEL and UNLINK: large values are freed in the background by both.
+/// Handles both DEL and UNLINK. Either command frees large values in the background.
 pub(super) fn del(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -67,8 +67,8 @@ pub(super) fn idletime(
     Ok(())
 }
 
-/// Pontoon does not share values, but imitates Redis: small integers report the maximum count
-/// unless the eviction policy tracks accesses.
+/// OBJECT REFCOUNT. Pontoon does not share values, but imitates Redis: small integers report the
+/// maximum count, unless maxmemory is set and the eviction policy tracks accesses.
 pub(super) fn refcount(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -91,7 +91,8 @@ pub(super) fn refcount(
     Ok(())
 }
 
-/// SAMPLES is validated and ignored, because sizes are maintained incrementally.
+/// MEMORY USAGE. The SAMPLES option is validated and ignored, because sizes are maintained
+/// incrementally.
 pub(super) fn memory_usage(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -1,4 +1,4 @@
-//! RENAME, RENAMENX, COPY and MOVE. Each is one structural mutation.
+//! RENAME, RENAMENX, COPY and MOVE. Each logs one mutation that names the keys, not their contents.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;

@@ -107,7 +107,8 @@ pub(super) fn randomkey(
         };
         let key = Small::new(entry.name());
         let expired = ctx.has_expired(entry);
-        // Hashes whose fields have all expired are left to background expiry.
+        // The key is a hash whose fields have all expired. After `DRAWS_MAX` attempts, leave such
+        // hashes to background expiry and return the first live key instead.
         if expired && draw >= DRAWS_MAX && !ctx.is_past(entry.expire_at()) {
             let live = ctx.ks.keys(db).find(|e| !ctx.has_expired(*e));
             out.bulk_or_null(live.map(|e| e.name()));

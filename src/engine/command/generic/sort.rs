@@ -44,7 +44,8 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// `all_keys` is whether the user may read every key, which BY and GET patterns require.
+    /// Parses SORT's options. `all_keys` is whether the user may read every key, which BY and GET
+    /// patterns require.
     fn parse(args: Args<'a>, may_store: bool, all_keys: bool) -> Result<Self, CommandError> {
         let mut options = Options::default();
         let mut args = Cursor::from(args, 2);
@@ -96,7 +97,7 @@ impl<'a> Options<'a> {
 /// The sort key of an element.
 #[derive(PartialEq)]
 enum Weight<'a> {
-    /// A missing BY key counts as 0.
+    /// The weight for a numeric sort. A missing BY key counts as 0.
     Number(f64),
     Text(Option<Cow<'a, [u8]>>),
 }
@@ -120,7 +121,8 @@ pub(super) fn sort_ro(
     run(ctx, args, out, false)
 }
 
-/// BY and GET derive key names from the data, so the user must be allowed to read all keys.
+/// Whether the user may read every key. BY and GET require this, because they derive key names from
+/// the data.
 fn reads_all_keys(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
     ctx.user
         .as_ref()
@@ -256,7 +258,7 @@ fn load_elements(
     })
 }
 
-/// The elements that LIMIT asks for, sorted.
+/// Sorts the elements and returns the range that LIMIT selects.
 fn sort_elements(
     ctx: &mut Ctx<'_>,
     mut elements: Vec<Element>,
@@ -373,7 +375,8 @@ fn expand_pattern<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Opt
     Some(([head, element, tail].concat(), field))
 }
 
-/// A key's string, or a field of its hash that does not expire by `until`.
+/// Returns the key's string value or, if `field` is given, that field of its hash. A field that
+/// expires at or before `until` counts as missing.
 fn read_value<'a>(key: KeyRef<'a>, field: Option<&[u8]>, until: u64) -> Option<Cow<'a, [u8]>> {
     let Some(field) = field else {
         return Some(match key.string()? {

@@ -23,7 +23,8 @@ fn keys_do_not_expire_during_an_import() {
     shell.suspend_expiry(1000);
     for (wait, line, reply) in [
         (0, "set k 5 px 10", "OK"),
-        // The key is past its expiry time here, but the source may have extended it.
+        // The key is past its expiry time, but must stay: the server being imported may have
+        // extended its TTL.
         (20, "incr k", "6"),
         (0, "keys k*", "[\"k\"]"),
         (0, "scan 0 match k", "[\"0\", [\"k\"]]"),
@@ -32,7 +33,7 @@ fn keys_do_not_expire_during_an_import() {
         (0, "pexpireat k 1000000000030", "1"),
         (979, "get k", "\"6\""),
         (0, "pttl k", "0"),
-        // The lease has run out.
+        // The 1,000 ms suspension of expiry has ended.
         (1, "get k", "nil"),
         // A client cannot suspend expiry by writing a specially named key.
         (0, "set pontoon:import place px 1000", "OK"),

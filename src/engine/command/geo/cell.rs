@@ -1,10 +1,10 @@
-//! Geohash cells: positions as interleaved bits, and back.
+//! Converts between positions and geohash cells, which interleave the bits of both coordinates.
 //!
 //! Invariant: floating-point operations run in the same order as in Redis 7.2, so that scores and
 //! positions match bit for bit. A cell's even bits encode its latitude, and its odd bits its
 //! longitude.
 
-/// Bits of each coordinate in a score.
+/// Number of bits per coordinate in a sorted set score, which is the highest geohash precision.
 pub(crate) const STEP_MAX: u32 = 26;
 
 /// Longitudes that can be indexed, in degrees.
@@ -92,7 +92,8 @@ impl Position {
         Cell::around(*self, STEP_MAX).first_score()
     }
 
-    /// The standard geohash, of 11 characters; a score has bits for 10, so the last is always 0.
+    /// Returns the standard 11-character geohash. A score has enough bits for only 10 characters,
+    /// so the last is always `0`.
     pub(crate) fn geohash(&self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let whole = Span {
@@ -108,7 +109,7 @@ impl Position {
     }
 }
 
-/// A rectangle of the map: `step` bits of each coordinate.
+/// A geohash cell: a rectangle of the map, identified by the first `step` bits of each coordinate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cell {
     bits: u64,
@@ -116,7 +117,7 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// The cell that holds a position.
+    /// Returns the cell that contains `position`, at a precision of `step` bits per coordinate.
     pub(super) fn around(position: Position, step: u32) -> Cell {
         Cell::within(LONGITUDE, LATITUDE, position, step)
     }
@@ -127,7 +128,7 @@ impl Cell {
         Cell { bits, step }
     }
 
-    /// The longitudes and latitudes of the cell.
+    /// Returns the cell's longitude range and latitude range.
     pub(crate) fn area(&self) -> (Span, Span) {
         (
             LONGITUDE.part(gather(self.bits >> 1), self.step),
@@ -135,12 +136,12 @@ impl Cell {
         )
     }
 
-    /// The least score of a position in this cell.
+    /// Returns the lowest score of any position in this cell.
     pub(crate) fn first_score(&self) -> f64 {
         (self.bits << (52 - 2 * self.step)) as f64
     }
 
-    /// The least score above all those of this cell.
+    /// Returns the exclusive upper bound of the scores in this cell.
     pub(crate) fn end_score(&self) -> f64 {
         let next = Cell {
             bits: self.bits.wrapping_add(1),

@@ -7,7 +7,7 @@
 use super::cell::{Cell, LATITUDE, Position, Span};
 use super::shape::{DEGREE, cover, distance};
 
-/// At least three vertices; the last is joined to the first.
+/// A polygon with at least three vertices. The last vertex is joined to the first.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Polygon {
     vertices: Vec<Position>,
@@ -35,7 +35,8 @@ impl Polygon {
         Polygon { vertices, center }
     }
 
-    /// Metres from the center to a position inside the polygon; `None` outside.
+    /// Returns the distance in metres from the center to `to`, or `None` if `to` is outside the
+    /// polygon.
     pub(super) fn distance(&self, to: Position) -> Option<f64> {
         // A position is inside if a ray from it to the east crosses an odd number of edges.
         let previous = self.vertices.last().into_iter().chain(&self.vertices);
@@ -48,7 +49,7 @@ impl Polygon {
         (crossed.count() % 2 == 1).then(|| distance(self.center, to))
     }
 
-    /// The cells to search, in order.
+    /// Returns the geohash cells that cover the polygon, in search order.
     pub(super) fn cells(&self) -> Vec<Cell> {
         let longitudes = self.span(|v| v.longitude);
         let latitudes = self.span(|v| v.latitude);

@@ -52,11 +52,12 @@ enum Order {
 
 /// A parsed search request.
 struct Query<'a> {
-    /// `None` for a polygon, or if the center is a member of a missing key.
+    /// The center of the search area. `None` for a polygon, or if the center is a member of a
+    /// missing key.
     center: Option<Position>,
     /// The size of the area, and its unit in metres.
     size: Option<(Size, f64)>,
-    /// Mutually exclusive with `center` and `size`.
+    /// The BYPOLYGON search area. Mutually exclusive with `center` and `size`.
     polygon: Option<Polygon>,
     with_dist: bool,
     with_hash: bool,
@@ -69,7 +70,7 @@ struct Query<'a> {
     store_dist: bool,
 }
 
-/// A member that was found.
+/// A member that lies inside the search area.
 struct Match<'z> {
     member: &'z [u8],
     score: f64,
@@ -267,7 +268,8 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Searches the cells; `distance` is `None` for a position outside the search area.
+    /// Returns the matching members in `cells`, sorted and limited as the query requests.
+    /// `distance` must return `None` for a position outside the search area.
     fn run<'z>(
         &self,
         zset: &'z ZSet,

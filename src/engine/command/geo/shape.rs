@@ -12,7 +12,7 @@ const MERCATOR_MAX: f64 = 20037726.37;
 /// Radians in a degree.
 pub(crate) const DEGREE: f64 = std::f64::consts::PI / 180.0;
 
-/// Metres between two positions, by the haversine formula.
+/// Returns the distance in metres between two positions, by the haversine formula.
 pub(super) fn distance(a: Position, b: Position) -> f64 {
     let v = ((b.longitude * DEGREE - a.longitude * DEGREE) / 2.0).sin();
     if v == 0.0 {
@@ -41,12 +41,13 @@ pub(super) enum Size {
 pub(super) struct Shape {
     pub center: Position,
     pub size: Size,
-    /// Metres in the unit of `size`.
+    /// The number of metres per unit of `size`.
     pub unit: f64,
 }
 
 impl Shape {
-    /// Metres from the center to a position in the shape; `None` outside.
+    /// Returns the distance in metres from the center to `to`, or `None` if `to` is outside the
+    /// shape.
     pub(super) fn distance(&self, to: Position) -> Option<f64> {
         let center = self.center;
         match self.size {
@@ -70,8 +71,8 @@ impl Shape {
         }
     }
 
-    /// Cells that cover the shape, in the order in which they are searched. On a large shape some
-    /// may be the same.
+    /// Returns the geohash cells that cover the shape, in search order. For a large shape, the list
+    /// may contain duplicates.
     pub(super) fn cells(&self) -> Vec<Cell> {
         let Position {
             longitude,
@@ -106,8 +107,9 @@ impl Shape {
     }
 }
 
-/// The cell of `middle` and those of its neighbors that a bounding box needs. No part of the box is
-/// more than `reach` metres from `middle`.
+/// Returns the cell that contains `middle`, and the neighbors needed to cover the bounding box of
+/// longitudes `across` and latitudes `along`. No part of the box is more than `reach` metres from
+/// `middle`.
 pub(super) fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cell> {
     let west = across.min;
     let east = across.max;

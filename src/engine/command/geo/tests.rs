@@ -1,4 +1,4 @@
-//! The geo commands against Redis 7.2.6's replies.
+//! Tests of the geo commands against the replies of Redis 7.2.6.
 
 use expect_test::expect;
 

@@ -11,7 +11,7 @@ use crate::command::settings::notify;
 use crate::command::string::expiry::ExpiryOption;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-/// The change that an expiry option asks for, if any.
+/// Converts an expiry option to the change that it makes to a field's expiry, if any.
 fn change_of(
     ctx: &mut Ctx<'_>,
     expiry_option: ExpiryOption<'_>,
@@ -159,7 +159,8 @@ pub(super) fn hsetex(
     }
     ctx.notify(notify::HASH, "hset", key);
 
-    // A second pass, so that replicas get one HSET and one HPEXPIREAT.
+    // Set the expiry times in a second pass, so that Redis replicas get one HSET and one
+    // HPEXPIREAT.
     if let Some(change) = change {
         for field in fields() {
             if let Some((_, current)) = ctx.field(key, field) {

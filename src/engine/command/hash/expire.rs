@@ -25,7 +25,7 @@ const DELETED: i64 = 2;
 pub(super) enum Change {
     Persist,
     ExpireAt(u64),
-    /// The time has already passed.
+    /// Delete the field, because the requested expiry time has already passed.
     Delete,
 }
 
@@ -40,8 +40,8 @@ impl Change {
         })
     }
 
-    /// Applies the change to a field that expires at `current` (0: never). Returns the field's
-    /// reply.
+    /// Applies the change to a field whose expiry time is `current` (0 if none). Returns the reply
+    /// code for that field.
     pub(super) fn apply(
         self,
         ctx: &mut Ctx<'_>,
@@ -70,7 +70,8 @@ impl Change {
         Ok(CHANGED)
     }
 
-    /// Notifies subscribers, once, that the change took effect on some field.
+    /// Raises the keyspace notification for this change. Call it once per command, if any field
+    /// changed.
     pub(super) fn notify(self, ctx: &mut Ctx<'_>, key: &[u8]) {
         match self {
             Change::Persist => ctx.notify(notify::HASH, "hpersist", key),

@@ -10,7 +10,8 @@ pub(super) const NUMFIELDS: CommandError = CommandError::new(
     "ERR numfields should be greater than 0 and match the provided number of fields",
 );
 
-/// Splits arguments at FIELDS into the options before it and the list, with its count, after it.
+/// Splits arguments at the FIELDS keyword. Returns the options before it, and `numfields field...`
+/// after it.
 pub(super) fn split(args: Args<'_>) -> Result<(Args<'_>, Args<'_>), CommandError> {
     let candidates = &args[..args.len().saturating_sub(1)];
     let at = candidates.iter().position(|arg| is(arg, "fields"));
@@ -18,7 +19,8 @@ pub(super) fn split(args: Args<'_>) -> Result<(Args<'_>, Args<'_>), CommandError
     Ok((&args[..at], &args[at + 1..]))
 }
 
-/// The items of a list that starts with its count; each field takes `width` arguments.
+/// Validates `numfields item...` and returns the items. Fails with `mismatch` unless the count is
+/// positive and there are `width` items per field.
 pub(super) fn counted(
     list: Args<'_>,
     width: i64,

@@ -13,12 +13,12 @@ use pontoon_keyspace::types::{Hash, Limits};
 #[derive(Clone, Copy)]
 pub struct LiveHash<'a> {
     hash: &'a Hash,
-    /// Fields that expire up to this time are hidden; 0 if there are none.
+    /// Fields that expire at or before this time are hidden; 0 if no field has expired.
     until: u64,
 }
 
 impl<'a> LiveHash<'a> {
-    /// Hides the fields that expire up to `until`.
+    /// Creates a view that hides the fields that expire at or before `until`.
     #[inline]
     pub fn new(hash: &'a Hash, until: u64) -> Self {
         let hides = until != 0 && hash.earliest().is_some_and(|at| at <= until);
@@ -44,8 +44,9 @@ impl<'a> LiveHash<'a> {
         }
     }
 
-    /// Like [`LiveHash::len`], in bounded time. It is too high while a very large hash has many
-    /// expired fields among ones that expire later; see [`Hash::count_due_bounded`].
+    /// Like [`LiveHash::len`], but runs in bounded time. The result can be too high for a very
+    /// large hash that mixes many expired fields with fields that expire later; see
+    /// [`Hash::count_due_bounded`].
     pub fn len_bounded(self) -> usize {
         if self.has_expired() {
             self.hash.len() - self.hash.count_due_bounded(self.until)
@@ -59,7 +60,7 @@ impl<'a> LiveHash<'a> {
         self.hash.is_empty() || self.hash.all_due(self.until)
     }
 
-    /// The value of a field.
+    /// Returns the value of a field, unless it is missing or expired.
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
         if !self.has_expired() {
@@ -74,18 +75,19 @@ impl<'a> LiveHash<'a> {
         self.hash.expiry(field).filter(|at| self.is_live(*at))
     }
 
-    /// Each field with its value and expiry time.
+    /// Iterates over the unexpired fields as (field, value, expiry time).
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8], u64)> {
         let all = self.hash.iter_with_expiry();
         all.filter(move |(_, _, at)| self.is_live(*at))
     }
 
-    /// Each field with its value.
+    /// Iterates over the unexpired fields as (field, value).
     pub fn pairs(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         self.iter().map(|(field, value, _)| (field, value))
     }
 
-    /// One step of a scan; see [`Hash::scan`]. Hidden fields count towards `count`.
+    /// Runs one step of HSCAN; see [`Hash::scan`]. Expired fields are skipped, but count towards
+    /// `count`.
     pub fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         self.hash
             .scan_with_expiry(cursor, count, |field, value, at| {
@@ -95,7 +97,7 @@ impl<'a> LiveHash<'a> {
             })
     }
 
-    /// A random field with its value; all live fields are equally likely.
+    /// Returns a uniformly random unexpired field and its value.
     pub fn random(self, rng: &mut impl RngCore) -> Option<(&'a [u8], &'a [u8])> {
         // A random draw costs several iteration steps, so fall back to iterating if few fields are
         // live.
@@ -108,7 +110,7 @@ impl<'a> LiveHash<'a> {
         self.pairs().nth(below(rng, self.len().max(1)))
     }
 
-    /// The live fields as a hash, which is a copy if any field is hidden.
+    /// Returns a hash of only the unexpired fields. Makes a copy only if a field has expired.
     pub fn to_hash(self, limits: &Limits) -> Cow<'a, Hash> {
         if !self.has_expired() {
             return Cow::Borrowed(self.hash);

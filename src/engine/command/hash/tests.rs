@@ -1,4 +1,5 @@
-//! Hash commands case by case. Small hashes keep their order, so replies are compared as they are.
+//! Tests of the hash commands. Small hashes keep their insertion order, so replies are compared
+//! without sorting.
 
 mod expire;
 

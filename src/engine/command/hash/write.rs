@@ -62,12 +62,13 @@ pub(super) fn delete_field(
     Ok(exists)
 }
 
-/// Raises `event` for deleted fields, and `del` if they were the key's last.
+/// Raises the keyspace notification `event` after fields were deleted, and also `del` if no field
+/// remains.
 pub(super) fn notify_fields_deleted(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::HASH, event, key);
     match ctx.ks.entry(ctx.db, key) {
         None => ctx.notify(notify::GENERIC, "del", key),
-        // Only expired fields are left.
+        // Only expired fields are left, so let `prepare` delete the key.
         Some(entry) if ctx.is_gone(entry) => ctx.prepare(ctx.db, key),
         Some(_) => {}
     }
@@ -183,7 +184,8 @@ pub(super) fn hincrbyfloat(
     }
 
     let text = value.to_human();
-    // The HSET that replicas usually get would clear the field's expiry.
+    // Redis replicas normally receive HINCRBYFLOAT as an HSET, which would clear the field's
+    // expiry. Send them the mutations instead.
     if ctx.record.on && ctx.field(key, field).is_some_and(|(_, at)| at != 0) {
         ctx.propagate_changes();
     }

@@ -10,9 +10,10 @@ use super::super::{Args, CommandError, Ctx, quoted};
 use super::sketch::{self, REGISTERS, Sketch};
 use super::{dense, hash, load, write};
 
-/// Elements that the self-test adds; fewer than in Redis, since other clients wait meanwhile.
+/// Number of elements that PFSELFTEST adds. It is lower than in Redis, because the test blocks
+/// other clients.
 const TEST_ELEMENTS: u64 = 1_000_000;
-/// Times that the self-test fills all registers.
+/// Number of times that PFSELFTEST fills all registers with random values.
 const TEST_CYCLES: usize = 10;
 
 /// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key

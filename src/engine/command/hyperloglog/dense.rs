@@ -1,11 +1,11 @@
 //! The dense encoding: six bits per register, starting at the low bits of the first byte.
 //!
-//! Invariant: a slice holds all registers, and the last register ends with its last byte.
+//! Invariant: a `registers` slice holds exactly all registers, with no padding after the last one.
 
 /// The largest value of a register.
 pub(crate) const VALUE_MAX: u8 = 63;
 
-/// A register's value.
+/// Returns the value of the register at `index`.
 pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     let (byte, shift) = locate(index);
     let low = u16::from(registers[byte]);
@@ -31,7 +31,8 @@ pub(super) fn unpack(group: &[u8; 6]) -> [u8; 8] {
     let mut bytes = [0; 8];
     bytes[..6].copy_from_slice(group);
 
-    // Spread halves, then quarters, then single registers.
+    // Spread the 48 bits in three steps: into two 24-bit groups, then four 12-bit groups, then
+    // eight 6-bit registers.
     let word = u64::from_le_bytes(bytes);
     let word = word << 8 & 0x00ff_ffff_0000_0000 | word & 0x00ff_ffff;
     let word = word << 4 & 0x0fff_0000_0fff_0000 | word & 0x0000_0fff_0000_0fff;
@@ -46,7 +47,8 @@ pub(crate) fn merge_into(registers: &[u8], values: &mut [u8]) {
     for (group, values) in registers.as_chunks().0.iter().zip(values.as_chunks_mut().0) {
         let new = u64::from_le_bytes(unpack(group));
         let old = u64::from_le_bytes(*values);
-        // A byte keeps its high bit in the subtraction unless the old value is greater.
+        // Compare all eight bytes at once: a byte keeps its high bit in the subtraction unless the
+        // old value is greater than the new one.
         let raised = ((((new | HIGH_BITS) - old) & HIGH_BITS) >> 7) * 0xff;
         *values = (new & raised | old & !raised).to_le_bytes();
     }

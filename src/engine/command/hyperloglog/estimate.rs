@@ -1,10 +1,11 @@
-//! From registers to a count: the estimator of Otmar Ertl, "New cardinality estimation algorithms
-//! for HyperLogLog sketches" (arXiv:1702.01284), in Redis's order of operations.
+//! Estimates the cardinality from the registers. Uses the estimator of Otmar Ertl, "New cardinality
+//! estimation algorithms for HyperLogLog sketches" (arXiv:1702.01284), with floating-point
+//! operations in the same order as in Redis.
 
 use super::hash::RUN_MAX;
 use super::sketch::REGISTERS;
 
-/// How many registers have each value. Values are of six bits.
+/// The number of registers that hold each of the 64 possible values.
 pub(super) struct Histogram([u32; 64]);
 
 impl Histogram {

@@ -4,9 +4,9 @@
 
 use super::sketch::REGISTERS;
 
-/// Redis's seed.
+/// The hash seed that Redis uses for HyperLogLog elements.
 const SEED: u64 = 0xadc8_3b19;
-/// Bits of the hash that choose a register.
+/// Number of hash bits that select a register.
 const INDEX_BITS: u32 = REGISTERS.trailing_zeros();
 /// The largest register value that a hash can produce.
 pub(crate) const RUN_MAX: u8 = (64 - INDEX_BITS + 1) as u8;

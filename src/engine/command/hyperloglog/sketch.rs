@@ -52,13 +52,13 @@ pub(super) fn check(bytes: &[u8]) -> Result<Encoding, CommandError> {
     }
 }
 
-/// The cached count, unless it is stale.
+/// Returns the cardinality cached in the header, or `None` if it is stale.
 pub(crate) fn cached_count(bytes: &[u8]) -> Option<u64> {
     let count = bytes[COUNT_OFFSET..HEADER_LEN].try_into().ok()?;
     (bytes[STALE_OFFSET] & STALE == 0).then_some(u64::from_le_bytes(count))
 }
 
-/// The bytes after the header.
+/// Returns the encoded registers, which follow the header.
 pub(super) fn registers(bytes: &[u8]) -> &[u8] {
     &bytes[HEADER_LEN..]
 }
@@ -70,8 +70,9 @@ pub(super) fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     Ok(histogram.estimate())
 }
 
-/// Calls `visit` with the value and length of each run, for at most [`REGISTERS`] registers in
-/// total. Fails if sparse opcodes are truncated or do not cover exactly that many.
+/// Calls `visit` with the value and length of each run of equal registers, for at most
+/// [`REGISTERS`] registers in total. Fails if sparse opcodes are truncated or do not cover exactly
+/// that many.
 pub(crate) fn for_each_run(bytes: &[u8], mut visit: impl FnMut(u8, usize)) -> Result<(), Corrupt> {
     let registers = &bytes[HEADER_LEN..];
     if bytes[ENCODING_OFFSET] == DENSE {

@@ -72,7 +72,7 @@ pub(super) fn ltrim(
         let len = list.len();
         let (first, kept) = resolve_range(start, stop, len);
         if kept == len {
-            // Redis counts this as a change too.
+            // Nothing is removed, but Redis still counts the LTRIM as a write.
             ctx.touched(ctx.db, key);
         } else if kept == 0 {
             drop_elements(ctx, key, End::Left, len)?;
@@ -107,8 +107,8 @@ pub(super) fn lrem(
     Ok(())
 }
 
-/// The ascending indexes that LREM removes: the first `count` matches, the last ones if `count` is
-/// negative, or all if it is 0.
+/// Returns the indexes that LREM removes, in ascending order: the first `count` matches, the last
+/// ones if `count` is negative, or all if it is 0.
 fn find_matches(list: &List, value: &[u8], count: i64) -> Vec<usize> {
     let max = match usize::try_from(count.unsigned_abs()) {
         Ok(0) | Err(_) => usize::MAX,
@@ -127,15 +127,15 @@ fn find_matches(list: &List, value: &[u8], count: i64) -> Vec<usize> {
     indexes
 }
 
-/// The cost of popping and pushing back an element, relative to shifting it. It is higher because
-/// the element is written to the log again.
+/// The cost of popping an element and pushing it back, as a multiple of the cost of shifting it by
+/// one position. Pushing it back costs more because the element is written to the log again.
 const MOVES_PER_REWRITE: usize = 4;
 
 /// Removes the elements at these ascending indexes. Matches at either end are popped.
 ///
-/// Before cluster version 3, each other removal rewrites the shorter side of the list. If that
-/// would take quadratic time, one end is popped up to the furthest match and the rest is pushed
-/// again.
+/// Before cluster version 3, each removal from the middle rewrites the shorter side of the list. If
+/// that would take quadratic time, one end is popped up to the furthest match, and the popped
+/// elements that do not match are pushed back.
 fn remove(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -157,7 +157,8 @@ fn remove(
     let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else {
         return Ok(());
     };
-    // The first and last elements are now kept, so popping from one end cannot delete the key.
+    // Neither end of the remaining list is a match, so popping up to the furthest match cannot
+    // empty the list and delete the key.
     let first = first - head;
     let last = last - head;
     let front = last + 1;

@@ -49,7 +49,7 @@ pub(super) fn lrange(
 
 /// The options of LPOS.
 struct Search {
-    /// The first match to return, counting from 1.
+    /// RANK: the ordinal of the first match to return, counting from 1.
     rank: u64,
     backwards: bool,
     /// COUNT, where 0 means all matches. Without it, the reply is one index rather than an array.

@@ -11,17 +11,19 @@ use pontoon_keyspace::mutation::codec::get_bytes;
 use super::{Commands, Done, command, id_text, number};
 use crate::command::hash::REDIS_EXPIRE_AT_MAX;
 
-/// The maximum number of arguments of a merged command. Further fields start a new command.
+/// Maximum number of arguments when consecutive hash field changes are merged into one command.
+/// Further fields start a new command.
 const MERGED_ARGS_MAX: usize = 1024;
 
 impl Done<'_> {
-    /// The commands that make `changes` on a replica.
+    /// Returns the commands that reproduce `changes` on a Redis replica.
     pub(super) fn commands_for(&self, changes: &[Mutation<'_>]) -> Commands {
         translate(changes, self.stream_len)
     }
 }
 
-/// `stream_len` is the length, after all changes, of the stream that they trim.
+/// Translates mutations into commands. If they trim a stream, `stream_len` is that stream's length
+/// after all of them.
 fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Commands {
     use Mutation::*;
     let claims = changes.iter().filter_map(|m| match *m {
@@ -187,7 +189,7 @@ fn translate(changes: &[Mutation<'_>], stream_len: usize) -> Commands {
     commands
 }
 
-/// The length of a stream before `changes`, which left it with `len` entries.
+/// Returns the length that a stream had before `changes`, given its length `len` after them.
 fn len_before(changes: &[Mutation<'_>], len: usize) -> u64 {
     let undo = |len: u64, change: &Mutation<'_>| match *change {
         Mutation::StreamAdd { .. } => len.saturating_sub(1),
@@ -198,7 +200,8 @@ fn len_before(changes: &[Mutation<'_>], len: usize) -> u64 {
     changes.iter().rev().fold(len as u64, undo)
 }
 
-/// Appends the field of the hash command `next` to `last` if they differ only in their fields.
+/// Merges the hash command `next` into `last` if the two differ only in their fields. Returns
+/// whether they were merged.
 fn merge(last: &mut Vec<Bytes>, next: &[Bytes]) -> bool {
     // The number of leading words that must match, and whether a field count follows them.
     let (shared, counted) = match &next[0][..] {

@@ -34,11 +34,11 @@ impl Done<'_> {
         words.into_iter().any(|a| names.iter().any(|n| is(a, n)))
     }
 
-    /// The commands that reproduce this command's effect on a replica.
+    /// Returns the commands that reproduce this command's effect on a Redis replica.
     pub(super) fn to_commands(&self, changes: &[Mutation<'_>], touched: bool) -> Commands {
         let name = self.spec.full_name;
         match name {
-            // The commands that these run are recorded individually.
+            // The commands inside a transaction or script are recorded individually.
             "exec" | "eval" | "evalsha" | "fcall" | "eval_ro" | "evalsha_ro" | "fcall_ro" => {
                 return Vec::new();
             }
@@ -56,7 +56,7 @@ impl Done<'_> {
             .unwrap_or_else(|| self.verbatim())
     }
 
-    /// The deterministic replacement for the command, or `None` to send it unchanged.
+    /// Returns a deterministic replacement for the command, or `None` to send it unchanged.
     fn rewrite(&self, name: &str, changes: &[Mutation<'_>]) -> Option<Commands> {
         let args = self.args;
         let key = *args.get(1)?;
@@ -139,7 +139,8 @@ impl Done<'_> {
             "geoadd" | "xreadgroup" | "xclaim" | "xautoclaim" | "migrate" => {
                 self.commands_for(changes)
             }
-            // The order of ties depends on each server's sort algorithm.
+            // Send the stored result, because a replica's sort algorithm may order ties
+            // differently.
             "geosearchstore" | "georadius" | "georadiusbymember" | "sort" => {
                 self.commands_for(changes)
             }

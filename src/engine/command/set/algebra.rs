@@ -48,7 +48,8 @@ fn visit_while<'a>(
     }
 }
 
-/// Iterates over the smallest set and probes the others.
+/// Visits the members of the intersection, by iterating over the smallest set and probing the
+/// others.
 fn inter<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else {
         return;
@@ -75,7 +76,8 @@ fn union<'a>(
         return Ok(());
     }
 
-    // `seen` omits the first set, which is probed directly, and the last, which no set follows.
+    // `seen` detects duplicates. It omits the members of the first set, which is probed directly,
+    // and those of the last set, which no later set can repeat.
     let mut seen = hashbrown::HashSet::new();
     for (i, set) in others.iter().enumerate() {
         for member in set.iter().filter(|member| !first.contains(member)) {
@@ -96,8 +98,8 @@ fn union<'a>(
     Ok(())
 }
 
-/// Uses the cheaper of two methods: probing the other sets for each member of the first, or
-/// removing their members from a copy of it.
+/// Visits the members of the first set that are in no other set. Uses the cheaper of two methods:
+/// probing the other sets for each member, or removing their members from a copy of the first set.
 fn diff<'a>(
     sets: &[Option<&'a Set>],
     take: impl FnMut(View<'a>) -> bool,

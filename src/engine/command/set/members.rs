@@ -32,7 +32,8 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandE
     Ok(true)
 }
 
-/// Raises `event` for removed members, and `del` if the set is now empty.
+/// Raises the keyspace notification `event` after members were removed, and also `del` if the set
+/// is now empty.
 pub(super) fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     ctx.notify(notify::SET, event, key);
     if ctx.peek(ctx.db, key).is_none() {

@@ -1,4 +1,4 @@
-//! SPOP and SRANDMEMBER. The log carries the members that were chosen.
+//! SPOP and SRANDMEMBER. SPOP logs the members that it chose, so every node removes the same ones.
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

@@ -49,7 +49,8 @@ fn small_unions_and_differences_have_the_order_that_redis_gives_them() {
         ("sunion a b", r#"["1", "3", "4", "5", "x", "2"]"#),
         ("sunion b a", r#"["1", "4", "x", "2", "3", "5"]"#),
         ("sdiff a b", r#"["3", "5"]"#),
-        // With this many sets, the removal method is cheaper than probing.
+        // With this many sets, SDIFF removes members from a copy of the first set instead of
+        // probing the others. The order must be the same.
         (
             "sdiff c d e f",
             r#"["i", "h", "g", "f", "d", "c", "b", "a", "1"]"#,

@@ -35,9 +35,10 @@ const TOO_LARGE: CommandError = CommandError::new("ERR Elements are too large to
 
 /// The maximum total length of an entry's field names and values.
 const ENTRY_LEN_MAX: usize = 1 << 30;
-/// The default LIMIT of an approximate trim, in chunks.
+/// The default LIMIT of an approximate trim, as a number of chunks of stream-node-max-entries
+/// entries each.
 const DEFAULT_LIMIT_CHUNKS: usize = 100;
-/// The default LIMIT, in entries, if chunks have no entry limit.
+/// The default LIMIT of an approximate trim, in entries, if stream-node-max-entries is 0.
 const DEFAULT_LIMIT_ENTRIES: usize = 10_000;
 /// The upper bound of the default LIMIT, in entries.
 const DEFAULT_LIMIT_MAX: usize = 1_000_000;
@@ -46,8 +47,8 @@ const DEFAULT_LIMIT_MAX: usize = 1_000_000;
 #[derive(Clone, Copy)]
 struct Trim {
     bound: Bound,
-    /// Set for `~`: the maximum number of entries to delete. KEEPREF then deletes only whole
-    /// chunks.
+    /// For an approximate trim (`~`), the maximum number of entries to delete; `None` for an exact
+    /// trim. With the KEEPREF policy, an approximate trim deletes only whole chunks.
     approx_limit: Option<usize>,
     policy: Policy,
 }
@@ -109,7 +110,8 @@ impl Options {
         if bound.is_none() && !is_xadd {
             return Err(NO_BOUND);
         }
-        // Redis makes `~` exact for its replicas but leaves LIMIT in, which they ignore.
+        // Accept LIMIT without `~` from a replication source: Redis rewrites an approximate trim as
+        // an exact one for its replicas but keeps the LIMIT, which they ignore.
         if limit.is_some() && !approx && !ctx.source {
             return Err(LIMIT_WITHOUT_APPROX);
         }
@@ -128,7 +130,7 @@ impl Options {
         };
 
         if policy.is_some() {
-            // Older replicas do not know the policies.
+            // Older Redis replicas do not support KEEPREF, DELREF or ACKED, so send the mutations.
             ctx.propagate_changes();
         }
         let policy = policy.unwrap_or_default();
@@ -146,8 +148,9 @@ impl Options {
 }
 
 impl Trim {
-    /// The entries that DELREF or ACKED deletes, in order. As in Redis, `~` does not round down to
-    /// whole chunks with these policies: it only stops before a chunk that could exceed the limit.
+    /// Returns the IDs that a DELREF or ACKED trim deletes, in order. As in Redis, `~` does not
+    /// round down to whole chunks with these policies: it only stops before a chunk that could
+    /// exceed the limit.
     fn select(&self, stream: &Stream) -> Vec<Id> {
         let acked = self.policy == Policy::Acked;
         let delivered = stream.groups().map(|(_, group)| group.last).min();
@@ -165,7 +168,8 @@ impl Trim {
                     Bound::Len(max) => (stream.len() - ids.len()) as u64 > max,
                     Bound::Id(min) => id < min,
                 };
-                // Every entry after the slowest group's position is referenced.
+                // ACKED can stop at the slowest group's last delivered ID, because that group has
+                // yet to read every later entry.
                 if !beyond || (acked && delivered.is_some_and(|last| id > last)) {
                     return ids;
                 }
@@ -195,7 +199,8 @@ fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, CommandError
         if trim.policy == Policy::DelRef {
             remove_references(ctx, key, &ids)?;
         }
-        // Delete these before the trim, which replicas receive as the stream's final length.
+        // Delete the entries outside the prefix first, because Redis replicas receive the prefix
+        // trim as an XTRIM to the stream's final length.
         for &id in &ids[prefix_len..] {
             ctx.apply(Mutation::StreamDel { db, key, id })?;
         }

@@ -22,7 +22,7 @@ const TOO_FEW_IDS: CommandError =
 /// How a deletion treats an entry that consumer groups still refer to.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Policy {
-    /// Delete the entry and leave it pending.
+    /// Delete the entry, but keep its ID in each group's pending entries.
     #[default]
     KeepRef,
     /// Delete the entry and remove it from every group's pending entries.
@@ -32,7 +32,8 @@ pub(super) enum Policy {
 }
 
 impl Policy {
-    /// Reads the next argument into `policy` if it names one and none was given before.
+    /// If `policy` is not set yet and the next argument is KEEPREF, DELREF or ACKED, consumes that
+    /// argument and stores it in `policy`. Returns whether it did.
     pub(super) fn take(policy: &mut Option<Policy>, cursor: &mut Cursor<'_>) -> bool {
         if policy.is_some() {
             return false;
@@ -48,7 +49,8 @@ impl Policy {
     }
 }
 
-/// Whether any group refers to an ID, whether or not the stream has such an entry.
+/// Whether `id` is pending in any group or has yet to be delivered to one. The stream need not
+/// contain such an entry.
 pub(crate) fn is_referenced(stream: &Stream, id: Id) -> bool {
     let mut groups = stream.groups();
     groups.any(|(_, group)| id > group.last || group.pending.contains_key(&id))
@@ -90,7 +92,7 @@ enum Outcome {
     Referenced = 2,
 }
 
-/// One command's deletions from a stream that exists.
+/// Tracks the entries that one command deletes from an existing stream.
 struct Deletion<'a> {
     key: &'a [u8],
     policy: Policy,
@@ -220,7 +222,7 @@ pub(super) fn xackdel(
         let mut outcome = Outcome::NotFound;
         if peek_group(ctx, key, group)?.1.pending.contains_key(&id) {
             acknowledge(ctx, key, group, id)?;
-            // An acknowledged entry counts as deleted even if it was gone before.
+            // An acknowledged entry is reported as deleted even if it was no longer in the stream.
             outcome = match deletion.delete(ctx, id)? {
                 Outcome::Referenced => Outcome::Referenced,
                 Outcome::Deleted | Outcome::NotFound => Outcome::Deleted,

@@ -30,7 +30,7 @@ pub(super) fn write(out: &mut ReplyBuffer, id: Id) {
     out.bulk_display(format_args!("{}-{}", ms(id), id as u64));
 }
 
-/// An ID as `ms-seq`.
+/// Formats an ID as `ms-seq`.
 pub(super) fn text(id: Id) -> String {
     format!("{}-{}", ms(id), id as u64)
 }

@@ -39,7 +39,8 @@ pub(super) fn stream(
     let header = stream.header;
     write_label(out, "length");
     out.len_int(stream.len());
-    // Redis keeps its chunks in a radix tree; here they are in a B-tree, which has no such nodes.
+    // Redis reports the size of its radix tree here. Pontoon keeps its chunks of entries in a
+    // B-tree, so both figures are derived from the number of chunks.
     write_label(out, "radix-tree-keys");
     out.len_int(stream.chunks());
     write_label(out, "radix-tree-nodes");
@@ -199,7 +200,7 @@ pub(super) fn consumers(
         write_label(out, "idle");
         out.int(now.saturating_sub(consumer.seen) as i64);
         write_label(out, "inactive");
-        // RESTORE can set any time, so wrap as Redis does.
+        // RESTORE can set an active time in the future, so the subtraction wraps, as in Redis.
         out.int(consumer.active.map_or(-1, |at| now.wrapping_sub(at) as i64));
     }
     Ok(())

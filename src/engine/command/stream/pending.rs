@@ -9,7 +9,8 @@ use pontoon_resp::number::parse_i64;
 use super::{id, no_key_or_group, peek_group, touch_consumer, write_entry};
 use crate::command::{Args, CommandError, Ctx, Cursor, args as arguments};
 
-/// The greatest delivery count. XNACK FATAL sets it, and later deliveries leave it there.
+/// Maximum delivery count of a pending entry. XNACK FATAL sets the count to this value, and later
+/// deliveries do not increase it.
 pub(crate) const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// The delivery count after one more delivery.
@@ -100,7 +101,7 @@ pub(super) fn idle(now: u64, pending: &Pending) -> i64 {
 
 /// Whether an entry has been idle for at least `min` milliseconds.
 fn is_idle_for(now: u64, pending: &Pending, min: i64) -> bool {
-    // RESTORE can set any time, so wrap as Redis does.
+    // RESTORE can set a delivery time in the future, so the subtraction wraps, as in Redis.
     min <= 0 || now.wrapping_sub(pending.time) as i64 >= min
 }
 
@@ -212,7 +213,7 @@ enum ClaimOutcome {
 }
 
 impl Claim<'_> {
-    /// Claims one entry and writes it.
+    /// Tries to claim one entry and, if it succeeds, writes the entry to the reply.
     fn claim(
         &self,
         ctx: &mut Ctx<'_>,

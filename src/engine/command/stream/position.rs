@@ -36,7 +36,7 @@ fn count_up_to(stream: &Stream, id: Id) -> Option<u64> {
     }
 }
 
-/// A group's position after the entry `id` is delivered to it.
+/// Returns a group's position after the entry `id` is delivered to it.
 pub(super) fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
     if id <= last {
         return (last, read);
@@ -61,8 +61,8 @@ pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
         _ => count_up_to(stream, group.last)?,
     };
 
-    // ENTRIESREAD and XSETID can make the counter exceed the number of entries ever added. In that
-    // case, count the entries after the group's position instead.
+    // ENTRIESREAD and XSETID can make the group's read count exceed the number of entries ever
+    // added. In that case, count the entries after the group's position instead.
     let count_unread = || {
         let newest_first = stream.iter().rev();
         newest_first.take_while(|(id, _)| *id > group.last).count() as u64

@@ -14,7 +14,7 @@ pub(super) fn xlen(
     Ok(())
 }
 
-/// XRANGE, or XREVRANGE, which names the end first.
+/// Handles XRANGE or, if `reverse` is set, XREVRANGE, whose end ID precedes its start ID.
 pub(super) fn range(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

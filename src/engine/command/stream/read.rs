@@ -40,7 +40,8 @@ const NEW_WITHOUT_GROUP: CommandError = CommandError::new(
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
 );
 
-/// Represents `>`. No entry can follow the maximum ID, so that value is free for this purpose.
+/// Sentinel for XREADGROUP's `>` (entries not yet delivered). No entry can follow the maximum ID,
+/// so that value is free for this purpose.
 const NEW: Id = Id::MAX;
 
 /// The arguments of XREAD and XREADGROUP.
@@ -49,13 +50,13 @@ struct Request<'a> {
     block: Option<(u64, usize)>,
     /// The maximum number of entries per stream.
     count: usize,
-    /// The group and the consumer.
+    /// GROUP: the names of the group and the consumer; `None` for XREAD.
     group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
     /// CLAIM: the minimum idle time in milliseconds.
     claim: Option<u64>,
     keys: Args<'a>,
-    /// An id for each key.
+    /// The unparsed ID argument for each of `keys`.
     ids: Args<'a>,
 }
 
@@ -168,7 +169,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The group and the minimum idle time, if the request is an XREADGROUP with CLAIM.
+/// Returns the group name and the minimum idle time, if the request is an XREADGROUP with CLAIM.
 pub(crate) fn parse_claim(args: Args<'_>) -> Option<(&[u8], u64)> {
     let request = Request::parse(args, true).ok()?;
     Some((request.group?.0, request.claim?))
@@ -332,7 +333,8 @@ fn read_for_group(
     Ok(true)
 }
 
-/// Writes an entry as CLAIM returns it: with its idle time and its number of earlier deliveries.
+/// Writes an entry in the format of XREADGROUP CLAIM, which adds its idle time and its number of
+/// earlier deliveries.
 fn write_delivery(out: &mut ReplyBuffer, id: Id, fields: &[u8], idle: i64, count: u64) {
     out.array(4);
     id::write(out, id);

@@ -23,9 +23,9 @@ const NEGATIVE_COUNT: CommandError =
 enum Count {
     /// SILENT: the last delivery does not count.
     Decrement,
-    /// FAIL.
+    /// FAIL: the count is unchanged.
     Keep,
-    /// FATAL and RETRYCOUNT.
+    /// FATAL or RETRYCOUNT: the count is set to this value.
     Set(u64),
 }
 
@@ -121,8 +121,9 @@ pub(super) fn xnack(
     Ok(())
 }
 
-/// Most replicas lack XNACK, and would discard a whole transaction that contains it. They get the
-/// entry as delivered in 1970 to a consumer with an empty name, where it is just as claimable.
+/// Sends an XNACK to Redis replicas as an XCLAIM, because most lack XNACK and would discard a whole
+/// transaction that contains it. The entry is assigned to a consumer with an empty name and a
+/// delivery time of 0, so any consumer can still claim it at once.
 fn propagate(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8], id: Id, count: u64) {
     let options = format!("0 {} TIME 0 RETRYCOUNT {count} FORCE JUSTID", id::text(id));
     let mut command: Vec<&[u8]> = vec![b"XCLAIM", key, group, b""];

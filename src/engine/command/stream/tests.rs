@@ -8,8 +8,8 @@ use rand::{Rng, SeedableRng};
 
 use crate::command::testing::Shell;
 
-/// The recording is corrected in one respect: it has the true lag where Redis reports a negative
-/// one.
+/// `replies.txt` differs from Redis in one respect: where Redis reports a negative consumer group
+/// lag, the file has the correct lag.
 #[test]
 fn replies_and_events_are_those_of_redis() {
     let compared = Shell::compare(include_str!("replies.txt"));

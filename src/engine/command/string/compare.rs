@@ -43,8 +43,8 @@ impl<'a> Comparison<'a> {
         Ok(None)
     }
 
-    /// Whether the comparison holds. A missing key equals nothing. As in Redis, only a digest's
-    /// length is validated, and only if there is a value to compare.
+    /// Whether `value` satisfies the comparison. A missing key is unequal to every operand. As in
+    /// Redis, a digest operand is checked only for its length, and only if the key exists.
     pub(super) fn holds(self, value: Option<&Str>) -> Result<bool, CommandError> {
         let equal = match value {
             None => false,

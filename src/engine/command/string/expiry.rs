@@ -1,6 +1,6 @@
 //! The expiry options of SET and GETEX: EX, PX, EXAT, PXAT, KEEPTTL and PERSIST.
 //!
-//! Invariant: the result is a positive Unix time in milliseconds. It may be in the past.
+//! Invariant: a resolved expiry is a positive Unix time in milliseconds. It may be in the past.
 
 use super::super::args::int;
 use super::super::{CommandError, Cursor};
@@ -59,11 +59,11 @@ impl Unit {
 pub(crate) enum ExpiryOption<'a> {
     /// No option: SET's value never expires, GETEX changes nothing.
     Unspecified,
-    /// KEEPTTL.
+    /// KEEPTTL: keep the current expiry.
     Keep,
-    /// PERSIST.
+    /// PERSIST: remove the expiry.
     Persist,
-    /// A unit and its unparsed argument.
+    /// EX, PX, EXAT or PXAT, with its unparsed argument.
     Until(Unit, &'a [u8]),
 }
 
@@ -78,7 +78,9 @@ impl<'a> ExpiryOption<'a> {
         self.take(cursor, "PERSIST", ExpiryOption::Persist)
     }
 
-    /// The same option may be repeated, the last one counts; two different ones are a syntax error.
+    /// Consumes the next option if it is `word` or one of EX, PX, EXAT and PXAT, and returns
+    /// whether it did. If an option is repeated, the last value wins; two different options are a
+    /// syntax error.
     fn take(
         &mut self,
         cursor: &mut Cursor<'a>,

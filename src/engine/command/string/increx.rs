@@ -1,4 +1,4 @@
-//! INCREX: a counter with bounds and an expiry, as rate limiters need it.
+//! INCREX: increments a counter with optional bounds and an expiry, as used by rate limiters.
 //!
 //! Invariant: an increment that the bounds reject changes nothing, not even the expiry.
 
@@ -14,20 +14,20 @@ use super::expiry::{ExpiryOption, Unit};
 /// The kind of number that a counter holds.
 trait Number: Copy + PartialOrd {
     const ZERO: Self;
-    /// The keyspace notification.
+    /// The name of the keyspace notification that an increment raises.
     const EVENT: &'static str;
     /// Completes the error "... is not ..." for an argument that does not parse.
     const INVALID: &'static str;
-    /// The error for a saturated increment that this type cannot represent.
+    /// The error if SATURATE clamps the counter by an amount that this type cannot represent.
     const UNREPRESENTABLE: CommandError;
 
-    /// The default bounds.
+    /// Returns the default LBOUND and UBOUND: the type's minimum and maximum.
     fn range() -> (Self, Self);
     fn parse(text: &[u8]) -> Option<Self>;
     fn from_value(value: &Str) -> Result<Self, CommandError>;
-    /// `None` on overflow.
+    /// Adds `other`, or returns `None` on overflow.
     fn plus(self, other: Self) -> Option<Self>;
-    /// `None` on overflow.
+    /// Subtracts `other`, or returns `None` on overflow.
     fn minus(self, other: Self) -> Option<Self>;
     fn store(self, ctx: &mut Ctx<'_>, key: &[u8], expire_at: u64) -> Result<(), CommandError>;
     fn reply(self, out: &mut ReplyBuffer);

@@ -19,7 +19,7 @@ struct Options {
     len: bool,
     idx: bool,
     with_match_len: bool,
-    /// Shorter matches are left out.
+    /// MINMATCHLEN: matches shorter than this are left out of the reply.
     match_len_min: i64,
 }
 
@@ -116,7 +116,8 @@ fn reply_matches(table: &Table<'_>, options: &Options, out: &mut ReplyBuffer) {
     out.len_int(table.len());
 }
 
-/// For each pair of prefixes the length of their longest common subsequence.
+/// The dynamic-programming table: the length of the longest common subsequence for each pair of
+/// prefixes of `a` and `b`.
 struct Table<'a> {
     a: &'a [u8],
     b: &'a [u8],
@@ -157,7 +158,7 @@ impl<'a> Table<'a> {
         Ok(Table { a, b, cells })
     }
 
-    /// The length for the first `i` bytes of `a` and the first `j` of `b`.
+    /// Returns the length of the longest common subsequence of `a[..i]` and `b[..j]`.
     fn at(&self, i: usize, j: usize) -> u32 {
         self.cells[i * (self.b.len() + 1) + j]
     }
@@ -166,7 +167,8 @@ impl<'a> Table<'a> {
         self.at(self.a.len(), self.b.len()) as usize
     }
 
-    /// The index pairs of the common subsequence, from last to first.
+    /// Iterates over the common subsequence from last byte to first, yielding each byte's index in
+    /// `a` and in `b`.
     fn pairs(&self) -> impl Iterator<Item = (usize, usize)> + '_ {
         let mut i = self.a.len();
         let mut j = self.b.len();

@@ -22,7 +22,8 @@ pub fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
     (start <= end).then_some(start..end + 1)
 }
 
-/// A key's string, without unpacking its record. Fails if the key has another type.
+/// Returns a key's string value without unpacking its compact record into an `Entry`. Fails if the
+/// key has another type.
 pub(crate) fn bytes_of(key: Option<KeyRef<'_>>) -> Result<Option<View<'_>>, CommandError> {
     key.map(|key| key.string().ok_or(CommandError::WRONG_TYPE))
         .transpose()

@@ -231,7 +231,7 @@ pub(crate) fn msetnx(
 }
 
 /// MSETEX numkeys key value [key value ...] [NX | XX]
-/// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]: all of the keys, or none.
+/// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]. Sets either all of the keys or none.
 pub(super) fn msetex(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -6,7 +6,8 @@
 //! `KEYS key...`, but token and value in `[GET pattern]...`. A value's type follows from its name
 //! or is given explicitly, as in `start:string`.
 
-/// The argument names of each type. Any other name has the type `string`.
+/// Maps each COMMAND DOCS argument type to the space-separated argument names that have it. Any
+/// other name has the type `string`.
 const TYPES: [(&str, &str); 6] = [
     (
         "integer",
@@ -32,7 +33,7 @@ const TYPES: [(&str, &str); 6] = [
 /// An argument's description in COMMAND DOCS.
 #[derive(Debug, Default)]
 pub struct Argument {
-    /// A `oneof` or `block` takes the name of its first child.
+    /// The argument's name. A `oneof` or `block` takes the name of its first child.
     pub name: String,
     /// The type of a value, or `pure-token`, `oneof`, `block`.
     pub kind: &'static str,

@@ -10,12 +10,13 @@
 use super::key::*;
 use super::{Begin, Categories, Find, Flags, Group, KeySpec, Spec, derive};
 
-/// One key at a fixed index.
+/// Builds the key spec for one key at argument index `at`.
 const fn one(at: i16, flags: u16) -> KeySpec {
     range(at, 0, 1, flags)
 }
 
-/// Keys from index `at` to `last`, which is relative to `at` or, if negative, to the end.
+/// Builds the key spec for every `step`-th argument from index `at` to `last`, which is relative to
+/// `at` or, if negative, to the end.
 const fn range(at: i16, last: i16, step: i16, flags: u16) -> KeySpec {
     KeySpec {
         flags,
@@ -29,12 +30,12 @@ const fn range(at: i16, last: i16, step: i16, flags: u16) -> KeySpec {
     }
 }
 
-/// A count at index `at`, followed by that many keys.
+/// Builds the key spec for a `numkeys` argument at index `at`, followed by that many keys.
 const fn counted(at: i16, flags: u16) -> KeySpec {
     counted_every(at, 1, flags)
 }
 
-/// A count at index `at`, followed by that many keys, `step` arguments apart.
+/// Like `counted`, for keys that are `step` arguments apart.
 const fn counted_every(at: i16, step: i16, flags: u16) -> KeySpec {
     KeySpec {
         flags,
@@ -48,7 +49,7 @@ const fn counted_every(at: i16, step: i16, flags: u16) -> KeySpec {
     }
 }
 
-/// Keys that follow a keyword. See [`Find::Range`] for `last` and `limit`.
+/// Builds the key spec for keys that follow a keyword. See [`Find::Range`] for `last` and `limit`.
 const fn after(word: &'static str, from: i16, last: i16, limit: i16, flags: u16) -> KeySpec {
     KeySpec {
         flags,
@@ -62,7 +63,7 @@ const fn after(word: &'static str, from: i16, last: i16, limit: i16, flags: u16)
     }
 }
 
-/// Keys that only the command's own code can find.
+/// Builds the key spec for keys that can be found only by parsing the command.
 const fn unknown(flags: u16) -> KeySpec {
     KeySpec {
         flags,

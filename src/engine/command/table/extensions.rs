@@ -1,7 +1,8 @@
 //! Pontoon's own subcommand, CLIENT DURABILITY.
 //!
-//! `CommandId` and the table's length are released, so the subcommand has no row. It uses the id of
-//! its container, which never runs by itself, for its handler, its ACL bit and its statistics.
+//! The subcommand has no row in the command table, because adding one would change `CommandId` and
+//! the table's length, which are public API. Instead it uses the ID of CLIENT, which never runs by
+//! itself, for its handler, its ACL bit and its statistics.
 
 use super::{Categories, CommandId, Flags, Group, Spec, derive};
 
@@ -27,7 +28,8 @@ pub(super) const DOCS: (&str, &str, &str) = (
     "[SYNC | ASYNC | DEFAULT]",
 );
 
-/// The command that runs under the id of `spec`.
+/// Returns the spec of CLIENT DURABILITY if `spec` is CLIENT, whose ID that subcommand shares.
+/// Returns any other spec unchanged.
 pub fn runs_as(spec: &'static Spec) -> &'static Spec {
     if spec.id == CLIENT_DURABILITY.id {
         &CLIENT_DURABILITY

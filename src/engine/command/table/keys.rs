@@ -1,9 +1,9 @@
 //! Which arguments of a request are keys or channels: for routing, ACL checks, tracking, and
 //! COMMAND GETKEYS.
 //!
-//! Invariants: every position is an argument of the request; a request whose key arguments are
-//! malformed, or that has too few or too many, has no keys: the command itself reports what is
-//! wrong. Work is linear in the arguments.
+//! Invariants: every returned index is within the request's arguments. A request with malformed key
+//! arguments or the wrong arity yields no keys, and the command itself reports the error. The work
+//! is linear in the number of arguments.
 
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ pub struct Key {
 /// The keys of a request; most have one.
 pub type Keys = SmallVec<[Key; 2]>;
 
-/// The keys of a request.
+/// Finds which arguments of a request are keys.
 pub fn keys(spec: &Spec, args: &[&[u8]]) -> Keys {
     find(spec, args, false)
 }
@@ -233,7 +233,8 @@ fn find_by_parsing(id: CommandId, args: &[&[u8]], keys: &mut Keys) {
     }
 }
 
-/// Whether BITFIELD may write: anything but GET and OVERFLOW, syntax errors included.
+/// Whether a BITFIELD request may write. Anything other than GET and OVERFLOW counts as a write,
+/// including a syntax error.
 fn bitfield_writes(args: &[&[u8]]) -> bool {
     let mut at = 2;
     while at < args.len() {
@@ -262,7 +263,8 @@ pub struct Channels {
     pub unsubscribes: bool,
 }
 
-/// The channels that a request names; None for commands that name none.
+/// Finds which arguments of a request are channels. Returns `None` unless the command publishes,
+/// subscribes or unsubscribes.
 pub fn channels(id: CommandId, args: &[&[u8]]) -> Option<Channels> {
     use CommandId::*;
     let (patterns, publishes, unsubscribes) = match id {

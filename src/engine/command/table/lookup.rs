@@ -6,12 +6,14 @@
 use super::data::TABLE;
 use super::{CLIENT_DURABILITY, COUNT, SPECS, Spec};
 
-/// A power of two, several times the number of names, so that probes stay short.
+/// Number of slots in the `INDEX` hash table. It is a power of two and several times the number of
+/// commands, so that probe sequences stay short.
 const SLOTS: usize = 2048;
 /// An empty slot.
 const NONE: u16 = u16::MAX;
 
-/// Commands by name, open addressing. Subcommands are found through their container.
+/// An open-addressing hash table from a command's name to its index in `SPECS`. Subcommands are
+/// found through their parent command.
 static INDEX: [u16; SLOTS] = {
     let mut index = [NONE; SLOTS];
     let mut i = 0;
@@ -41,7 +43,7 @@ const NAME_LEN_MAX: usize = {
     max
 };
 
-/// FNV-1a of the name in lower case, as a slot.
+/// Returns a name's initial slot in `INDEX`, from the FNV-1a hash of the lowercase name.
 const fn hash(name: &[u8]) -> usize {
     let mut hash = 0x811c_9dc5_u32;
     let mut i = 0;
@@ -77,7 +79,8 @@ pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// Builds a table of handlers indexed by command ID, with `None` for commands in no family.
+/// Builds a table of handlers indexed by command ID, with `None` for commands that `families` does
+/// not list.
 pub fn handlers<H: Copy>(families: &[&[(&str, H)]]) -> Vec<Option<H>> {
     let mut handlers = vec![None; COUNT];
     for &(name, handler) in families.iter().copied().flatten() {
@@ -130,7 +133,7 @@ pub fn resolve(args: &[&[u8]]) -> Result<&'static Spec, Unknown> {
 const QUOTED_LEN_MAX: usize = 128;
 
 impl Unknown {
-    /// The error reply, in Redis's words.
+    /// Builds the error reply, with the same text as in Redis.
     pub fn message(self, args: &[&[u8]]) -> Vec<u8> {
         match self {
             Self::Subcommand => [

@@ -1,7 +1,7 @@
 //! The tracking table: key names, each with the clients that have read it.
 //!
-//! Entries are dense, so that a random one can be evicted. A short name with one reader allocates
-//! nothing of its own.
+//! Entries are stored in a vector without gaps, so that a random one can be evicted. An entry with
+//! a short name and one reader needs no heap allocation.
 //!
 //! Invariant: `index` holds the position of every entry exactly once.
 
@@ -16,7 +16,7 @@ use pontoon_keyspace::types::Small;
 /// The capacity below which the table is not shrunk.
 const CAPACITY_KEPT: usize = 1024;
 
-/// Client ids in ascending order.
+/// The IDs of the clients that have read a key, in ascending order.
 enum Readers {
     One(u64),
     Many(Box<[u64]>),
@@ -35,7 +35,8 @@ impl Read {
         }
     }
 
-    /// The entry's memory use. It includes two 5-byte index slots, because about half are empty.
+    /// Estimates the entry's memory use in bytes. It counts two 5-byte slots of the hash index,
+    /// because about half of the slots are empty.
     pub(super) fn bytes(&self) -> usize {
         let readers = match &self.readers {
             Readers::One(_) => 0,
@@ -110,7 +111,7 @@ impl Reads {
         Some(self.remove_at(at))
     }
 
-    /// The table must not be empty.
+    /// Removes and returns a random entry. The table must not be empty.
     pub(crate) fn remove_random(&mut self, rng: &mut SmallRng) -> Read {
         self.remove_at(rng.random_range(0..self.len()))
     }

@@ -1,4 +1,4 @@
-//! ZADD and ZINCRBY, and the adding of members that GEOADD shares.
+//! ZADD and ZINCRBY. GEOADD also uses this code to add its members.
 
 use smallvec::SmallVec;
 
@@ -134,7 +134,8 @@ impl Options {
     }
 }
 
-/// Adds members, or changes their scores, and replies as ZADD does. With `incr` there is one pair.
+/// Adds members, or changes their scores, and replies as ZADD does. If `options.incr` is set,
+/// `pairs` must have exactly one element.
 pub fn add(
     ctx: &mut Ctx<'_>,
     key: &[u8],

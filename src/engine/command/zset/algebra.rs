@@ -27,7 +27,7 @@ pub(super) enum Op {
     Diff,
 }
 
-/// A member of a source, or of a result.
+/// A member of an input set or of the result, with its score.
 type Scored<'a> = (Cow<'a, [u8]>, f64);
 
 /// How a member's scores from several sources are combined.
@@ -40,7 +40,7 @@ enum Aggregate {
     Count,
 }
 
-/// A command's arguments.
+/// The parsed arguments of ZUNION, ZINTER, ZDIFF and their variants.
 struct Query<'a> {
     keys: Args<'a>,
     weights: Vec<f64>,
@@ -166,7 +166,7 @@ impl<'a> Query<'a> {
                 } else if cursor.keyword("max") {
                     Aggregate::Max
                 } else if cursor.keyword("count") {
-                    // Older replicas do not know COUNT.
+                    // Older Redis replicas do not support AGGREGATE COUNT, so send the mutations.
                     ctx.propagate_changes();
                     Aggregate::Count
                 } else {
@@ -185,7 +185,8 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// Borrows the sources that `parse` looked up. Except for a difference, the smallest is first.
+    /// Borrows the input sets that `parse` looked up. For a union or intersection, they are sorted
+    /// from smallest to largest.
     fn sources<'c>(&self, ctx: &'c Ctx<'_>, op: Op) -> Vec<Source<'c>> {
         let data = |key| match ctx.peek(ctx.db, key) {
             Some(entry) => Source::of(&entry.value).unwrap_or(Data::Missing),
@@ -208,7 +209,7 @@ impl<'a> Query<'a> {
         sources
     }
 
-    /// The result, in a sorted set's order.
+    /// Computes the result of the operation, ordered by score and then by member.
     fn result<'c>(&self, ctx: &'c Ctx<'_>, op: Op) -> Result<Vec<Scored<'c>>, CommandError> {
         let sources = self.sources(ctx, op);
         let mut result: Vec<Scored<'c>> = match op {
@@ -238,7 +239,7 @@ enum Data<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// A value as a source; `None` if it is of another type.
+    /// Borrows a value as an input. Returns `None` unless it is a set or a sorted set.
     fn of(value: &'a Value) -> Option<Data<'a>> {
         let zset = as_zset(value).map(Data::ZSet);
         zset.or_else(|| as_set(value).map(Data::Set))

@@ -1,4 +1,4 @@
-//! ZRANGE, its older forms, ZRANGESTORE, and the counts of a range.
+//! ZRANGE and its older forms, ZRANGESTORE, ZCOUNT and ZLEXCOUNT.
 
 use pontoon_resp::ReplyBuffer;
 
@@ -26,7 +26,7 @@ impl By {
     }
 }
 
-/// A range with its options.
+/// The parsed arguments of ZRANGE or one of its variants.
 struct Query<'a> {
     key: &'a [u8],
     range: Range<'a>,
@@ -122,7 +122,8 @@ pub(super) fn zrange(
     Query::parse(args, 1, None, None, false)?.reply(ctx, out)
 }
 
-/// The older commands, such as ZREVRANGEBYSCORE, whose names determine `by` and `rev`.
+/// Handles the older range commands, such as ZREVRANGEBYSCORE, whose names determine `by` and
+/// `rev`.
 pub(crate) fn legacy_range(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,

@@ -11,7 +11,7 @@ use pontoon_resp::number;
 
 use crate::command::{CommandError, args::int};
 
-/// Members, given by a lower and an upper bound.
+/// A range of sorted set members, bounded by rank, by score or lexicographically.
 #[derive(Debug, Clone, Copy)]
 pub enum Range<'a> {
     /// From one rank to another, both included; negative ones count from the end.
@@ -33,7 +33,7 @@ pub enum Range<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct Bound<T> {
     pub at: T,
-    /// The bound itself is not part of the range.
+    /// Whether the bound is exclusive.
     pub open: bool,
 }
 
@@ -149,7 +149,8 @@ pub fn limit(span: Span, rev: bool, offset: i64, count: i64) -> Span {
     }
 }
 
-/// The members of a span with their scores, from its end if `rev`.
+/// Iterates over the members and scores at the ranks in `span`, in descending order if `rev` is
+/// set.
 pub fn members(zset: &ZSet, span: Span, rev: bool) -> zset::Range<'_> {
     let first = if rev {
         span.end.saturating_sub(1)

@@ -1,4 +1,4 @@
-//! Commands that look up single members: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK; and ZSCAN.
+//! Read-only commands that take no range: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK and ZSCAN.
 
 use pontoon_keyspace::types::ZSet;
 use pontoon_resp::ReplyBuffer;
@@ -83,7 +83,7 @@ pub(super) fn rank(
     Ok(())
 }
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT count]
+/// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
 pub(super) fn zscan(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -96,7 +96,8 @@ pub(super) fn zscan(
     };
 
     let (options, no_scores) = scan::options_with(args, scan::NOSCORES)?;
-    // ZSCAN returns scores as bulk strings in both protocols. Redis formats them by the encoding.
+    // ZSCAN returns scores as bulk strings in both RESP2 and RESP3. Redis formats them differently
+    // for a skiplist than for a listpack.
     let is_skiplist = zset.encoding() == "skiplist";
     let mut found = ScratchVec::new();
     let next = zset.scan(cursor, options.count, |member, score| {

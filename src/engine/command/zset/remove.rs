@@ -12,9 +12,10 @@ use crate::command::scratch;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
-/// The bytes of members that are copied and removed at a time.
+/// Approximate number of bytes of members that a range removal copies and removes at a time.
 const REMOVE_STEP_BYTES: usize = 32 * 1024;
-/// Removing at least this many members may rebuild the sorted set from the remaining ones.
+/// Minimum number of removed members for which the sorted set may be rebuilt from the remaining
+/// members, instead of removing members one by one.
 const BULK_REMOVAL_MIN: usize = 64;
 /// A sorted set is rebuilt only if at least this many members are removed for each one kept.
 const REMOVED_PER_KEPT_MIN: usize = 3;
@@ -137,7 +138,8 @@ pub fn pop_first(
     Ok(false)
 }
 
-/// Reads `numkeys key [key ...] MIN|MAX [COUNT count]` from the argument `at` on: ZMPOP, BZMPOP.
+/// Parses the arguments of ZMPOP or BZMPOP, starting at index `at`:
+/// `numkeys key [key ...] MIN|MAX [COUNT count]`.
 pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64), CommandError> {
     let at_least_one = |arg: &[u8], message| {
         let number = int(arg).ok().filter(|number| *number > 0);
@@ -234,8 +236,8 @@ fn remove_span(
     Ok(())
 }
 
-/// If few members remain, deletes the key and adds them back. Returns the number of members that
-/// this removed from the end of the span.
+/// Removes a large span by deleting the key and adding back the other members, if those are few.
+/// Returns the number of members removed, counted from the end of the span.
 fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize, CommandError> {
     let db = ctx.db;
     let Some(zset) = ctx.peek_zset(key)? else {
@@ -244,8 +246,8 @@ fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize
 
     let len = zset.len();
     if span.len() < len {
-        // Keep enough members that the rebuilt set is still a skiplist. The caller removes the
-        // excess.
+        // Keep enough members that the rebuilt set is still a skiplist. The caller then removes
+        // those extra members one by one.
         let skiplist_min = ctx.ks.limits.zset_max_listpack_entries.saturating_add(1);
         span.start += skiplist_min
             .saturating_sub(len - span.len())

@@ -188,7 +188,7 @@ fn sanitized_payloads_are_counted_if_enabled() {
     }
 }
 
-/// The hash a=1, b=x in Redis 7.4's form; b expires at `at`.
+/// Builds a Redis 7.4 DUMP payload for the hash `{a: 1, b: x}`, in which `b` expires at `at`.
 fn redis_hash(at: u64) -> Vec<u8> {
     let fields = b"\x02\x00\x01a\x011\x01\x01b\x01x";
     payload::seal_as(12, [&b"\x18"[..], &at.to_le_bytes(), fields].concat())

@@ -1,4 +1,4 @@
-//! Field expiry in the commands. The records in `replies.txt` were made with Valkey 9.1.
+//! Tests of the hash commands with expiring fields. `replies.txt` was recorded from Valkey 9.1.
 
 use crate::command::settings::notify;
 use crate::command::testing::Shell;
@@ -33,7 +33,7 @@ fn replies_and_notifications_are_valkeys() {
 fn no_read_sees_an_expired_field() {
     for due in [1, 100, 1000] {
         let mut shell = with_expired(due);
-        // A pause keeps the fields stored, as a standby does.
+        // CLIENT PAUSE stops lookups from deleting the expired fields, as on a standby.
         shell.settings.paused_until = u64::MAX;
         shell.run("rpush names h");
 

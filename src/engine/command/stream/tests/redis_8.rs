@@ -3,7 +3,8 @@
 
 use crate::command::testing::Shell;
 
-/// A stream `s` with the entries 1 to `len`, of which group `g` has the first `read` pending.
+/// Creates a stream `s` with the IDs 1 to `len`, and a group `g` in which the first `read` entries
+/// are pending.
 fn fill(shell: &mut Shell, len: u32, read: u32) {
     shell.run("del s");
     for id in 1..=len {
@@ -13,7 +14,7 @@ fn fill(shell: &mut Shell, len: u32, read: u32) {
     shell.run(&format!("xreadgroup group g c count {read} streams s >"));
 }
 
-/// The reply of XREADGROUP CLAIM for these IDs, idle times and delivery counts.
+/// Builds the expected reply of XREADGROUP CLAIM from (ID, idle time, delivery count) tuples.
 fn deliveries(entries: &[(u32, u64, u64)]) -> String {
     let entry =
         |(id, idle, count): &(u32, u64, u64)| format!(r#"["{id}-0", ["a", "b"], {idle}, {count}]"#);
@@ -51,8 +52,8 @@ fn claim_takes_released_then_idle_then_new_entries() {
         deliveries(&[&released[..], &[(5, 50, 1), (7, 0, 0)]].concat())
     );
 
-    // Within one millisecond the order is that of the deliveries. NOACK applies to new entries
-    // only.
+    // Entries delivered within the same millisecond are claimed in delivery order. NOACK applies
+    // only to new entries.
     shell.now += 1;
     let again = [(2, 1, 2), (3, 1, 1), (1, 1, FATAL), (4, 1, 2), (5, 1, 2)];
     assert_eq!(
