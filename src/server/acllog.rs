@@ -25,7 +25,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The name that ACL LOG shows.
+    /// Returns the name that ACL LOG shows.
     pub fn name(self) -> &'static str {
         self.into()
     }
@@ -42,7 +42,7 @@ pub enum Context {
 }
 
 impl Context {
-    /// The name that ACL LOG shows.
+    /// Returns the name that ACL LOG shows.
     pub fn name(self) -> &'static str {
         self.into()
     }
@@ -55,7 +55,7 @@ pub struct Entry {
     pub count: u64,
     pub reason: Reason,
     pub context: Context,
-    /// The command, key or channel.
+    /// The name of the command, key or channel that was denied.
     pub object: Vec<u8>,
     pub user: Bytes,
     /// The CLIENT LIST line of the most recently denied client.
@@ -116,7 +116,8 @@ impl AclLog {
             self.entries.push_front(new);
         }
 
-        // As in Redis, only a new entry applies a lowered `max`.
+        // As in Redis, a lowered `max` takes effect only when a new entry is added, not when a
+        // denial is merged into an existing entry.
         let max = found.map_or(max, |_| usize::MAX).min(ACL_LOG_ENTRIES_MAX);
         while (self.entries.len() > max || self.bytes > log_bytes_max())
             && let Some(oldest) = self.entries.pop_back()
@@ -125,7 +126,7 @@ impl AclLog {
         }
     }
 
-    /// The entries, newest first.
+    /// Returns the entries, newest first.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
     }

@@ -21,7 +21,7 @@ use super::dispatch::wall_us;
 use super::pubsub::Kind;
 use super::{Server, Session, commands};
 
-/// Differs from every real version of the user table.
+/// A sentinel for "not looked up yet". It differs from every real version of the user table.
 const NO_VERSION: u64 = u64::MAX;
 
 /// The user that a session runs as.
@@ -41,7 +41,7 @@ impl Default for Identity {
 }
 
 impl Identity {
-    /// The identity of the named user.
+    /// Creates the identity of the named user.
     pub fn of(user: Bytes) -> Identity {
         Identity {
             user,
@@ -51,13 +51,13 @@ impl Identity {
         }
     }
 
-    /// The user's name.
+    /// Returns the user's name.
     pub fn user(&self) -> &Bytes {
         &self.user
     }
 
-    /// The rules for commands that check permissions themselves, such as SORT. `None` if the user
-    /// is unrestricted.
+    /// Returns the rules for commands that check permissions themselves, such as SORT. Returns
+    /// `None` if the user is unrestricted.
     pub fn rules(&self) -> Option<Arc<User>> {
         if self.unrestricted_version == self.rules_version {
             return None;
@@ -74,7 +74,7 @@ impl Identity {
         self.check_rules(users, spec, args)
     }
 
-    /// The user's current rules; `None` if the user was deleted.
+    /// Returns the user's current rules; `None` if the user was deleted.
     pub(crate) fn current(&mut self, users: &Users) -> Option<&User> {
         if self.rules_version != users.version() {
             self.rules = users.get(&self.user).cloned();
@@ -128,13 +128,13 @@ pub fn check(
         Err(denied) => denied,
     };
 
-    // Inside a transaction, the last command stays EXEC.
+    // Inside a transaction, CLIENT LIST keeps showing EXEC as the client's last command.
     if !session.in_exec {
         session.last_command = spec.full_name;
     }
     note_denied(server, core, session, spec, args, denied);
 
-    // The user was deleted. Usually that has closed the session already.
+    // Close the session if its user was deleted. Usually the deletion has closed it already.
     if core.users.get(session.identity.user()).is_none() {
         session.closing = true;
     }
@@ -205,7 +205,7 @@ pub fn note(
     );
 }
 
-/// The error reply to a refused request.
+/// Returns the error reply to a refused request.
 pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
     CommandError::text(format!(
         "NOPERM {}",
@@ -245,10 +245,11 @@ impl Server {
             self.disconnect(|user| deleted.contains(user), None);
         }
 
-        // The configured password may have been removed from `default` long ago, and then the
-        // clients that it admitted early must go. As in Redis, clients stay if it is removed after
-        // their login. That is the case at a primary, and at a standby that has caught up since the
-        // login.
+        // While the data was loading, clients logged in with the password from the node's
+        // configuration. If the loaded `default` user no longer has that password, disconnect them,
+        // because it may have been removed before they logged in. As in Redis, a client stays if
+        // the password was removed after its login. That order is certain at a primary, and at a
+        // standby that has caught up since the login.
         let is_initial_load = before.version() == 0 && !self.engine.leading();
         if is_initial_load && after.login(b"default", &self.options.password).is_none() {
             for client in self.clients.list() {

@@ -44,8 +44,8 @@ pub async fn watch(server: Weak<Server>) {
     }
 }
 
-/// The value of `maxmemory-clients` in bytes. `None` if it is unset, or is a percentage of an
-/// unlimited maxmemory.
+/// Returns the value of `maxmemory-clients` in bytes. Returns `None` if it is unset, or is a
+/// percentage of an unlimited maxmemory.
 pub fn bound(settings: &Settings) -> Option<usize> {
     let text = settings.shown.get("maxmemory-clients")?;
     let bytes = match text.strip_suffix('%') {
@@ -56,7 +56,8 @@ pub fn bound(settings: &Settings) -> Option<usize> {
     (bytes > 0).then_some(bytes.max(CLIENTS_MEMORY_LEAST))
 }
 
-/// The bytes that all clients hold, and the clients that may be evicted, the largest last.
+/// Returns the total memory in bytes of the clients that count toward `maxmemory-clients`, and the
+/// evictable clients with their sizes, sorted with the largest last.
 fn candidates(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
     let mut total = 0;
     let mut evictable = Vec::new();

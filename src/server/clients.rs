@@ -24,7 +24,8 @@ pub struct Client {
     pub id: u64,
     pub addr: String,
     pub laddr: String,
-    /// An admin session or the replication source. The allow-list does not apply to these.
+    /// Whether this is an admin session or the source of REPLICAOF. The allow-list does not apply
+    /// to either.
     pub operator: bool,
     /// The socket's file descriptor, or -1 for a forwarded session.
     pub fd: i32,
@@ -33,7 +34,8 @@ pub struct Client {
     pub proto: AtomicU8,
     pub about: Mutex<About>,
     inbox: Mutex<Inbox>,
-    /// Shared with the engine, which must not serve the blocked request of a killed client.
+    /// Set when the client is killed. The flag is shared with the engine, which must not serve the
+    /// blocked request of a killed client.
     pub(super) killed: Arc<AtomicBool>,
     bounds: Arc<Bounds>,
     /// Accounts for the memory of the client's subscriptions and watched keys.
@@ -46,7 +48,7 @@ pub struct Client {
     pub(crate) durability: ClientDurability,
 }
 
-/// The memory of a connection apart from its buffers: its task, session and parser.
+/// Estimated bytes that a connection uses apart from its buffers: its task, session and parser.
 const FIXED_BYTES: usize = 1800;
 
 /// The capacity that an empty inbox keeps, in messages.
@@ -58,9 +60,10 @@ pub const OUTPUT_LIMITS: &str =
 
 /// The limits on a subscriber's unread messages: the class pubsub of client-output-buffer-limit.
 pub struct Bounds {
-    /// A client with more unread bytes is disconnected at once.
+    /// The hard limit in bytes. A client whose unread messages exceed it is disconnected at once.
     hard: AtomicUsize,
-    /// A client with more unread bytes for `seconds` is disconnected. 0 disables this limit.
+    /// The soft limit in bytes. A client whose unread messages exceed it for `seconds` is
+    /// disconnected. 0 disables this limit.
     soft: AtomicUsize,
     seconds: AtomicU64,
 }
@@ -114,7 +117,7 @@ pub struct About {
     pub subscriptions: usize,
     pub patterns: usize,
     pub shard_subscriptions: usize,
-    /// Commands queued in MULTI; -1 outside of one.
+    /// The number of commands queued since MULTI, or -1 outside a transaction.
     pub multi: i64,
     /// A watched key changed: the transaction will fail.
     pub dirty: bool,
@@ -145,19 +148,20 @@ pub struct About {
     /// CLIENT TRACKING is on.
     pub tracking: bool,
     pub broadcast: bool,
-    /// The client that receives the invalidations: 0 without a redirect, -1 without tracking.
+    /// The id of the client that receives this client's invalidations: 0 without a redirect, -1
+    /// without tracking.
     pub redirect: i64,
-    /// The redirect's target has disconnected.
+    /// The client named by CLIENT TRACKING REDIRECT could not be reached with an invalidation.
     pub redirect_broken: bool,
 }
 
 impl About {
-    /// Subscriptions of all kinds.
+    /// Returns the total number of channel, pattern and shard channel subscriptions.
     pub fn all_subscriptions(&self) -> usize {
         self.subscriptions + self.patterns + self.shard_subscriptions
     }
 
-    /// Bytes that the connection's buffers hold.
+    /// Returns the total size of the connection's buffers, in bytes.
     pub fn buffers(&self) -> usize {
         let replies = self.output.max(self.room);
         self.input + self.input_free + self.args_bytes + self.multi_bytes + replies
@@ -240,7 +244,8 @@ impl Client {
         if !inbox.waker.as_ref().is_some_and(|w| w.will_wake(waker)) {
             inbox.waker = Some(waker.clone());
         }
-        // A kill that came before the waker was registered has woken nothing.
+        // If the client was killed before the waker was registered, its task has not been woken
+        // yet.
         if self.killed() {
             waker.wake_by_ref();
         }
@@ -259,13 +264,13 @@ impl Client {
         }
     }
 
-    /// The number and total bytes of the messages in the inbox.
+    /// Returns the number and total bytes of the messages in the inbox.
     pub fn unread(&self) -> (usize, usize) {
         let inbox = self.inbox.lock();
         (inbox.messages.len(), inbox.bytes)
     }
 
-    /// The client's total memory in bytes: `tot-mem` of CLIENT LIST.
+    /// Returns the client's total memory in bytes: `tot-mem` of CLIENT LIST.
     pub fn memory(&self) -> usize {
         let buffers = self.about.lock().buffers();
         FIXED_BYTES + buffers + self.unread().1 + self.names.bytes()
@@ -303,7 +308,8 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Ids are unique across the nodes of a cluster: the node's number is in the high bits.
+    /// Creates an empty registry. `node` goes into the high bits of each client id, which makes the
+    /// ids unique across the cluster.
     pub fn new(node: u64) -> Self {
         Clients {
             all: Mutex::default(),
@@ -320,8 +326,8 @@ impl Clients {
     }
 
     fn allocate_id(&self) -> u64 {
-        // A session from before this node's restart may have been forwarded back here with its old
-        // id.
+        // Skip ids that are in use: a session from before this node's restart may have been
+        // forwarded back here with its old id.
         loop {
             let id = (self.node << 40) | self.next_id.fetch_add(1, Ordering::Relaxed);
             if !self.all.lock().contains_key(&id) {
@@ -374,7 +380,8 @@ impl Clients {
         max: usize,
     ) -> Option<Arc<Client>> {
         let mut all = self.all.lock();
-        // Admin sessions do not count. Scan for them only when the limit seems to be reached.
+        // Admin sessions do not count toward `max`. Excluding them takes a scan of all clients, so
+        // do that only when the total has reached the limit.
         let full = all.len() >= max && all.values().filter(|c| !c.operator).count() >= max;
         if full || all.contains_key(&id) {
             return None;
@@ -435,7 +442,7 @@ impl Clients {
         self.all.lock().remove(&id);
     }
 
-    /// The number of clients, including admin sessions.
+    /// Returns the number of clients, including admin sessions.
     pub fn len(&self) -> usize {
         self.all.lock().len()
     }
@@ -444,7 +451,7 @@ impl Clients {
         self.len() == 0
     }
 
-    /// All clients, sorted by id.
+    /// Returns all clients, sorted by id.
     pub fn list(&self) -> Vec<Arc<Client>> {
         let mut list: Vec<_> = self.all.lock().values().cloned().collect();
         list.sort_by_key(|c| c.id);

@@ -56,7 +56,8 @@ static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
     ])
 });
 
-/// The handler of a connection or server command. The engine has those of the data commands.
+/// Returns the handler of a connection or server command. The handlers of data commands are in the
+/// engine crate.
 pub fn handler(id: table::CommandId) -> Option<Handler> {
     HANDLERS[id as usize]
 }

@@ -37,7 +37,8 @@ pub(crate) use buffer_limits::shrink_if_empty;
 use early_replies::EarlyReplies;
 use intake::{Admission, Backlog, Intake};
 
-/// Rounds of reading and running before other connections of the thread get their turn.
+/// Maximum rounds of the event loop before a connection yields to the other connections of its
+/// thread.
 const ROUNDS_MAX: usize = 8;
 const READ_LEN: usize = 64 * 1024;
 
@@ -93,7 +94,7 @@ pub struct Conn<S> {
     /// The result and length of the request that the slow-script worker is running. The worker owns
     /// the session meanwhile.
     worker_job: Option<(oneshot::Receiver<worker::Done>, usize)>,
-    /// `sync_with_engine` could not get the engine lock, and must be retried.
+    /// Set if `sync_with_engine` could not get the engine lock and must be called again.
     needs_engine_sync: bool,
     /// Blocked commands that have their reply, but are not in the statistics yet.
     uncounted: Vec<(CommandId, BlockedReply)>,
@@ -102,7 +103,8 @@ pub struct Conn<S> {
     /// The client is included in the gauge of blocked clients.
     counted_as_blocked: bool,
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
-    /// When a connection that waits for the log is released; see `stall`.
+    /// The timer that closes an admin or departed client's connection if it waits too long for the
+    /// log; see the `stall` module.
     stall: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The time of the last read or write, unless `active` is set.
     active_at: Instant,
@@ -115,9 +117,9 @@ pub struct Conn<S> {
     read_index: (usize, u64),
     /// The total number of input bytes received.
     bytes_received: u64,
-    /// For a session that another node forwards here, reports its state to that node.
+    /// Set if another node forwards this session here. It reports the session's state to that node.
     state_sender: Option<forward::StateSender>,
-    /// Replies were written since the last such report.
+    /// Replies were written since `state_sender` last reported the session's state.
     has_unreported_replies: bool,
     forwarding: forwarding::State,
 }
@@ -138,7 +140,8 @@ struct RequeuedRequest {
 }
 
 impl Conn<forward::Framed> {
-    /// A session that another node forwards to this one. See [`forward::Preamble::takes_back`].
+    /// Creates the connection for a session that another node forwards to this one. For
+    /// `takes_back`, see [`forward::Preamble::takes_back`].
     pub fn relayed(
         stream: Stream,
         server: Arc<Server>,
@@ -244,7 +247,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.count_blocked(false);
         self.server.clients.remove(self.session.client.id);
         if self.session.client.killed() {
-            // Closing waits for the client, which may have been evicted for these buffers.
+            // Free the buffers now. Closing the socket can wait for the client, and the client may
+            // have been evicted because of the memory that these buffers hold.
             self.input = BytesMut::new();
             self.replies = PendingReplies::new(self.replies.out.proto());
             self.session.multi = None;
@@ -323,8 +327,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if self.replies.is_cut() {
                 // A client that does not read the remaining replies can still be killed.
                 self.session.client.wake_at_end(cx.waker());
-                // Close without an error, as if the primary had crashed. Drivers handle that, but
-                // would take an error for the command's result.
+                // A reply's outcome is unknown. Close without an error reply, as if the primary had
+                // crashed: drivers handle a disconnect, but would treat an error as the command's
+                // result.
                 return self.write(cx).map(|_| Event::Closed);
             }
             if self.server.engine.holds_up(cx.waker()) {
@@ -375,7 +380,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
             progress |= full && self.replies.len() < REPLY_BACKLOG_MAX;
             progress |= deferred && !self.replies.defers();
-            // Nothing may be written into the middle of a message.
+            // While a pushed message is only partly written, run no request: its reply would land
+            // in the middle of the message.
             match (self.pushing.is_empty(), progress) {
                 (true, _) => {}
                 (false, true) => continue,
@@ -384,7 +390,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
             let left_while_blocked = self.eof && self.blocked.is_some();
             let has_backlog = (self.has_backlog || self.input_unexamined) && !self.input.is_empty();
-            // A client that asked for the copy alone is closed once that has been sent.
+            // A client that sent REPLCONF rdb-only is closed only after its RDB file has been sent.
             let copying = self.session.copy_alone && self.blocked.is_some();
             let is_finished = self.session.closing && !copying
                 || self.eof && self.worker_job.is_none() && !has_backlog;
@@ -394,14 +400,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
             let is_waiting = self.blocked.is_some() || self.worker_job.is_some();
             if self.session.tied() && !is_waiting && !self.server.engine.leading() {
-                // Subscribers get no messages at a standby.
+                // Move the session to the primary, because subscribers get no messages at a
+                // standby.
                 self.need = Some(Need::Primary);
             }
             if let Some(need) = self.need
                 && self.replies.is_empty()
                 && !self.flushing
             {
-                // Another node would take the rest of a refused request for commands.
+                // Close instead of moving the session if a refused request is partly discarded:
+                // another node would parse the rest of that request as commands.
                 return Poll::Ready(if self.intake.is_discarding() {
                     Event::Closed
                 } else {
@@ -409,7 +417,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 });
             }
 
-            // Nothing runs before the client has read its replies, or while the log is behind.
+            // Run no requests while the session needs another node, the client has too many unread
+            // replies, or the log cannot keep up with writes.
             let log_is_behind =
                 !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker());
             let is_backlogged =
@@ -421,8 +430,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     if self.need.is_some() {
                         continue;
                     }
-                    // The other ready connections execute before this one writes. Each phase then
-                    // finds its code in the cache, and a client is woken once for several replies.
+                    // Yield, so that the thread's other ready connections execute their requests
+                    // before this one writes its replies. Grouping the work this way keeps each
+                    // phase's code in the CPU cache, and wakes a client process once for several
+                    // replies.
                     if ran {
                         break;
                     }
@@ -482,7 +493,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Appends pushed messages to the pending replies. Returns whether there were any.
     fn push_messages(&mut self, cx: &mut Context<'_>) -> bool {
         let mut pushed = false;
-        // The rest stays in the inbox, whose limit disconnects a client that does not read.
+        // Messages that do not fit stay in the inbox, whose size limit disconnects a client that
+        // does not read.
         while self.replies.len() < REPLY_BACKLOG_MAX {
             if self.pushing.is_empty() {
                 let Some(message) = self.session.client.receive(cx.waker()) else {
@@ -494,7 +506,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 self.pushing = message;
             }
 
-            // All subscribers share the message; each copies one piece of it at a time.
+            // All subscribers share one buffer for the message, so copy only a bounded piece of it
+            // into this connection's replies at a time.
             let len = self.pushing.len().min(REPLY_BACKLOG_MAX);
             self.replies.out.raw(&self.pushing[..len]);
             self.replies.mark(0, 0);
@@ -516,7 +529,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             self.session.subscriptions() > 0 || self.blocked.is_some() || self.worker_job.is_some();
         let exempt = is_waiting || self.session.monitor || self.session.replica;
 
-        // Waiting for a commit is not idleness, but leaving ready replies unread is.
+        // A client whose replies wait for a commit does not count as idle. A client that leaves
+        // ready replies unread does.
         let awaits_commit = self.replies.ready.is_empty() && !self.replies.is_empty();
         if !awaits_commit && std::mem::take(&mut self.active) {
             self.active_at = Instant::now();
@@ -689,7 +703,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         match self.session.reply {
-            // Copy an error, because the statistics read it again.
+            // Copy an error reply instead of moving it, because `dispatch::served` reads it later
+            // for the error statistics.
             ReplyMode::On if delivery.reply.starts_with(b"-") => {
                 self.replies.out.raw(&delivery.reply)
             }
@@ -699,7 +714,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             _ => {}
         }
 
-        // Only a command that waited for a key may reply early, unlike WAIT and MIGRATE.
+        // On an asynchronous connection, only a data command such as BLPOP may reply before its
+        // commit. Server commands such as WAIT and MIGRATE always wait.
         let may_leave_early =
             self.early.was_async() && pontoon_engine::command::handler(command).is_some();
         self.replies

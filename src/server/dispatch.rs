@@ -91,7 +91,8 @@ impl Exec<'_> {
         if self.server.disk.for_commands() == Space::Full {
             return Err(DISK_FULL);
         }
-        // Users do not count toward maxmemory, and each can have a megabyte of rules.
+        // Refuse a large entry while memory is low: ACL users do not count toward maxmemory, and
+        // each can have a megabyte of rules.
         if let Mutation::SystemPut { value, .. } = mutation
             && value.len() > SMALL_ENTRY_LEN
             && pressure::is_low()
@@ -112,7 +113,7 @@ impl Exec<'_> {
     }
 }
 
-/// A handler of `server/commands`.
+/// The handler of a connection or server command; see the `commands` module.
 pub type Handler = fn(&mut Exec<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
 
 /// Runs one request of a session.
@@ -131,7 +132,7 @@ pub fn run(
             session.progress.again();
             session.errors_counted = 0;
         }
-        // The request will be retried, so it keeps its progress.
+        // The request will be retried, so keep the count of its commands that have already run.
         DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
         _ => session.progress = Progress::default(),
     }
@@ -249,8 +250,8 @@ pub fn refuse(
     REPLIED
 }
 
-/// A command's effective flags. EXEC adds those of its queued commands, and a script call has those
-/// that the script declares.
+/// Returns a command's effective flags. EXEC adds those of its queued commands, and a script call
+/// has those that the script declares.
 fn effective_flags(
     server: &Server,
     core: &EngineState,
@@ -406,7 +407,8 @@ fn check_and_execute(
     execute(server, core, session, spec, args, out)
 }
 
-/// The error for a write while fewer standbys are reachable than min-replicas-to-write requires.
+/// Returns the error for a write while fewer standbys are reachable than min-replicas-to-write
+/// requires.
 pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<CommandError> {
     let required = core.settings.replicas_wanted();
     let applies = required > 0 && flags.intersects(Flags::WRITE) && !core.settings.follows;
@@ -414,7 +416,7 @@ pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<
     too_few.then_some(NO_REPLICAS)
 }
 
-/// The error for a command that cannot run for lack of disk space.
+/// Returns the error for a command that cannot run for lack of disk space.
 pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
     match space {
         Space::Low if flags.intersects(Flags::DENYOOM) => Some(CommandError::new(
@@ -425,7 +427,7 @@ pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
     }
 }
 
-/// When CLIENT PAUSE ends, if it applies to a command with these flags.
+/// Returns the end of the current CLIENT PAUSE, if the pause applies to a command with these flags.
 pub fn held_back(core: &EngineState, flags: Flags) -> Option<Instant> {
     let remaining_ms = core.settings.paused_until.saturating_sub(core.now_ms());
     if remaining_ms == 0 {
@@ -436,7 +438,8 @@ pub fn held_back(core: &EngineState, flags: Flags) -> Option<Instant> {
     held.then(|| Instant::now() + Duration::from_millis(remaining_ms))
 }
 
-/// Redirect mode emulates a cluster, so all keys of a command must be in one slot.
+/// Returns CROSSSLOT if a command's keys are in different hash slots. Redirect mode emulates a
+/// Redis cluster, which does not allow that.
 fn check_cross_slot(spec: &Spec, args: Args<'_>) -> Option<CommandError> {
     let keys = table::routed_keys(spec, args);
     let first = slot::of(args[keys.first()?.at]);
@@ -445,7 +448,8 @@ fn check_cross_slot(spec: &Spec, args: Args<'_>) -> Option<CommandError> {
         .then_some(CROSS_SLOT)
 }
 
-/// In redirect mode clients can reach only database 0, so they may not move keys to another one.
+/// Returns an error for MOVE, SWAPDB, or COPY to another database in redirect mode, where clients
+/// can reach only database 0.
 fn check_cross_database(
     server: &Server,
     session: &Session,
@@ -566,7 +570,8 @@ fn route_at_standby(
         && command::handler(spec.id).is_some();
     if session.readonly && reads && session.multi.is_none() {
         if server.options.linearizable {
-            // Check again, because the data may have been reloaded from an earlier point since.
+            // Compare the read index with the applied index again: the data may have been reloaded
+            // from an earlier point since the read index was applied.
             if session.read_index.is_none_or(|i| core.applied.0 < i) {
                 return Some(DispatchResult::NeedsReadIndex);
             }
@@ -610,8 +615,8 @@ fn route_at_standby(
     }
 }
 
-/// The error for a restricted command, which is also recorded in ACL LOG. Admin sessions are
-/// exempt.
+/// Returns the error for a restricted command, which is also recorded in ACL LOG. Admin sessions
+/// are exempt.
 pub fn restricted(
     server: &Server,
     core: &EngineState,
@@ -649,8 +654,8 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     if !server.live.restricted.has(spec) {
         return false;
     }
-    // Without redirects every subcommand of CLUSTER refuses by itself, with the text of a
-    // stand-alone Redis. Clients probe for that text, and treat NOPERM as fatal.
+    // Outside redirect mode, let CLUSTER through to its handler, which refuses with the error of a
+    // standalone Redis. Clients probe for that error, and treat NOPERM as fatal.
     if top.full_name == "cluster" && !server.live.redirects() {
         return false;
     }
@@ -680,7 +685,8 @@ fn refuse_unknown(
     unknown: Unknown,
     args: Args<'_>,
 ) -> DispatchResult {
-    // A web page can make a browser send an HTTP request whose body contains commands.
+    // Close the connection if it looks like HTTP: a web page can make a browser send an HTTP
+    // request whose body contains commands.
     if is(args[0], "post") || is(args[0], "host:") {
         tracing::debug!(
             addr = session.client.addr,

@@ -28,7 +28,7 @@ pub(crate) enum Choice {
     Async = 2,
 }
 
-/// The state that follows a forwarded session from node to node.
+/// A client's durability state, which is transferred with its session when that is forwarded.
 #[derive(Default)]
 pub(crate) struct ClientDurability {
     choice: AtomicU8,
@@ -86,8 +86,9 @@ impl Session {
     }
 }
 
-/// Deletes the marker row whenever asynchronous writes have fallen out of use, so that a later
-/// failover does not report a possible loss.
+/// Periodically deletes the marker row, which records that replies may precede their commit, once
+/// no client uses asynchronous durability. A later failover then does not report a possible loss of
+/// writes.
 pub async fn close_unused_window(server: Weak<Server>) {
     let mut early_replies = 0;
     loop {
@@ -101,7 +102,9 @@ pub async fn close_unused_window(server: Weak<Server>) {
     }
 }
 
-/// Takes and returns the count of early replies. Short connections show only in that count.
+/// Deletes the marker row if asynchronous durability is no longer in use. `replies_before` is the
+/// number of early replies at the previous check; the current number is returned. Comparing the two
+/// detects asynchronous connections that opened and closed between the checks.
 pub(crate) fn review_window(server: &Server, core: &mut EngineState, replies_before: u64) -> u64 {
     let status = durability::status(core);
     let is_unused = core.leading_role()

@@ -138,7 +138,7 @@ pub async fn wake_on_change(server: Weak<Server>) {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Preamble {
-    /// The client keeps its id.
+    /// The client's id, which it keeps at the primary.
     pub id: u64,
     pub addr: String,
     pub laddr: String,
@@ -162,13 +162,13 @@ pub struct Preamble {
     pub framed: bool,
     /// The sender can take back a blocked request and resume it at the next primary.
     pub takes_back: bool,
-    /// CLIENT REPLY OFF.
+    /// CLIENT REPLY OFF is in effect.
     pub silent: bool,
     /// CLIENT REPLY SKIP: the next command has no reply.
     pub skips: bool,
     /// CLIENT CACHING was given for the next command.
     pub caching: bool,
-    /// CLIENT NO-EVICT.
+    /// CLIENT NO-EVICT is on.
     pub no_evict: bool,
     /// The subscribed channels, patterns and shard channels.
     pub names: [Vec<Bytes>; 3],
@@ -178,9 +178,9 @@ pub struct Preamble {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Capabilities {
-    /// CLIENT CAPA REDIRECT.
+    /// The client has sent CLIENT CAPA REDIRECT.
     capa_redirect: bool,
-    /// CLIENT DURABILITY.
+    /// The mode chosen with CLIENT DURABILITY. `None` if the sending node does not report it.
     durability: Option<Choice>,
     /// The client may have seen uncommitted writes, so it must be closed if the primary is lost.
     exposed: bool,
@@ -195,7 +195,8 @@ impl Capabilities {
         }
     }
 
-    /// Applies these capabilities to a client. An older node sends none, which must not clear them.
+    /// Applies these capabilities to a client. An older node omits the fields, and the client then
+    /// keeps its current values.
     fn grant(self, client: &Client) {
         client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
         if let Some(choice) = self.durability {
@@ -203,7 +204,8 @@ impl Capabilities {
         }
     }
 
-    /// The first message of a forwarded session.
+    /// Encodes the first message of a forwarded session: `preamble` and these capabilities in one
+    /// JSON object.
     fn encode_with(self, preamble: &Preamble) -> Vec<u8> {
         #[derive(Serialize)]
         struct Opening<'a> {
@@ -259,7 +261,8 @@ impl Preamble {
         }
     }
 
-    /// Whether this still describes the session. Subscriptions are not compared.
+    /// Whether this preamble still matches the session's current state. Subscriptions are not
+    /// compared.
     fn matches_session(&self, session: &Session, proto: Proto) -> bool {
         let about = session.client.about.lock();
         self.authenticated == session.authenticated
@@ -286,7 +289,8 @@ impl Preamble {
     }
 }
 
-/// The first message on a connection between two nodes: its length, then JSON.
+/// Encodes the first message of a connection between two nodes: a big-endian `u32` length, followed
+/// by JSON.
 fn length_prefixed(message: &impl Serialize) -> Vec<u8> {
     let json = serde_json::to_vec(message).unwrap_or_default();
     let mut bytes = (json.len() as u32).to_be_bytes().to_vec();
@@ -294,7 +298,8 @@ fn length_prefixed(message: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-/// Reads the first message. A disconnect request is carried out, and gives `None`.
+/// Reads the first message from another node. If it is a request to disconnect a client instead of
+/// a preamble, disconnects that client and returns `None`.
 async fn read_preamble(
     server: &Server,
     stream: &mut Stream,
@@ -367,8 +372,8 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         return refuse(stream, preamble.framed, super::listener::TOO_MANY).await;
     };
 
-    // The forwarding node's allow-list may be out of date. The client is registered by now, so
-    // later changes apply to it too.
+    // Check the allow-list again, because the forwarding node's copy may be out of date. The client
+    // is already registered, so later changes to the list reach it too.
     if !server.live.allow.load().holds_client(&client.addr) {
         clients.remove(client.id);
         tracing::debug!(
@@ -428,7 +433,8 @@ impl Session {
             }
         }
 
-        // The next EXEC fails: with a null reply after WATCH, or with EXECABORT for the lost queue.
+        // Watched keys and queued commands do not move with a session. If it had any, make the next
+        // EXEC fail: with a null reply after WATCH, or with EXECABORT after MULTI.
         self.unwatch();
         self.watch.dirty.store(preamble.watching, Relaxed);
         self.multi = preamble.multi.then(|| Multi {
@@ -436,7 +442,8 @@ impl Session {
             ..Multi::default()
         });
 
-        // This client receives invalidations for others, and may have missed some during the move.
+        // A subscriber of the invalidation channel may have missed messages while its session moved
+        // between nodes, so invalidate all keys.
         if self.channels.contains(invalidation::CHANNEL) {
             let proto = if self.client.resp3() {
                 Proto::Resp3

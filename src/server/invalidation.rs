@@ -1,7 +1,8 @@
 //! Sends invalidation messages for client-side caching.
 //!
-//! Only committed changes arrive here. A message goes to the client's inbox and is sent after the
-//! pending replies, so a client receives a value before the invalidation of that value.
+//! Changes arrive here after their commit, or earlier for asynchronous clients. A message goes to
+//! the client's inbox and is sent after the pending replies, so a client receives a value before
+//! the invalidation of that value.
 
 use bytes::Bytes;
 
@@ -58,12 +59,12 @@ fn encode(proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
     out.take().freeze()
 }
 
-/// The RESP3 message that invalidates one key.
+/// Returns the RESP3 message that invalidates one key.
 pub fn forget(key: &Bytes) -> Bytes {
     encode(Proto::Resp3, Some(std::slice::from_ref(key)))
 }
 
-/// The message that invalidates all keys.
+/// Returns the message that invalidates all keys.
 pub fn forget_all(proto: Proto) -> Bytes {
     encode(proto, None)
 }

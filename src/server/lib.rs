@@ -4,8 +4,8 @@
 //! requests, runs them under one hold of the engine lock, and holds each reply until the batch it
 //! depends on is committed.
 //!
-//! Invariant: replies are sent in request order, and never before their batch is committed. If a
-//! batch's outcome is unknown, the connection is closed.
+//! Invariant: replies are sent in request order and, unless the connection is asynchronous, never
+//! before their batch is committed. If a batch's outcome is unknown, the connection is closed.
 //!
 //! Reading order: `listener`, `conn` (one connection), `dispatch` (the checks before a command),
 //! `session`, `pending_replies`, `commands`; then `forward` (clients of a standby) and `scripts`.
@@ -133,7 +133,7 @@ pub struct Server {
     pub facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
     /// The clients that are blocked in WAIT or WAITAOF.
     pub acks: wait::Acks,
-    /// The proven age of this node's data while it is a standby.
+    /// Tracks an upper bound on the age of this node's data while it is a standby.
     pub freshness: Arc<staleness::Freshness>,
     /// The free disk space.
     pub disk: Arc<pontoon_common::disk_space::DiskSpace>,
@@ -180,8 +180,8 @@ impl Server {
         }
     }
 
-    /// The number of standbys that this primary can reach. It is cached briefly, because every
-    /// write may ask while holding the engine lock.
+    /// Returns the number of standbys that this primary can reach. It is cached briefly, because
+    /// every write may ask while holding the engine lock.
     pub fn followers_reachable(&self) -> usize {
         let mut cached = self.acks.reachable.lock();
         if let Some((at, count)) = *cached
@@ -219,9 +219,10 @@ pub struct RaftStats {
     pub sync_us: Option<hdrhistogram::Histogram<u64>>,
     /// Free space on the log's disk, in bytes.
     pub disk_free: u64,
-    /// The number of standbys that are certain to have an entry once it is committed.
+    /// The minimum number of standbys that have any committed log entry.
     pub sure: usize,
-    /// Per other member: announced address, matched log index, reachable.
+    /// For each other member: its announced address, the last log index that it has replicated, and
+    /// whether it is reachable.
     pub followers: Vec<(String, u64, bool)>,
 }
 
@@ -230,7 +231,8 @@ pub struct RaftStats {
 pub struct Counters {
     pub connections: AtomicU64,
     pub rejected: AtomicU64,
-    /// Clients that were disconnected for `maxmemory-clients`.
+    /// The number of clients that were disconnected because of `maxmemory-clients` or because the
+    /// node ran out of memory.
     pub evicted: AtomicU64,
     pub commands: AtomicU64,
     pub bytes_in: AtomicU64,
@@ -241,16 +243,18 @@ pub struct Counters {
     pub replica_bytes: AtomicU64,
     pub errors: AtomicU64,
     pub relayed: AtomicU64,
-    /// Forwarded sessions that came back to this node, for example after losing their primary.
+    /// The number of forwarded sessions that came back to this node, for example after losing their
+    /// primary.
     pub returned: AtomicU64,
-    /// Reads and writes of sockets.
+    /// The numbers of read and write calls on client sockets.
     pub reads: AtomicU64,
     pub writes: AtomicU64,
-    /// Full syncs for Redis replicas.
+    /// The number of full syncs that were started for Redis replicas.
     pub full_syncs: AtomicU64,
-    /// Requests for a partial sync, which always get a full sync instead.
+    /// The number of requests for a partial sync, which always get a full sync instead.
     pub refused_syncs: AtomicU64,
-    /// Failed logins, and the commands, keys and channels denied by ACLs or as restricted.
+    /// The numbers of failed logins and of denied commands, keys and channels. Restricted commands
+    /// count as denied commands.
     pub denied_auth: AtomicU64,
     pub denied_command: AtomicU64,
     pub denied_key: AtomicU64,
@@ -274,7 +278,7 @@ impl Default for CommandCounters {
 }
 
 impl CommandCounters {
-    /// The counters of a command: calls, microseconds, failed calls, rejected calls.
+    /// Returns the counters of a command: calls, microseconds, failed calls, rejected calls.
     pub fn of(&self, id: pontoon_engine::command::table::CommandId) -> &[AtomicU64; 4] {
         &self.0[id as usize]
     }
@@ -290,7 +294,7 @@ impl CommandCounters {
 }
 
 impl Counters {
-    /// The counters from which rates are computed: commands, bytes in and bytes out.
+    /// Returns the counters from which rates are computed: commands, bytes in and bytes out.
     pub fn rated(&self) -> [u64; 3] {
         [&self.commands, &self.bytes_in, &self.bytes_out].map(|n| n.load(Relaxed))
     }

@@ -61,8 +61,9 @@ pub struct Pool {
     sockets: Arc<Semaphore>,
 }
 
-/// Permits for as many client sockets as the file limit allows after the node's reserve. Anyone can
-/// open a socket, and a node without free descriptors cannot write its log.
+/// Creates a semaphore with one permit per client socket that fits in the open file limit, less the
+/// descriptors reserved for the node. Sockets need a limit because anyone can open one, and a node
+/// without free descriptors cannot write its log.
 fn sockets() -> Arc<Semaphore> {
     let files = open_files_limit().saturating_sub(FILES_RESERVED);
     let files = usize::try_from(files.max(CLIENTS_RESERVED)).unwrap_or(usize::MAX);
@@ -99,8 +100,8 @@ impl Pool {
         })
     }
 
-    /// A pool that runs on the caller's `LocalSet` instead of threads, without TLS. For
-    /// simulations.
+    /// Creates a pool for simulations, which runs on the caller's `LocalSet` instead of threads and
+    /// does not use TLS.
     pub fn local(server: Arc<Server>) -> Pool {
         let (tx, rx) = mpsc::unbounded_channel();
         tokio::task::spawn_local(run_worker(rx, server, None));
@@ -111,12 +112,12 @@ impl Pool {
         }
     }
 
-    /// A permit for one more client socket, or `None` at the limit.
+    /// Returns a permit for one more client socket, or `None` at the limit.
     pub fn room(&self) -> Option<ConnectionPermit> {
         self.sockets.clone().try_acquire_owned().ok()
     }
 
-    /// Like [`Pool::permit`], but waits for a permit.
+    /// Like [`Pool::room`], but waits until a permit is free.
     async fn acquire_permit(&self) -> Option<ConnectionPermit> {
         let free = self.room();
         if free.is_some() {
@@ -328,8 +329,9 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     // Use the server's copy of the users: waiting for the engine lock would stall this whole
     // thread.
     let is_open = || server.users.load().open();
-    // While the data loads, only the configuration admits the client. Record that first, because
-    // the users may change between these two lines.
+    // While the data loads, the client is authenticated by the node's configuration alone. Record
+    // that before setting `authenticated`, so that `users_changed` sees the record if the service's
+    // users arrive between these two lines.
     server.note_early(&session.client, is_open() && server.engine.era() == 0);
     session.authenticated = is_open();
     Conn::new(stream, server, session).run().await;

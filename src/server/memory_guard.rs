@@ -23,11 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long connections stay paused while replies are sent and the store writes its backlog.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long evicted keys get to return their memory before more are evicted.
+/// Minimum time between two reductions of the data limit, which lets the memory of evicted keys be
+/// released first.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes that connections, and also their small buffers, may take however little is free.
+/// Bytes that all connections together may use even when memory is short. The allowance applies
+/// once to their fixed overhead and once to their small buffers.
 const CLIENT_ALLOWANCE: usize = 16 * STEP;
-/// A client that holds fewer bytes is never closed. An idle one holds less.
+/// Minimum bytes that a client must hold for the guard to close it. Idle clients stay below this.
 const CLOSABLE_BYTES_MIN: usize = 32 * 1024;
 
 /// Whether this many connections are a likely cause of a lack of memory.
@@ -35,7 +37,7 @@ pub(crate) fn are_many(connections: usize) -> bool {
     connections * CONNECTION_BYTES > CLIENT_ALLOWANCE
 }
 
-/// `maxclients`, or 0 while there is no memory for another connection.
+/// Returns `maxclients`, or 0 while there is no memory for another connection.
 pub(crate) fn client_limit(server: &Server) -> usize {
     if pressure::is_low() && are_many(server.clients.len()) {
         return 0;
@@ -62,7 +64,8 @@ pub(crate) async fn run(server: Weak<Server>) {
 
 /// Releases unused pages, and returns the bytes that must still be freed.
 async fn shortage(round: &Round) -> usize {
-    // This takes milliseconds, and the caller's thread also sends Raft's heartbeats.
+    // Use a blocking thread: releasing pages takes milliseconds, and the caller's thread also sends
+    // Raft's heartbeats.
     let excess = background::blocking(|| {
         pressure::read_cgroups();
         memory::relieve()
@@ -108,13 +111,15 @@ async fn shed_clients(server: &Server, round: &Round) {
     let closed = close_largest(clients, missing);
     if closed > 0 {
         server.counters.evicted.fetch_add(closed, Relaxed);
-        // Their tasks free the buffers, which must be measured before any data is evicted.
+        // Let the closed clients' tasks free their buffers, and measure the memory again before any
+        // data is evicted.
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         shortage(round).await;
     }
 }
 
-/// The bytes of all clients that may be closed, and those clients with the largest last.
+/// Returns the total bytes held by the clients that may be closed, and those clients with their
+/// sizes, sorted with the largest last.
 fn closable(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
     let mut found = Vec::new();
     for client in clients.list() {
@@ -139,7 +144,8 @@ fn closable(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
 /// Closes clients, the largest first, to free at least `missing` bytes. Returns how many.
 fn close_largest(clients: &Clients, missing: usize) -> u64 {
     let (mut held, mut candidates) = closable(clients);
-    // Freeing only what is missing would pause all clients again a megabyte later.
+    // Free at least a quarter of what the clients hold. Freeing only the missing bytes would pause
+    // all clients again after another megabyte of growth.
     let target = held.saturating_sub(missing.max(held / 4));
 
     let mut closed = 0;
@@ -160,13 +166,15 @@ fn close_largest(clients: &Clients, missing: usize) -> u64 {
     closed
 }
 
-/// A limit on data below `maxmemory`. The eviction policy decides between evicting and refusing.
+/// A temporary limit on the data's size that is lower than `maxmemory`. At this limit, the eviction
+/// policy decides whether keys are evicted or writes are refused.
 #[derive(Default)]
 struct DataLimit(Option<Lowered>);
 
 struct Lowered {
     bytes: u64,
-    /// Evicting may free no pages, so it stops at half of the data that the node had.
+    /// The lowest value of `bytes`: half of the data's size when the limit was first set. Eviction
+    /// may not free any pages, so it needs a point at which it stops.
     floor: u64,
     changed_at: Instant,
 }
@@ -181,7 +189,8 @@ impl DataLimit {
         } else if headroom < CRITICAL
             && let Some(core) = server.engine.locked_soon().await
         {
-            // Where other processes use most of the cgroup, they would take whatever is evicted.
+            // Evict nothing if other processes use most of the cgroup's memory, because they would
+            // take whatever is freed.
             let missing = if pressure::shares_cgroup() {
                 0
             } else {
@@ -193,7 +202,8 @@ impl DataLimit {
         pressure::set_data_limit(self.0.as_ref().map(|limit| limit.bytes));
     }
 
-    /// Stops growth at once, and gives up data only if the shortage lasts.
+    /// On the first call, limits the data to its current size `data`. While the shortage lasts,
+    /// lowers the limit to `missing` bytes below the data's size once per `EVICTION_INTERVAL`.
     fn lower(&mut self, data: u64, missing: u64, now: Instant) {
         let limit = self.0.get_or_insert_with(|| {
             tracing::warn!(

@@ -94,8 +94,8 @@ fn text(
 
     let mut text = String::new();
     prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
-    // The library writes the lowest bound with an exponent. A label is text, so another spelling
-    // would start a new series.
+    // The library writes the lowest bucket bound as `5e-05`. Keep the released spelling: label
+    // values are compared as text, so a different spelling would start a new time series.
     text.replace("le=\"5e-05\"", "le=\"0.00005\"")
 }
 
@@ -117,7 +117,7 @@ impl Families<'_> {
             .encode_gauge(&value)
     }
 
-    /// One gauge for each value of `label`.
+    /// Encodes a gauge family with one sample for each value of `label`.
     fn gauges<'v, V: EncodeGaugeValue>(
         &mut self,
         name: &str,
@@ -134,7 +134,8 @@ impl Families<'_> {
         Ok(())
     }
 
-    /// `name` is the exported name, including the `_total` that the library appends.
+    /// Encodes a counter. `name` is the exported name, including the `_total` that the library
+    /// appends.
     fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         self.start(name.trim_end_matches("_total"), help, MetricType::Counter)?
             .encode_counter::<NoLabelSet, _, u64>(&value, None)
@@ -150,7 +151,8 @@ impl Families<'_> {
 #[derive(Debug, Clone)]
 struct Buckets {
     sum_seconds: f64,
-    /// Not cumulative. The last one counts the values above all bounds.
+    /// The number of values in each bucket, not cumulative. The last bucket counts the values above
+    /// all bounds.
     counts: [u64; BOUNDS_US.len() + 1],
 }
 

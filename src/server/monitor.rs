@@ -92,8 +92,8 @@ pub fn quote(text: &[u8], into: &mut Vec<u8>) {
 
 const REDACTED: &[u8] = b"(redacted)";
 
-/// A command's arguments with its secrets redacted, for MONITOR and the slow log. `None` if the
-/// command never has secrets.
+/// Returns a command's arguments with its secrets redacted, for MONITOR and the slow log. Returns
+/// `None` if the command never has secrets.
 pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut args = args.to_vec();
     match name {
@@ -122,7 +122,8 @@ pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
                     "requirepass",
                     "tls-key-file-pass",
                     "tls-client-key-file-pass",
-                    // Valkey's names: they are refused here, but the attempt is logged.
+                    // These are Valkey's names. CONFIG SET refuses them, but the refused command
+                    // can still be logged.
                     "primaryuser",
                     "primaryauth",
                 ];

@@ -13,7 +13,8 @@ use pontoon_common::memory::STEP;
 use pontoon_engine::Outcome;
 use pontoon_resp::{Proto, ReplyBuffer};
 
-/// The range of buffer capacity that a connection keeps for replies after its first request.
+/// The minimum and maximum capacity in bytes of the reply buffer that a connection keeps after its
+/// first request.
 const CAPACITY_MIN: usize = 1024;
 const CAPACITY_MAX: usize = 16 * 1024;
 
@@ -38,7 +39,8 @@ pub struct PendingReplies {
     /// Replies that may be sent.
     pub ready: BytesMut,
     cut: bool,
-    /// The replies that `release_early` has yet to decide on.
+    /// The number of replies that may be sent early and that `release_early` has not considered
+    /// yet.
     undecided: u64,
 }
 
@@ -55,7 +57,8 @@ impl PendingReplies {
         }
     }
 
-    /// Ends a reply in `out`, which waits for the commit of `batch` unless that is 0.
+    /// Marks the end of the reply that was just written to `out`. The reply is held until `batch`
+    /// is committed; 0 means that it depends on no batch.
     pub fn mark(&mut self, era: u64, batch: u64) {
         self.mark_as(era, batch, false);
     }
@@ -71,7 +74,8 @@ impl PendingReplies {
         self.marked = self.out.len();
         self.undecided += u64::from(may_leave_early && batch > 0);
 
-        // A reply can join the previous span if that waits at least as long.
+        // Merge the reply into the previous span if that span waits for the same batch or a later
+        // one.
         let can_join = |last: &Span| {
             last.era == era
                 && last.batch >= batch
@@ -89,8 +93,10 @@ impl PendingReplies {
         self.starts_span = false;
     }
 
-    /// Decides once on the replies that may be sent early. `allow` gets the last batch that they
-    /// depend on, and their number. If it agrees, they stop waiting, and that batch is returned.
+    /// Releases the replies that are eligible to be sent before their commit, if `allow` returns
+    /// true. `allow` receives the last batch that those replies depend on, and the number of
+    /// replies. Returns that batch if they were released. Otherwise they wait for their commit, and
+    /// are not considered again.
     pub(crate) fn release_early(
         &mut self,
         era: u64,
@@ -114,7 +120,7 @@ impl PendingReplies {
         released
     }
 
-    /// Makes the undecided replies wait for their commit.
+    /// Makes all pending replies ineligible for early release, so that they wait for their commit.
     pub(crate) fn keep_waiting(&mut self) {
         self.undecided = 0;
         for span in &mut self.spans {
@@ -122,8 +128,8 @@ impl PendingReplies {
         }
     }
 
-    /// Starts a run of replies. Returns its position, for [`PendingReplies::unproven`] and
-    /// [`PendingReplies::hold_back`].
+    /// Starts a run: the replies that are written while the engine lock is held once. Returns the
+    /// index of its first span, for [`PendingReplies::unproven`] and [`PendingReplies::hold_back`].
     pub fn begin_run(&mut self) -> usize {
         self.starts_span = true;
         if self.out.buffer_mut().capacity() == 0 {
@@ -132,8 +138,8 @@ impl PendingReplies {
         self.spans.len()
     }
 
-    /// Makes the replies of the run at `from` wait at least for `batch`, as is needed without a
-    /// lease.
+    /// Makes the replies from span index `from` onward wait at least until `batch` is committed. A
+    /// primary without a lease uses this to confirm its leadership before it replies.
     pub fn hold_back(&mut self, from: usize, era: u64, batch: u64) {
         for span in self.spans.iter_mut().skip(from) {
             span.era = era;
@@ -141,8 +147,9 @@ impl PendingReplies {
         }
     }
 
-    /// Whether a reply of the run at `from` could be sent before `batch`, the current one, commits.
-    /// An earlier batch does not prove leadership, because another leader may have committed it.
+    /// Whether any reply from span index `from` onward could be sent before the current batch,
+    /// `batch`, commits. The commit of an earlier batch does not prove leadership, because another
+    /// leader may have committed it.
     pub fn unproven(&self, from: usize, batch: u64) -> bool {
         self.spans.iter().skip(from).any(|span| span.batch < batch)
     }
@@ -176,7 +183,8 @@ impl PendingReplies {
         }
     }
 
-    /// Whether a large reply waits until `ready` is empty: to append it there would copy it.
+    /// Whether `release` is postponed until `ready` is empty. That is the case for large replies,
+    /// because appending them to `ready` would copy them.
     pub(super) fn defers(&self) -> bool {
         self.out.len() > 2 * STEP && !self.ready.is_empty()
     }
@@ -203,7 +211,8 @@ impl PendingReplies {
             std::mem::swap(&mut self.ready, buffer);
         } else if self.ready.is_empty() {
             self.ready = buffer.split_to(len);
-            // The replies behind a large one must not keep its buffer alive.
+            // Copy the remaining replies to a new buffer, so that they do not keep the large
+            // reply's allocation alive.
             if len > STEP.max(buffer.len()) {
                 *buffer = BytesMut::from(&buffer[..]);
             }
@@ -233,7 +242,7 @@ impl PendingReplies {
         }
     }
 
-    /// The buffer capacity that is kept for replies, in bytes.
+    /// Returns the buffer capacity that is kept for replies, in bytes.
     pub fn room(&mut self) -> usize {
         self.out
             .buffer_mut()
@@ -241,7 +250,7 @@ impl PendingReplies {
             .clamp(CAPACITY_MIN, CAPACITY_MAX)
     }
 
-    /// The bytes of all unsent replies.
+    /// Returns the bytes of all unsent replies.
     pub fn len(&self) -> usize {
         self.out.len() + self.ready.len()
     }
@@ -250,7 +259,7 @@ impl PendingReplies {
         self.len() == 0
     }
 
-    /// The batches of `era` that pending replies wait for.
+    /// Returns the batches of `era` that pending replies wait for.
     pub fn waits_for(&self, era: u64) -> impl Iterator<Item = u64> {
         self.spans
             .iter()
@@ -363,7 +372,7 @@ mod tests {
     #[test]
     fn a_suppressed_reply_with_unknown_outcome_does_not_close() {
         let mut replies = PendingReplies::new(Proto::Resp2);
-        // As after CLIENT REPLY SKIP.
+        // Mark an empty reply, as a command after CLIENT REPLY SKIP does.
         replies.mark(1, 5);
         replies.release(|_, _| Outcome::Unknown);
         assert!(!replies.is_cut());

@@ -76,7 +76,7 @@ impl PubSub {
         }
     }
 
-    /// How many clients a message to a channel reaches.
+    /// Returns the number of subscriptions that a message to `channel` is delivered to.
     pub fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
         let maps = self.maps.lock();
         if sharded {
@@ -93,8 +93,8 @@ impl PubSub {
                 .sum::<usize>()
     }
 
-    /// The sorted channels that match `pattern` and have subscribers. Pattern subscriptions do not
-    /// count.
+    /// Returns the sorted channels that match `pattern` and have subscribers. Pattern subscriptions
+    /// do not count.
     pub fn channels(&self, pattern: Option<&[u8]>, sharded: bool) -> Vec<Bytes> {
         let maps = self.maps.lock();
         let map = if sharded {
@@ -112,7 +112,7 @@ impl PubSub {
         names
     }
 
-    /// The number of a channel's subscribers, without pattern subscriptions.
+    /// Returns the number of a channel's subscribers, without pattern subscriptions.
     pub fn subscribers(&self, channel: &[u8], sharded: bool) -> usize {
         let maps = self.maps.lock();
         let map = if sharded {
@@ -123,7 +123,7 @@ impl PubSub {
         map.get(channel).map_or(0, Subscribers::len)
     }
 
-    /// Calls `visit` forevery subscription.
+    /// Calls `visit` for every subscription.
     pub fn each(&self, mut visit: impl FnMut(Kind, &[u8], &Client)) {
         let maps = self.maps.lock();
         let channels = maps.channels.iter().map(|(n, s)| (Kind::Channel, n, s));
@@ -134,7 +134,7 @@ impl PubSub {
         }
     }
 
-    /// The number of patterns with subscribers.
+    /// Returns the number of patterns with subscribers.
     pub fn patterns(&self) -> usize {
         self.maps.lock().patterns.len()
     }
@@ -196,7 +196,7 @@ fn remove_subscriber(map: &mut HashMap<Bytes, Subscribers>, name: &[u8], client:
     }
 }
 
-/// Encodes a message once per protocol and sends it to all.
+/// Sends a message to all `subscribers`, encoding it at most once per RESP version.
 fn send_all(subscribers: &Subscribers, parts: &[&[u8]]) {
     let encode = |proto| {
         let mut out = ReplyBuffer::new(proto);

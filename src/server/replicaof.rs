@@ -74,7 +74,7 @@ pub enum State {
 }
 
 impl State {
-    /// The name that ROLE reports.
+    /// Returns the name that ROLE reports.
     pub fn name(self) -> &'static str {
         self.into()
     }
@@ -109,7 +109,8 @@ pub struct Follow {
     threads: AtomicU64,
     /// The number of the source's changes that could not be applied.
     pub refused: AtomicU64,
-    /// The client that last renewed an import's lease at this node.
+    /// The id of the client that last acquired or renewed the lease of `pontoon import` at this
+    /// node.
     importer: watch::Sender<Option<u64>>,
 }
 
@@ -118,7 +119,7 @@ pub struct Follow {
 #[derive(Default)]
 pub(crate) struct Unapplied {
     pub count: u64,
-    /// The most recent such change, with the reason.
+    /// A description of the most recent unapplied change, and why it failed.
     pub last: String,
 }
 
@@ -147,12 +148,12 @@ impl Follow {
         });
     }
 
-    /// The source's host and port, if replication is on.
+    /// Returns the source's host and port, if replication is on.
     pub fn source(&self) -> Option<(String, u16)> {
         self.upstream.borrow().source.clone()
     }
 
-    /// The current status of the connection.
+    /// Returns the current status of the connection.
     pub fn link(&self) -> Link {
         self.link.lock().clone()
     }
@@ -182,8 +183,9 @@ impl Follow {
     }
 }
 
-/// The error for a command that cannot run because the service is a replica. `missing_flags` are
-/// the flags that the command lacks or, for EXEC, that any queued command lacks.
+/// Returns the error for a command that cannot run because the service is a replica.
+/// `missing_flags` are the flags that the command lacks or, for EXEC, that any queued command
+/// lacks.
 pub fn refusal(
     server: &Server,
     core: &EngineState,
@@ -219,8 +221,8 @@ pub fn stale(server: &Server, core: &EngineState) -> bool {
         && server.follow.link.lock().state != State::Connected
 }
 
-/// The error for a script with these declared flags that cannot run because the service is a
-/// replica.
+/// Returns the error for a script with these declared flags that cannot run because the service is
+/// a replica.
 pub fn script_refusal(
     server: &Server,
     core: &EngineState,
@@ -318,7 +320,8 @@ pub async fn run(server: Weak<Server>, dir: PathBuf) {
         return;
     };
 
-    // A halted thread may linger in a DNS lookup or a connection attempt.
+    // Limit the number of threads, because a halted one may linger in a DNS lookup or a connection
+    // attempt.
     let permits = Arc::new(Semaphore::new(FOLLOWER_THREADS_MAX));
     loop {
         let upstream = upstreams.borrow_and_update().clone();

@@ -5,6 +5,8 @@
 //! rows into an RDB file, and `link` sends it. A copy without keys, and the copy of a server
 //! without a store, is made under the engine's lock instead ([`copy`]).
 //!
+//! The stream consists of units: the replicated commands of one request, transaction or script.
+//!
 //! Invariants: a client receives, in order, exactly the units that its copy does not hold, or it is
 //! disconnected. The stream ends when its node stops being the primary. All readers get the same
 //! bytes, so one offset describes them all, and each new stream has a new replication ID.
@@ -69,12 +71,12 @@ pub struct Replicas {
     copies: OnceLock<(Weak<Server>, Arc<CopySource>)>,
 }
 
-/// The current stream, as far as it has been released. The engine's record is ahead of this by the
-/// units that are not committed.
+/// The state of the replication stream up to the last committed write. The offset in the engine's
+/// `record` is ahead of this one by the writes that are executed but not committed.
 #[derive(Default)]
 struct Stream {
     id: String,
-    /// The number of the last unit before this stream started.
+    /// The sequence number of the last [`Unit`] that was executed before this stream started.
     from: u64,
     offset: u64,
     /// The database that the stream has selected.
@@ -91,8 +93,9 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// The position in the stream that this node sends, or else in the one that it receives. With
-    /// neither, it is the `applied` log index.
+    /// Returns the position in the replication stream that this node sends to its replicas, or else
+    /// in the stream that it receives from a source. Without either stream, the offset is the
+    /// `applied` log index.
     pub(crate) fn of(server: &Server, core: &EngineState, applied: u64) -> Position {
         let link = server.follow.link();
         let stream = if core.record.on {
@@ -115,7 +118,8 @@ impl Position {
         }
     }
 
-    /// The offset shown for a standby: behind this one by the log entries that the standby lacks.
+    /// Returns the offset to report for a standby that has the log up to index `matched`: this
+    /// node's offset minus the number of log entries that the standby lacks.
     pub(crate) fn of_standby(&self, matched: u64) -> u64 {
         if self.in_bytes {
             self.offset
@@ -234,14 +238,15 @@ impl Replicas {
         Ok(Some(reply))
     }
 
-    /// Starts buffering the stream for a replica whose copy holds exactly the units released so
-    /// far. Returns the replication ID, and the offset at which its stream starts.
+    /// Starts buffering the stream for a replica whose copy holds exactly the writes committed so
+    /// far. Returns the replication ID, and the offset at which the replica's stream starts.
     fn start_feed(&self, core: &mut EngineState, replica: &Replica) -> (String, u64) {
         let stream = self.stream.lock();
         let mut select = Vec::new();
         if replica.wants_stream {
-            // The next unit to be executed selects its database. Those that wait for their commit
-            // may not, so this replica alone gets a SELECT first, and starts that much earlier.
+            // Make the next executed write start with a SELECT. Writes that are already waiting for
+            // their commit may lack one, so send an extra SELECT to this replica only, and lower
+            // its starting offset by the length of that SELECT.
             core.record.db = None;
             if let Some(db) = stream.db.filter(|_| core.record.offset != stream.offset) {
                 put_request(&mut select, &["SELECT", &db.to_string()]);
@@ -271,18 +276,18 @@ impl Replicas {
         }
     }
 
-    /// All replicas, for ROLE.
+    /// Returns all replicas, for ROLE.
     pub fn list(&self) -> Vec<Shown> {
         let all = self.statuses().into_iter();
         all.map(|r| (r.addr, r.port, r.offset)).collect()
     }
 
-    /// All replicas, for INFO.
+    /// Returns all replicas, for INFO.
     pub(crate) fn statuses(&self) -> Vec<ReplicaStatus> {
         self.all.lock().values().map(|r| r.describe()).collect()
     }
 
-    /// Sends a committed unit to the replicas.
+    /// Sends the commands of a committed request, transaction or script to the replicas.
     pub fn release(&self, unit: &Unit) {
         let mut out = Vec::new();
         unit.requests(|words| put_request(&mut out, words));
@@ -312,7 +317,7 @@ impl Replicas {
     }
 }
 
-/// The reply to a request whose copy failed before its first byte.
+/// Returns the reply to a request whose copy failed before its first byte.
 pub(crate) fn copy_failed(error: &io::Error) -> CommandError {
     let text = error.to_string().replace(['\r', '\n'], " ");
     CommandError::text(format!("ERR the data could not be copied: {text}"))
@@ -336,7 +341,8 @@ pub async fn ping(server: Weak<Server>) {
         let mut core = server.engine.locked().await;
         let period = core.settings.shown.get("repl-ping-replica-period");
         let period = period.and_then(|text| text.parse().ok()).unwrap_or(10);
-        // A PING must not overtake units that the offset counts already.
+        // Send the PING only if no write is waiting for its commit. The offset already counts such
+        // writes, so the PING must not overtake them.
         if waited >= period && core.unsettled().is_none() {
             waited = 0;
             server.replicas.ping(&mut core);

@@ -51,7 +51,7 @@ impl Restricted {
         *self.names.lock() = names;
     }
 
-    /// The configured names, sorted.
+    /// Returns the configured names, sorted.
     pub fn names(&self) -> Vec<String> {
         self.names.lock().iter().cloned().collect()
     }
@@ -83,24 +83,24 @@ pub struct RuntimeConfig {
     pub timeout_s: AtomicU64,
     /// tcp-keepalive for new connections: the idle seconds before the first probe. 0 disables it.
     pub keepalive_s: AtomicU64,
-    /// proto-max-bulk-len, bytes.
+    /// proto-max-bulk-len: the maximum length of one argument, in bytes.
     pub bulk_len_max: AtomicUsize,
-    /// client-query-buffer-limit, bytes.
+    /// client-query-buffer-limit: the maximum length of one request, in bytes.
     pub request_len_max: AtomicUsize,
     /// busy-reply-threshold: how long a script may run before other clients get BUSY. 0 means
     /// never.
     pub busy_after_ms: AtomicU64,
     /// DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG PROTOCOL and DEBUG SLEEP.
     pub debug_in_scripts: AtomicBool,
-    /// 40 hexadecimal digits, new at each start.
+    /// The `run_id` of INFO: 40 random hexadecimal digits, generated at each start.
     pub run_id: String,
     started: Instant,
-    /// Milliseconds after `started` until which no command runs; 0: not asleep.
+    /// The end of the current DEBUG SLEEP in milliseconds after `started`, or 0 if there is none.
     asleep_until: AtomicU64,
 }
 
 impl RuntimeConfig {
-    /// The settings at startup.
+    /// Creates the settings at startup.
     pub fn new(options: &Options) -> RuntimeConfig {
         let id: [u8; 20] = rand::random();
         RuntimeConfig {
@@ -146,7 +146,7 @@ impl RuntimeConfig {
         self.asleep_until.fetch_max(ms + 1, Relaxed);
     }
 
-    /// When the current DEBUG SLEEP ends, if there is one.
+    /// Returns the end of the current DEBUG SLEEP, if there is one.
     pub fn asleep(&self) -> Option<Instant> {
         let until = match self.asleep_until.load(Relaxed) {
             0 => return None,

@@ -56,8 +56,8 @@ pub struct Running {
     killed: bool,
 }
 
-/// The flags declared by the script or function that a command calls. `None` if it declares none,
-/// or the command calls no script.
+/// Returns the flags declared by the script or function that a command calls. Returns `None` if it
+/// declares none, or the command calls no script.
 fn declared_flags(
     server: &Server,
     core: &EngineState,
@@ -80,8 +80,8 @@ fn declared_flags(
     }
 }
 
-/// The flags of a command that calls a script or function, derived from that script's declared
-/// flags.
+/// Returns the flags of a command that calls a script or function, derived from that script's
+/// declared flags.
 pub fn flags_of(server: &Server, core: &EngineState, spec: &Spec, args: Args<'_>) -> Flags {
     let Some(declared) = declared_flags(server, core, spec, args) else {
         return spec.flags;
@@ -113,7 +113,7 @@ const BUSY_FUNCTION: CommandError = CommandError::new(
 );
 
 impl Scripts {
-    /// The script that is running on the worker thread, if any.
+    /// Returns the script that is running on the worker thread, if any.
     pub fn running(&self) -> Option<Running> {
         self.running.lock().clone()
     }
@@ -147,7 +147,7 @@ impl Scripts {
         }
     }
 
-    /// SCRIPT KILL and FUNCTION KILL.
+    /// Stops the running script for SCRIPT KILL or, if `function` is true, for FUNCTION KILL.
     ///
     /// # Errors
     /// When no script is running, it has already written, or it needs the other KILL command.
@@ -172,7 +172,7 @@ impl Scripts {
 }
 
 impl Running {
-    /// The BUSY error that other clients get while this script runs.
+    /// Returns the BUSY error that other clients get while this script runs.
     pub fn busy(&self) -> CommandError {
         if self.function {
             BUSY_FUNCTION

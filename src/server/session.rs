@@ -15,7 +15,7 @@ use super::clients::Client;
 use super::durability::Choice;
 use super::pubsub::{Kind, PubSub};
 
-/// CLIENT REPLY.
+/// Whether replies are sent to the client, as set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReplyMode {
     #[default]
@@ -27,10 +27,10 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// An open MULTI.
+/// A transaction that MULTI has opened and that has not been executed or discarded yet.
 #[derive(Default)]
 pub struct Multi {
-    /// Commands with their arguments.
+    /// The queued commands, each as its list of arguments.
     pub queue: Vec<Vec<Bytes>>,
     pub bytes: usize,
     /// A command was refused while queueing: EXEC aborts.
@@ -46,9 +46,10 @@ pub struct Multi {
 pub struct Watch {
     /// Set when a watched key changes.
     pub dirty: Arc<AtomicBool>,
-    /// Database and key.
+    /// The database number and name of each watched key.
     pub keys: Vec<(u32, Bytes)>,
-    /// The era of the first WATCH. A watch does not survive a failover.
+    /// The engine's era at the first WATCH. EXEC fails if the era has changed since, so a watch
+    /// does not survive a failover.
     pub era: u64,
     /// The batch that the keys' state depended on when they were watched.
     pub wait: u64,
@@ -128,7 +129,8 @@ pub struct Session {
     pub names_changed: u64,
     /// The connection closes once all replies have been sent.
     pub closing: bool,
-    /// Inside EXEC or a script, where commands never block.
+    /// Set while EXEC or a script runs, and always for the source of REPLICAOF. Commands never
+    /// block while it is set.
     pub in_exec: bool,
     pub tracking: Tracks,
     /// Tracked keys that were evicted before the current command. Their invalidations precede its
@@ -136,11 +138,12 @@ pub struct Session {
     pub told_ahead: Vec<Bytes>,
     /// A copy of the client's tracking options in the engine.
     pub tracked: Option<Options>,
-    /// Inside a script.
+    /// Set while a script or function runs.
     pub in_script: bool,
     /// The deadline for slow scripts. Set only on a thread where they may run, such as the worker.
     pub patient: Option<Instant>,
-    /// The current command's error replies that a script has already counted.
+    /// The number of errors in the current command's reply that a script has already added to the
+    /// statistics.
     pub errors_counted: u64,
     /// A script exceeded its inline time limit, so the command must restart on the worker thread.
     pub overran: bool,
@@ -153,14 +156,14 @@ pub struct Session {
     pub replica: bool,
     /// The session runs the commands of the REPLICAOF source.
     pub source: bool,
-    /// REPLCONF listening-port.
+    /// The port that a replica announced with REPLCONF listening-port.
     pub listening_port: u16,
     /// Set by REPLCONF rdb-filter-only: the copy has no keys, and has functions only if this is
     /// true.
     pub only: Option<bool>,
     /// REPLCONF rdb-only: the client wants the copy without the replication stream.
     pub copy_alone: bool,
-    /// Inside MONITOR.
+    /// The client is running MONITOR.
     pub monitor: bool,
     /// The start and end of the session's current DEBUG SLEEP.
     pub asleep: Option<(Instant, Instant)>,
@@ -227,7 +230,7 @@ impl Session {
         }
     }
 
-    /// Subscriptions of all kinds.
+    /// Returns the total number of channel, pattern and shard channel subscriptions.
     pub fn subscriptions(&self) -> usize {
         self.channels.len() + self.patterns.len() + self.shards.len()
     }
@@ -249,7 +252,7 @@ impl Session {
         self.monitor || self.replica || self.operator || skips
     }
 
-    /// The subscriptions of one kind.
+    /// Returns the subscriptions of one kind.
     pub fn names(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
         self.names_changed += 1;
         match kind {

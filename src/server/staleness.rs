@@ -26,7 +26,7 @@ pub struct Asked {
     boot_us: u64,
 }
 
-/// Tracks the proven age of a standby's data.
+/// Tracks an upper bound on the age of a standby's data, as confirmed by the primary.
 #[derive(Debug)]
 pub struct Freshness {
     clock: Clock,
@@ -43,7 +43,7 @@ impl Default for Freshness {
 }
 
 impl Freshness {
-    /// Starts with an unknown age, which is measured with `clock`.
+    /// Creates a tracker that measures time with `clock`. The data's age is unknown at first.
     pub fn by(clock: Clock) -> Freshness {
         Freshness {
             clock,
@@ -52,7 +52,7 @@ impl Freshness {
         }
     }
 
-    /// The timestamp for a read index request that is about to be sent.
+    /// Returns the timestamp for a read index request that is about to be sent.
     pub fn now(&self) -> Asked {
         Asked {
             at: Instant::now(),
@@ -68,13 +68,15 @@ impl Freshness {
         }
     }
 
-    /// An upper bound on the age of data that is applied up to `applied`, or `u64::MAX` if unknown.
+    /// Returns an upper bound on the age of data that is applied up to `applied`, or `u64::MAX` if
+    /// unknown.
     pub fn age_ms(&self, applied: u64) -> u64 {
         if pontoon_common::fault_injection::is("stale-standby") {
             return 0;
         }
         match *self.last.lock() {
-            // The data may have been reloaded from an earlier point since.
+            // Check that the read index is still applied: the data may have been reloaded from an
+            // earlier point since it was confirmed.
             Some((index, requested)) if index <= applied => {
                 let now_us = self.clock.boottime_us();
                 now_us.saturating_sub(requested.boot_us) / 1000
@@ -109,8 +111,8 @@ pub async fn renew(server: Weak<Server>) {
             return;
         };
 
-        // Retry after a failure: a login during loading asks only once, when there may be no
-        // primary yet.
+        // Retry after a failure, because a login during loading requests a read index only once, at
+        // a time when there may be no primary yet.
         if renewal.is_ok() || failed {
             failed = ask(&server).await.is_err();
             // This read index also satisfies the requests that arrived meanwhile.

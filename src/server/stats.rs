@@ -50,7 +50,7 @@ struct Samples {
 pub struct Stats {
     errors: Mutex<BTreeMap<Box<str>, u64>>,
     latencies: Mutex<Vec<Option<Histogram<u64>>>>,
-    /// latency-tracking.
+    /// The setting latency-tracking: whether latencies are recorded per command.
     pub tracking: AtomicBool,
     events: Mutex<BTreeMap<&'static str, Series>>,
     samples: Mutex<Samples>,
@@ -91,7 +91,7 @@ impl Stats {
         }
     }
 
-    /// Error replies by prefix, in the order of their names.
+    /// Returns the number of error replies for each error prefix, sorted by prefix.
     pub fn errors(&self) -> Vec<(String, u64)> {
         let errors = self.errors.lock();
         errors.iter().map(|(k, n)| (k.to_string(), *n)).collect()
@@ -115,7 +115,7 @@ impl Stats {
         }
     }
 
-    /// A command's latencies in nanoseconds, if it has been called.
+    /// Returns a command's latencies in nanoseconds, if it has been called.
     pub fn latency(&self, id: CommandId) -> Option<Histogram<u64>> {
         self.latency_of(id as usize)
     }
@@ -141,7 +141,7 @@ impl Stats {
         }
     }
 
-    /// All latency events by name.
+    /// Returns all latency events by name.
     pub fn events(&self) -> BTreeMap<&'static str, Series> {
         self.events.lock().clone()
     }
@@ -184,7 +184,8 @@ impl Stats {
         self.peak.fetch_max(bytes(), Relaxed);
     }
 
-    /// The rates since the oldest sample in the window, or since the latest one if all are older.
+    /// Returns the rates since the oldest sample in the window, or since the latest one if all are
+    /// older.
     pub fn rates(&self, counts: Counts) -> Rates {
         let samples = self.samples.lock();
         let now = Instant::now();

@@ -46,7 +46,7 @@ impl Dial for NoRelay {
 /// The port that the server reports.
 pub(crate) const PORT: u16 = 6379;
 
-/// A primary with 16 databases and no password. `change` adjusts its options.
+/// Creates a primary with 16 databases and no password. `change` adjusts its options.
 pub(crate) fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
     server_with_raft_stats(
         change,
@@ -128,12 +128,12 @@ impl Default for Shell {
 }
 
 impl Shell {
-    /// A client of a new server.
+    /// Creates a client of a new server.
     pub(crate) fn new() -> Shell {
         Shell::of(&server(|_| {}))
     }
 
-    /// A client of an existing server.
+    /// Creates a client of an existing server.
     pub(crate) fn of(server: &Arc<Server>) -> Shell {
         let n = server.clients.len();
         let client = server
@@ -212,7 +212,8 @@ impl Shell {
         matches!(result, DispatchResult::Long)
     }
 
-    /// The blocked command's reply, which must be committed, or `(waits)` if there is none yet.
+    /// Returns the blocked command's reply, which must be committed, or `(waits)` if there is none
+    /// yet.
     pub(crate) fn served(&mut self) -> String {
         let waiting = self.waiting.as_ref().expect("a command that waits");
         let Some(delivery) = waiting.parcel.take(Waker::noop()) else {
@@ -229,8 +230,8 @@ impl Shell {
         Self::render(&delivery.reply)
     }
 
-    /// The request with which the blocked command resumes at the next primary, given the time
-    /// `left`. `None` if it got a reply instead.
+    /// Returns the request with which the blocked command resumes at the next primary, given the
+    /// time `left`. Returns `None` if it got a reply instead.
     pub(crate) fn unserved(&mut self, left: Option<Duration>) -> Option<String> {
         let waiting = self.waiting.take().expect("a command that waits");
         let delivery = waiting.parcel.take(Waker::noop()).expect("its wait ended");
@@ -276,7 +277,7 @@ impl Shell {
             .replace("\\'", "'")
     }
 
-    /// A field of INFO.
+    /// Returns a field of INFO.
     pub(crate) fn info(&mut self, section: &str, name: &str) -> String {
         let text = self.text(&format!("info {section}"));
         text.lines()

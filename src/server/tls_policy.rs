@@ -52,7 +52,7 @@ impl Versions {
         })
     }
 
-    /// The value as CONFIG GET shows it.
+    /// Returns the value as CONFIG GET shows it.
     pub fn text(self) -> &'static str {
         match self {
             Versions::Default => "",
@@ -94,7 +94,7 @@ impl Listener {
     }
 }
 
-/// The setting in force at this node.
+/// Enforces the `tls-protocols` setting at this node.
 #[derive(Default)]
 pub struct TlsPolicy {
     /// Unset in a simulation, whose clients use no TLS.
@@ -110,7 +110,7 @@ struct State {
 }
 
 impl TlsPolicy {
-    /// Registers the listener. A node has one.
+    /// Registers the node's only client listener. Later calls are ignored.
     pub fn set_listener(&self, listener: Listener) {
         let _ = self.listener.set(listener);
     }
@@ -123,7 +123,8 @@ impl TlsPolicy {
         self.state.lock().versions
     }
 
-    /// Applies a new value, and disconnects the provisional clients that it does not allow.
+    /// Sets the allowed TLS versions. Clients that were accepted while the node was loading are
+    /// disconnected if their version is not allowed.
     pub fn set_versions(&self, versions: Versions) {
         let mut state = self.state.lock();
         state.versions = versions;
@@ -136,7 +137,7 @@ impl TlsPolicy {
         });
     }
 
-    /// The acceptor for the next handshake, if only one version is allowed.
+    /// Returns the acceptor for the next handshake, if only one version is allowed.
     pub fn restricted_acceptor(&self) -> Option<&TlsAcceptor> {
         let listener = self.listener.get()?;
         match self.versions() {
@@ -146,7 +147,9 @@ impl TlsPolicy {
         }
     }
 
-    /// Checks a finished handshake, since the setting may have changed during it.
+    /// Returns whether the TLS version of a finished handshake is allowed; the setting may have
+    /// changed during the handshake. If the node is `loading`, the client is checked again when the
+    /// setting changes.
     pub fn admit(&self, client: &Arc<Client>, version: ProtocolVersion, loading: bool) -> bool {
         let mut state = self.state.lock();
         if loading {

@@ -38,7 +38,7 @@ pub struct WaitTarget {
 }
 
 impl WaitTarget {
-    /// The entry for the engine's queue of blocked clients. It has no keys.
+    /// Returns the entry for the engine's queue of blocked clients. It has no keys.
     pub fn block(&self) -> Block {
         Block {
             keys: Vec::new(),
@@ -104,7 +104,7 @@ impl Acks {
 }
 
 impl Server {
-    /// The number of standbys that have the log up to `index`.
+    /// Returns the number of standbys that have the log up to `index`.
     pub fn standbys_with(&self, index: u64) -> usize {
         let followers = (self.facts)().followers;
         followers
@@ -113,8 +113,8 @@ impl Server {
             .count()
     }
 
-    /// Replies to the clients whose WAIT is satisfied. Call this when a standby or this node
-    /// advances.
+    /// Replies to the clients whose WAIT or WAITAOF is satisfied. Call this whenever a standby has
+    /// replicated, or this node has applied, more of the log.
     pub fn serve_acks(&self, core: &mut EngineState) {
         // Read the standbys' progress only once, because the engine lock is held.
         let followers = (self.facts)().followers;
@@ -150,8 +150,8 @@ impl Server {
             if !core.blocking.contains(client) {
                 return false;
             }
-            // A timeout reveals that the keys were empty, so it must be confirmed like any other
-            // read.
+            // A timeout reply reveals that the keys were empty. Like any other read, it must wait
+            // for uncommitted writes or, without a lease, for a commit that confirms leadership.
             let wait = if self.engine.lease_valid() {
                 core.unsettled().unwrap_or(0)
             } else {
@@ -167,7 +167,7 @@ impl Server {
     }
 }
 
-/// The number of standbys that have reached the target.
+/// Returns the number of standbys that have reached the target.
 fn count_acks(
     core: &EngineState,
     wait_target: &mut WaitTarget,

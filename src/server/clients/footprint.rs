@@ -12,16 +12,17 @@ use pontoon_common::memory::pressure;
 
 use super::Client;
 
-/// Bytes of a connection without its buffers: its task, session and TLS state.
+/// Estimated bytes that a connection uses apart from its buffers: its task, session and TLS state.
 pub(crate) const CONNECTION_BYTES: usize = 20 * 1024;
-/// Encrypted bytes that rustls keeps for a socket that is full.
+/// Estimated bytes of encrypted output that rustls buffers while a socket's send buffer is full.
 pub(crate) const TLS_BACKLOG_BYTES: usize = 64 * 1024;
 /// Bytes that a message in an inbox takes apart from its text.
 pub(super) const MESSAGE_OVERHEAD: usize = 96;
 /// How long a client gets to finish a large request that frees memory, and to read its reply.
 const SPARE_TIME: Duration = Duration::from_secs(30);
 
-/// A number of bytes with one writer at a time. Its growth counts toward memory pressure.
+/// A byte count that only one thread updates at a time. Each increase is reported to the memory
+/// pressure monitor.
 #[derive(Default)]
 pub(crate) struct Gauge(AtomicUsize);
 
@@ -39,18 +40,18 @@ impl Gauge {
 
 #[derive(Default)]
 pub(crate) struct Footprint {
-    /// Requests and replies, including a transaction's queue.
+    /// Bytes of buffered requests and replies, including a transaction's queued commands.
     pub buffers: Gauge,
-    /// The command on which the client is blocked.
+    /// Bytes that the engine uses to index the client's blocked command.
     pub blocked: Gauge,
-    /// The client's tracking prefixes.
+    /// Bytes that the engine uses to index the client's CLIENT TRACKING prefixes.
     pub prefixes: Gauge,
     spared_at: Mutex<Option<Instant>>,
 }
 
 impl Footprint {
-    /// Keeps the memory guard from closing the client for a while, which would lose the elements
-    /// that the client has popped.
+    /// Protects the client from the memory guard for `SPARE_TIME`. Closing the client before it has
+    /// read its reply would lose the elements that it has popped.
     pub(crate) fn spare(&self) {
         *self.spared_at.lock() = Some(Instant::now());
     }
@@ -62,8 +63,8 @@ impl Footprint {
     }
 }
 
-/// Bytes that the keys of a blocked command, or tracked prefixes, take: three copies of each, and a
-/// tree of clients.
+/// Estimates the bytes needed to index `names`, which are the keys of a blocked command or tracking
+/// prefixes. Each name is stored three times and has a tree of clients.
 pub(crate) fn indexed_bytes<T: AsRef<[u8]>>(names: impl IntoIterator<Item = T>) -> usize {
     names
         .into_iter()
@@ -72,7 +73,8 @@ pub(crate) fn indexed_bytes<T: AsRef<[u8]>>(names: impl IntoIterator<Item = T>) 
 }
 
 impl Client {
-    /// Bytes that closing the client would free, in addition to [`CONNECTION_BYTES`].
+    /// Returns the number of bytes that closing the client would free, in addition to
+    /// [`CONNECTION_BYTES`].
     pub(crate) fn held_bytes(&self) -> usize {
         let (messages, message_bytes) = self.unread();
         let inbox = message_bytes + messages * MESSAGE_OVERHEAD;

@@ -13,10 +13,12 @@ use pontoon_engine::command::CommandError;
 
 /// Bytes that one name takes in the session's and the node's tables, apart from its text.
 const NAME_OVERHEAD: usize = 512;
-/// The limit for all clients of a node without a memory budget, in bytes.
+/// Maximum bytes for the subscriptions and watched keys of all clients together, on a node that has
+/// no memory budget.
 const NODE_BYTES_MAX: usize = 1 << 30;
 
-/// The bytes that one client's names take, and those of all clients of its node.
+/// Counts the bytes used by subscribed channel names and watched key names, for one client (`own`)
+/// and for all clients of its node (`node`).
 pub(crate) struct Names {
     own: AtomicUsize,
     node: Arc<AtomicUsize>,
@@ -27,7 +29,8 @@ struct Charged {
     account: Arc<Names>,
 }
 
-/// The session and the node's table each hold a copy of the text.
+/// Returns the bytes charged for a name. Its text counts twice, because the session and the node's
+/// table each hold a copy.
 fn cost(name: &[u8]) -> usize {
     2 * name.len() + NAME_OVERHEAD
 }
@@ -71,7 +74,8 @@ impl Names {
         )))
     }
 
-    /// A copy of `name` that is charged until it is dropped.
+    /// Returns a copy of `name` whose memory is charged to the client and the node until the copy
+    /// is dropped.
     pub(crate) fn charge(self: &Arc<Self>, name: &[u8]) -> Bytes {
         memory::pressure::note_growth(cost(name));
         self.own.fetch_add(cost(name), Relaxed);

@@ -212,7 +212,8 @@ fn deluser(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         exec.change_system(Mutation::SystemDel { table, name })?;
         deleted += 1;
 
-        // Disconnect now: the user may be created again before the change is noticed.
+        // Disconnect the user's clients now. If a user of the same name were created before the
+        // user table is next refreshed, the deletion would go unnoticed.
         if exec.session.identity.user() == name {
             // Close only after this command's reply has been sent.
             exec.session.closing = true;

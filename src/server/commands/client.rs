@@ -54,7 +54,7 @@ pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
     }
 }
 
-/// A client's `flags` in CLIENT LIST.
+/// Formats the `flags` field of a client's line in CLIENT LIST.
 pub(super) fn flags(client: &Client, about: &About) -> String {
     let mut flags = String::new();
     for (is_set, flag) in [
@@ -85,12 +85,13 @@ pub(super) fn flags(client: &Client, about: &About) -> String {
     flags
 }
 
-/// A client's line of CLIENT LIST.
+/// Formats a client's line of CLIENT LIST.
 pub fn line(client: &Client) -> String {
     let about = client.about.lock().clone();
     let flags = flags(client, &about);
 
-    // Valkey's field, shown only if set so that other lines remain those of Redis 7.2.
+    // `capa` is a Valkey field. It is shown only if set, so that the lines of other clients keep
+    // Redis 7.2's format.
     let capa = if client.capa_redirect.load(Relaxed) {
         " capa=r"
     } else {
@@ -200,7 +201,8 @@ fn setinfo(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     Ok(())
 }
 
-/// Unknown capabilities are ignored, so that a driver can declare those of later servers.
+/// Handles CLIENT CAPA. Unknown capabilities are ignored, so that a driver can also declare
+/// capabilities that only newer servers support.
 fn capa(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args[2..].iter().any(|arg| is(arg, "redirect")) {
         exec.session.client.capa_redirect.store(true, Relaxed);
@@ -388,7 +390,8 @@ fn durability(
     let was_async = exec.session.is_async(exec.core);
     exec.session.client.durability.choose(choice);
 
-    // Earlier writes become durable. A transaction that was partly synchronous stays so.
+    // If the connection was synchronous or is now, this reply waits until all earlier writes are
+    // committed. A transaction that was synchronous for any part therefore waits as a whole.
     if !was_async || !exec.session.is_async(exec.core) {
         exec.wait = exec.wait.max(exec.core.gate.all());
         require_commit(exec.core);

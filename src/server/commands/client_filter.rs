@@ -16,7 +16,7 @@ use super::client::flags;
 use crate::clients::{About, Client};
 use crate::dispatch::Exec;
 
-/// The letters that FLAGS accepts. Some are never set in Pontoon.
+/// The client flag letters that the FLAGS filter accepts. Pontoon never sets some of them.
 const FLAG_LETTERS: &[u8] = b"bcdeirtuxABEIMNOPRSTU";
 
 const ID_NOT_POSITIVE: CommandError = CommandError::new("ERR client-id should be greater than 0");
@@ -29,7 +29,7 @@ pub(super) enum Purpose {
     Kill,
 }
 
-/// A value of TYPE.
+/// A client type, as the TYPE filter names it.
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
     Normal,
@@ -92,7 +92,8 @@ enum Condition<'a> {
 }
 
 impl<'a> Condition<'a> {
-    /// Reads the filter `name`, which is in lower case and without `not-`. `None`: no such filter.
+    /// Parses the value of the filter `name`, which must be in lower case and without the prefix
+    /// `not-`. Returns `None` if there is no such filter.
     fn parse(
         exec: &mut Exec<'_>,
         name: &[u8],
@@ -198,7 +199,7 @@ pub(super) struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// The old form of CLIENT KILL.
+    /// Builds the filter for the old syntax `CLIENT KILL ip:port`.
     pub(super) fn address(addr: &'a [u8]) -> Filter<'a> {
         Filter {
             conditions: vec![(Condition::Addr(addr), false)],
@@ -221,7 +222,8 @@ impl<'a> Filter<'a> {
         let mut follows_id = false;
         while !cursor.is_empty() {
             let option = cursor.next()?.to_ascii_lowercase();
-            // In CLIENT LIST, Redis 7.2 takes whatever follows an ID for another ID.
+            // In CLIENT LIST, Redis 7.2 parses any word after an ID as another ID, so an unknown
+            // option there gets the error for an invalid ID.
             let unknown = if follows_id && purpose == Purpose::List {
                 INVALID_ID
             } else {
@@ -264,14 +266,14 @@ impl<'a> Filter<'a> {
         }
 
         if purpose == Purpose::Kill {
-            // A client is disconnected, and counted, once.
+            // Remove duplicate IDs, so that each client is disconnected and counted only once.
             filter.ids.sort_unstable();
             filter.ids.dedup();
         }
         Ok(filter)
     }
 
-    /// The clients that match.
+    /// Returns the clients that match.
     pub(super) fn select(&self, exec: &Exec<'_>) -> Vec<Arc<Client>> {
         let clients = &exec.server.clients;
         let mut selected = if self.ids.is_empty() {

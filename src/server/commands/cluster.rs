@@ -19,8 +19,8 @@ const DISABLED: CommandError = CommandError::new("ERR This instance has cluster 
 const SINGLE_SHARD: CommandError = CommandError::new(
     "ERR the cluster has a single shard; use pontoon admin to change its members",
 );
-/// Some drivers forget all nodes for good if they get an empty slot list. After an error they
-/// retry.
+/// The reply to CLUSTER SLOTS while no primary is known. It is an error because drivers retry after
+/// an error, whereas an empty slot list makes some of them forget all nodes permanently.
 const NO_MASTER: CommandError =
     CommandError::new("CLUSTERDOWN no primary is known at this moment: try again");
 
@@ -83,7 +83,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("cluster|setslot", refuse),
 ];
 
-/// Subcommands that only read, which cluster clients need.
+/// Whether `name` is one of the read-only CLUSTER subcommands, which cluster clients need.
 pub fn reads_only(name: &str) -> bool {
     matches!(
         name,
@@ -135,7 +135,8 @@ fn shard_name(view: &ClusterView) -> String {
     derive_id(&view.cluster_id, "shard")
 }
 
-/// Host and port of an announced address; an IPv6 address without its brackets, as Redis writes it.
+/// Splits an announced address into host and port. An IPv6 host is returned without brackets, as
+/// Redis writes it.
 pub fn split(announced: &str) -> (&str, i64) {
     match announced.rsplit_once(':') {
         Some((host, port)) => (
@@ -146,7 +147,7 @@ pub fn split(announced: &str) -> (&str, i64) {
     }
 }
 
-/// The members, with the primary first if one is known.
+/// Returns the members, with the primary first if one is known.
 fn members(view: &ClusterView) -> Vec<Peer> {
     let is_primary = |p: &Peer| view.leader.as_ref().is_some_and(|l| l.id == p.id);
     let mut members = view.members.clone();
@@ -193,7 +194,8 @@ fn slots(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 
     let raft_stats = (exec.server.facts)();
     let mut members = members(&view);
-    // Drivers read from every listed node, and some wait until they are connected to all of them.
+    // Leave out unreachable members: drivers read from every listed node, and some wait until they
+    // are connected to all of them.
     members.retain(|member| !is_unreachable(exec, &raft_stats, member));
 
     out.array(1);
@@ -259,7 +261,7 @@ fn shards(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// A member's line of CLUSTER NODES, without its line end.
+/// Formats a member's line of CLUSTER NODES, without the trailing newline.
 fn node_line(view: &ClusterView, member: &Peer, is_unreachable: bool) -> String {
     let (host, port) = split(&member.announced);
     let is_primary = leader_id(view) == Some(member.id);
@@ -343,7 +345,8 @@ fn slot_of_number(n: i64, error: CommandError) -> Result<u16, CommandError> {
     }
 }
 
-/// Up to `max` keys of a slot. This scans every key, because there is no index by slot.
+/// Returns up to `max` keys of a hash slot. This scans every key, because there is no index by
+/// slot.
 fn keys_in_slot(exec: &mut Exec<'_>, slot: u16, max: usize) -> Vec<Vec<u8>> {
     let mut ctx = exec.core.ctx(0);
     ctx.look_at_all();
@@ -399,7 +402,7 @@ fn myshardid(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<
     Ok(())
 }
 
-/// There is no cluster bus, so no links.
+/// Handles CLUSTER LINKS. The list is always empty, because Pontoon has no cluster bus.
 fn links(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.array(0);
     Ok(())
@@ -482,7 +485,7 @@ mod tests {
             let nodes = shell.text("cluster nodes");
             assert_eq!(nodes.contains(" slave,fail "), !reachable, "{nodes}");
 
-            // Monitoring tools detect the loss by the number of standbys.
+            // Monitoring tools detect a lost standby by a drop in `connected_slaves`.
             let count = shell.info("replication", "connected_slaves");
             assert_eq!(count, u8::from(reachable).to_string());
         }

@@ -25,7 +25,8 @@ pub(crate) const COMMANDS: &[(&str, Handler)] = &[
     ("commandlog|help", help),
 ];
 
-/// The most bytes that RESP adds to one argument, or to the request as a whole.
+/// An upper bound on the bytes of RESP framing around one argument, and on a request's array
+/// header.
 const FRAMING_LEN_MAX: usize = 15;
 
 /// The log of large requests or of large replies, with its settings.
@@ -93,7 +94,8 @@ pub(crate) fn log_if_large(
 ) {
     let requests = &server.stats.large_requests;
     let replies = &server.stats.large_replies;
-    // A cheap upper bound avoids measuring ordinary requests. A script's calls are not requests.
+    // Check a cheap upper bound first, so that the exact length is computed only for large
+    // requests. Commands that a script calls are not logged as requests.
     if requests.is_large(args_len + (args.len() + 1) * FRAMING_LEN_MAX) && !session.in_script {
         requests.add_if_large(session, spec, args, request_len(args));
     }
@@ -102,7 +104,7 @@ pub(crate) fn log_if_large(
     }
 }
 
-/// The length of a request in RESP.
+/// Returns the length of a request in RESP.
 fn request_len(args: Args<'_>) -> usize {
     let header = |n: usize| 4 + n.checked_ilog10().unwrap_or(0) as usize;
     let encoded = args.iter().map(|arg| header(arg.len()) + arg.len() + 2);

@@ -41,7 +41,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("config|help", help),
 ];
 
-/// The current value of a parameter.
+/// Returns the current value of a parameter.
 fn value(exec: &Exec<'_>, parameter: &Parameter) -> String {
     let reader = ReadContext {
         core: exec.core,
@@ -122,7 +122,7 @@ pub fn take(node_values: &mut Own, core: &mut EngineState, server: &Server) {
     }
 }
 
-/// The current value of the named parameter, or an empty string if it does not exist.
+/// Returns the current value of the named parameter, or an empty string if it does not exist.
 pub fn shown(exec: &Exec<'_>, name: &str) -> String {
     table::by_name(name.as_bytes()).map_or_else(String::new, |p| value(exec, p))
 }
@@ -270,8 +270,8 @@ fn check_databases_empty(exec: &Exec<'_>, count: &str) -> Result<(), String> {
     }
 }
 
-/// Redis's persistence parameters, which tools often set. They are accepted and ignored, because
-/// the log is always synced.
+/// Whether `name` is one of Redis's persistence parameters that tools often set. CONFIG SET accepts
+/// and ignores them, because the log is always synced.
 fn is_ignored(name: &str) -> bool {
     matches!(name, "appendonly" | "appendfsync")
 }

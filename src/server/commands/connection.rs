@@ -30,8 +30,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 const WRONG_PASS: CommandError =
     CommandError::new("WRONGPASS invalid username-password pair or user is disabled.");
 
-/// The user and password of a well-formed AUTH or HELLO. If HELLO has several, the last pair
-/// counts.
+/// Returns the user and password of a well-formed AUTH or HELLO. If HELLO has several, the last
+/// pair counts.
 pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     match (name, args) {
         ("auth", [_, password]) => Some((b"default", password)),
@@ -52,7 +52,8 @@ fn login(
     password: &[u8],
 ) -> Result<(), CommandError> {
     exec.core.refresh_users();
-    // Until the users are loaded, only the node's configuration defines them.
+    // Until the service's users are loaded, logins are checked against the node's configuration
+    // alone.
     let early = exec.core.role == Role::Loading && exec.core.users.version() == 0;
     if let Some(user) = exec.core.users.login(user, password) {
         exec.server.note_early(&exec.session.client, early);
@@ -60,7 +61,8 @@ fn login(
         return Ok(());
     }
 
-    // At startup the users are those in the store, and the log may hold a newer password.
+    // While loading, reply LOADING instead of WRONGPASS if the credentials may yet become valid:
+    // the users come from the store, and the log may hold a newer user or password.
     let may_be_newer = exec.server.engine.era() == 0 || exec.core.users.get(user).is_none();
     if early || exec.core.role == Role::Loading && may_be_newer {
         return Err(CommandError::LOADING);

@@ -66,7 +66,8 @@ pub fn falls_asleep(
     }
 }
 
-/// The subcommands that describe keys, and so wait for the commit of earlier writes.
+/// The subcommands that reveal the state of keys. Their replies wait until earlier writes are
+/// committed.
 const DATA_SUBCOMMANDS: [&str; 8] = [
     "digest",
     "digest-value",
@@ -189,10 +190,12 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     Ok(())
 }
 
-/// DEBUG RULES, for operators only: the cluster id, the term and index of the last applied entry,
-/// and the stored rows of all users and settings. The console keeps a copy of them for restores.
+/// Handles DEBUG RULES, which only admin sessions may run. Replies with the cluster id, the term
+/// and index of the last applied entry, and the stored form of all users and settings. The console
+/// keeps a copy of the users and settings for restores.
 fn rules(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    /// Half of the admin client's reply limit, which leaves room for names and framing.
+    /// Maximum total bytes of users and settings in the reply. It is half of the admin client's
+    /// reply limit, which leaves room for names and framing.
     const RULES_LEN_MAX: usize = OPERATOR_REPLY_LEN_MAX / 2;
     if !exec.leading() {
         return Err(CommandError::new("TRYAGAIN this node is not the primary"));
@@ -253,7 +256,7 @@ fn reload(
     Ok(())
 }
 
-/// The entry of a key, expired or not.
+/// Returns the entry of a key, expired or not.
 fn entry<'a>(exec: &'a Exec<'_>, key: &[u8]) -> Result<&'a Entry, CommandError> {
     exec.core
         .ks
@@ -302,7 +305,8 @@ fn sdslen(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-/// Redis prints the value's structure to stdout. Pontoon only checks its encoding.
+/// Handles DEBUG LISTPACK and DEBUG QUICKLIST. Redis prints the value's structure to stdout;
+/// Pontoon only checks that the value has the expected encoding.
 fn check_encoding(
     exec: &mut Exec<'_>,
     key: &[u8],
@@ -319,8 +323,9 @@ fn check_encoding(
     Ok(())
 }
 
-/// A digest of a value and whether it expires, whatever its key, encoding or history. Hash fields
-/// that expire by `until` are left out.
+/// Computes a digest of a value and of whether its key has an expiry time. The digest does not
+/// depend on the key's name, the encoding or the order of writes. Hash fields that expire by
+/// `until` are left out.
 fn digest_value(entry: &Entry, until: u64) -> String {
     let hash = |parts: &[&[u8]]| -> [u8; 20] {
         let mut sha = Sha256::new();
@@ -429,7 +434,8 @@ fn protocol(kind: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     match &kind[..] {
         b"string" => out.bulk(b"Hello World"),
         b"integer" => out.int(12345),
-        // Redis's test value, which only looks like pi.
+        // Redis replies with 3.141. It is computed here because, as a literal, it looks like an
+        // imprecise pi.
         b"double" => out.double(f64::from(3141) / 1000.0),
         b"bignum" => out.big_number("1234567999999999999999999999999999999"),
         b"null" => out.null(),
@@ -480,7 +486,7 @@ fn protocol(kind: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// A table's line in HTSTATS.
+/// Formats the DEBUG HTSTATS text for a hash table with this number of elements.
 fn table_stats(elements: usize) -> String {
     if elements == 0 {
         return "Hash table 0 stats (main hash table):\nNo stats available for empty dictionaries\n"

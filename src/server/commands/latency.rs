@@ -35,7 +35,7 @@ fn latest(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// The samples of a kind of event.
+/// Returns the name and samples of the latency event `name`, if it has any samples.
 fn series(exec: &Exec<'_>, name: &[u8]) -> Option<(&'static str, Series)> {
     let events = exec.server.stats.events();
     events

@@ -37,7 +37,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[("migrate", migrate)];
 
 static PERMITS: Semaphore = Semaphore::const_new(MIGRATIONS_MAX);
 
-/// Bytes per write. The timeout applies to each write separately.
+/// Maximum bytes per write to the target's socket. The timeout applies to each write separately.
 const WRITE_LEN: usize = 64 * 1024;
 /// The longest reply line that is accepted, in bytes.
 const LINE_MAX: usize = 1024;
@@ -139,8 +139,8 @@ impl Item {
         put_request(out, &words);
     }
 
-    /// Whether the key still has the value that was sent. Fields that expire up to `until` do not
-    /// count, because they expire at the target too.
+    /// Whether the key still has the value that was sent. Hash fields that expire at or before
+    /// `until` are ignored, because they expire at the target too.
     fn is_unchanged(&self, value: ValueRef<'_>, until: u64, limits: &Limits) -> bool {
         let ValueRef::Hash(hash) = value else {
             return value.fingerprint() == self.fingerprint;
@@ -155,13 +155,14 @@ impl Item {
 #[derive(Default)]
 struct Replies<'a> {
     accepted: Vec<&'a Item>,
-    /// The first error.
+    /// The first error that the target replied with.
     first_error: Option<CommandError>,
 }
 
 impl Replies<'_> {
     fn record_error(&mut self, error: &str) {
-        // A target that does not know AUTH quotes the password.
+        // Strip the arguments from the error: a target that does not support AUTH echoes the
+        // password in it.
         let error = pontoon_common::secret::without_arguments(error);
         let text = format!("ERR Target instance replied with error: {error}");
         self.first_error
@@ -284,8 +285,9 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             }
             Err(error) => {
                 reply.error(error.as_str());
-                // After a failover the reply waits for a batch that the old era never committed,
-                // which closes the connection, as it does for any other write in flight.
+                // After a failover, make the reply wait for a batch number that was never
+                // committed. That closes the connection, as happens for any other write with an
+                // unknown outcome.
                 if error == CommandError::UNKNOWN_OUTCOME {
                     (era, u64::MAX)
                 } else {
@@ -329,7 +331,8 @@ impl Job {
         result.and(deleted)
     }
 
-    /// Sends all requests and reads all replies. Fails only if the connection does.
+    /// Sends all requests and records the replies in `replies`. Returns an error only if the
+    /// connection fails or times out.
     async fn send<'a>(&'a self, replies: &mut Replies<'a>) -> Result<(), CommandError> {
         let connect = TcpStream::connect((self.address.0.as_str(), self.address.1));
         let Ok(Ok(stream)) = timeout(self.timeout, connect).await else {

@@ -72,7 +72,8 @@ fn confirmation_names(kind: Kind) -> (&'static [u8], &'static [u8]) {
     }
 }
 
-/// The subscription count in a confirmation. Shard channels are counted separately.
+/// Returns the number of subscriptions to report in a subscribe or unsubscribe confirmation. Shard
+/// channels are counted separately from channels and patterns.
 fn subscription_count(exec: &Exec<'_>, kind: Kind) -> i64 {
     match kind {
         Kind::Shard => exec.session.shards.len() as i64,

@@ -34,8 +34,9 @@ fn sync(
         return Ok(());
     }
 
-    // After a FAILOVER at the source, the two would replicate each other. An error makes the source
-    // keep its role.
+    // A Redis source that runs FAILOVER sends PSYNC FAILOVER to its replica. Accepting it would
+    // make the source and this service replicate each other. An error makes the source stay the
+    // master.
     if is_psync && args.get(3).is_some_and(|word| args::is(word, "failover")) {
         return Err(CommandError::new(if exec.core.settings.follows {
             "ERR PSYNC FAILOVER replid must match my replid."
@@ -72,7 +73,8 @@ fn sync(
     Ok(())
 }
 
-/// Copies the data under the engine lock, for a copy without keys or a server without a store.
+/// Replies with an RDB file that is built in memory under the engine lock. This is used if the
+/// client asked for a copy without keys, or the server has no store.
 fn copy_from_memory(
     exec: &mut Exec<'_>,
     out: &mut ReplyBuffer,
@@ -97,7 +99,7 @@ fn copy_from_memory(
         exec.session.replica = true;
     }
 
-    // The copy may include uncommitted writes.
+    // The copy may include uncommitted writes, so the reply waits for their commit.
     exec.wait = exec.wait.max(exec.core.unsettled().unwrap_or(0));
     if is_psync {
         let position = replicas::Position::of(exec.server, exec.core, exec.core.applied.0);
@@ -108,7 +110,7 @@ fn copy_from_memory(
     Ok(())
 }
 
-/// The major number of a version such as 9.1.0.
+/// Returns the major number of a version such as 9.1.0.
 fn major_version(text: &[u8]) -> Option<u8> {
     let parts = std::str::from_utf8(text).ok()?.split('.');
     match parts.map(str::parse).collect::<Result<Vec<u8>, _>>().ok()?[..] {
@@ -148,7 +150,7 @@ fn replconf(
                 return Ok(());
             }
             word if args::is(word, "getack") => return Ok(()),
-            // For `redis-cli --functions-rdb`.
+            // `redis-cli --functions-rdb` sends this option.
             word if args::is(word, "rdb-filter-only") => {
                 let parts = pair[1].split(u8::is_ascii_whitespace);
                 let parts: Vec<&[u8]> = parts.filter(|part| !part.is_empty()).collect();

@@ -60,8 +60,8 @@ fn eval(
     caller::run(exec, &plan, out)
 }
 
-/// The SHA-1 of a script. One that is too long to compile is rejected first, because hashing it
-/// would stall other clients.
+/// Returns the SHA-1 of a script. A script that is too long to compile is rejected first, because
+/// hashing it would stall other clients.
 fn hash_script(body: &[u8]) -> Result<String, CommandError> {
     if body.len() > SCRIPT_CODE_MAX {
         return Err(CommandError::new(
@@ -119,8 +119,8 @@ fn plan<'a>(
 fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
     let system = &exec.core.ks.system;
     if system.get(Table::Scripts, sha.as_bytes()).is_some() {
-        // Another client may have stored it in an uncommitted batch. Without waiting for that, an
-        // EVALSHA after this reply could fail.
+        // Another client may have stored the script in a batch that is not committed yet. Wait for
+        // that commit, or an EVALSHA after this reply could fail.
         exec.wait = exec.wait.max(exec.core.gate.system());
         return Ok(());
     }
@@ -148,7 +148,7 @@ fn store_script(exec: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), Comma
     Ok(())
 }
 
-/// The cached scripts that must make room for a new one of `len` bytes.
+/// Returns the SHA-1s of the stored scripts to evict, to make room for a new script of `len` bytes.
 fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8>; 1]> {
     let (mut count, mut bytes) = system.size(Table::Scripts);
     let bytes_max = if memory::recently_free() < 2 * script_share() {
@@ -157,8 +157,9 @@ fn eviction_victims(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8
         SCRIPTS_BYTES_MAX
     };
 
-    // Starting at the new name picks at random. Starting at the lowest would leave only high names,
-    // and each new script would then displace the one that was loaded just before it.
+    // Evict in SHA-1 order, starting at the new script's SHA-1, which amounts to a random choice.
+    // Always starting at the lowest SHA-1 would leave only high ones, and each new script would
+    // then evict the script that was loaded just before it.
     let later = system
         .iter(Table::Scripts)
         .skip_while(|(name, _)| *name < sha);
@@ -249,8 +250,8 @@ fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Err(CommandError::new("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
 }
 
-/// The number and bytes of stored scripts, the bytes of the VM, and the numbers of libraries and
-/// functions.
+/// Returns, in this order: the number of stored scripts, their total bytes, the Lua VM's memory in
+/// bytes, the number of libraries and the number of functions.
 pub fn stats(exec: &Exec<'_>) -> [u64; 5] {
     let (count, bytes) = exec.core.ks.system.size(Table::Scripts);
     let scripts = &exec.server.scripts;

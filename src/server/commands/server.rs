@@ -32,7 +32,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("save", save),
     ("bgsave", bgsave),
     ("bgrewriteaof", |exec, _, out| {
-        // The log is truncated automatically. In a transaction, Redis only schedules the rewrite.
+        // There is nothing to rewrite, because the log is truncated automatically. The reply is
+        // that of Redis, which only schedules the rewrite inside a transaction.
         out.simple(if exec.session.in_exec {
             "Background append only file rewriting scheduled"
         } else {
@@ -167,7 +168,8 @@ fn role(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
 
 fn lolwut(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.get(1).is_some_and(|a| args::is(a, "version")) && args.len() > 2 {
-        // These Redis versions take size arguments. They are validated and ignored.
+        // In Redis, LOLWUT versions 5 and 6 take size arguments. Pontoon validates and ignores
+        // them.
         let sizes = match args::int(args[2])? {
             5 => 3,
             6 => 2,
@@ -255,7 +257,7 @@ fn waitaof(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 }
 
 fn lastsave(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    // Writes are saved continuously.
+    // Writes are saved continuously, so report the current time.
     out.int((wall_us() / 1_000_000) as i64);
     Ok(())
 }

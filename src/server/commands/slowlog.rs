@@ -35,7 +35,8 @@ pub struct Entry {
     pub id: u64,
     /// When the command ran, in Unix seconds.
     pub at: u64,
-    /// The command's duration. In the logs of large requests and replies, their size in bytes.
+    /// The command's duration in microseconds. In the logs of large requests and replies, this is
+    /// the size of the request or reply in bytes instead.
     pub micros: u64,
     pub args: Vec<Vec<u8>>,
     pub addr: String,
@@ -133,7 +134,7 @@ fn get(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// How many entries are requested; -1 means all.
+/// Parses the number of log entries that a client requests; -1 means all.
 pub(super) fn count(arg: &[u8]) -> Result<usize, CommandError> {
     match number::parse_i64(arg) {
         Some(-1) => Ok(usize::MAX),

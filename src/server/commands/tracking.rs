@@ -25,7 +25,7 @@ const SWITCH_OPT: CommandError = CommandError::new(
     "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.",
 );
 
-/// The options of CLIENT TRACKING; prefixes in the order in which they were given.
+/// Parses the options of CLIENT TRACKING. The prefixes are returned separately, in the order given.
 fn parse<'a>(exec: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), CommandError> {
     let mut options = Options::default();
     let mut prefixes = Vec::new();

@@ -120,7 +120,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     }
 
     session.in_exec = false;
-    // Blocked clients are served with the time at which the transaction ends.
+    // Time is frozen during a transaction. Update it before blocked clients are served.
     core.tick();
 
     if must_restart {
@@ -164,7 +164,8 @@ fn crosses_slots(queue: &[Vec<Bytes>]) -> bool {
 /// Returns the batch that the watched keys' state depends on. A watch from before a failover is
 /// marked dirty.
 fn check_watch(exec: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> {
-    // Batch numbers restart in each era, so one from another era must not be waited for.
+    // Batch numbers restart in each era, for example after a failover, so ignore a batch number
+    // that was recorded in an earlier era.
     let mut wait = if watch.era == exec.core.era() {
         watch.wait
     } else {
@@ -179,8 +180,8 @@ fn check_watch(exec: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> 
     Ok(wait)
 }
 
-/// A watched key that has expired since counts as changed; one that had expired when it was watched
-/// does not.
+/// Whether a watched key has expired since WATCH, which counts as a change. A key that had already
+/// expired when it was watched does not count.
 fn watch_expired(exec: &Exec<'_>, watch: &Watch) -> bool {
     let mut keys = watch.keys.iter();
     keys.any(|(db, key)| exec.core.expired_since_watch(*db, key, &watch.dirty))
@@ -202,7 +203,8 @@ fn watch(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     let account = &exec.session.client.names;
     let is_new = |key: &&[u8]| !exec.core.watches.has(db, key, &watch.dirty);
     if let Err(error) = account.admit(keys.iter().copied().filter(is_new)) {
-        // A transaction that was pipelined behind this WATCH must not run unguarded.
+        // Make the next EXEC fail: a transaction that was pipelined behind this refused WATCH must
+        // not run without its watches.
         watch.dirty.store(true, Relaxed);
         return Err(error);
     }

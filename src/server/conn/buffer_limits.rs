@@ -16,14 +16,15 @@ use crate::limits::{IDLE_BUFFER_MAX, LOGIN_MAX, REPLY_BACKLOG_MAX, UNAUTHENTICAT
 /// Frees a large buffer that is empty.
 #[inline]
 pub(crate) fn shrink_if_empty(buffer: &mut BytesMut) {
-    // `capacity` would leave out the bytes that were consumed, which are still allocated.
+    // Test the size with `try_reclaim`, because `capacity` leaves out the consumed bytes, which are
+    // still allocated.
     if buffer.is_empty() && buffer.try_reclaim(IDLE_BUFFER_MAX + 1) {
         *buffer = BytesMut::new();
     }
 }
 
 impl<S> Conn<S> {
-    /// Publishes the size of the connection's buffers.
+    /// Records the size of the connection's buffers for `used_memory` and the memory guard.
     #[inline]
     pub(super) fn count_buffers(&mut self) {
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
@@ -34,7 +35,7 @@ impl<S> Conn<S> {
         self.session.client.footprint.buffers.set(bytes);
     }
 
-    /// Reply bytes above which no further request is run.
+    /// Returns the number of unsent reply bytes at which the connection stops running requests.
     pub(super) fn backlog_max(&self) -> usize {
         if self.needs_auth() {
             UNAUTHENTICATED_BACKLOG_MAX
@@ -43,7 +44,7 @@ impl<S> Conn<S> {
         }
     }
 
-    /// How many bytes of input are buffered while requests cannot run.
+    /// Returns the maximum bytes of input to buffer while requests cannot run.
     pub(super) fn pipeline_len_max(&self) -> usize {
         if self.needs_auth() {
             UNAUTHENTICATED_BACKLOG_MAX
@@ -52,7 +53,8 @@ impl<S> Conn<S> {
         }
     }
 
-    /// When the client must have authenticated. `None` if it has, or needs no password.
+    /// Returns the deadline by which the client must authenticate, or `None` if it has
+    /// authenticated or needs no password.
     pub(super) fn login_deadline(&mut self) -> Option<Instant> {
         if !self.needs_auth() {
             self.session.stranger_since = None;

@@ -13,8 +13,9 @@ use crate::{Server, Session};
 
 #[derive(Default)]
 pub(super) struct EarlyReplies {
-    /// The era and the last batch that an early reply depended on. It outlives that batch's commit,
-    /// so that a forwarding node need not be notified of every batch.
+    /// The era and number of the last batch whose writes the client saw before their commit. It
+    /// stays set after that batch commits, so that a forwarding node does not need a state update
+    /// for every batch.
     shown: Option<(u64, u64)>,
     was_async: bool,
 }
@@ -61,7 +62,8 @@ impl EarlyReplies {
         }
     }
 
-    /// Disconnects the client if a batch that it was shown has been undone. Returns whether it did.
+    /// Disconnects the client if it has seen uncommitted writes that were then rolled back. Returns
+    /// whether it disconnected the client.
     pub(super) fn close_if_undone(&mut self, core: &mut EngineState, session: &Session) -> bool {
         let Some((era, batch)) = self.shown else {
             return false;
@@ -83,8 +85,9 @@ impl EarlyReplies {
     }
 }
 
-/// Prepares the service for early replies when the first connection may want them. Returns the
-/// batch to wait for, after which the connection's next write can be acknowledged at once.
+/// If the service or this session is asynchronous, writes the marker row that must be committed
+/// before any reply is sent early. Returns the batch that writes the row, or `None` if nothing was
+/// written. After that batch commits, the connection's next write can be acknowledged at once.
 pub(super) fn open_window(
     server: &Server,
     core: &mut EngineState,
@@ -110,8 +113,9 @@ pub(super) fn invalidate_caches(server: &Server, core: &mut EngineState, start: 
 }
 
 impl<S> Conn<S> {
-    /// Whether the connection must close. Takes the engine's lock only after an era has ended, or
-    /// once the connection is synchronous again, to clear its exposure.
+    /// Whether the connection must close because the client has seen writes that were rolled back.
+    /// This takes the engine lock only after an era has ended, or to clear `shown` once the
+    /// connection is synchronous again.
     pub(super) fn saw_undone_writes(&mut self) -> bool {
         let engine = &self.server.engine;
         let is_unchanged = |(era, _)| era == engine.era() && self.early.was_async;

@@ -50,11 +50,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return true;
         }
 
-        // `drive` clears `has_backlog` when nothing runs, so an incomplete request before EOF still
-        // closes the connection.
+        // Treat input that has not been examined as a backlog. `drive` clears `has_backlog` when
+        // nothing runs, so the connection still closes if that input is an incomplete request
+        // followed by EOF.
         self.has_backlog |= std::mem::take(&mut self.input_unexamined);
         core.tick();
-        // Discard the previous timestamps: that command may have run long ago on the worker thread.
+        // Discard the previous command's timestamps: it may have run long ago on the worker thread.
         self.session.begins = None;
         self.session.ended = None;
 
@@ -87,7 +88,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 }
             }
 
-            // Filled in place, because `collect` would copy the whole array.
+            // Fill the vector in place, because `collect` would copy its whole inline array.
             let mut args = smallvec::SmallVec::<[&[u8]; 16]>::new();
             args.extend(prefetcher.words(&self.input[consumed..]));
             if !args.is_empty() {

@@ -25,9 +25,10 @@ use crate::limits::{RELAY_TAIL_MAX, REPLY_BACKLOG_MAX};
 /// How many primaries in a row may be lost without answering a session before it is disconnected.
 /// This keeps a request that crashes a node from being repeated forever.
 const RETRIES_MAX: u32 = 3;
-/// How long a session is idle without a primary before it is forwarded to the new one.
+/// How long an idle session that has lost its primary waits before it is forwarded to the new one.
 const REJOIN_DELAY: Duration = Duration::from_millis(100);
-/// The additional delay per client of this node, which spreads the TLS handshakes over time.
+/// The interval between the reconnects of this node's idle sessions, added to `REJOIN_DELAY`. It
+/// spreads their TLS handshakes over time.
 const REJOIN_SPACING: Duration = Duration::from_millis(1);
 
 const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try again";
@@ -37,11 +38,11 @@ const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try ag
 pub(super) struct State {
     /// The session has been at a primary: this node or another.
     had_primary: bool,
-    /// Consecutive primaries that were lost before they answered anything.
+    /// The number of consecutive primaries that were lost before they answered any request.
     retries: u32,
     /// The session was returned to the node that forwarded it here.
     handed_back: bool,
-    /// When the idle session is forwarded.
+    /// The timer after which an idle session is forwarded to the new primary.
     rejoin: Option<Pin<Box<Sleep>>>,
 }
 
@@ -58,8 +59,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
     }
 
-    /// An idle session follows the primary without waiting for its next request. Otherwise CLIENT
-    /// LIST, CLIENT KILL and maxclients would miss it there.
+    /// Becomes ready when an idle session should move to the new primary. Without this move, CLIENT
+    /// LIST, CLIENT KILL and maxclients at the primary would miss the session until its next
+    /// request.
     fn poll_rejoin(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         if self.server.engine.leading() || !self.may_rejoin() {
             self.forwarding.rejoin = None;
@@ -89,15 +91,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && !(is_waiting || is_sending || self.eof)
     }
 
-    /// Whether this is an ordinary client that has been at a primary. Operators and the cluster
-    /// drivers of redirect mode expect CLUSTERDOWN, and stay at the node that they chose.
+    /// Whether this is an ordinary client that a primary has served before. Admin sessions and
+    /// clients in redirect mode are excluded: they expect CLUSTERDOWN, and stay at the node that
+    /// they chose.
     fn has_lost_primary(&self) -> bool {
         (self.forwarding.had_primary || self.state_sender.is_some())
             && !self.session.operator
             && !self.server.live.redirects()
     }
 
-    /// Takes the session to the node that `need` calls for. Returns whether it continues here.
+    /// Moves the session to the primary or back to its forwarding node, as `need` requires. Returns
+    /// whether this node continues to serve the session afterwards.
     pub(super) async fn reach_primary(&mut self, need: Need) -> bool {
         let primary = match need {
             Need::ForwardingNode => return self.hand_back(),
@@ -129,8 +133,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         true
     }
 
-    /// Whether the client closed its side while its blocking request was between two primaries.
-    /// It must not be served: the element that it pops would be lost.
+    /// Whether the client disconnected while its blocking request waited to move to a new primary.
+    /// Such a request must not run, because the element that it pops would be lost.
     async fn left_while_blocked(&mut self) -> bool {
         if !self.forwarding.had_primary || !forward::starts_with_blocking(&self.input) {
             return false;
@@ -162,7 +166,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.state_sender.as_ref().is_none_or(takes_back)
     }
 
-    /// Returns the session to the node that forwards it. Always false: it does not continue here.
+    /// Hands the session back to the node that forwards it. Always returns false, meaning that the
+    /// session does not continue on this node.
     fn hand_back(&mut self) -> bool {
         if let Some(state_sender) = &self.state_sender {
             let len = self.requeued.as_ref().map_or(0, |requeued| requeued.len);
@@ -196,7 +201,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Reports the session's progress to the node that forwards it, if no reply is outstanding. The
     /// report is sent with the next flush.
     pub(super) fn report_state(&mut self) {
-        // A refused request is half discarded, or a pushed message half sent.
+        // Send no report while a refused request is partly discarded or a pushed message is partly
+        // sent.
         let mid_message = self.intake.is_discarding() || !self.pushing.is_empty();
         let proto = self.replies.out.proto();
         if let Some(state_sender) = &mut self.state_sender
@@ -225,7 +231,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 .track(&mut *self.server.engine.locked().await, None);
         }
         self.session.unsubscribe_all(&self.server.hub);
-        // The primary does not track the keys that the client read here.
+        // Invalidate the client's cache, because the primary does not track the keys that the
+        // client read at this node.
         if self.invalidate_all(&preamble).await.is_err() {
             return false;
         }
@@ -276,7 +283,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.parser = Parser::new();
         self.read_index = (0, 0);
         self.need = None;
-        // A half-close is read again after the input has run.
+        // If the client has half-closed its socket, the EOF is read again after the returned input
+        // has run.
         self.eof = false;
         self.active = true;
         !self.has_missed_messages()

@@ -23,21 +23,26 @@ use pontoon_resp::{Parser, Partial, Skip};
 use super::{Conn, READ_LEN};
 use crate::dispatch;
 
-/// Input that a connection may buffer without asking the budget, in bytes.
+/// Maximum bytes of input that a connection buffers without checking the memory budget.
 const UNCHECKED_LEN: usize = 2 * READ_LEN;
-/// A value that is being written is in the input buffer, the keyspace, the log entry and a row.
+/// Number of copies of a value in memory during a write: one each in the input buffer, the
+/// keyspace, the log entry and the store's row.
 const COPIES: usize = 4;
-/// Commands that need one copy less, because the rows of a large string share its bytes.
+/// The commands that need one copy fewer than `COPIES`, because the store's rows for a large string
+/// share the string's buffer.
 const STRING_WRITES: [&str; 6] = ["set", "setex", "psetex", "setnx", "getset", "mset"];
-/// How often a waiting request asks the budget again.
+/// How often a request that waits for memory checks the budget again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a request waits for buffers to drain before it has keys evicted.
+/// How long a request waits for other buffers to be freed before keys are evicted to make room for
+/// it.
 const EVICT_DELAY: Duration = Duration::from_millis(500);
-/// How long a request waits while no other request and no eviction is about to free memory.
+/// How long a request waits for memory while neither another request nor an eviction is about to
+/// free any. The request is then refused.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request waits in all.
+/// Maximum total time that a request waits for memory before it is refused.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A client that sends nothing for this long loses its reservation, and asks again with more bytes.
+/// A client that sends nothing for this long loses its memory reservation. The memory is requested
+/// again when more of its input arrives.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a connection's large input. An ordinary connection has none.
@@ -71,9 +76,11 @@ struct Wait {
 pub(super) enum Backlog {
     /// Nothing blocks the requests.
     None,
-    /// The log is behind. That ends without the client's help, so its socket can hold the rest.
+    /// The log cannot keep up with writes. That resolves without any action by the client, so
+    /// further input can wait in the socket.
     Log,
-    /// The client has to read replies first, and may not do so before it has sent everything.
+    /// The client has too many unread replies. It might not read them until it has sent its whole
+    /// pipeline, so the connection must keep reading.
     Replies,
     /// An earlier command is blocked, paused or still running.
     Command,
@@ -83,13 +90,13 @@ pub(super) enum Backlog {
 #[derive(PartialEq, Eq)]
 pub(super) enum Admission {
     Read,
-    /// The task is woken when it should ask again.
+    /// Do not read now. The task is woken when it should call `admit` again.
     Wait,
     Close,
 }
 
 impl Intake {
-    /// Ends the reservation: the request has left the buffer.
+    /// Releases the memory reservation, once its request has been removed from the input buffer.
     pub(super) fn release(&mut self) {
         self.0 = None;
     }
@@ -136,7 +143,8 @@ impl State {
         Admission::Read
     }
 
-    /// Waits a little longer, unless the time is up. `evict` returns whether it evicted anything.
+    /// Schedules another attempt to get memory and returns true, or returns false if the wait has
+    /// timed out. `evict` evicts keys and returns whether it evicted any.
     fn keep_waiting(&mut self, cx: &mut Context<'_>, evict: impl FnOnce() -> bool) -> bool {
         let now = Instant::now();
         let wait = self.wait.get_or_insert(Wait {
@@ -188,7 +196,7 @@ impl<S> Conn<S> {
         }
     }
 
-    /// The request at the start of the buffer, if it is incomplete.
+    /// Returns the request at the start of the buffer, if it is incomplete.
     fn partial_request(&mut self) -> Option<Partial> {
         let authenticated = self.session.authenticated || self.server.users.load().open();
         if let Ok(None) = self.parser.next(&self.input, authenticated) {
@@ -217,11 +225,13 @@ impl<S> Conn<S> {
         let state = self.intake.0.get_or_insert_default();
         let cost = |len: usize| len * copies + READ_LEN - buffered;
 
-        // Requests of many arguments that each reserved only what they have declared so far would
-        // fill the budget together, and none could finish.
+        // Reserve for the estimated length of the whole request. If requests with many arguments
+        // reserved only the lengths declared so far, several of them could fill the budget
+        // together, and none could finish.
         let likely = request.likely_len().clamp(known, limit);
 
-        // A request that frees memory waits for its turn too, but is then admitted.
+        // A request that frees memory, such as a large DEL, also waits for other requests'
+        // reservations, but only up to `IDLE_TIMEOUT`. It is then admitted even if memory is short.
         let overdue = state
             .wait
             .is_some_and(|wait| wait.since.elapsed() >= IDLE_TIMEOUT);
@@ -247,7 +257,8 @@ impl<S> Conn<S> {
             return state.grant(len);
         }
 
-        // A waiting request that kept its reservation could block the one that it waits for.
+        // Release the reservation while waiting. Otherwise two requests could each wait for the
+        // memory that the other has reserved.
         state.reservation = Reservation::default();
         let engine = &self.server.engine;
         let evict = || {
@@ -261,7 +272,7 @@ impl<S> Conn<S> {
         }
     }
 
-    /// Reads ahead of requests that cannot run yet.
+    /// Decides whether to read more pipelined input while the buffered requests cannot run yet.
     fn admit_pipeline(&mut self, cx: &mut Context<'_>, backlog: Backlog) -> Admission {
         let buffered = self.input.len();
         let state = self.intake.0.get_or_insert_default();
@@ -312,7 +323,8 @@ impl<S> Conn<S> {
         }
     }
 
-    /// Drops what has arrived of a refused request, and replies once all of it has.
+    /// Discards the buffered bytes of a refused request, and writes the error reply once the whole
+    /// request has arrived.
     fn discard(&mut self) {
         let Some((skip, error)) = self.intake.0.as_mut().and_then(|s| s.refused.as_mut()) else {
             return;

@@ -17,7 +17,8 @@ use pontoon_resp::{Parser, ProtocolError, Span};
 
 /// The number of requests that are parsed ahead at once.
 const REQUESTS_MAX: usize = GROUP_LEN;
-/// A longer first argument takes more time to hash than a prefetch saves, and is often a script.
+/// Maximum length in bytes of a first argument that is prefetched as a key. A longer one takes more
+/// time to hash than the prefetch saves, and is often a script.
 const KEY_LEN_MAX: usize = 256;
 
 /// A group of consecutive requests that were parsed ahead.
@@ -45,12 +46,13 @@ struct ParsedRequest {
 }
 
 impl Prefetcher {
-    /// Parses the first requests of an authenticated client. That needs nothing from the engine, so
-    /// it can precede the lock.
+    /// Parses the first requests of an authenticated client. Parsing needs nothing from the engine,
+    /// so call this before taking the engine lock.
     pub(super) fn parse(&mut self, parser: &mut Parser, buffer: &[u8]) {
         self.is_fresh = self.parse_group(parser, buffer, true).is_ok();
         if !self.is_fresh {
-            // `step` finds the error again.
+            // Ignore the protocol error here: `step` parses the request again and returns the
+            // error.
             parser.restart();
         }
     }
@@ -140,12 +142,13 @@ impl Prefetcher {
         self.hints.prefetch(keyspace, db, keys);
     }
 
-    /// The length of the current request, in bytes.
+    /// Returns the length of the current request, in bytes.
     pub(super) fn len(&self) -> usize {
         self.requests[self.current].len
     }
 
-    /// The current request's arguments; an empty line has none. `buffer` starts with that request.
+    /// Returns the current request's arguments; an empty line has none. `buffer` starts with that
+    /// request.
     #[inline]
     pub(super) fn words<'b>(&'b self, buffer: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
         let request = &self.requests[self.current];

@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use super::Conn;
 
-/// How long such a connection may wait for a reply before it is closed.
+/// How long an admin session, or a client that has quit or disconnected, may wait for the log at a
+/// primary without a lease before its connection is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<S> Conn<S> {
-    /// Ready when the connection is to be closed.
+    /// Becomes ready when the connection has waited too long for the log and must be closed.
     pub(super) fn poll_stall(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let has_left = self.eof || self.session.closing;
         if !(self.session.operator || has_left) || !self.waits_for_log() {
@@ -38,7 +39,7 @@ impl<S> Conn<S> {
         Poll::Pending
     }
 
-    /// Whether a reply waits for its commit, or a request for room in the log.
+    /// Whether a reply is waiting for its commit, or a request is waiting for room in the log.
     fn waits_for_log(&self) -> bool {
         let is_blocked =
             self.blocked.is_some() || self.worker_job.is_some() || self.paused_until.is_some();

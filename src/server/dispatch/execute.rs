@@ -23,7 +23,8 @@ use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, wait};
 
-/// How often a read is tried again while the store has the memory that its reply needs.
+/// How often a read is retried while its reply does not fit because the store is temporarily
+/// holding memory.
 const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a command that has passed all checks.
@@ -59,7 +60,8 @@ pub fn execute(
     let record = core.begin_record();
     let nested = session.in_exec;
 
-    // Discard a refusal from outside any command, such as one met while serving a blocked client.
+    // Clear the flag for a mutation that needed a newer cluster version. It may have been set
+    // outside any command, for example while a blocked client was served.
     core.take_version_refused();
     let exempt = budget::exempt(spec);
     let mut run = |core: &mut EngineState| call_handler(server, core, session, spec, args, out);
@@ -98,7 +100,8 @@ pub fn execute(
         && spec.has(Flags::READONLY)
         && memory::store_is_busy()
     {
-        // Roll back only if a key has expired, because a rollback invalidates every client's cache.
+        // Roll back only if this read changed something by deleting expired data, because a
+        // rollback invalidates every client's cache.
         if core.bytes_since(&savepoint) > 0 {
             core.rollback(savepoint);
         }
@@ -178,7 +181,8 @@ struct HandlerOutcome {
     /// The batch that the reply waits for.
     wait: u64,
     result: Result<(), CommandError>,
-    /// Boxed, because it is large and rare, and every command's result is copied.
+    /// Set if the command must wait before it can reply. It is boxed because it is large and rare,
+    /// and this struct is moved for every command.
     pending: Option<Box<Pending>>,
 }
 
@@ -247,7 +251,8 @@ fn call_handler(
     }
 
     if let Some(handler) = commands::handler(spec.id) {
-        // The command may read or reset the statistics.
+        // Publish this thread's pending counts first, because the command may read or reset the
+        // statistics.
         tally::publish(server);
         let mut exec = Exec {
             server,
@@ -421,7 +426,7 @@ fn feed_monitors(server: &Server, session: &Session, spec: &Spec, args: Args<'_>
     server.monitors.tell(wall_us(), session.db, origin, shown);
 }
 
-/// The wall clock in Unix microseconds, for display only.
+/// Returns the wall clock in Unix microseconds, for display only.
 pub fn wall_us() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)

@@ -12,7 +12,7 @@ use pontoon_engine::command::table::CommandId;
 
 use crate::Server;
 
-/// Collected calls are published when there are this many.
+/// Maximum number of calls that a thread collects before it adds them to the server's statistics.
 const CALLS_MAX: usize = 128;
 
 thread_local! {

@@ -26,8 +26,9 @@ pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> 
     tokio::time::timeout(CLOSE_TIMEOUT, both).await.is_ok()
 }
 
-/// Sent in place of a preamble: the primary has disconnected this client. A node that does not
-/// know the message takes it for an unauthenticated session that closes at once.
+/// A message that the primary sends instead of a preamble, to make the forwarding node disconnect a
+/// client. An older node parses it as the preamble of an unauthenticated session, which closes at
+/// once.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Disconnect {
     /// The client's id.
@@ -45,8 +46,9 @@ impl Disconnect {
     }
 }
 
-/// Asks the node that holds a client's socket to close it. While the client reads nothing, that
-/// node reads nothing either and cannot see the session's stream end.
+/// Asks the forwarding node, over a new connection, to close a client's socket. While the client is
+/// not reading, that node does not read the session's stream either, so it would not notice that
+/// the stream was closed.
 pub(crate) async fn disconnect(server: &Server, client: &Client) {
     // The high bits of an id are the node that accepted the client.
     let node = client.id >> 40;

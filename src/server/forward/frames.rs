@@ -34,7 +34,7 @@ const HEADER_LEN: usize = 5;
 /// The session state that a primary reports between two replies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SessionState {
-    /// Bytes of input that are answered or belong to the blocked request.
+    /// The total number of input bytes whose requests have been answered or are blocked.
     pub consumed: u64,
     /// The last request is blocked, on a key or in WAIT.
     pub blocked: bool,
@@ -65,7 +65,7 @@ fn put_frame(out: &mut BytesMut, kind: u8, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// The frames that reject a session, with an optional reply.
+/// Encodes the frames that reject a session: the reply `bytes` unless it is empty, and then `BYE`.
 pub(super) fn refusal(bytes: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     if !bytes.is_empty() {
@@ -145,9 +145,10 @@ impl StateSender {
         put_frame(&mut self.out.lock(), BYE, &[]);
     }
 
-    /// This node is no longer the primary and cannot confirm the pending replies. Without a
-    /// goodbye the other node treats it as lost, and runs reads again. Only a blocked session is
-    /// closed from here, because an older node would answer it with an error.
+    /// Gives up the session because this node is no longer the primary and cannot confirm the
+    /// pending replies. Normally no `BYE` frame is sent, so the forwarding node treats this node as
+    /// lost and retries the reads. A blocked session does get `BYE`, which closes it, because an
+    /// older forwarding node would answer its request with an error.
     pub(crate) fn abandon(&self) {
         if self.last.as_ref().is_some_and(|state| state.blocked) {
             self.bye();
@@ -261,7 +262,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame, or `None` at the end of the stream. This is cancel safe.
+    /// Returns the next frame, or `None` at the end of the stream. This is cancel safe.
     ///
     /// # Errors
     /// When the read fails or a frame is invalid.

@@ -31,7 +31,8 @@ use crate::limits::RELAY_TAIL_MAX;
 /// How long a former primary with outstanding replies may send nothing before it counts as lost.
 const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Bytes of the connection to the primary: its TLS state, and a buffer for each direction.
+/// Estimated memory of one connection to the primary, in bytes: its TLS state and a buffer for each
+/// direction.
 const UPSTREAM_BYTES: usize = 22 * 1024;
 
 /// The state of a session after forwarding has stopped.
@@ -66,7 +67,8 @@ pub(super) struct Pipe {
     client_closed: bool,
     /// The request that is blocked at the primary, if it may be sent again.
     blocked_read: Option<BlockedRead>,
-    /// When the primary's last data was passed on; `None` while the client has yet to take it.
+    /// When data from the primary was last written to the client; `None` while such a write is in
+    /// progress.
     heard_at: Option<Instant>,
 }
 
@@ -131,7 +133,7 @@ impl Pipe {
         Ok(())
     }
 
-    /// Bytes that forwarding the session takes on this node.
+    /// Estimates the memory that forwarding this session uses on this node, in bytes.
     fn bytes(&self) -> usize {
         let requests = self
             .tail
@@ -353,7 +355,8 @@ async fn primary_replaced(server: &Server, node: u64, pipe: &Mutex<Pipe>) {
         let heard_at = pipe.lock().heard_at;
         let timed_out =
             heard_at.is_some_and(|at| at.max(since).elapsed() >= FORMER_PRIMARY_TIMEOUT);
-        // After a switchover, the former primary reports that its early replies were committed.
+        // If the client has seen uncommitted writes, keep waiting until the timeout: after a
+        // switchover, the former primary still reports that those writes were committed.
         let is_exposed = pipe.lock().state.capabilities.exposed;
         if timed_out || !is_exposed && pipe.lock().is_settled() {
             return;

@@ -10,8 +10,8 @@ use pontoon_engine::command::table::{self, CommandId, Flags, Spec};
 use pontoon_engine::command::{Args, blocking};
 use pontoon_resp::{Parser, put_request};
 
-/// Calls `visit` with the arguments of each complete request while it returns true. Returns false
-/// if `visit` did, or on a protocol error.
+/// Calls `visit` with the arguments of each complete request in `input`. Stops and returns false as
+/// soon as `visit` returns false or a protocol error occurs.
 fn all_requests(mut input: &[u8], mut visit: impl FnMut(Args<'_>) -> bool) -> bool {
     let mut parser = Parser::new();
     loop {
@@ -38,8 +38,9 @@ pub(crate) fn starts_with_blocking(input: &[u8]) -> bool {
     blocks
 }
 
-/// Whether all of `input` may be sent again. An incomplete request at its end has not run.
-/// `in_multi`: a transaction was open before it, and its queue may hold writes.
+/// Whether all requests in `input` are safe to send again. An incomplete request at the end is
+/// safe, because it has not run. `in_multi` means that a transaction was already open before
+/// `input`, so an EXEC could run queued writes.
 pub(super) fn is_repeatable(input: &[u8], in_multi: bool) -> bool {
     all_requests(input, |args| {
         table::resolve(args).is_ok_and(|spec| match spec.id {
@@ -55,8 +56,9 @@ fn reads_from_now(args: Args<'_>) -> bool {
     args.iter().any(|arg| *arg == b"$")
 }
 
-/// Commands without the READONLY flag that change nothing but the session, which is restored to
-/// its state before them.
+/// Whether a command without the READONLY flag changes nothing except, at most, the session's
+/// state. Such a command is safe to repeat, because the next primary starts from the session state
+/// that was reported before the command ran.
 fn changes_only_the_session(spec: &Spec) -> bool {
     let container = spec.container.map_or(spec, |id| id.spec());
     matches!(container.full_name, "command" | "pubsub")
@@ -113,7 +115,8 @@ pub(super) struct BlockedRead {
 }
 
 impl BlockedRead {
-    /// The last request of `input`, which has just blocked, if it may be sent again.
+    /// Returns the last request of `input`, which has just blocked, if it is an XREAD that is safe
+    /// to send again.
     pub(super) fn last_of(input: &[u8]) -> Option<BlockedRead> {
         let mut last = None;
         let parsed = all_requests(input, |args| {
@@ -127,7 +130,7 @@ impl BlockedRead {
         })
     }
 
-    /// The request with what is left of its timeout at `now`.
+    /// Encodes the request with its BLOCK timeout reduced to the time that remains at `now`.
     pub(super) fn request(mut self, now: Instant) -> Vec<u8> {
         // Every option before STREAMS has one value.
         let options = self.args[1..].chunks_exact_mut(2);

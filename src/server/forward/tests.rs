@@ -31,7 +31,7 @@ fn pipe(sent: &[u8]) -> Pipe {
     pipe
 }
 
-/// The input that is run again without the primary, or `None` if the connection is closed.
+/// Returns the input that is run again without the primary, or `None` if the connection is closed.
 fn returned_input(pipe: Pipe, handed_back: bool) -> Option<BytesMut> {
     match pipe.end(handed_back.then(Bytes::new)) {
         After::Over => None,
@@ -39,7 +39,7 @@ fn returned_input(pipe: Pipe, handed_back: bool) -> Option<BytesMut> {
     }
 }
 
-/// A session whose last request is blocked at the primary.
+/// Creates a session whose last request is blocked at the primary.
 fn blocked(requests: &str) -> Pipe {
     let mut pipe = pipe(requests.as_bytes());
     pipe.answered(requests.len() as u64, true).unwrap();

@@ -30,10 +30,11 @@ use crate::{Session, dispatch};
 
 /// The offset is saved after this many bytes of the stream, even if they contain no change.
 const SAVE_OFFSET_INTERVAL_BYTES: u64 = 4096;
-/// Characters of an unapplied change's name, key and error that are recorded, each.
+/// Maximum number of characters recorded for each of an unapplied change's command name, key and
+/// error.
 const SHOWN_LEN_MAX: usize = 120;
-/// Bytes of changes that are received or applied without asking the memory budget, so that the
-/// source's deletes still arrive when memory is short.
+/// Maximum bytes of changes that are received or applied without checking the memory budget, so
+/// that the source's deletes still arrive when memory is short.
 const UNCHECKED_LEN: usize = 4 * memory::STEP;
 
 /// An event from the source, with the stream's offset and database after it.
@@ -50,7 +51,7 @@ pub(super) struct Follower {
     timeout: Duration,
     /// This attempt has started a full sync and not finished it.
     in_full_sync: bool,
-    /// The kinds of dropped state that were logged.
+    /// The kinds of unsupported source state for which `log_dropped` has already logged a warning.
     logged: Vec<&'static str>,
 }
 
@@ -194,7 +195,8 @@ impl Follower {
             }
             ensure!(heard_at.elapsed() < self.timeout, "the source timed out");
 
-            // A change is copied into the keyspace, the log and the store's rows.
+            // Wait for three times the received bytes, because a change is copied into the
+            // keyspace, the log and the store's rows.
             let before = std::mem::replace(&mut received, len + unparsed_len(source));
             if received > UNCHECKED_LEN && memory::crosses_step(before, received) {
                 self.access.wait_for_memory(3 * received)?;
@@ -242,8 +244,8 @@ impl Follower {
         }
     }
 
-    /// Rewrites a change for Pontoon. One without an effect is emptied rather than removed, which
-    /// preserves the boundaries of its transaction.
+    /// Rewrites a change into a form that Pontoon accepts. A change without an effect is emptied
+    /// rather than removed, which preserves the boundaries of its transaction.
     fn translate(&mut self, change: &mut Change) {
         if let Some(what) = dropped(&change.words) {
             self.log_dropped(what);
@@ -365,7 +367,8 @@ impl Follower {
         Ok((core.batch(), count))
     }
 
-    /// Applies one change. One that can never be applied is counted and reported.
+    /// Applies one change from the source. A change that can never be applied is skipped, and
+    /// recorded as unapplied.
     ///
     /// # Errors
     /// When the change needs a newer cluster version or more memory. It is not lost: replication
@@ -418,14 +421,16 @@ impl Drop for Follower {
 }
 
 /// Fails if a batch of many changes, which has grown from `before` to `after` bytes, has used up
-/// the free memory. The check of each single change would not notice.
+/// the free memory. The memory check for each single change does not notice many small changes
+/// adding up.
 fn check_growth(before: usize, after: usize) -> anyhow::Result<()> {
     let checks_budget = before > UNCHECKED_LEN && memory::crosses_step(before, after);
     ensure!(!checks_budget || memory::fits(UNCHECKED_LEN), NO_MEMORY);
     Ok(())
 }
 
-/// Counts a change or key that could not be applied, in the batch that moves the position past it.
+/// Records a change or key that could not be applied. The record is part of the current batch, so
+/// it commits no later than the replication offset that skips the change.
 pub(super) fn record_unapplied(core: &mut EngineState, args: &[&[u8]], reason: &str) {
     let escape = |bytes: &[u8]| -> String {
         let escaped = bytes.escape_ascii().take(SHOWN_LEN_MAX);
@@ -451,7 +456,8 @@ fn new_session(access: &EngineAccess) -> Session {
     session.authenticated = true;
     session.operator = true;
     session.source = true;
-    // With `in_exec`, commands never block, and `apply_batch` decides where a unit ends.
+    // With `in_exec`, commands never block, and `apply_batch` decides which commands form one
+    // transaction for this service's own replicas.
     session.in_exec = true;
     session
 }
@@ -472,7 +478,7 @@ fn put_row(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<
     core.ctx(0).apply(row).map_err(to_anyhow)
 }
 
-/// The command of a change, if it is one that Redis sends to its replicas.
+/// Returns the command of a change, if it is one that Redis sends to its replicas.
 fn spec_of(change: &Change) -> Option<&'static Spec> {
     let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
     if args.is_empty() {

@@ -111,8 +111,8 @@ impl Follower {
     }
 }
 
-/// Writes the copy to a file while validating it. Returns the database in which the following
-/// stream starts.
+/// Writes the source's RDB data to `file` while validating it. Returns the database that is
+/// selected at the start of the replication stream that follows.
 fn receive(access: &EngineAccess, source: &mut Source, file: &File) -> anyhow::Result<u32> {
     let databases = access.engine()?.ks.selectable();
     let mut tee = Tee {

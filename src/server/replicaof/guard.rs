@@ -21,7 +21,7 @@ use crate::{Server, dispatch};
 
 /// How long a read from the source, or any other wait, blocks before it checks for a halt.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the source's data waits for memory. Beyond: replication fails, and is retried.
+/// How long the replication thread waits for free memory before the attempt fails and is retried.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) const NO_MEMORY: &str =
@@ -115,7 +115,7 @@ impl EngineAccess {
     /// Waits until `bytes` of memory are free. The engine must not be locked.
     ///
     /// # Errors
-    /// After [`MEMORY_TIMEOUT`].
+    /// When the memory is not free within [`MEMORY_TIMEOUT`], or the thread is halted.
     pub(super) fn wait_for_memory(&self, bytes: usize) -> anyhow::Result<()> {
         let since = std::time::Instant::now();
         while !memory::fits(bytes) {

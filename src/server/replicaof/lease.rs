@@ -32,12 +32,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The lease of the current or the most recent import.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lease {
-    /// Chosen by the importer.
+    /// The lease's id, which the importer chooses.
     id: u64,
     /// When the lease expires, in cluster time.
     until_ms: u64,
     suspends_expiry: bool,
-    /// Keys and changes that the importer could not apply.
+    /// The number of keys and changes that the importer could not apply.
     pub unapplied: u64,
 }
 
@@ -60,7 +60,8 @@ impl Lease {
         self.until_ms > core.now_ms()
     }
 
-    /// Encodes the row. [`pontoon_keyspace::Keyspace::imports`] reads its first number.
+    /// Encodes the lease for the system table. The first number is the time until which expiry is
+    /// suspended, which [`pontoon_keyspace::Keyspace::imports`] reads.
     fn encode(&self) -> String {
         let suspended_until = self.until_ms * u64::from(self.suspends_expiry);
         let until = self.until_ms;
@@ -78,7 +79,8 @@ fn put(row: &str) -> Mutation<'_> {
     }
 }
 
-/// `BEGIN id suspend-expiry(0|1)`, `RENEW id unapplied` or `END id unapplied`.
+/// Handles REPLCONF IMPORT. `args` is `BEGIN id suspend-expiry(0|1)`, `RENEW id unapplied` or `END
+/// id unapplied`.
 pub fn command(exec: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let &[verb, id, value] = args else {
         return Err(CommandError::SYNTAX);
@@ -135,7 +137,8 @@ pub(super) async fn release_on_disconnect(server: Weak<Server>) {
         let mut core = server.engine.locked().await;
         let holder = *importer.borrow();
         let is_connected = holder.is_some_and(|id| server.clients.get(id).is_some());
-        // During a switchover nothing may be written, and the holder moves to the next primary.
+        // Keep the lease while its holder is connected. Keep it during a switchover too, when
+        // nothing may be written and the holder moves to the next primary.
         if core.leading_role() && (is_connected || server.engine.pause.active()) {
             continue;
         }

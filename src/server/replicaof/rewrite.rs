@@ -35,19 +35,20 @@ pub fn rewrite(words: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// Whether a change, not yet rewritten, leaves the data that Pontoon keeps as it is. Such a change
-/// must be left out.
+/// Whether a change has no effect on the data that Pontoon stores, in which case it must be
+/// skipped. Call this before [`rewrite`].
 pub fn has_no_effect(words: &[Vec<u8>]) -> bool {
     match words {
-        // Redis replaces `*` by the new entry's ID. It stays only if the message was a duplicate,
-        // which the source did not add.
+        // When Redis replicates XADD, it replaces `*` with the new entry's ID. The `*` remains only
+        // if the message was a duplicate, which the source did not add.
         [name, ..] if is(name, "xadd") => producer_option(words).is_some_and(|(_, id)| id == b"*"),
         [name, ..] => is(name, "xcfgset") || is(name, "xidmprecord"),
         [] => false,
     }
 }
 
-/// Names the state in a change, not yet rewritten, that Pontoon does not keep.
+/// Returns a description of the state in a change that Pontoon does not store, if there is any.
+/// Call this before [`rewrite`].
 pub fn dropped(words: &[Vec<u8>]) -> Option<&'static str> {
     match words {
         [name, ..] if is(name, "xadd") => producer_option(words).map(|_| PRODUCER_STATE),
@@ -66,7 +67,9 @@ fn is_restore(name: &[u8]) -> bool {
     is(name, "restore") || is(name, "restore-asking")
 }
 
-/// A SET is sent only if its condition held, and Redis accepts combinations that Pontoon does not.
+/// Removes the options IFEQ, IFNE, IFDEQ and IFDNE from a SET, because Redis accepts combinations
+/// that Pontoon does not. This is safe because a source replicates a SET only if its condition was
+/// met.
 fn remove_value_conditions(words: &mut Vec<Vec<u8>>) {
     const CONDITIONS: [&str; 4] = ["ifeq", "ifne", "ifdeq", "ifdne"];
     let mut at = 3;
@@ -79,7 +82,8 @@ fn remove_value_conditions(words: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// The words of an XADD's IDMP or IDMPAUTO option, and the entry's ID.
+/// Finds the IDMP or IDMPAUTO option of an XADD. Returns the option's range in `words`, and the
+/// entry's ID.
 fn producer_option(words: &[Vec<u8>]) -> Option<(Range<usize>, &[u8])> {
     let mut at = 2;
     let mut option = None;
@@ -102,8 +106,9 @@ fn producer_option(words: &[Vec<u8>]) -> Option<(Range<usize>, &[u8])> {
     }
 }
 
-/// Redis 8.8 accepts options after the fields, each of `width` words, and sends them on in that
-/// order. Valkey and Pontoon accept them only before.
+/// Moves the options that follow a FIELDS list to before it. `width` is the number of words per
+/// field. Redis 8.8 accepts and replicates options after the fields, but Valkey and Pontoon accept
+/// them only before.
 fn move_options_before_fields(words: &mut [Vec<u8>], width: usize) {
     let Some(at) = (2..words.len()).find(|&at| is(&words[at], "fields")) else {
         return;
@@ -116,7 +121,8 @@ fn move_options_before_fields(words: &mut [Vec<u8>], width: usize) {
     }
 }
 
-/// Without options HSETEX is HSET, which an import can split if it has too many arguments.
+/// Rewrites an HSETEX without options as the equivalent HSET, which an import can split if it has
+/// too many arguments.
 fn hsetex_to_hset(words: &mut Vec<Vec<u8>>) {
     if words.len() > 4 && is(&words[2], "fields") {
         words[0] = b"HSET".to_vec();
@@ -124,8 +130,9 @@ fn hsetex_to_hset(words: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// Every server stamps DUMP payloads with its own RDB version, even if the encoding is an old one.
-/// Restamps an intact payload whose type byte is `known`, so that future versions are accepted too.
+/// Lowers the RDB version of a DUMP payload to Pontoon's, if the payload is intact and its type
+/// byte is `known`. Servers write their own RDB version even for an old encoding, so payloads from
+/// newer servers would otherwise be rejected.
 fn downgrade(dump: &mut Vec<u8>, known: impl Fn(u8) -> bool) {
     if let Some((version, body)) = payload::open_any(dump)
         && version > rdb::VERSION

@@ -206,8 +206,8 @@ fn invalid_input_from_the_source_loses_no_data() {
     send_copy(&mut stream, &["set k v"]);
     wait_for_reply(&mut shell, "get k", "\"v\"");
 
-    // Failing changes are counted, and so are commands that Redis never replicates, which do not
-    // run.
+    // Changes that fail are counted as errors. So are commands that Redis never replicates, such as
+    // CONFIG SET, which are not run.
     send_changes(
         &mut stream,
         &[
@@ -339,7 +339,7 @@ fn a_value_of_an_unsupported_type_is_skipped_and_reported() {
     shell.run(&format!("replicaof 127.0.0.1 {}", source.port()));
     let (_, mut stream) = source.accept_replica();
 
-    // An array, an empty set and a string.
+    // Three keys in RDB format: an array (the unsupported type), an empty set and a string.
     let keys = b"\x1c\x01a\x01\x00\x00\x03\x01x\x02\x01e\x00\x00\x01k\x01v";
     send_redis_8_copy(&mut stream, keys);
     wait_for_reply(&mut shell, "get k", "\"v\"");

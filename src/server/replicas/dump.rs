@@ -30,11 +30,12 @@ use super::scratch::Scratch;
 use super::source::{Checkpoint, Cursor};
 use crate::commands::info::REDIS_VERSION;
 
-/// The bytes that end an RDB file: its last opcode and the checksum.
+/// Length in bytes of an RDB file's trailer: the EOF opcode and the checksum.
 pub(super) const RDB_END_LEN: usize = 9;
-/// Bytes that are encoded or checksummed in one step.
+/// Number of bytes that are encoded or checksummed in one step.
 const PIECE_LEN: usize = 16 * 1024;
-/// Rows that a cursor steps over before it seeks instead, which costs a read in every run.
+/// Maximum number of rows that a cursor skips one by one before it seeks instead. A seek costs a
+/// read in every sorted run of the store.
 const STEPS_BEFORE_SEEK: usize = 16;
 
 /// The destination of a copy.
@@ -52,7 +53,7 @@ pub(super) struct Format {
     pub limits: Limits,
 }
 
-/// The header fields of a copy made at this time, for [`Writer::with_dialect`].
+/// Returns the header fields of a copy made at this time, for [`Writer::with_dialect`].
 pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
     [
         ("redis-ver", REDIS_VERSION),
@@ -65,7 +66,8 @@ pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
 /// A checkpoint, with the information that is needed before its first byte can be written.
 pub(super) struct Dump<'a> {
     checkpoint: &'a dyn Checkpoint,
-    /// The database of each slot that was swapped.
+    /// Maps a storage slot (the database prefix of a key's row) to its database number. Only slots
+    /// that SWAPDB has moved need an entry.
     databases: BTreeMap<u32, u32>,
     /// Each database's number of keys and of expiring keys.
     sizes: BTreeMap<u32, (u64, u64)>,
@@ -74,7 +76,9 @@ pub(super) struct Dump<'a> {
 }
 
 impl<'a> Dump<'a> {
-    /// Reads the keys. At most `sort_limit` bytes of them are sorted in memory.
+    /// Scans the checkpoint's keys to count them per database, sort the keys that have element
+    /// rows, and find features that need a newer RDB format. At most `sort_limit` bytes of keys are
+    /// sorted in memory.
     pub(super) fn survey(
         checkpoint: &'a dyn Checkpoint,
         scratch: &'a Scratch,
@@ -149,12 +153,12 @@ impl<'a> Dump<'a> {
         Ok(found)
     }
 
-    /// The number of keys.
+    /// Returns the number of keys.
     pub(super) fn keys(&self) -> u64 {
         self.sizes.values().map(|size| size.0).sum()
     }
 
-    /// Reads a key's row. `name` is the row's key after [`rows::KEY`].
+    /// Decodes a key's row. `name` is the row's key without the prefix [`rows::KEY`].
     fn key<'r>(&self, name: &'r [u8], value: &'r [u8]) -> io::Result<Key<'r>> {
         let (slot, name) = name.split_first_chunk().ok_or_else(corrupt)?;
         let slot = u32::from_be_bytes(*slot);
@@ -203,7 +207,8 @@ impl<'a> Dump<'a> {
         Ok(len)
     }
 
-    /// Writes the size of each database, and the keys whose value is in their own row.
+    /// Writes the size of each database, and the string keys whose value is stored directly in the
+    /// key's row.
     fn write_strings(&self, file: &mut Encoder<'_, '_>) -> io::Result<()> {
         let mut db = None;
         each_key(self.checkpoint, |name, value| {
@@ -222,7 +227,8 @@ impl<'a> Dump<'a> {
     }
 }
 
-/// Visits each key's row with its deltas applied. The name is the row's key after [`rows::KEY`].
+/// Calls `visit` for each key's row, after applying the partial updates (deltas) stored for it.
+/// `visit` receives the row's key without the prefix [`rows::KEY`], and its value.
 fn each_key(
     checkpoint: &dyn Checkpoint,
     mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
@@ -266,7 +272,7 @@ fn fixed<const N: usize>(bytes: &[u8]) -> io::Result<[u8; N]> {
 /// A cursor that only moves forward, and sees the rows of one prefix at a time.
 struct Scan<'a> {
     cursor: Box<dyn Cursor + 'a>,
-    /// Empty until the first call of `enter`.
+    /// The key prefix of the rows being scanned. It is empty until the first call of `enter`.
     prefix: Vec<u8>,
 }
 
@@ -295,7 +301,7 @@ impl<'a> Scan<'a> {
         self.skip_to(&[])
     }
 
-    /// Moves past the rows whose name after the prefix is below `name`.
+    /// Advances to the first row whose key is at least the prefix followed by `name`.
     fn skip_to(&mut self, name: &[u8]) -> io::Result<()> {
         for _ in 0..STEPS_BEFORE_SEEK {
             let is_below = |key: &[u8]| match key.strip_prefix(&self.prefix[..]) {
@@ -310,7 +316,8 @@ impl<'a> Scan<'a> {
         self.cursor.seek(&[&self.prefix[..], name].concat())
     }
 
-    /// The current row's name after the prefix, and its value; `None` after the prefix's last row.
+    /// Returns the current row's name after the prefix, and its value; `None` after the prefix's
+    /// last row.
     fn row(&self) -> Option<(&[u8], &[u8])> {
         let (key, value) = self.cursor.row()?;
         Some((key.strip_prefix(&self.prefix[..])?, value))
@@ -441,7 +448,8 @@ impl Elements<'_> {
             file.step()?;
             self.ahead.advance()?;
         }
-        // No key has an empty collection, and a server would skip one without an error.
+        // Empty collections are never stored, so this is corruption. Report it here, because a
+        // server that loads the file would silently skip the key.
         if len == 0 { Err(corrupt()) } else { Ok(len) }
     }
 
@@ -513,7 +521,8 @@ impl Elements<'_> {
         file.zeros(len - written)
     }
 
-    /// Writes a stream. Its nodes are encoded twice, because their number must precede them.
+    /// Writes a stream. Its listpack nodes are encoded twice, first only to count them, because RDB
+    /// stores the number of nodes before the nodes.
     fn write_stream(
         &mut self,
         key: &Key<'_>,
@@ -556,7 +565,8 @@ fn read_stream(
     let mut growth = Growth::default();
 
     while let Some((name, value)) = rows.row() {
-        // Groups follow the last entry, so none is dropped here.
+        // Pass on the entries read so far and start a new `Stream`. This loses no consumer groups,
+        // because their rows come after the last entry.
         if name.first() == Some(&streams::ENTRY) && bytes >= PIECE_LEN {
             take(&stream, &mut file.piece);
             let header = stream.header;

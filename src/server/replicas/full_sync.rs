@@ -36,7 +36,8 @@ use crate::limits::{REPLICA_COPIES_MAX, REPLICA_SORT_MAX, REPLICAS_MAX};
 
 /// How long a client has to read an error reply before it is disconnected.
 const ERROR_DELAY: Duration = Duration::from_secs(1);
-/// The memory of one copy: RocksDB's cache and cursors, the sorted keys and the held writes.
+/// Bytes of memory reserved for one full copy: RocksDB's cache and cursors, the sorted keys and the
+/// buffered replication stream.
 const COPY_MEMORY: usize = 24 << 20;
 
 /// Where a node's full copies come from.
@@ -49,7 +50,7 @@ pub(super) struct CopySource {
     pub running: AtomicUsize,
 }
 
-/// A unit of a limited count, which is released on drop.
+/// A permit that increments a bounded counter when it is taken, and decrements it when dropped.
 struct Permit<'a>(&'a AtomicUsize);
 
 impl Permit<'_> {
@@ -75,17 +76,20 @@ pub(super) struct FullSync {
     /// The replica used PSYNC, so it gets the replication ID and offset.
     pub is_psync: bool,
     pub timeout: Duration,
-    /// The era and number of a batch that was proposed after the request. Its commit proves that
-    /// this node was the primary then, and that all writes that were not recorded are committed.
+    /// The era and number of a batch that was proposed after the SYNC or PSYNC request. Its commit
+    /// proves that this node was still the primary, and that all writes from before the stream's
+    /// recording started are committed, so that the copy includes them.
     pub batch: (u64, u64),
     pub reply: Arc<ReplySlot>,
 }
 
 impl FullSync {
-    /// Sends the copy and the stream that was held back. Blocks.
+    /// Sends the full copy, and then the writes that were buffered meanwhile. Blocks until both are
+    /// sent or the sync fails.
     pub(super) fn run(self) {
         let mut has_started = false;
-        // A thread outlives its client while the store is too busy to make its checkpoint.
+        // Limit the threads separately from the replicas, because a thread outlives its client
+        // while the store is too busy to create its checkpoint.
         let permit = Permit::take(&self.copies.threads, 2 * REPLICAS_MAX);
         let sent = match &permit {
             Some(_) => self.send_all(&mut has_started),
@@ -148,7 +152,7 @@ impl FullSync {
         let scratch = link.scratch;
         let checkpoint = self.copies.checkpoints.open(&scratch.checkpoint())?;
         let dump = Dump::survey(&*checkpoint, scratch, REPLICA_SORT_MAX, link)?;
-        // From here on the memory is allocated, and therefore measured.
+        // The copy has now allocated its memory, so the budget sees it without the reservation.
         drop(reservation);
 
         let dialect = self.announced.dialect(dump.additions);
@@ -185,8 +189,9 @@ impl FullSync {
         let bytes = dump.write(&format, link)?;
         link.write_all(eof_marker.as_bytes())?;
 
-        // The last bytes are the request's reply, so the client is unblocked before it has them.
-        // They start with an opcode, which the connection cannot mistake for an error.
+        // Deliver the file's trailer as the reply to the blocked SYNC or PSYNC, so that the
+        // connection is unblocked before the replica has the whole file. The trailer starts with
+        // the EOF opcode, which the connection cannot mistake for an error reply.
         self.deliver(&link.finish_copy(RDB_END_LEN + eof_marker.len())?);
         let ms = started.elapsed().as_millis() as u64;
         tracing::info!(addr, bytes, ms, "full sync sent");
@@ -290,7 +295,8 @@ fn not_primary() -> io::Error {
     io::Error::other("the connection was closed, or this node is no longer the primary")
 }
 
-/// Discards the copy, in the pass that finds its length for a client that must know it first.
+/// An output that discards its bytes. It is used to measure the copy for a client that needs the
+/// length before the data.
 struct Counter<'a, 'b>(&'a mut Link<'b>);
 
 impl Write for Counter<'_, '_> {

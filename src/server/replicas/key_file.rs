@@ -11,7 +11,7 @@ use super::scratch::Scratch;
 
 pub(super) struct KeyFile<'a> {
     scratch: &'a Scratch,
-    /// Created with the first run.
+    /// `None` until the first sorted run of keys is written.
     file: Option<File>,
 }
 
@@ -41,7 +41,7 @@ impl Spill for KeyFile<'_> {
     }
 }
 
-/// The unread part of a run on disk.
+/// A reader for the unread part of one sorted run of keys in the file.
 struct Run<'a> {
     file: &'a File,
     range: Range<u64>,

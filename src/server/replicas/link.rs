@@ -26,24 +26,27 @@ use super::throttle::Throttle;
 use crate::Server;
 use crate::limits::{REPLICA_BACKLOG_MAX, REPLICA_HELD_MAX, REPLICA_SPILL_MAX};
 
-/// Bytes that are handed to the connection at once.
+/// Number of bytes that are queued for the replica's connection in one message.
 const CHUNK: usize = 32 * 1024;
-/// Bytes that may wait for the connection to take them.
+/// Maximum bytes queued for the connection before the sending thread waits for it to catch up.
 const WINDOW: usize = 8 * CHUNK;
-/// Bytes of the copy that are held back. A newline cannot be sent inside the RDB data, so one of
-/// these is sent instead while a huge value is being counted.
+/// Number of bytes of the copy that are held back for use as keep-alives. The usual keep-alive, a
+/// newline, cannot be sent inside the RDB data, so one held-back byte is sent instead while the
+/// elements of a huge value are being counted.
 const RESERVE: usize = 4096;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a waiting thread checks the replica.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The number of bytes that the connection has yet to take, and the thread that waits for that.
+/// The number of queued bytes that the connection has not consumed yet, and the thread to wake when
+/// that number drops.
 struct Unsent {
     bytes: AtomicUsize,
     sender: Thread,
 }
 
-/// Bytes that wake the sender when the connection has taken them.
+/// A queued piece of data. The connection drops it after consuming it, which wakes the sending
+/// thread.
 struct Chunk(Vec<u8>, Arc<Unsent>);
 
 impl AsRef<[u8]> for Chunk {
@@ -71,7 +74,8 @@ pub(super) struct Link<'a> {
     sent_at: Instant,
     /// The part of the copy that has not been sent.
     buffer: Vec<u8>,
-    /// A part of the reply has been sent, so it is too late for newlines or an error reply.
+    /// Part of the reply has been sent, so it is too late for keep-alive newlines or an error
+    /// reply.
     pub has_started: bool,
     /// The parts of the stream on disk, oldest first, with their lengths.
     files: VecDeque<(PathBuf, u64)>,
@@ -159,7 +163,8 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    /// Waits until `is_done`, for as long as the replica reads or sends something.
+    /// Waits until `is_done` returns true. Fails if the replica neither reads nor sends anything
+    /// for repl-timeout.
     pub(super) fn wait_for_replica(
         &mut self,
         is_done: impl Fn(&Link<'_>) -> bool,
@@ -184,13 +189,13 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    /// Waits until at most `len` bytes are left for the connection to take.
+    /// Waits until at most `len` bytes remain queued for the connection.
     fn drain(&mut self, len: usize) -> io::Result<()> {
         self.wait_for_replica(|link| link.unsent.bytes.load(Acquire) <= len)
     }
 
-    /// Sends the rest of the copy but for its last `len` bytes, which it returns. Whatever is given
-    /// to the connection afterwards follows the bytes that were sent.
+    /// Sends the rest of the copy except its last `len` bytes, which are returned. Waits until the
+    /// connection has consumed the queue, so that nothing passed to it later can overtake the copy.
     pub(super) fn finish_copy(&mut self, len: usize) -> io::Result<Vec<u8>> {
         self.send_buffer(len);
         let last = std::mem::take(&mut self.buffer);
@@ -198,9 +203,10 @@ impl<'a> Link<'a> {
         Ok(last)
     }
 
-    /// Sends the stream that was held back, after which the replica gets each write directly. It is
-    /// paced like the copy only while the backlog shrinks by a third of what is sent, so it ends at
-    /// any write rate that the link can exceed.
+    /// Sends the writes that were buffered during the copy, after which the replica gets each write
+    /// directly. Sending is throttled only while the backlog shrinks by at least a third of the
+    /// bytes sent. The replica therefore catches up whenever the network is faster than the rate of
+    /// new writes.
     pub(super) fn catch_up(&mut self) -> io::Result<()> {
         let mut backlog_max = self.replica.spilled.load(Relaxed) + REPLICA_HELD_MAX as u64;
         while let Some((path, len)) = self.files.pop_front() {

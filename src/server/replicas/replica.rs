@@ -27,9 +27,10 @@ const VALKEY_FIELD_EXPIRY: u8 = 9;
 pub(crate) struct ReplicaCapabilities {
     /// `capa eof`: the client accepts a copy whose length is not known in advance.
     pub eof: bool,
-    /// `capa pontoon`.
+    /// `capa pontoon`: the client is Pontoon, which can load every RDB format that this node
+    /// writes.
     pub pontoon: bool,
-    /// The major number of `version`, which only Valkey sends.
+    /// The major version from REPLCONF VERSION, which only Valkey sends.
     pub valkey: Option<u8>,
 }
 
@@ -37,13 +38,13 @@ pub(crate) struct ReplicaCapabilities {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Additions {
     pub field_expiry: bool,
-    /// Pending stream entries without a consumer.
+    /// The data has pending stream entries without a consumer.
     pub released_entries: bool,
 }
 
 impl ReplicaCapabilities {
-    /// The oldest format that can transfer the data to this client. Redis does not announce its
-    /// version, so it gets no format that only Redis 8.8 can load.
+    /// Returns the oldest format that can transfer the data to this client. Redis does not announce
+    /// its version, so it gets no format that only Redis 8.8 can load.
     pub(super) fn dialect(self, additions: Additions) -> Result<Dialect, String> {
         match self.valkey {
             _ if self.pontoon && additions.released_entries => Ok(Dialect::Redis88),
@@ -58,9 +59,9 @@ impl ReplicaCapabilities {
     }
 }
 
-/// Where the units of the stream go.
+/// What is done with new bytes of the replication stream for one replica.
 enum Feed {
-    /// They are dropped: the replica's copy will include them, or it wants no stream.
+    /// The bytes are dropped: the replica's copy will include these writes, or it wants no stream.
     Off,
     Held(Vec<u8>),
     Direct,
@@ -82,10 +83,11 @@ pub(super) struct Replica {
     pub port: u16,
     /// False if the client wants only the copy.
     pub wants_stream: bool,
-    /// The number of the last unit executed before the request. The replica gets only later ones.
+    /// The sequence number of the last unit (replicated request or transaction) that was executed
+    /// before the SYNC or PSYNC. The replica gets only later units.
     pub from: u64,
     feed: Mutex<Feed>,
-    /// Bytes of the stream so far.
+    /// The total bytes of the replication stream that were passed to `feed`.
     fed: AtomicU64,
     pub state: Mutex<State>,
     /// The offset from the last REPLCONF ACK, if there was one.
@@ -119,8 +121,9 @@ impl Replica {
         self.disconnected.load(Relaxed) || self.client.killed()
     }
 
-    /// Counts `len` more bytes of the stream, and returns how many may now wait in memory. Without
-    /// free memory, only a replica that keeps up stays connected.
+    /// Adds `len` to the bytes fed, and returns the maximum bytes of the stream that may now be
+    /// buffered in memory. The limit is much lower while memory is short, so that only a replica
+    /// that keeps up stays connected.
     fn backlog_max(&self, len: usize) -> usize {
         let before = self.fed.fetch_add(len as u64, Relaxed) as usize;
         if memory::crosses_step(before, before + len) && !memory::fits(memory::STEP) {
@@ -149,7 +152,8 @@ impl Replica {
         }
     }
 
-    /// Starts buffering the stream, after `first`. Called once the copy's content is fixed.
+    /// Starts buffering the stream, with `first` as the buffer's initial content. Called when the
+    /// checkpoint for the replica's copy is started.
     pub(super) fn hold(&self, first: Vec<u8>) {
         *self.feed.lock() = Feed::Held(first);
     }
@@ -162,7 +166,8 @@ impl Replica {
         }
     }
 
-    /// Sends the stream that is held in memory, and everything after it directly.
+    /// Sends the part of the stream that is buffered in memory, and switches to sending new writes
+    /// directly.
     pub(super) fn go_online(&self) {
         let mut feed = self.feed.lock();
         if let Feed::Held(held) = std::mem::replace(&mut *feed, Feed::Direct)
@@ -197,8 +202,8 @@ pub(crate) struct ReplicaStatus {
     pub port: u16,
     state: State,
     pub offset: u64,
-    /// Until the replica has caught up: the bytes of the copy sent, and of the stream still
-    /// waiting.
+    /// The bytes of the copy sent so far, and the bytes of the stream that are still buffered.
+    /// `None` once the replica has caught up.
     syncing: Option<(u64, u64)>,
 }
 

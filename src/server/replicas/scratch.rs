@@ -12,11 +12,11 @@ use pontoon_common::delete_scheduler;
 use pontoon_common::disk_space::{DiskSpace, Space};
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
 
-/// Bytes of a temporary file between two syncs. If the system wrote them all at once later, the
-/// log's syncs would wait behind them.
+/// Number of bytes written to a temporary file between two syncs. If the kernel flushed the whole
+/// file at once later, the log's syncs would have to wait for it.
 const SYNC_BYTES: u64 = 1024 * 1024;
-/// Free bytes above the disk's low mark that temporary files leave alone. The free space is
-/// measured only now and then.
+/// Bytes that temporary files must leave free above the threshold for a nearly full disk. The
+/// margin is needed because free space is measured only periodically.
 const MARGIN: u64 = 32 * 1024 * 1024;
 
 const CHECKPOINT: &str = "checkpoint";
@@ -25,7 +25,8 @@ const CHECKPOINT: &str = "checkpoint";
 pub(super) struct Scratch {
     dir: PathBuf,
     disk: Arc<DiskSpace>,
-    /// A disk that is nearly full from the start does not prevent a copy, which may be the remedy.
+    /// The disk's state when the copy started. A disk that was already nearly full does not prevent
+    /// a copy, because moving the data elsewhere may be the remedy.
     space_at_start: Space,
 }
 
@@ -41,7 +42,7 @@ impl Scratch {
         })
     }
 
-    /// The path of the checkpoint.
+    /// Returns the path of the checkpoint.
     pub(super) fn checkpoint(&self) -> PathBuf {
         self.dir.join(CHECKPOINT)
     }

@@ -22,13 +22,13 @@ pub trait Checkpoints: Send + Sync {
 
 /// An open checkpoint, whose rows are those of [`pontoon_keyspace::rows`].
 pub trait Checkpoint {
-    /// A cursor, which is at no row until it seeks one.
+    /// Creates a cursor. It has no current row until [`Cursor::seek`] is called.
     fn cursor(&self) -> Box<dyn Cursor + '_>;
 }
 
 /// A position among the rows of a checkpoint, which are ordered by key.
 pub trait Cursor {
-    /// The key and value of the current row; `None` after the last.
+    /// Returns the key and value of the current row; `None` after the last.
     fn row(&self) -> Option<(&[u8], &[u8])>;
 
     /// Moves to the first row whose key is not below `key`.

@@ -180,7 +180,7 @@ impl Primary {
         }
     }
 
-    /// A client that has sent these lines, the last of which asks for a copy.
+    /// Creates a client that has sent these lines, the last of which asks for a copy.
     fn replica(&self, lines: &[&str]) -> Replica {
         let mut session = Shell::of(&self.server).session;
         let mut reply = None;
@@ -200,7 +200,7 @@ impl Primary {
         });
     }
 
-    /// The files of all full copies.
+    /// Returns the files of all full copies.
     fn files(&self) -> Vec<String> {
         let list = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
         let files = list(self.dir.path()).flat_map(|copy| list(&copy.path()));
@@ -248,7 +248,7 @@ impl Replica {
         messages.flatten().collect()
     }
 
-    /// The whole reply, without the newlines before it.
+    /// Returns the whole reply, without the newlines before it.
     fn copy(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         wait_until("the copy", || {
@@ -293,7 +293,7 @@ fn line<'a>(bytes: &mut &'a [u8]) -> &'a str {
     line
 }
 
-/// The offset and the RDB file of a reply to PSYNC in the diskless form.
+/// Returns the offset and the RDB file of a reply to PSYNC in the diskless form.
 fn diskless(mut reply: &[u8]) -> (u64, &[u8]) {
     let offset = line(&mut reply).rsplit(' ').next().unwrap();
     let mark = line(&mut reply).strip_prefix("$EOF:").unwrap();
@@ -302,7 +302,7 @@ fn diskless(mut reply: &[u8]) -> (u64, &[u8]) {
     (offset.parse().unwrap(), file)
 }
 
-/// The keys of an RDB file, and the number of its libraries.
+/// Returns the keys of an RDB file, and the number of its libraries.
 fn load(file: &[u8]) -> (Keys, usize) {
     let mut reader = Reader::new(file, Limits::default()).unwrap();
     let mut keys = Keys::new();
@@ -455,11 +455,11 @@ fn the_stream_continues_exactly_where_the_copy_ends() {
     primary.execute(&["select 3", "incr n"]);
     let mut replica = primary.replica(HANDSHAKE);
 
-    // Recorded after the request, but committed before the checkpoint.
+    // This write runs after the PSYNC but commits before the checkpoint, so it is in the copy.
     primary.execute(&["incr n"]);
     let committed = primary.keys();
     let batch = primary.propose().unwrap();
-    // Executed before the checkpoint, but committed after it.
+    // These writes run before the checkpoint but commit after it, so they are in the stream.
     primary.execute(&["incr n", "rpush l a"]);
     primary.apply(&batch);
 

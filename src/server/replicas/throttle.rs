@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 
 use pontoon_common::background;
 
-/// The longest turn, and the pause after it.
+/// How long a copy works without a break (one turn), and how long it then sleeps.
 const TURN: Duration = Duration::from_micros(250);
 const PAUSE: Duration = Duration::from_millis(1);
-/// On a saturated machine a pause lasts much longer than was asked for. Each such interval of it
-/// earns a turn without a pause, up to a limit, which keeps the copy at about 8 MiB/s.
+/// On a saturated machine, a sleep lasts much longer than `PAUSE`. For each `SLOWEST_PAUSE` that it
+/// lasted, the copy skips one later sleep, up to `TURNS_OWED_MAX`. This keeps the copy's rate at
+/// about 8 MiB/s.
 const SLOWEST_PAUSE: Duration = Duration::from_millis(4);
 const TURNS_OWED_MAX: u128 = 32;
 /// Clients count as active if they ran this many commands in the last interval. Monitoring and the
@@ -33,7 +34,8 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// `commands` is the number of commands that the node has run, here and below.
+    /// Creates a throttle. In all methods, `commands` is the total number of commands that the node
+    /// has run.
     pub(super) fn new(now: Instant, commands: u64) -> Throttle {
         Throttle {
             turn_started: now,
@@ -69,7 +71,7 @@ impl Throttle {
 
     fn are_clients_active(&mut self, now: Instant, commands: u64) -> bool {
         let (then, before) = self.counted;
-        // CONFIG RESETSTAT lowers the count.
+        // Use the absolute difference, because CONFIG RESETSTAT can lower the command count.
         self.clients_active |= commands.abs_diff(before) >= ACTIVE_COMMANDS;
         if now.duration_since(then) >= ACTIVITY_INTERVAL {
             self.clients_active = commands.abs_diff(before) >= ACTIVE_COMMANDS;

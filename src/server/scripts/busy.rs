@@ -10,7 +10,8 @@ use pontoon_resp::ReplyBuffer;
 use crate::commands::functions;
 use crate::{Server, Session, authorize, dispatch};
 
-/// The time from which requests get BUSY. `None` if they wait instead.
+/// Returns the time from which other clients' requests get a BUSY error. Returns `None` if
+/// busy-reply-threshold is 0, in which case they wait for the script.
 pub fn since(server: &Server) -> Option<Instant> {
     let threshold = server.live.busy_after();
     // If the script is about to start, or a transaction is between two scripts, count from now.
@@ -43,8 +44,9 @@ pub fn answer(
         return true;
     };
 
-    // Dispatch replies NOAUTH. A client that needs no password must get BUSY below instead, because
-    // `core` has no data to answer from.
+    // Let dispatch reply NOAUTH to a client that must still log in. An unauthenticated client that
+    // needs no password must get BUSY below instead, because dispatch would run its command against
+    // the empty `core`.
     if !session.authenticated && !core.users.open() && !spec.has(Flags::NO_AUTH) {
         dispatch::run(server, core, session, args, out);
         return true;
@@ -65,7 +67,7 @@ pub fn answer(
     }
 
     if spec.full_name == "reset" && session.tracking.on {
-        // The tracking state is in the real engine.
+        // RESET must wait: it turns tracking off, which needs the real engine and not the stand-in.
         return false;
     }
 

@@ -33,7 +33,7 @@ pub struct Library {
 struct CachedScript {
     script: Script,
     flags: Option<ScriptFlags>,
-    /// The value of `CachedVm::lookups` at its last use.
+    /// The value of `CachedVm::lookups` when this script was last used, for LRU eviction.
     used_at: u64,
 }
 
@@ -41,10 +41,10 @@ struct CachedScript {
 pub struct CachedVm {
     pub vm: Vm,
     scripts: HashMap<String, CachedScript>,
-    /// The compiled size of `scripts`.
+    /// The total size of the compiled `scripts`, in bytes.
     script_bytes: usize,
     lookups: u64,
-    /// Bytes of the VM when its libraries last changed.
+    /// The VM's memory use in bytes when its libraries last changed.
     loaded_bytes: usize,
     libraries: BTreeMap<Vec<u8>, Library>,
     /// Maps a function's lower-case name to its library and its index there.
@@ -158,7 +158,8 @@ impl CachedVm {
     /// Whether functions have accumulated so much in their variables that the VM must be replaced.
     pub(crate) fn is_overgrown(&self) -> bool {
         let held = self.vm.memory();
-        // Garbage can double what the libraries and scripts take.
+        // Allow twice the size of the libraries and scripts, because uncollected garbage can double
+        // it.
         let expected = 2 * (self.loaded_bytes + self.script_bytes) + 16 * STEP;
         let is_large = held > SCRIPT_MEMORY_MAX / 2 && held > self.loaded_bytes + 32 * STEP;
         is_large || held > expected && pressure::is_low()
@@ -171,7 +172,7 @@ impl CachedVm {
         self.vm.release();
     }
 
-    /// The libraries, by their names.
+    /// Returns the libraries, by their names.
     pub fn libraries(&self) -> &BTreeMap<Vec<u8>, Library> {
         &self.libraries
     }
@@ -208,8 +209,8 @@ impl CachedVm {
         Ok((name, Library { code, functions }))
     }
 
-    /// Finds a function of `library` whose name another library uses, ignoring those that
-    /// `is_replaced`.
+    /// Finds a function of `library` whose name is already registered by another library. Libraries
+    /// for whose name `is_replaced` returns true are ignored.
     pub fn collision<'l>(
         &self,
         library: &'l Library,
@@ -221,7 +222,7 @@ impl CachedVm {
         })
     }
 
-    /// Synchronizes the libraries with the system table. One that fails to load is logged and
+    /// Synchronizes the libraries with the system table. A library that fails to load is logged and
     /// skipped.
     fn sync(&mut self, system: &System) {
         let version = system.version(Table::Libraries);

@@ -31,7 +31,8 @@ const NOT_PRIMARY: CommandError = CommandError::new(
 );
 const KILLED: CommandError = CommandError::new("ERR Script killed by user with SCRIPT KILL...");
 
-/// Replies up to this many bytes are copied to the script, which costs less than a new buffer.
+/// Maximum length in bytes of a reply that is copied to the script, so that its buffer can be
+/// reused. A larger reply is handed over with its buffer.
 const SMALL_REPLY_LEN: usize = 1024;
 
 /// A script or function call that is ready to run.
@@ -49,7 +50,7 @@ pub struct Plan<'a> {
     pub keys: usize,
 }
 
-/// The number of keys in a command that calls a script.
+/// Returns the number of keys in a command that calls a script.
 ///
 /// # Errors
 /// When `parse` fails, or the number is negative or exceeds the remaining arguments.
@@ -85,8 +86,8 @@ pub fn run(
     plan: &Plan<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    // Keys are evicted only before a request, so a script sees everything that its transaction
-    // wrote.
+    // Use the result of the eviction before this request instead of evicting again, so that a
+    // script sees everything that its transaction wrote.
     let full = exec.session.full;
     if !exec.session.source
         && let Some(error) = replicaof::script_refusal(exec.server, exec.core, plan.marks)
@@ -105,8 +106,8 @@ pub fn run(
         }
     }
 
-    // The script was slow last time, so starting it inline would probably waste
-    // `SCRIPT_INLINE_MAX`.
+    // If the script was slow last time, send it straight to the worker thread. Starting it on this
+    // thread would probably waste `SCRIPT_INLINE_MAX`.
     if exec.session.patient.is_none() && plan.script.take_slow() {
         exec.session.overran = true;
         return Ok(());
@@ -228,9 +229,10 @@ struct Caller<'a, 'b> {
     /// The script has written. Memory, disk and replica checks no longer apply, so that it can
     /// finish.
     wrote: bool,
-    /// Bytes of the replies of commands that free memory.
+    /// The total reply bytes of the script's commands that free memory, such as LPOP.
     popped_bytes: usize,
-    /// Lets the script return those replies. Never held while a command runs.
+    /// An exemption from the memory budget, which lets the script return the elements that it has
+    /// popped. It is never held while one of the script's commands runs.
     exempt: Option<Freeing>,
     /// Set if all keys must be in one slot. The inner value is that slot, once it is known.
     slot: Option<Option<u16>>,
@@ -263,7 +265,8 @@ impl Caller<'_, '_> {
                 .is_some_and(|a| is(a, "protocol") || is(a, "sleep"));
             spec.full_name == "debug" && harmless && server.live.debug_in_scripts.load(Relaxed)
         };
-        // WAITAOF has Redis 7.2's flags in the table, but later servers let scripts call it.
+        // Allow WAITAOF: the command table marks it NOSCRIPT as Redis 7.2 does, but newer servers
+        // let scripts call it.
         if spec.has(Flags::NOSCRIPT) && spec.id != CommandId::Waitaof && !debug() {
             return Err(CommandError::new(
                 "ERR This Redis command is not allowed from script",

@@ -38,7 +38,8 @@ pub struct Reply {
     pub wait: u64,
 }
 
-/// Passes a command to the worker thread. The receiver fails only if that thread does.
+/// Passes a command to the worker thread. The returned receiver yields an error only if that thread
+/// could not start or has died.
 pub fn hand(
     server: &Arc<Server>,
     session: Session,
@@ -95,7 +96,8 @@ fn serve(job: Job) {
     std::thread::sleep(SCRIPT_GAP);
 }
 
-/// Runs a command that may take long, under a hold of the engine's lock.
+/// Runs a command with a slow script, holding the engine lock throughout. Returns `None` if the
+/// command cannot run now and must be dispatched again.
 pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto) -> Option<Reply> {
     let mut core = server.engine.lock();
     // During a reload or a switchover, the script's changes would be lost.

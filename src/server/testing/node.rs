@@ -67,7 +67,8 @@ impl TestNode {
         TestNode::member(2, relay)
     }
 
-    /// A member of a cluster whose primary is node 1. It reaches the others through `relay`.
+    /// Creates a member of a cluster whose primary is node 1. It reaches the others through
+    /// `relay`.
     pub(crate) fn member(node_id: u64, relay: Arc<dyn Dial>) -> TestNode {
         let view = ClusterView {
             node_id,
@@ -145,7 +146,7 @@ impl TestNode {
         self.connect(self.session()).0
     }
 
-    /// A session that has logged in, and is not connected yet.
+    /// Creates a session that has logged in, and is not connected yet.
     pub(crate) fn session(&self) -> Session {
         let clients = &self.server.clients;
         let client = clients.add("test".into(), "test".into(), -1, 10).unwrap();
@@ -154,7 +155,7 @@ impl TestNode {
         session
     }
 
-    /// The client's end of a connection with this session, and the task that serves it.
+    /// Returns the client's end of a connection with this session, and the task that serves it.
     pub(crate) fn connect(&self, session: Session) -> (BufReader<DuplexStream>, JoinHandle<()>) {
         let (near, far) = tokio::io::duplex(1 << 16);
         let conn = Conn::new(far, self.server.clone(), session);
@@ -211,7 +212,7 @@ pub(crate) fn run(test: impl Future<Output = ()>) {
     });
 }
 
-/// Connects every dial to one primary in this process.
+/// A dialer that connects to the given server in this process, whichever node is requested.
 pub(crate) struct DirectDial(pub Arc<Server>);
 
 impl Dial for DirectDial {

@@ -303,7 +303,7 @@ fn replies_wait_for_uncommitted_acl_changes() {
     assert!(core.users.get(b"bob").is_none());
 }
 
-/// A primary and a standby. [`run_and_replicate`] copies the log from one to the other.
+/// Creates a primary and a standby. [`run_and_replicate`] copies the log from one to the other.
 fn pair() -> (Arc<Server>, Arc<Server>) {
     let leader = server(|_| {});
     let standby = server(|_| {});
@@ -356,8 +356,9 @@ fn users_reach_other_nodes() {
     assert!(shell.session.client.killed());
 }
 
-/// As in Redis, a new password closes no session. The exception is a client that a standby admitted
-/// by its configuration and before catching up, because the password may predate that login.
+/// As in Redis, changing a password closes no session. The exception is a client that a standby
+/// admitted by its configuration alone, if the standby has not caught up since: the password may
+/// have been changed before that login.
 #[test]
 fn a_first_password_ends_no_session_at_a_standby() {
     let (leader, standby) = pair();

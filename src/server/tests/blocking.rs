@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::RaftStats;
 use crate::testing::{Shell, server, server_with_raft_stats};
 
-/// A producer and `N` other clients of one server.
+/// Creates a producer and `N` other clients of one server.
 fn shells<const N: usize>() -> (Shell, [Shell; N]) {
     let server = server(|_| {});
     (
@@ -150,7 +150,8 @@ fn a_wait_ends_by_unblock_and_by_leaving() {
     assert_eq!(producer.run("llen k"), "1");
 }
 
-/// Redis 7.2.6 does not serve blocked clients in this case.
+/// This differs from Redis 7.2.6, which does not serve blocked clients when a key of another type
+/// is overwritten.
 #[test]
 fn overwriting_a_key_of_another_type_serves_blocked_clients() {
     let (mut producer, [mut a, mut b]) = shells();
@@ -486,7 +487,7 @@ fn wait_answers_when_enough_standbys_have_what_was_written() {
         assert_eq!(b.run(line), reply);
     }
 
-    // The earlier, interrupted waits must not answer this one.
+    // The entries left by this client's earlier, interrupted WAITs must not answer its new WAIT.
     assert_eq!(b.run("wait 2 0"), "(blocked)");
     matched[1].store(u64::MAX, Relaxed);
     assert_eq!(b.served(), "(waits)");
@@ -494,7 +495,7 @@ fn wait_answers_when_enough_standbys_have_what_was_written() {
     assert_eq!(b.served(), "2");
     assert_eq!(b.run("wait 2 0"), "2");
 
-    // No standby has a running script's writes.
+    // WAIT inside a script returns 0, because no standby can have the script's writes yet.
     assert_eq!(b.run("eval \"return redis.call('wait', 1, 0)\" 0"), "0");
 
     // An uncommitted write may reach its majority with a witness, so no standby is guaranteed to

@@ -74,7 +74,8 @@ fn without_a_lease_a_message_waits_for_a_batch_that_came_after_it() {
     });
 }
 
-/// Drivers take an error for the command's result, whereas they know how to handle a disconnect.
+/// The connection closes without an error reply: drivers would treat an error as the command's
+/// result, whereas they know how to handle a disconnect.
 #[test]
 fn a_write_in_flight_when_the_epoch_ends_closes_the_connection() {
     run(async {
@@ -460,7 +461,7 @@ fn a_session_accumulates_its_tracking_prefixes() {
         };
         session.track(&mut node.engine.lock(), Some(options));
     }
-    // This copy is sent to the next primary after a failover.
+    // `tracked` is the copy of the options that is sent to the next primary after a failover.
     assert_eq!(session.tracked.unwrap().prefixes.len(), 2);
 }
 
@@ -543,7 +544,7 @@ fn a_stale_timestamp_does_not_inflate_command_duration() {
         let node = TestNode::new(false);
         node.lead(1, 1);
         let mut session = node.session();
-        // The slow-script worker leaves such a timestamp behind.
+        // Set an old end time, such as the slow-script worker leaves in a session.
         session.ended = Instant::now().checked_sub(Duration::from_secs(1000));
         let mut client = node.connect(session).0;
 

@@ -16,7 +16,7 @@ use crate::testing::{DirectDial, Shell, TestNode, line, run, send};
 
 type Client = BufReader<DuplexStream>;
 
-/// The result of `line` at the end of a connection.
+/// The text that `line` returns once the connection is closed.
 const CLOSED: &str = "";
 
 struct Primary(TestNode);
@@ -39,7 +39,8 @@ impl Primary {
         self.make_async(self.0.client()).await
     }
 
-    /// A standby, and a client of it that has had an early reply.
+    /// Returns a standby, and a forwarded client of it whose write was acknowledged before its
+    /// commit.
     async fn forwarded_writer(&self) -> (TestNode, Client) {
         let standby = TestNode::standby(Arc::new(DirectDial(self.0.server.clone())));
         let mut client = self.make_async(standby.client()).await;
@@ -87,7 +88,7 @@ impl Primary {
     }
 }
 
-/// Lets the connections, which are tasks of this thread, do all that they can.
+/// Yields repeatedly, so that the connection tasks on this thread run until they have to wait.
 async fn settle() {
     for _ in 0..200 {
         tokio::task::yield_now().await;

@@ -150,8 +150,8 @@ fn without_a_primary_a_standby_runs_local_commands() {
     });
 }
 
-/// A forwarded client gets its invalidations from the primary only, whenever the standby applies
-/// them.
+/// A forwarded client gets its invalidations only from the primary, no matter when the standby
+/// applies the writes.
 #[test]
 fn a_forwarded_client_gets_each_invalidation_once() {
     run(async {
@@ -266,7 +266,7 @@ impl Dial for Network {
     }
 }
 
-/// Nodes 1 to 3, with node 1 as the primary.
+/// Creates nodes 1 to 3, with node 1 as the primary.
 fn three_nodes() -> (Arc<Network>, [TestNode; 3]) {
     let network = Arc::new(Network::default());
     let nodes = [1, 2, 3].map(|id| TestNode::member(id, network.clone()));

@@ -6,7 +6,7 @@ use pontoon_resp::{Value, parse_value};
 
 use crate::testing::{Shell, server};
 
-/// A client that writes, and one that reads the stream of the same server.
+/// Creates a client that writes, and one that reads the stream of the same server.
 fn writer_and_replica() -> (Shell, Shell) {
     let server = server(|_| {});
     let mut writer = Shell::of(&server);
@@ -18,7 +18,7 @@ fn writer_and_replica() -> (Shell, Shell) {
     (writer, reader)
 }
 
-/// The commands that the replica has received since the last call.
+/// Returns the commands that the replica has received since the last call.
 fn received(reader: &mut Shell) -> Vec<String> {
     let mut bytes = Vec::new();
     while let Some(message) = reader.session.client.receive(Waker::noop()) {
@@ -209,7 +209,7 @@ fn an_unknown_replconf_option_is_rejected() {
     );
 }
 
-/// This is the request of `redis-cli --rdb`.
+/// `redis-cli --rdb` sends REPLCONF rdb-only before its SYNC.
 #[test]
 fn an_rdb_only_client_is_closed_after_its_copy() {
     let mut shell = Shell::new();

@@ -197,7 +197,7 @@ fn scripts_run_inside_transactions_and_trigger_watches() {
     ]);
 }
 
-/// Takes some ten times as long as a script may run on a connection's thread.
+/// A Lua loop that runs about ten times as long as a script may run on a connection's thread.
 const SLOW: &str = "for i = 1, 3e7 do end";
 
 #[test]
@@ -257,7 +257,7 @@ fn a_long_script_is_counted_once() {
         );
     }
 
-    // The same holds for a restarted transaction.
+    // The commands of a restarted transaction are also counted only once.
     shell.check(&[
         ("config resetstat", "OK"),
         ("multi", "OK"),
@@ -274,7 +274,8 @@ fn a_long_script_is_counted_once() {
     );
 }
 
-/// An earlier blocking command does not affect the count, and a denial is counted only once too.
+/// A restarted script's commands and ACL denials are counted once, even if the client ran a
+/// blocking command before it.
 #[test]
 fn a_long_script_behind_a_wait_is_counted_once() {
     let server = server(|_| {});
@@ -356,7 +357,8 @@ fn a_restarted_transaction_keeps_its_database_and_watches() {
 #[test]
 fn a_script_that_was_slow_is_not_run_twice_the_next_time() {
     let mut shell = Shell::new();
-    // A rollback does not reach cjson's settings, so this counts the script's starts.
+    // A rollback does not undo cjson's settings, so incrementing one counts how often the script
+    // starts.
     let count = "local starts = cjson.encode_max_depth(cjson.encode_max_depth() + 1) - 1000";
     let eval = format!("eval \"{count} {SLOW} return starts\" 0");
     shell.check(&[(&eval, "2"), (&eval, "3"), (&eval, "4")]);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::testing::{Shell, TestNode, line, run, send};
 
-/// A primary that is running the endless `script`, and replies BUSY to other clients at once.
+/// Creates a primary that is running the endless `script`, and replies BUSY to other clients at
+/// once.
 async fn node_running(script: &str) -> TestNode {
     let node = TestNode::new(false);
     node.lead(1, 1);
@@ -113,8 +114,8 @@ fn earlier_writes_are_answered_while_a_script_runs() {
     });
 }
 
-/// The library from the same pipeline commits first. Other clients then get BUSY and can kill the
-/// call.
+/// A FUNCTION LOAD that is pipelined before an endless FCALL commits before the function runs on
+/// the worker thread. Other clients then get BUSY and can kill the function.
 #[test]
 fn a_function_that_was_just_loaded_is_killed() {
     run(async {
@@ -139,8 +140,8 @@ fn a_function_that_was_just_loaded_is_killed() {
     });
 }
 
-/// A blocked client gets its reply while the script still holds the engine lock, and is counted
-/// later.
+/// A blocked client gets its reply while a script still holds the engine lock. Its command is added
+/// to the statistics after the script ends.
 #[test]
 fn an_unblocked_command_is_counted_after_the_script() {
     run(async {

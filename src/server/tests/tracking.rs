@@ -6,7 +6,7 @@ use std::task::Waker;
 use crate::Server;
 use crate::testing::{Shell, server};
 
-/// The pushed messages that the client has received since the last call.
+/// Returns the pushed messages that the client has received since the last call.
 fn received(shell: &Shell) -> String {
     let mut all = Vec::new();
     while let Some(message) = shell.session.client.receive(Waker::noop()) {
@@ -137,7 +137,7 @@ fn opting_in_and_out() {
     );
 }
 
-/// This holds even if that command is rejected or blocks.
+/// CLIENT CACHING YES is used up by the next command, even if that command is rejected or blocks.
 #[test]
 fn opting_in_is_for_the_next_command_alone() {
     let server = server(|_| {});

@@ -16,7 +16,7 @@ use crate::tls_policy::Versions;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Unit {
     Plain,
-    /// With `k`, `kb`, `m`, `mb`, `g`, `gb`.
+    /// A number of bytes with an optional suffix: `k`, `kb`, `m`, `mb`, `g` or `gb`.
     Memory,
     /// Like `Memory`, or a percentage. As in Redis, a minimum of -100 allows up to 100%.
     Percent,
@@ -27,7 +27,7 @@ pub(super) enum Unit {
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Bool,
-    /// The minimum, the maximum and the unit.
+    /// An integer, described by its minimum, its maximum and its unit.
     Number(i128, i128, Unit),
     /// One of these words.
     Word(&'static [&'static str]),
@@ -39,7 +39,7 @@ pub(super) enum Kind {
     /// `class hard soft seconds` groups. Classes that are left out keep their limits.
     OutputLimits,
     OomScores,
-    /// notify-keyspace-events.
+    /// The event class letters of notify-keyspace-events.
     Events,
     Percentiles,
     /// Addresses and CIDR blocks.
@@ -54,7 +54,8 @@ pub(super) enum Kind {
 pub(super) type ParseError = Cow<'static, str>;
 
 impl Kind {
-    /// A stored value as CONFIG GET shows it. Redis hides the event class `n` beside `A`.
+    /// Formats a stored value for CONFIG GET. As in Redis, notify-keyspace-events omits the event
+    /// class `n` when `A` is set.
     pub(super) fn shown(&self, stored: String) -> String {
         match self {
             Kind::Events if stored.starts_with('A') => stored.replace('n', ""),
@@ -311,7 +312,8 @@ pub(super) fn events(text: &[u8]) -> Option<u32> {
     })
 }
 
-/// The flags as they are stored, with all classes as `A`.
+/// Formats the flags of notify-keyspace-events for storage. If every class that `A` stands for is
+/// set, those classes are written as `A`.
 pub(super) fn events_text(flags: u32) -> String {
     let all = flags & notify::ALL == notify::ALL;
     let mut text = String::from(if all { "A" } else { "" });

@@ -353,7 +353,7 @@ pub(super) static ROWS: &[Row] = &[
             ctx.server.live.restricted.set(list);
         },
     ),
-    // Set by REPLICAOF.
+    // This parameter is changed by the REPLICAOF command, not by CONFIG SET.
     row(
         replicaof::SETTING,
         |ctx| {
@@ -375,8 +375,8 @@ pub(super) static ROWS: &[Row] = &[
         |ctx| durability::status(ctx.core).lag_limit_ms.to_string(),
         |ctx, value| durability::set_lag_limit_ms(ctx.core, to_u64(value)),
     ),
-    // Tools read these to learn whether a reply follows the sync, so they show Redis's nearest
-    // mode.
+    // Tools read `appendonly` and `appendfsync` to learn whether a write is on disk before it is
+    // acknowledged, so both show the Redis mode that is closest to the service's durability.
     fixed("appendonly", |_| "yes".into()),
     fixed("appendfsync", |ctx| match durability::mode(ctx.core) {
         Durability::Sync => "always".into(),
@@ -384,7 +384,8 @@ pub(super) static ROWS: &[Row] = &[
     }),
 ];
 
-/// The row of a parameter, by its canonical name.
+/// Returns the getter and setter of the parameter with this canonical name, or `None` if the
+/// parameter has none.
 pub(super) fn of(name: &str) -> Option<&'static Row> {
     let mut all = ROWS.iter().chain(security::ROWS);
     all.find(|row| row.name == name)

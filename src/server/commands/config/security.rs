@@ -15,7 +15,8 @@ pub(super) static ROWS: &[Row] = &[
     row(
         "tls-protocols",
         |ctx| ctx.server.live.tls.versions().text().into(),
-        // Release 0.1.0 stored any text. An invalid value leaves the default in effect.
+        // Release 0.1.0 stored this value without validating it, so fall back to the default if it
+        // is invalid.
         |ctx, value| {
             let versions = Versions::parse(value).unwrap_or_default();
             ctx.server.live.tls.set_versions(versions);
@@ -62,7 +63,7 @@ pub(super) static ROWS: &[Row] = &[
     }),
 ];
 
-/// Why CONFIG SET refuses to change a parameter that has no setter.
+/// Returns the reason that CONFIG SET gives for refusing to change a parameter that has no setter.
 pub(super) fn refusal(name: &str) -> &'static str {
     match name {
         "port" | "tls-port" => {

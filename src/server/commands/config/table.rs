@@ -22,11 +22,11 @@ const UINT: i128 = u32::MAX as i128;
 const LONG: i128 = i64::MAX as i128;
 const ULLONG: i128 = u64::MAX as i128;
 
-/// One parameter.
+/// The definition of a CONFIG parameter.
 pub(super) struct Parameter {
     pub name: &'static str,
-    /// A second name, from before Redis renamed it or from Valkey; may be empty. Settings are
-    /// stored under the first name.
+    /// An alternative name, which is either Redis's former name or Valkey's name. It is empty if
+    /// there is none. Settings are always stored under `name`.
     pub alias: &'static str,
     pub kind: Kind,
     pub default: &'static str,
@@ -49,7 +49,7 @@ const fn p(
     }
 }
 
-/// All parameters.
+/// All CONFIG parameters, sorted by name.
 #[rustfmt::skip]
 pub(super) static PARAMETERS: &[Parameter] = &[
     p("acl-pubsub-default", "", Word(&["allchannels", "resetchannels"]), "resetchannels", 0),

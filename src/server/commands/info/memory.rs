@@ -18,7 +18,8 @@ const SYSTEM_ENTRY_OVERHEAD: usize = 160;
 /// A snapshot of memory use, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Memory {
-    /// Keys and values. This is compared with maxmemory.
+    /// The size that is compared with maxmemory: keys, values, the eviction policy's record of
+    /// evicted keys, and the fixed `MEMORY_BASE`.
     pub data: u64,
     /// The peak of `used_memory`.
     pub peak: u64,
@@ -75,7 +76,8 @@ fn total() -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Bytes of the logs, and of the scripts, libraries and users that are stored beside the data.
+/// Returns the bytes used by the slow log, ACL LOG and the command logs, and by the stored scripts,
+/// function libraries and users.
 fn logs_and_tables(exec: &Exec<'_>) -> usize {
     let stats = &exec.server.stats;
     let logs = exec.server.slowlog.lock().bytes
@@ -90,7 +92,7 @@ fn logs_and_tables(exec: &Exec<'_>) -> usize {
     logs + tables.iter().sum::<usize>()
 }
 
-/// INFO memory.
+/// Writes the `memory` section of INFO.
 pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
     let memory = Memory::now(exec);
     let settings = &exec.core.settings;
@@ -101,7 +103,8 @@ pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
         .map(|c| CONNECTION_BYTES + c.held_bytes())
         .sum();
     let tracked = tracking::table_bytes(&exec.core.tracking);
-    // The data's size includes the fixed `MEMORY_BASE`, which covers the first clients.
+    // `memory.data` already includes the fixed allowance `MEMORY_BASE`, so add only the part of the
+    // clients, tables and logs that exceeds it.
     let beside_data =
         ((clients + tracked + logs_and_tables(exec)) as u64).saturating_sub(MEMORY_BASE);
     let used = memory.data + beside_data;

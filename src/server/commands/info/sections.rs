@@ -25,8 +25,8 @@ fn zeros(text: &mut String, names: &[&str]) {
     names.iter().for_each(|name| field(text, name, 0));
 }
 
-/// How many values are at most each power of two, as `le_512=3,le_2048=7`. A power that adds no
-/// value is left out, as in LATENCY HISTOGRAM.
+/// Formats a histogram as cumulative counts per power of two, such as `le_512=3,le_2048=7`. As in
+/// LATENCY HISTOGRAM, a bucket whose count equals the previous bucket's is left out.
 fn cumulative_counts(histogram: &Histogram<u64>) -> String {
     let mut rows = Vec::new();
     let mut below = 0;
@@ -207,7 +207,7 @@ fn durability(exec: &Exec<'_>, text: &mut String) {
     field(text, "async_loss_after_ms", status.loss_after_ms);
 }
 
-/// The expiring keys that are sampled per database for `expired_stale_perc`.
+/// Number of keys with an expiry time that are sampled per database for `expired_stale_perc`.
 const STALE_SAMPLES: usize = 200;
 
 /// Estimates the percentage of expiring keys that have expired but are not deleted yet.
@@ -484,7 +484,8 @@ fn source(exec: &Exec<'_>, text: &mut String, host: &str, port: u16) {
     field(text, "replica_announced", 1);
 }
 
-/// The replication ID of the log. It derives from the cluster id, so failovers do not change it.
+/// Returns the replication ID of the log. It derives from the cluster id, so failovers do not
+/// change it.
 pub fn replication_id(cluster_id: &str) -> String {
     use sha2::{Digest, Sha256};
     hex::encode(&Sha256::digest(cluster_id)[..20])
@@ -568,7 +569,7 @@ pub(super) fn cluster(exec: &Exec<'_>, text: &mut String) {
     );
 }
 
-/// The expiring keys that are sampled per database for `avg_ttl`.
+/// Number of keys with an expiry time that are sampled per database for `avg_ttl`.
 const TTL_SAMPLES: usize = 1000;
 
 pub(super) fn keyspace(exec: &Exec<'_>, text: &mut String) {
@@ -583,7 +584,8 @@ pub(super) fn keyspace(exec: &Exec<'_>, text: &mut String) {
         let ttls = times.iter().map(|at| u128::from(at.saturating_sub(now)));
         let average = ttls.sum::<u128>() / times.len().max(1) as u128;
         let mut line = format!("keys={},expires={},avg_ttl={average}", db.keys, db.expiring);
-        // Only where the feature is in use: some parsers expect exactly Redis 7.2's three items.
+        // Add this item only if the database has hashes with expiring fields, because some parsers
+        // expect exactly Redis 7.2's three items.
         let hashes = exec.core.ks.expiring_hashes(i);
         if hashes > 0 {
             line += &format!(",keys_with_volatile_items={hashes}");

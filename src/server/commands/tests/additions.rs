@@ -8,7 +8,7 @@ use pontoon_resp::{Value, parse_value};
 
 use crate::testing::{Shell, server};
 
-/// The names of the clients that a filter lists.
+/// Returns the names of the clients that a filter lists.
 fn listed(shell: &mut Shell, filter: &str) -> String {
     let text = shell.text(&format!("client list {filter}"));
     assert!(!text.starts_with('-'), "{filter}: {text}");
@@ -16,7 +16,7 @@ fn listed(shell: &mut Shell, filter: &str) -> String {
     names.collect::<Vec<_>>().join(" ")
 }
 
-/// Three clients, `a`, `b` and `c`, with the IDs 1 to 3.
+/// Creates three clients, `a`, `b` and `c`, with the IDs 1 to 3.
 fn three_clients() -> [Shell; 3] {
     let server = server(|_| {});
     let [mut a, mut b, mut c] = [(); 3].map(|()| Shell::of(&server));
@@ -77,7 +77,7 @@ fn each_filter_selects_clients_and_its_negation_the_others() {
         ("name a name b", "b"),
         ("not-name a name a", ""),
         ("not-id 1 not-id 2", "c"),
-        // As in Redis 7.2.
+        // As in Redis 7.2, clients are listed in the order of the given IDs, and ID 0 is accepted.
         ("id 3 0 1", "c a"),
     ] {
         assert_eq!(listed(&mut a, filter), matching, "{filter}");
@@ -252,7 +252,8 @@ fn categories_include_the_additions_and_key_rules_apply() {
         ("msetex 2 own 1 other 2", false),
         ("delex seen", false),
         ("delifeq seen v", false),
-        // Valkey allows this one, although it can delete fields.
+        // Valkey allows HGETEX with read access only. Pontoon does not, because it can delete
+        // fields.
         ("hgetex seen pxat 1 fields 1 f", false),
         ("xdelex own ids 1 1-1", false),
     ] {
