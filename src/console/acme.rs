@@ -44,10 +44,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
 /// The maximum size of a request body, in bytes.
 const REQUEST_LEN_MAX: usize = 1 << 20;
-/// Connections served at once on port 80 while a challenge is pending.
+/// Maximum number of concurrent connections to the HTTP challenge listener.
 const CHALLENGE_CONNECTIONS_MAX: usize = 64;
-/// The delay after the first failure. It doubles up to a day to stay within the server's rate
-/// limits.
+/// The retry delay after the first failed renewal. It doubles with each failure, up to a day, to
+/// stay within the ACME server's rate limits.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -94,7 +94,7 @@ struct Issuance {
 }
 
 impl Options {
-    /// The names of the certificate.
+    /// Returns the DNS names that the certificate must cover.
     fn names(&self) -> Vec<String> {
         let Some(zone) = &self.zone else {
             return vec![self.host.clone()];
@@ -117,7 +117,7 @@ impl Options {
         }
     }
 
-    /// Like [`Options::endpoint`], as the supervisor's `--service-*` flags.
+    /// Like [`Options::endpoint`], but returns the result as the supervisor's `--service-*` flags.
     ///
     /// # Errors
     /// When the certificate cannot be created.
@@ -125,8 +125,8 @@ impl Options {
         Ok(self.endpoint(dir, own)?.to_args())
     }
 
-    /// The host and certificate files that services use. If the console's directory `dir` has no
-    /// certificate yet, issues one from the console's own CA.
+    /// Returns the host name and certificate files that services use. If the console's directory
+    /// `dir` has no certificate yet, issues one from the console's own CA.
     ///
     /// # Errors
     /// When the certificate cannot be created.

@@ -65,7 +65,7 @@ impl Kind {
     }
 }
 
-/// The conditions of an unreachable node.
+/// Returns the alert conditions of an unreachable node.
 pub fn silent() -> BTreeMap<Kind, String> {
     BTreeMap::from([(Kind::Silent, "unreachable".to_string())])
 }
@@ -75,7 +75,7 @@ pub fn troubles(reply: &StatusReply, received_ms: i64, lag: u64) -> BTreeMap<Kin
     let mut found = BTreeMap::new();
     match reply.state.as_str() {
         "" | "running" | "loading" => {}
-        // `standby` reports this for the service as a whole.
+        // The function `standby` below reports this alarm once for the whole service.
         "alarm: no standby" => {}
         state => drop(found.insert(Kind::Disk, format!("reported state: {state}"))),
     }
@@ -199,7 +199,7 @@ impl Record {
         reports.into_iter().map(|report| report.text).collect()
     }
 
-    /// Like [`Record::update`], with each event's classification.
+    /// Like [`Record::update`], but returns each event's structured details along with its text.
     pub(crate) fn take_reports(
         &mut self,
         at: Instant,
@@ -329,7 +329,7 @@ mod tests {
         status.nodes[1].voter = false;
         assert_eq!(standby(&status), None, "the first standby is still joining");
 
-        // Like other conditions, these are reported only after a delay.
+        // Service-level conditions, like node conditions, are reported only after a delay.
         assert_eq!(hosts(&[]), None);
         let shared = ["nodes 1 and 2 share the host a".to_string()];
         let conditions = BTreeMap::from([(kind, text.clone()), hosts(&shared).unwrap()]);

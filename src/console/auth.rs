@@ -31,19 +31,20 @@ use crate::limits;
 
 /// How long a browser's session lasts.
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Failed sign-ins from one address within [`ADDRESS_WINDOW`] that block the address.
+/// Number of failed sign-ins within [`ADDRESS_WINDOW`] after which an IP address is blocked.
 const ADDRESS_FAILURES_MAX: u32 = 5;
 const ADDRESS_WINDOW: Duration = Duration::from_secs(60);
-/// Failed sign-ins for one name within [`NAME_WINDOW`] that block addresses new to that name.
+/// Number of failed sign-ins for one member name within [`NAME_WINDOW`] after which only loopback
+/// and the addresses that the member has used before may sign in under that name.
 const NAME_FAILURES_MAX: u32 = 50;
 const NAME_WINDOW: Duration = Duration::from_secs(3600);
-/// The first member's name.
+/// The name of the administrator account that is created when the console first starts.
 pub const OPERATOR: &str = "operator";
 /// The file that holds the first member's initial password.
 pub const PASSWORD: &str = "operator-password";
-/// The file of an administrator's API token.
+/// The name of the file that holds an administrator's API token.
 pub const TOKEN: &str = "token";
-/// The first organization.
+/// The ID of the organization that every console starts with.
 pub const MAIN: &str = "main";
 /// The minimum length of a password, in characters.
 pub const PASSWORD_MIN: usize = 12;
@@ -62,11 +63,13 @@ pub enum Refused {
 /// Limits failed sign-ins and concurrent password checks.
 pub struct LoginThrottle {
     by_address: Mutex<HashMap<IpAddr, (Instant, u32)>>,
-    /// Keyed by a hash, because the submitted name can be arbitrarily long.
+    /// The window start and attempt count for each member name. The key is a hash of the name,
+    /// because a submitted name can be arbitrarily long.
     by_name: Mutex<HashMap<u64, (Instant, u32)>>,
     hashing: Semaphore,
     waiting: Semaphore,
-    /// Verified for unknown members, so that timing does not reveal which names exist.
+    /// The hash that the password is checked against when the member does not exist, so that
+    /// response times do not reveal which names exist.
     dummy_hash: String,
 }
 
@@ -95,7 +98,8 @@ impl LoginThrottle {
         count(&mut self.by_address.lock(), network(from), now, bounds)
     }
 
-    /// Counts an attempt against `name`. An address that `is_known` to the member is never refused.
+    /// Counts a sign-in attempt against the member `name`. If `is_known`, the attempt comes from an
+    /// address that is trusted for this member, and is never refused.
     fn count_name(&self, name: &str, is_known: bool, now: Instant) -> Result<(), Refused> {
         let bounds = (limits::SIGN_IN_NAMES_MAX, NAME_FAILURES_MAX, NAME_WINDOW);
         let counted = count(&mut self.by_name.lock(), hash_of(name), now, bounds);
@@ -254,7 +258,8 @@ pub async fn check(
     password: &str,
 ) -> anyhow::Result<Result<Principal, Refused>> {
     let throttle = &console.login_throttle;
-    // Phones capitalize a name and add a space. All spellings share one count of attempts.
+    // Phone keyboards capitalize a name and append a space. Normalize the name, so that all its
+    // spellings share one count of attempts.
     let typed = input::trim(name);
     let name = &typed.to_ascii_lowercase();
     let found = console.store.member(typed)?.or(console.store.member(name)?);
@@ -279,7 +284,7 @@ pub async fn check(
     };
     let _hash_permit = throttle.hashing.acquire().await?;
 
-    // Read again, because the password may have changed during the wait.
+    // Read the member again: the password may have changed while waiting for the hashing permit.
     let found = console.store.member(member)?;
     let stored = found
         .as_ref()
@@ -350,7 +355,7 @@ mod tests {
         assert!(matches(password.trim()).is_ok());
         assert!(matches("guess").is_err());
 
-        // The database is lost, and the files are not.
+        // Simulate a lost database. The secrets in the surviving files are reused.
         let store = Store::open(&dir.path().join("another")).unwrap();
         prepare(&store, dir.path()).unwrap();
         assert!(store.token(&hashed(token.trim()), 0).unwrap().is_some());

@@ -6,8 +6,8 @@
 //! Invariants:
 //! - Each service is observed by a task of its own, because a reconciler can be blocked for the
 //!   whole of an outage.
-//! - The record is saved in the database, so a restart of the console neither repeats the start of
-//!   an outage nor loses its end.
+//! - The outage state is saved in the database, so a restart of the console neither reports the
+//!   start of an outage twice nor fails to report its end.
 
 mod detector;
 mod interruptions;
@@ -33,16 +33,17 @@ const OBSERVATION_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,
-    /// For a service in Kubernetes. Its operator reports the other outages, and can tell them from
-    /// a fault between the console and the cluster.
+    /// Only interruptions in which the primary closed its epoch. Used for services in Kubernetes,
+    /// where the operator reports all other outages, because it can distinguish them from a network
+    /// fault between the console and the cluster.
     ClosedEpochs,
 }
 
 /// The state in which the console expects a service to be.
 #[derive(Clone)]
 pub(crate) enum Expectation {
-    /// The service should accept writes. The view is `None` while the console cannot watch the
-    /// nodes.
+    /// The service should accept writes. Holds a live view of the nodes' statuses, or `None` while
+    /// the console cannot watch the nodes.
     Running(Option<watch::Receiver<Topology>>),
     /// The service is being stopped for a restore that a user requested.
     Restoring,
@@ -56,7 +57,7 @@ impl Expectation {
     }
 }
 
-/// The handle of one service's task, which ends when this is dropped.
+/// A handle to the task that monitors one service's availability. Dropping it stops the task.
 pub(crate) struct Monitor {
     expectation: watch::Sender<Expectation>,
     lacks_majority: Arc<AtomicBool>,
@@ -73,7 +74,8 @@ impl Monitor {
         }
     }
 
-    /// Call this on every pass, and before stopping the service.
+    /// Sets the state that the service should be in. Call this on every reconciliation pass, and
+    /// before stopping the service, so that the stop is not reported as an outage.
     pub(crate) fn expect(&self, expectation: Expectation) {
         self.expectation.send_replace(expectation);
     }
@@ -110,7 +112,8 @@ async fn run(
             _ = interval.tick() => true,
         };
 
-        // A stop, or a service's first primary, can be over before the next tick.
+        // Handle a requested stop, and look for the first primary, without waiting for a tick:
+        // either state may have passed by the next tick.
         let expectation = expected.borrow().clone();
         let reports = match expectation {
             Expectation::Running(_) if !is_tick && detector.has_seen_primary() => continue,
@@ -138,7 +141,7 @@ async fn run(
     }
 }
 
-/// A cause as a clause of an event's text.
+/// Describes the cause of an outage, as a clause for use in an event's text.
 fn describe(cause: Cause) -> &'static str {
     match cause {
         Cause::NoMajority => "no majority of the nodes was reachable",

@@ -56,7 +56,7 @@ pub const GRACE_MS: i64 = GRACE_DAYS as i64 * DAY_MS;
 pub(crate) const FINAL_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of the master key's file.
 pub const MASTER_KEY: &str = "master.key";
-/// The per-service setting that is set if a restore may have brought back expired passwords.
+/// The per-service setting that is set if restored data may contain expired passwords.
 pub(super) const STALE_PASSWORDS: &str = "strange";
 /// The per-service setting that names the newest full backup until it has been verified.
 const UNVERIFIED: &str = "unproven";
@@ -205,8 +205,8 @@ impl Console {
         self.backups_in(id, None).await
     }
 
-    /// Like [`Console::backups`], but can read `only` one timeline, so that a corrupt archive does
-    /// not block the others.
+    /// Like [`Console::backups`], but if `only` names a timeline, reads just that one, so that a
+    /// corrupt archive of another timeline causes no error.
     async fn backups_in(&self, id: &str, only: Option<&str>) -> Result<Vec<Backup>, Error> {
         if let Some(remote) = self.kubernetes.of(id) {
             return remote.backups();
@@ -339,8 +339,8 @@ impl Console {
         Ok(own.unwrap_or_else(|| self.archives.url.clone()))
     }
 
-    /// The stores that regions have of their own, each with the IDs of its cloud and region. Those
-    /// of Kubernetes regions are left out: only their operators have credentials for them.
+    /// Returns the URLs of the region-specific backup stores, each with its cloud and region IDs.
+    /// Kubernetes regions are omitted, because only their operators have the stores' credentials.
     fn region_stores(&self) -> impl Iterator<Item = (&String, (&String, &String))> {
         let regions = self.catalog.places().map(|(cloud, r)| (&cloud.id, r));
         let local = regions.filter(|(cloud, r)| !self.kubernetes.has_region(cloud, &r.id));
@@ -390,8 +390,9 @@ impl From<backup::Error> for Error {
     }
 }
 
-/// Finds and records the archive of an adopted service. If it is in a region's store, the service
-/// is assigned to that region.
+/// Finds and records the archive of an adopted service: one that exists on disk but was missing
+/// from the database. If the archive is in a region's backup store, the service is assigned to that
+/// region.
 pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
     let own = console.region_stores().map(|(url, at)| (url, Some(at)));
     // The console's store comes last, because it may hold backups from before the region had a

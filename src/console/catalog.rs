@@ -150,12 +150,12 @@ impl Plan {
         self.tier().shape().0 > 1
     }
 
-    /// The default of `maxclients`.
+    /// Returns the default `maxclients` setting for the plan's memory size.
     pub fn max_connections(&self) -> u64 {
         pontoon_config::maxclients(self.memory_mib.into())
     }
 
-    /// The limits of a data node, such as `4 GiB memory, 2 CPUs, 24 GiB disk`.
+    /// Describes the resource limits of a data node, such as `4 GiB memory, 2 CPUs, 24 GiB disk`.
     pub fn size(&self) -> String {
         let mut parts = vec![format!("{} memory", mib_text(self.memory_mib.into()))];
         match self.cpu_percent {
@@ -179,7 +179,7 @@ impl Plan {
 }
 
 impl Release {
-    /// The image that nodes start from if they are `containers`, and otherwise the path of the
+    /// Returns the release's image if the nodes run in `containers`, and otherwise the path of its
     /// binary.
     pub fn begins(&self, containers: bool) -> &str {
         if containers {
@@ -189,14 +189,14 @@ impl Release {
         }
     }
 
-    /// Whether the release is available for containers or for processes. The console's own release
-    /// always is: containers use the Docker hosts' default image.
+    /// Whether the release can run as containers (if `containers`) or as processes (otherwise). The
+    /// console's own release can do both: containers use the Docker hosts' default image.
     pub fn is_for(&self, containers: bool) -> bool {
         self.id == OWN || !self.begins(containers).is_empty()
     }
 }
 
-/// An amount of memory or disk space: `256 MiB`, `4 GiB`.
+/// Formats an amount of memory or disk space, such as `256 MiB` or `4 GiB`.
 pub fn mib_text(mib: u64) -> String {
     if mib >= 1024 && mib.is_multiple_of(256) {
         format!("{} GiB", mib as f64 / 1024.0)
@@ -206,8 +206,8 @@ pub fn mib_text(mib: u64) -> String {
 }
 
 impl Catalog {
-    /// Reads the operator's file, or the default catalog if the file does not exist. `engines` is
-    /// the file of Docker hosts for regions that have none of their own.
+    /// Reads the catalog at `path`, or the default catalog if that file does not exist. `engines`
+    /// is the file that lists the Docker hosts for regions that have none of their own.
     ///
     /// # Errors
     /// When the file cannot be read or is invalid. The error names the file and the line.
@@ -223,7 +223,7 @@ impl Catalog {
         Catalog::read(path, engines).map(drop)
     }
 
-    /// Like [`Catalog::open`], with the regions that are in Kubernetes.
+    /// Like [`Catalog::open`], but also returns the configurations of the Kubernetes regions.
     pub(crate) fn read(path: &Path, engines: Option<&Path>) -> anyhow::Result<(Catalog, Regions)> {
         let text = match input::read_text(path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => DEFAULT.to_string(),
@@ -247,7 +247,7 @@ impl Catalog {
         Ok((catalog, regions))
     }
 
-    /// The plans by tier. Tiers, and the sizes within each, are in ascending order.
+    /// Returns the plans grouped by tier. Tiers, and the sizes within each, are in ascending order.
     pub fn tiers(&self) -> Vec<Vec<&Plan>> {
         let sizes = |name: &&str| {
             let all = self.plans.iter();
@@ -263,7 +263,7 @@ impl Catalog {
         self.plans.iter().find(|p| p.id == id)
     }
 
-    /// The plan that a user asked for, in any letter case.
+    /// Looks up a plan by an ID that a user typed, ignoring letter case.
     ///
     /// # Errors
     /// When there is no such plan. The error lists the plans.
@@ -276,8 +276,8 @@ impl Catalog {
         })
     }
 
-    /// The region that a user asked for, in any letter case. An empty ID stands for the first cloud
-    /// or region that matches the other ID.
+    /// Looks up a region by IDs that a user typed, ignoring letter case. An empty `cloud` or
+    /// `region` matches anything, and the first match is returned.
     ///
     /// # Errors
     /// When there is no such region. The error lists the regions.
@@ -291,7 +291,7 @@ impl Catalog {
         clouds.flat_map(|cloud| cloud.regions.iter().map(move |region| (cloud, region)))
     }
 
-    /// Like [`Catalog::located`], with the region's cloud.
+    /// Like [`Catalog::located`], but also returns the region's cloud.
     pub(crate) fn place(&self, cloud: &str, region: &str) -> Result<(&Cloud, &Region), Error> {
         let matches =
             |typed: &str, id: &str| input::trim(typed).is_empty() || input::same(typed, id);
@@ -325,7 +325,7 @@ impl Catalog {
         self.releases.iter().find(|r| r.id == id)
     }
 
-    /// The file of Docker hosts for the service's region, if there is one.
+    /// Returns the file that lists the Docker hosts of the service's region, if there is one.
     pub fn engines(&self, service: &Service) -> Option<&Path> {
         let (_, region) = self.region(&service.cloud, &service.region)?;
         region.engines.as_deref()

@@ -1,4 +1,5 @@
-//! Items that exist only because a release exported them. The console itself does not use them.
+//! Items that are kept only because an earlier release exported them. The console itself does not
+//! use them.
 //!
 //! Invariant: callers match on [`Metric`] exhaustively, so it cannot grow. Its variants are the
 //! first ones of `metrics_history::Metric`, in the same order.
@@ -39,7 +40,7 @@ impl Sampler {
 }
 
 impl Operations {
-    /// The newest `count` events of one service or of the whole organization, newest first.
+    /// Returns the newest `count` events of one service or of the whole organization, newest first.
     ///
     /// # Errors
     /// When the database fails, or the service never existed.
@@ -92,8 +93,8 @@ impl Operations {
             .await
     }
 
-    /// Like [`Operations::fork`], but returns `None` if the fork takes long. The source's overview
-    /// then shows its progress.
+    /// Like [`Operations::fork`], but returns `None` if the fork has not finished within
+    /// `FORK_TIMEOUT`. The source service's overview then shows its progress.
     ///
     /// # Errors
     /// As for [`Operations::fork`]. Errors after the timeout are recorded as events.
@@ -137,7 +138,7 @@ pub enum Metric {
 }
 
 impl Metric {
-    /// The unit of its values.
+    /// The unit of the metric's values.
     pub fn unit(self) -> Unit {
         self.current().unit()
     }

@@ -129,17 +129,19 @@ const MIGRATIONS: &[&str] = &["
     CREATE TABLE addresses (member TEXT NOT NULL, address TEXT NOT NULL, at_ms INTEGER NOT NULL, PRIMARY KEY (member, address)) STRICT;
 "];
 
-/// Indexes that earlier releases neither need nor mind, so the schema version stays the same.
+/// Indexes that are created outside the migrations. Earlier releases work with or without them, so
+/// the schema version stays the same.
 const INDEXES: &str = "CREATE INDEX IF NOT EXISTS events_of_org_by_kind ON events (org, kind, id)";
 
-/// Stores a setting.
+/// The SQL statement that inserts or updates a setting.
 const SET: &str =
     "INSERT INTO settings VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value";
 
 /// The console's database.
 pub struct Store {
     writer: Mutex<Connection>,
-    /// Lets pages read while `writer` syncs or copies the file. It sees every completed write.
+    /// A read-only connection, so that web pages can be served while `writer` is syncing or copying
+    /// the file. It sees every completed write.
     reader: Mutex<Connection>,
 }
 
@@ -147,10 +149,10 @@ impl Store {
     /// Opens or creates the database and migrates it to the current schema.
     ///
     /// # Errors
-    /// When it cannot be used, or is of a newer version.
+    /// When the file cannot be opened or migrated, or its schema is newer than this binary.
     pub fn open(path: &Path) -> anyhow::Result<Store> {
         let mut db = Connection::open(path).with_context(|| path.display().to_string())?;
-        // During an import, the database holds the source's password.
+        // Make the file owner-only: during an import, it holds the source server's password.
         std::fs::set_permissions(path, Permissions::from_mode(0o600))
             .with_context(|| path.display().to_string())?;
         db.pragma_update(None, "journal_mode", "WAL")?;
@@ -166,7 +168,8 @@ impl Store {
 
         events::extend_schema(&db)?;
         if let Err(error) = db.execute_batch(INDEXES) {
-            // On a full disk, for example. Without them the console is only slower.
+            // This can fail on a full disk, for example. Without the indexes the console is only
+            // slower.
             tracing::warn!(%error, "cannot create the database indexes");
         }
 
@@ -181,15 +184,16 @@ impl Store {
     /// Checks that [`Store::open`] could use the file, without changing it. A missing file passes.
     ///
     /// # Errors
-    /// When it is not a database, or is of a newer version.
+    /// When the file is not a database, or its schema is newer than this binary.
     pub fn check(path: &Path) -> anyhow::Result<()> {
         if !path.exists() {
             return Ok(());
         }
 
         let check = || {
-            // On closing, a writable connection merges and removes the journal, and a read-only one
-            // leaves behind the journal that it created.
+            // Choose the mode that leaves the files as they are. On closing, a writable connection
+            // would merge and remove an existing journal, and a read-only connection would leave
+            // behind a journal that it had to create.
             let mut journal = path.as_os_str().to_owned();
             journal.push("-wal");
             let flags = if Path::new(&journal).exists() {
@@ -366,8 +370,9 @@ impl Store {
         Ok(())
     }
 
-    /// A service's timelines, newest first: each cluster name with its highest known manifest
-    /// number. The number is stored here so that a rollback of the archive can be detected.
+    /// Returns a service's timelines, newest first, each as its cluster ID and highest known
+    /// manifest number. The number is stored here so that a rollback of the archive can be
+    /// detected.
     pub fn timelines(&self, id: &str) -> anyhow::Result<Vec<(String, u64)>> {
         let db = self.reader.lock();
         let sql = "SELECT cluster, seen FROM timelines WHERE service = ? ORDER BY number DESC";
@@ -492,7 +497,8 @@ impl Store {
     /// The settings named `PREFIX/KEY`, as pairs of key and value.
     pub fn settings(&self, prefix: &str) -> anyhow::Result<Vec<(String, String)>> {
         let db = self.reader.lock();
-        // A range uses the index, and LIKE does not. The character after the slash is 0.
+        // A range comparison uses the index, and LIKE does not. `0` is the ASCII character after
+        // `/`, so the range covers exactly the names that start with `PREFIX/`.
         let sql = "SELECT substr(name, length(?1) + 2), value FROM settings
                    WHERE name > ?1 || '/' AND name < ?1 || '0' ORDER BY name";
         let mut query = db.prepare(sql)?;
@@ -513,7 +519,7 @@ impl Store {
         Ok(())
     }
 
-    /// A setting whose value is JSON.
+    /// Reads a setting and parses its value as JSON.
     pub(crate) fn json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
         let parsed = self.setting(name)?.map(|text| serde_json::from_str(&text));
         let context = || format!("invalid setting {name} in the database");
@@ -525,7 +531,7 @@ impl Store {
     }
 }
 
-/// The file's schema version, if this binary supports it.
+/// Returns the database's schema version. Fails if it is newer than this binary supports.
 fn schema_version(db: &Connection, path: &Path) -> anyhow::Result<usize> {
     let version: u32 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
     let version = version as usize;
@@ -539,7 +545,8 @@ fn schema_version(db: &Connection, path: &Path) -> anyhow::Result<usize> {
     Ok(version)
 }
 
-/// A service in Kubernetes has a negative number in this column.
+/// Reads a service's port. For a service in Kubernetes, the column holds a negative placeholder,
+/// and the port is always `CLIENT_PORT`.
 fn port_of(row: &Row<'_>) -> rusqlite::Result<u16> {
     Ok(u16::try_from(row.get::<_, i64>("port")?).unwrap_or(CLIENT_PORT))
 }
@@ -660,7 +667,7 @@ mod tests {
         assert_eq!(texts("other", None), ["6"]);
         assert!(texts("other", Some("a1")).is_empty());
 
-        // Reads go on while the writing connection is busy.
+        // Reads must succeed while the write connection is locked.
         let _writing = store.writer.lock();
         let last = store.events("main", None, 3).unwrap()[2].id;
         for (service, expected) in [(None, ["2", "1"]), (Some("a1"), ["2", "0"])] {

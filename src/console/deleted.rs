@@ -51,9 +51,9 @@ pub struct Undelete {
 }
 
 impl Tombstone {
-    /// The deleted service, as the source of a fork.
+    /// Reconstructs the deleted service's record, for use as the source of a fork.
     pub(crate) fn service(&self, id: &str) -> Service {
-        // A fork takes the memory from its own plan.
+        // The memory size is left at 0, because a fork takes its size from its own plan.
         let details = (&self.spec, 0, self.release.as_str());
         Service {
             wanted: DesiredState::Gone,
@@ -87,8 +87,8 @@ impl Console {
         }
     }
 
-    /// Archives the last writes of a service that is about to be powered off or deleted. A failure
-    /// does not prevent that.
+    /// Archives the last writes of a service that is about to be powered off or deleted. The
+    /// power-off or deletion proceeds even if archiving fails.
     pub(crate) async fn archive_before_stop(&self, service: &Service) {
         let id = service.id.as_str();
         if self.primary(id).is_err() {

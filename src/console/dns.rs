@@ -51,7 +51,7 @@ enum Target {
     Standbys,
 }
 
-/// The name of a service in a zone.
+/// Returns the DNS name of the service `id` in `zone`.
 pub fn name_of(id: &str, zone: &str) -> String {
     format!("{id}.{zone}")
 }

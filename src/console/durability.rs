@@ -17,8 +17,8 @@ use pontoon_proto::StatusReply;
 use crate::Console;
 use crate::provider::Deployment;
 
-/// How long a primary may take to accept a session, and then to reply. The next sample makes up
-/// for a late reply.
+/// How long a primary may take to accept an admin connection, and again to reply. After a timeout,
+/// the next metrics sample updates the durability status instead.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A service with its current status and durability.
@@ -30,7 +30,8 @@ pub(crate) struct DetailedOverview {
     pub durability: Option<DurabilityStatus>,
 }
 
-/// A cluster's losses up to this one need no further event.
+/// The most recent loss of asynchronous writes that has been handled for a cluster. Only a later
+/// loss raises an event.
 #[derive(Serialize, Deserialize)]
 struct Reported {
     cluster: String,
@@ -52,7 +53,8 @@ impl Console {
         }
     }
 
-    /// Reads the status ahead of the next sample, through a session at the primary.
+    /// Reads the durability status from the primary over `session`, without waiting for the next
+    /// metrics sample.
     pub(crate) async fn refresh_durability(&self, id: &str, session: &mut AdminSession) {
         let reply = tokio::time::timeout(READ_TIMEOUT, info(session, "persistence")).await;
         if let Ok(Some(text)) = reply {
@@ -60,8 +62,8 @@ impl Console {
         }
     }
 
-    /// Like [`Self::refresh_durability`], at a new `primary` that the status cache does not have
-    /// yet.
+    /// Like [`Self::refresh_durability`], but connects directly to a newly elected `primary` that
+    /// the status cache does not show yet.
     pub(crate) async fn refresh_durability_at(
         &self,
         id: &str,
@@ -78,7 +80,8 @@ impl Console {
         }
     }
 
-    /// Returns the loss that no event has reported yet. The caller must report it.
+    /// Returns the primary's latest loss of asynchronous writes, unless it has already been
+    /// reported. The loss is marked as reported, so the caller must raise the event.
     pub(crate) fn take_loss(
         &self,
         id: &str,
@@ -92,7 +95,8 @@ impl Console {
 
         let reported = self.store.json::<Reported>(&name)?;
         let Some(reported) = reported.filter(|r| r.cluster == primary.cluster_id) else {
-            // This is a cluster's first primary, to which restored data looks like a crash.
+            // This is the first primary seen for this cluster. Ignore losses up to now: a primary
+            // cannot distinguish starting from restored data from starting after a crash.
             save(AsyncLoss {
                 term: primary.term,
                 after_ms: primary.wall_ms,

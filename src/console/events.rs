@@ -22,7 +22,7 @@ pub(crate) struct DetailedEvent {
     pub details: Details,
 }
 
-/// An event that a monitor has found to be due.
+/// The text and details of an event that a monitor has raised but not yet recorded.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub text: String,
@@ -38,7 +38,7 @@ impl Report {
     }
 }
 
-/// An event that no user requested.
+/// Builds an event for something that happened without a user's request.
 pub(crate) fn automatic<'a>(
     service: Option<&'a str>,
     kind: &'a str,
@@ -59,7 +59,7 @@ impl Console {
         self.note_event(automatic(service, kind, text));
     }
 
-    /// Records an event that its kind alone classifies.
+    /// Records an event with the default details, such as the severity, for its kind.
     pub(crate) fn note_event(&self, event: NewEvent<'_>) {
         self.record_event(now_ms(), event, Details::of(event.kind));
     }

@@ -48,7 +48,7 @@ struct ForkJob {
     new: Create,
     org: String,
     release: String,
-    /// The restore target, in its stored form.
+    /// The state to restore, as serialized by `RestoreChoice::name`.
     aim: String,
     /// The timeline that contains the target, once it has been chosen.
     timeline: Option<String>,
@@ -79,7 +79,8 @@ impl Console {
         let in_kubernetes = self.kubernetes.of(&source.id).is_some();
         self.check_size(plan, self.fork_runtime(source, in_kubernetes))?;
         if in_kubernetes {
-            // Kubernetes forks take no permit, so that a cluster that is down blocks no other fork.
+            // Kubernetes forks are limited per source service. They do not use the shared
+            // semaphore, so that an unreachable Kubernetes cluster cannot block other forks.
             if self.forks_of(&source.id).len() >= limits::FORKS_MADE_MAX {
                 return Err(Error::Conflict(format!(
                     "{} forks of this service are being created; try again when one has finished",
@@ -144,7 +145,7 @@ impl Console {
         };
         let id = new_id();
 
-        // Under the lock, so that a double click restores one service.
+        // Check and register under one lock, so that a double click restores the service only once.
         let mut pending = self.forks.pending.lock();
         if pending.values().any(|(other, _)| other == source)
             || self.store.tombstone(source)?.is_none()
@@ -181,7 +182,7 @@ impl Console {
             };
 
             if self.store.service(&id)?.is_some() {
-                // The service exists; only the request was not removed yet.
+                // The fork finished, but the console stopped before removing its request.
                 self.end_undelete(&job);
                 self.store.unset(&setting(&id))?;
                 continue;
@@ -319,7 +320,7 @@ impl Console {
         };
         self.refresh_rules(id).await;
         request.rules = self.rules_path(id);
-        // Remove the remains of an attempt before a console restart.
+        // Remove any files left by an attempt that a console restart interrupted.
         self.provider.delete(new).await?;
 
         let mut args = [request.to_args(), options.to_args()].concat();
@@ -327,7 +328,8 @@ impl Console {
             Some(_) => self.catalog.plan(&source.plan).map(|old| old.memory_mib),
             None => Some(source.memory_mib),
         };
-        // An earlier state may date from a larger plan than the source has now.
+        // A fork that is at least as large as the source is known to fit only the latest state: an
+        // earlier state may date from a larger plan. Omit the source's size in that case.
         let source_mib = source_mib.filter(|mib| choice.is_latest() || *mib > plan.memory_mib);
         args.extend(source_mib.map(|mib| format!("--source-memory={mib}")));
 

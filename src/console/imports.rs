@@ -39,7 +39,7 @@ pub struct Import {
     pub said: String,
 }
 
-/// The event text of an import that ran to its end.
+/// Whether a finished import copied all of the data, with the text of the event that reports it.
 enum Outcome {
     Complete(String),
     Incomplete(String),
@@ -80,13 +80,13 @@ impl Imports {
     }
 }
 
-/// Turns the counts of unapplied changes in a primary's INFO into events: one when a count leaves
-/// zero, however far it grows afterwards.
+/// Watches the primary's INFO counters of changes that an import or REPLICAOF could not apply.
+/// Raises one event when a counter rises above zero, and none as it grows further.
 #[derive(Default)]
 pub(super) struct UnappliedChanges {
     /// Whether the last INFO showed unapplied changes of an import.
     import: bool,
-    /// Whether it showed unapplied changes of REPLICAOF; `None` before the first INFO.
+    /// Whether the last INFO showed unapplied changes of REPLICAOF; `None` before the first INFO.
     replicaof: Option<bool>,
     events: Vec<String>,
 }
@@ -100,14 +100,15 @@ impl UnappliedChanges {
         let is_on = |mode: &str| field("modes").split(',').any(|on| on == mode);
         let count = |name: &str| field(name).parse::<u64>().unwrap_or(0);
 
-        // An import that has already exited has an event of its own.
+        // Count only while an import is running. A finished import reports its own result.
         let skipped = count("import_unapplied_changes") * u64::from(is_on("import"));
         if !std::mem::replace(&mut self.import, skipped > 0) && skipped > 0 {
             self.events.push(format!(
                 "the import has skipped {skipped} keys or changes and will be incomplete"
             ));
         }
-        // The count outlives REPLICAOF NO ONE, so a console that has just started ignores it then.
+        // The counter keeps its value after REPLICAOF NO ONE. In the first INFO after a console
+        // start, it is therefore reported only if REPLICAOF is still active.
         let lost = count("source_unapplied_changes");
         let was_known = self.replicaof.replace(lost > 0);
         if lost > 0 && !was_known.unwrap_or(!is_on("replicaof")) {
@@ -291,7 +292,7 @@ impl Console {
         // Drain both pipes concurrently, or the child could block on a full one.
         let (last, _) = tokio::try_join!(read_progress, read_report)?;
 
-        // The PID can be reused as soon as the child is reaped.
+        // Forget the PID before reaping the child, after which another process could reuse it.
         if let Some(job) = self.imports.0.lock().get_mut(id) {
             job.pid = None;
         }
@@ -306,7 +307,7 @@ impl Console {
     }
 }
 
-/// An import's JSON report as the text of an event.
+/// Summarizes an import's JSON report as the text of an event.
 fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     let verdict = if is_complete {
         "imported and verified: the data is complete"
@@ -325,7 +326,8 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     );
 
     let problems = report["problems"].as_array().into_iter().flatten();
-    // After a scan, the notes say what is guaranteed and whether the source's writers are paused.
+    // Include the notes only for an import that used SCAN. They state its consistency guarantees
+    // and whether the source's writers are paused.
     let notes = report["notes"].as_array().into_iter().flatten();
     let notes = notes.filter(|_| report["method"] == "scan");
     for remark in problems.chain(notes).filter_map(serde_json::Value::as_str) {
@@ -352,7 +354,8 @@ fn spawn_import(
         // Pass passwords in the environment, because other users can read the arguments.
         let child = command
             .env("PONTOON_IMPORT_SOURCE", source)
-            // The console's own environment must not be sent to a server that a user names.
+            // Passwords in the console's own environment must not be sent to a server that a user
+            // chose.
             .env_remove("PONTOON_IMPORT_PASSWORD")
             .env_remove("PONTOON_IMPORT_SENTINEL_PASSWORD")
             .env("PONTOON_URI", &connection.uri)

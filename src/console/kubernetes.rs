@@ -3,7 +3,7 @@
 //! - `config` reads a region's table in the catalog, and `api` sends requests to its cluster.
 //! - `cluster` mirrors a region's caches and events, and adopts caches that the database lacks.
 //! - `monitor` is the loop of one service. It uses `manifest`, `restore`, `events` and `health`.
-//! - `nodes` and `tunnel` connect to the nodes, and `requests` carries out what users wait for.
+//! - `nodes` and `tunnel` connect to the nodes, and `requests` performs synchronous user requests.
 //!
 //! Invariant: the operator alone reconciles these services. The console writes the spec and reads
 //! the status, and never runs the planner or a backup for them. No cluster is contacted before the
@@ -55,11 +55,12 @@ pub(crate) struct Remote {
     id: String,
     /// `None` if the catalog no longer gives the service's region a cluster.
     cluster: Option<Arc<Cluster>>,
-    /// Only the service's monitor writes this.
+    /// The service's last observed state. Only the service's monitor writes it.
     observed: watch::Sender<Observed>,
     /// Asks the monitor to read the Secrets in its next pass.
     secrets_are_stale: AtomicBool,
-    /// Held during a backup request, because a `Cache` has room for one of each kind.
+    /// Serializes backup requests, because a `Cache` has only one annotation for each kind of
+    /// request.
     backup_request: tokio::sync::Mutex<()>,
 }
 
@@ -92,7 +93,8 @@ impl Kubernetes {
         self.services.read().get(id).cloned()
     }
 
-    /// A handle for a service, which need not exist any longer. It observes nothing by itself.
+    /// Creates a handle for a service, which may already have been deleted. The handle's observed
+    /// state stays empty unless a monitor is started for it.
     pub(crate) fn remote(&self, service: &Service) -> Arc<Remote> {
         Arc::new(Remote {
             id: service.id.clone(),
@@ -108,7 +110,7 @@ impl Kubernetes {
         self.cluster(cloud, region).is_some()
     }
 
-    /// The progress of a fork that is not a service yet.
+    /// Returns the progress message of a fork whose `Cache` is still being restored.
     pub(crate) fn progress(&self, id: &str) -> Option<String> {
         let cache = self.clusters.iter().find_map(|cluster| cluster.cache(id))?;
         Some(cache.status.message.clone()).filter(|message| !message.is_empty())
@@ -153,7 +155,7 @@ impl Remote {
     }
 }
 
-/// A service that is not in the database yet.
+/// Builds the record of a new service, without storing it in the database.
 pub(crate) fn new_service(
     id: &str,
     org: &str,

@@ -409,7 +409,7 @@ impl Console {
         }
     }
 
-    /// The nodes and connection details of a service, wherever it runs.
+    /// Returns the nodes and connection details of a service, in Kubernetes or elsewhere.
     fn deployment(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
         match self.kubernetes.of(id) {
             Some(remote) => Ok(remote.deployment()),
@@ -481,7 +481,7 @@ impl Console {
     }
 }
 
-/// The overview of a service of which nothing is known yet.
+/// Returns a placeholder overview for a service whose status has not been observed yet.
 fn unobserved(service: Service) -> Overview {
     Overview {
         service,
@@ -497,7 +497,8 @@ fn unobserved(service: Service) -> Overview {
     }
 }
 
-/// Sets the process's default for TLS, which HTTP clients use. An existing default is kept.
+/// Installs the process-wide rustls crypto provider, which HTTP clients need, unless one is already
+/// installed.
 fn install_crypto_provider() {
     let _ =
         rustls::crypto::CryptoProvider::install_default((*pontoon_net::tls::provider()).clone());
@@ -519,7 +520,7 @@ fn checked_name(name: &str) -> Result<String, Error> {
     Ok(name.to_string())
 }
 
-/// Unix time, milliseconds.
+/// Returns the current Unix time in milliseconds.
 fn now_ms() -> i64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -35,7 +35,8 @@ const CONSOLE_COMMANDS: [&str; 5] = [
     "acl|list:",
     "config|get:",
 ];
-/// The commands that one sample sends, which the primary counts like any others.
+/// Number of commands sent to take one sample. The primary counts them like client commands, so
+/// they are subtracted from the command rate.
 const COMMANDS_PER_SAMPLE: f64 = 2.0;
 
 /// A service's metrics at one point in time.
@@ -74,12 +75,12 @@ struct Snapshot {
     top_command: String,
     /// The execution times of `top_command`.
     executions: Histogram,
-    /// Empty if the node's release does not report commit times.
+    /// The histogram of commit times; empty if the node's release does not report them.
     commits: Histogram,
 }
 
 impl Snapshot {
-    /// None if `info` is not INFO output.
+    /// Parses the output of INFO. Returns `None` if `info` is anything else.
     fn parse(at: Instant, info: &str, executions: Histogram) -> Option<Snapshot> {
         let lines = || info.lines().filter_map(|line| line.split_once(':'));
         let number = |(name, value): (&str, &str)| {
@@ -109,7 +110,7 @@ impl Snapshot {
     /// Computes the metrics for the period between `before` and this snapshot.
     fn since(&self, before: &Snapshot, lag: u64) -> (Sample, Reading) {
         let seconds = self.at.duration_since(before.at).as_secs_f64().max(0.001);
-        // CONFIG RESETSTAT makes the counters go down.
+        // Clamp the difference at zero, because CONFIG RESETSTAT resets the counters.
         let increase = |names: &[&str]| Some((self.sum(names)? - before.sum(names)?).max(0.0));
         let commands = increase(&["total_commands_processed"]).unwrap_or(0.0);
         let hits = increase(&["keyspace_hits"]).unwrap_or(0.0);
@@ -183,22 +184,23 @@ pub struct Sampler {
     session: Option<(u64, AdminSession)>,
     last_attempt: Option<Instant>,
     before: Option<Snapshot>,
-    /// The last reading could not be saved, and that was logged.
+    /// Whether saving the last reading failed, so that a repeated failure is logged only once.
     pub(super) has_failed_to_save: bool,
-    /// Reads the same INFO for changes that an import or REPLICAOF could not apply.
+    /// Checks each sampled INFO reply for changes that an import or REPLICAOF could not apply.
     pub(super) unapplied: super::imports::UnappliedChanges,
-    /// The status from the last reply, until the caller takes it.
+    /// The durability status from the last INFO reply, until the caller takes it.
     pub(super) durability: Option<DurabilityStatus>,
 }
 
 impl Sampler {
-    /// Closes the session, so that the next primary is asked without delay.
+    /// Closes the admin session and resets the timer, so that the next primary is sampled at once.
     pub(crate) fn reset(&mut self) {
         self.session = None;
         self.last_attempt = None;
     }
 
-    /// Takes a sample and a reading for the history, if they are due and the primary responds.
+    /// Queries the primary if `SAMPLE_INTERVAL` has passed. Returns the metrics since the previous
+    /// query twice: as a `Sample` for the status cache and as a `Reading` for the stored history.
     pub(crate) async fn measure(
         &mut self,
         deployment: &Deployment,
@@ -281,7 +283,7 @@ fn histogram(reply: &Value) -> Option<Histogram> {
         .collect()
 }
 
-/// Parses INFO's `le_512=3,le_2048=7`.
+/// Parses the INFO field `commit_histogram_usec`, such as `le_512=3,le_2048=7`.
 fn parse_commit_histogram(rows: &str) -> Histogram {
     let row = |row: &str| {
         let (us, count) = row.trim().strip_prefix("le_")?.split_once('=')?;
@@ -334,7 +336,8 @@ mod tests {
         let now = histogram(&reply).unwrap();
         assert_eq!(now, [(1, 10), (2, 60), (4, 110), (1024, 190)]);
 
-        // All slow calls predate the period.
+        // The 80 slow calls are already in the earlier snapshot, so they must not affect the
+        // result.
         let before = [(1, 10), (1024, 90)];
         assert_eq!(latency(&before, &now, 0.5), 2.0);
         assert_eq!(latency(&before, &now, 0.75), 3.0);
@@ -343,7 +346,7 @@ mod tests {
         assert_eq!(histogram(&Value::Array(Vec::new())), None);
     }
 
-    /// INFO output after `n` identical periods of work.
+    /// Returns INFO output whose counters are `n` times a fixed amount of work.
     fn info(n: u64) -> String {
         let counters = [
             ("total_commands_processed", 1002),

@@ -35,13 +35,14 @@ use super::{Console, Error, catalog, checked_name, kubernetes, new_id, now_ms, r
 pub use plan_change::PlanChange;
 pub(crate) use recovery::{Restorable, RestoreAccepted};
 
-/// How long a page waits for an archive that was not read yet.
+/// How long a request waits for a service's backup list when it is not cached yet.
 const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a page waits for a fork.
+/// How long a web request waits for a fork, which then continues in the background.
 pub(crate) const FORK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for the status cache to reflect a node's restart.
 const STATUS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Like [`STATUS_UPDATE_TIMEOUT`] for Kubernetes, which signals the node after the request returns.
+/// Replaces [`STATUS_UPDATE_TIMEOUT`] in Kubernetes. It is longer, because Kubernetes stops an
+/// evicted pod only after the eviction request has returned.
 const EVICTION_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Console operations, authorized for one caller.
@@ -192,7 +193,7 @@ impl Operations {
         Ok(self.redact_for_role(self.console.overview_of(self.service(id)?)))
     }
 
-    /// A service as the API shows it.
+    /// Returns a service with its status and durability details, as the REST API reports it.
     pub(crate) fn detailed_overview(&self, id: &str) -> Result<DetailedOverview, Error> {
         Ok(self.with_details(self.overview(id)?))
     }
@@ -241,8 +242,8 @@ impl Operations {
         self.check_managed_here(id, "start and stop it there")
     }
 
-    /// Refuses to start or stop a service that another supervisor manages. `advice` completes the
-    /// error.
+    /// Fails if the service's supervisor is outside the console's control, so that the console
+    /// cannot start or stop it. `advice` is appended to the error message.
     fn check_managed_here(&self, id: &str, advice: &str) -> Result<(), Error> {
         if self.console.provider.kept_elsewhere(id) {
             return Err(Error::Conflict(format!(
@@ -271,7 +272,7 @@ impl Operations {
     /// Restarts a node. A primary switches over first if it has a standby.
     ///
     /// # Errors
-    /// When there is no such node, or the restart could cost the majority.
+    /// When there is no such node, or the restart could leave the service without a quorum.
     pub async fn restart_node(&self, id: &str, node: u64) -> Result<(), Error> {
         self.authorize_change(id)?;
         let guard = self.console.status_cache.restarting(id);
@@ -475,7 +476,7 @@ impl Operations {
         Ok(self.console.status_cache.samples(id))
     }
 
-    /// The end of a node's log, wherever the service runs.
+    /// Returns the end of a node's text log, whether or not the service runs in Kubernetes.
     ///
     /// # Errors
     /// When there is no such node, or its log cannot be read.

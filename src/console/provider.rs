@@ -56,7 +56,7 @@ pub trait Provider: Send + Sync {
     /// Restarts a node with the current plan and release.
     fn restart_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>>;
 
-    /// Stops a node that is not a member and deletes its data.
+    /// Stops a node that is not a member of the Raft cluster, and deletes its data.
     fn remove_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>>;
 
     /// The service's deployment, or `None` if nothing is deployed.
@@ -135,7 +135,8 @@ pub trait Provider: Send + Sync {
         None
     }
 
-    /// The nodes that must restart to apply a limit of the plan other than its memory.
+    /// Returns the nodes that must restart to apply a changed plan limit, such as the disk limit.
+    /// Memory changes are not included, because the reconciler detects those itself.
     fn outdated_nodes(&self, _id: &str) -> Vec<u64> {
         Vec::new()
     }
@@ -154,7 +155,8 @@ pub trait Provider: Send + Sync {
     /// The tail of a node's log.
     fn log(&self, id: &str, node: u64) -> anyhow::Result<String>;
 
-    /// Notes for users on which limits and guarantees apply to containers or to processes.
+    /// Returns notes for users on which plan limits and guarantees are enforced, for nodes that run
+    /// as `containers` or else as processes.
     fn limits(&self, containers: bool) -> &'static [&'static str];
 
     /// A free port for a new service endpoint that is not among `taken`.

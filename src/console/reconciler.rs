@@ -110,7 +110,7 @@ pub(crate) async fn wait(wakeup: &Notify, watcher: Option<&Watcher>, time: Durat
     }
 }
 
-// The steps that the loops of local services and of those in Kubernetes have in common.
+// Steps shared by the reconciler of a local service and the monitor of a service in Kubernetes.
 impl Console {
     /// Starts a scheduled upgrade if the maintenance window is open.
     pub(crate) fn start_scheduled_upgrade(&self, service: &mut Service) -> anyhow::Result<()> {
@@ -177,7 +177,7 @@ struct Reconciler {
     watch: Option<(String, Watcher)>,
     /// The last primary that was seen.
     primary: Option<u64>,
-    /// When `primary` last reported that role.
+    /// When the node in `primary` last reported itself as the primary.
     primary_heard: Instant,
     /// The service has had a primary since it was last started.
     served: bool,
@@ -191,9 +191,11 @@ struct Reconciler {
     sampler: metrics_history::Sampler,
     /// Replies LOADING to clients during a restore.
     loading_responder: Option<LoadingResponder>,
-    /// Set while a majority of the disks is lost or unreachable.
+    /// The disks and the archive that the service can be recovered from. Empty unless a majority of
+    /// the disks is lost or unreachable.
     recovery_options: Vec<RecoveryOption>,
-    /// Since when the lost majority has made writes impossible.
+    /// After the loss of a majority, when all nodes with lost disks were first seen to be stopped.
+    /// No write can be committed after that time.
     quiet_since: Option<Instant>,
     /// The current alert conditions, by node ID.
     conditions: BTreeMap<u64, BTreeMap<alerts::Kind, String>>,
@@ -202,7 +204,7 @@ struct Reconciler {
     hangs: liveness::Record,
     /// Delays the next automatic restore after a failed one.
     restore_backoff: restore_backoff::RestoreBackoff,
-    /// Held from a node's restart until the status cache reflects it.
+    /// The service's restart lock, held from a node's restart until the status cache shows it.
     restarting: Option<OwnedMutexGuard<()>>,
     outages: outages::Monitor,
     availability: availability::Monitor,
@@ -279,8 +281,9 @@ impl Reconciler {
         for node in &mut observed.nodes {
             node.outdated |= outdated.contains(&node.id);
             node.silent = self.alerts.lasts(node.id, alerts::Kind::Silent);
-            // If only the Docker daemon is unreachable, one missed report must not mark the node as
-            // failed.
+            // An unreachable Docker daemon does not prove that the node is down. Count the node as
+            // away only if it has been unresponsive long enough to raise an alert, or is not
+            // watched at all.
             node.away &= node.silent || !view.nodes.contains_key(&node.id);
         }
         self.mark_hung_nodes(deployment.as_ref(), &view, &mut observed)
@@ -518,7 +521,8 @@ impl Reconciler {
                 .map(|c| connection_of(c, &nodes, deployment.map_or("", |p| &p.name))),
             nodes,
             limits: limits_of(&self.console, deployment, observed),
-            // Offer a choice only if the planner does not restore automatically.
+            // Offer the recovery options to the user only if the planner does not restore
+            // automatically.
             left: match action {
                 Some(Action::Alarm(_)) => self.recovery_options.clone(),
                 _ => Vec::new(),

@@ -22,7 +22,7 @@ pub use users::{Preset, User};
 
 /// How long a node may take to accept a session.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How Redis ends its error reply when ACL SETUSER removes a password that the user does not have.
+/// The suffix of the error reply when ACL SETUSER removes a password that the user does not have.
 const PASSWORD_NOT_FOUND: &str =
     "The password you are trying to remove from the user does not exist";
 
@@ -31,14 +31,16 @@ impl Console {
     pub(crate) async fn admin_session(&self, id: &str) -> Result<AdminSession, Error> {
         let (deployment, node) = self.primary(id)?;
         let credentials = Credentials::open(&deployment.cluster, deployment.operator.clone())
-            // During a restore, the certificates do not match the cluster's name yet.
+            // Not an internal error: during a restore, the certificates briefly do not match the
+            // cluster ID.
             .map_err(|e| Error::Conflict(e.to_string()))?;
         let session =
             AdminSession::open(&credentials, &node.address.peer, node.id, CONNECT_TIMEOUT).await;
         session.map_err(|e| Error::Conflict(e.to_string()))
     }
 
-    /// Updates the copy of a service's users and settings. In Kubernetes, the operator keeps it.
+    /// Updates the saved copy of a service's users and settings, which restores use. Does nothing
+    /// in Kubernetes, where the operator maintains that copy.
     async fn update_rules_copy(&self, id: &str) {
         if self.kubernetes.of(id).is_none() {
             self.rules_changed(id).await;

@@ -69,7 +69,8 @@ pub async fn serve(
 ) {
     let app = router(console);
     let acceptor = TlsAcceptor::from(tls);
-    // This also limits handshakes. A separate handshake queue could be blocked by idle clients.
+    // The connection limit also covers TLS handshakes. A separate, shared limit for handshakes
+    // could be exhausted by clients that connect and send nothing.
     let limiter = Arc::new(ConnectionLimiter::default());
     // Dropping `serving` closes each connection after its current request.
     let (serving, stopped) = watch::channel(());

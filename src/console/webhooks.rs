@@ -35,7 +35,8 @@ use queue::Queue;
 
 /// How long a receiver may take to answer.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The kinds of events that are sent besides `outage`: those that someone may have to act on.
+/// The event kinds that are sent to webhooks, in addition to `outage`. These are the events that
+/// may need someone's attention.
 pub const KINDS: [&str; 7] = [
     "problem",
     "failover",
@@ -102,7 +103,7 @@ struct Endpoint {
     url: Url,
     client: reqwest::Client,
     key: Option<hmac::Key>,
-    /// Identifies the webhook in the database.
+    /// A hash of the format and URL, which identifies the webhook's deliveries in the database.
     hash: String,
     queue: Queue,
 }
@@ -111,7 +112,7 @@ struct Endpoint {
 #[derive(Default)]
 pub struct Hooks {
     endpoints: Vec<Arc<Endpoint>>,
-    /// Held during a test.
+    /// Held while test events are sent, so that only one webhook test runs at a time.
     testing: Mutex<()>,
 }
 
@@ -187,7 +188,8 @@ impl Hooks {
         Ok(join_all(requests).await)
     }
 
-    /// One request for each webhook, or none if webhooks do not receive this kind of event.
+    /// Builds one delivery of the event for each webhook, or none if webhooks do not receive this
+    /// kind of event.
     pub(crate) fn deliveries(
         &self,
         at_ms: i64,
@@ -208,8 +210,8 @@ impl Hooks {
         deliveries.collect()
     }
 
-    /// Passes deliveries to their webhooks. Those of a webhook that is no longer configured stay in
-    /// the database until they expire, in case it was left out by mistake.
+    /// Adds deliveries to their webhooks' queues. Deliveries for a webhook that is no longer
+    /// configured stay in the database until they expire, in case it was left out by mistake.
     pub(crate) fn enqueue(&self, store: &Store, deliveries: Vec<Delivery>) {
         for delivery in deliveries {
             if let Some(endpoint) = self.endpoints.iter().find(|e| e.hash == delivery.webhook) {
@@ -223,7 +225,8 @@ impl Hooks {
 }
 
 impl Console {
-    /// Starts delivery with the events that the previous run left. Call it before recording any.
+    /// Starts the delivery tasks, beginning with the events that the previous run did not deliver.
+    /// Call this before recording any new event.
     pub(crate) fn start_webhooks(self: &Arc<Self>) -> anyhow::Result<()> {
         self.hooks.enqueue(&self.store, self.store.deliveries()?);
 
@@ -237,7 +240,8 @@ impl Console {
 }
 
 impl Endpoint {
-    /// Makes one attempt. Each has its own timestamp, so that a receiver can refuse old requests.
+    /// Posts `body` to the webhook once. Each attempt is signed with a fresh timestamp, so that a
+    /// receiver can reject old requests.
     async fn post(&self, body: String) -> TestResult {
         let mut request = self.client.post(self.url.clone());
         if let Some(key) = &self.key {
@@ -255,7 +259,8 @@ impl Endpoint {
             format: self.webhook.format,
             delivered: status.as_ref().is_ok_and(StatusCode::is_success),
             status: status.as_ref().ok().map(StatusCode::as_u16),
-            // The response's body is left out: error pages often repeat the path.
+            // Omit the response body: error pages often repeat the URL's path, which may be a
+            // secret.
             message: match status {
                 Ok(status) => format!("HTTP status {status}"),
                 Err(error) if error.is_timeout() => {

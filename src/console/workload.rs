@@ -12,7 +12,7 @@ use pontoon_control::workload::Workload;
 
 use crate::{Console, Error};
 
-/// The settings that a new service still needs.
+/// The initial settings of a new service's workload, stored until they have been applied.
 #[derive(Serialize, Deserialize)]
 struct Pending {
     settings: Vec<(String, String)>,
@@ -25,7 +25,8 @@ fn record_name(id: &str) -> String {
 }
 
 impl Console {
-    /// Records the workload and then calls `create`, so that the service never exists without it.
+    /// Stores the workload's initial settings and then calls `create`. In this order, a crash
+    /// cannot leave a service without its pending settings.
     pub(crate) fn with_workload(
         &self,
         id: &str,
@@ -62,7 +63,8 @@ impl Console {
         Ok(())
     }
 
-    /// Refuses a change that the pending settings would overwrite.
+    /// Refuses to change a setting whose initial value is still pending, because applying that
+    /// value later would overwrite the change.
     pub(crate) fn check_not_pending(
         &self,
         id: &str,

@@ -4,7 +4,8 @@
 //! - A service is available while its primary's commit index advances, whatever its nodes claim.
 //! - Delays are counted in observations, so a console that was itself stalled, or whose clock
 //!   jumped, does not report an outage.
-//! - A service has no outage before its first primary, or from a requested stop to its next one.
+//! - No outage starts before a service first has a primary, or between a requested stop and the
+//!   moment when it has a primary again.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,34 +18,35 @@ use super::{OBSERVATION_INTERVAL, Scope, describe};
 use crate::events::Report;
 
 const OBSERVATIONS_PER_SECOND: u32 = 1000 / OBSERVATION_INTERVAL.as_millis() as u32;
-/// Observations without a commit that make an interruption. Nodes report only once a second.
+/// Number of consecutive observations without a commit that count as an interruption (a short
+/// outage). Shorter gaps are normal, because nodes report their status only once a second.
 const INTERRUPTION_THRESHOLD: u32 = 3 * OBSERVATIONS_PER_SECOND;
-/// Observations without a commit after which an ongoing outage is reported. By then the cause is
-/// visible.
+/// Number of consecutive observations without a commit after which an ongoing outage is reported.
+/// By then the nodes' statuses show the cause.
 const OUTAGE_THRESHOLD: u32 = 5 * OBSERVATIONS_PER_SECOND;
-/// The outage threshold soon after another outage, so that a flapping service's outages are
-/// summarized.
+/// Replaces `OUTAGE_THRESHOLD` for `FLAPPING_PERIOD_MS` after an outage, so that the short outages
+/// of a flapping service are summarized instead of reported one by one.
 const FLAPPING_THRESHOLD: u32 = 15 * OBSERVATIONS_PER_SECOND;
 const FLAPPING_PERIOD_MS: u64 = 10 * 60 * 1000;
 /// How close to a requested restart an outage must start to be attributed to it.
 const MAINTENANCE_WINDOW_MS: u64 = 5000;
-/// How often the record of an available service is renewed.
+/// How often `Record::available_ms` is updated while the service stays available.
 const RECORD_INTERVAL_MS: u64 = 5 * 60 * 1000;
 
 /// The state that survives a restart of the console, stored in the setting `availability/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
-    /// The last primary and its epoch, unless the service has been stopped since.
+    /// The node ID and epoch of the last known primary; `None` if the service was stopped since.
     primary: Option<(u64, u64)>,
     /// A recent time at which that primary was available.
     available_ms: i64,
-    /// The outage whose start was reported and whose end was not.
+    /// The ongoing outage: its start has been reported, but not yet its end.
     outage: Option<Outage>,
     interruptions: Interruptions,
 }
 
-/// The time since the last commit that was observed.
+/// The period since the last observed commit.
 #[derive(Default)]
 struct Gap {
     started_ms: i64,
@@ -106,7 +108,8 @@ impl Detector {
         reports
     }
 
-    /// Returns the events that are due. `restart_ms` is when a restart was last requested.
+    /// Processes one observation, and returns the events that are due. `restart_ms` is when a
+    /// restart was last requested.
     pub(super) fn observe(
         &mut self,
         observation: Option<Observation>,
@@ -133,7 +136,8 @@ impl Detector {
         reports
     }
 
-    /// Nothing has been committed since the last observation. Returns the start of an outage.
+    /// Handles an observation without a new commit. Returns the event for the start of an outage
+    /// once commits have been missing for long enough.
     fn extend_gap(&mut self, observation: &Observation, now_ms: i64) -> Option<Report> {
         let cause = if self.gap.is_planned {
             Cause::Maintenance
@@ -180,7 +184,8 @@ impl Detector {
         Report::new(text, details)
     }
 
-    /// The service is available. Returns the end of an outage.
+    /// Handles an observation that shows the service as available. Returns the event for the end of
+    /// the reported outage, if there is one.
     fn close_gap(
         &mut self,
         primary: Position,
@@ -214,8 +219,9 @@ impl Detector {
         self.end_outage("the service is available again", now_ms)
     }
 
-    /// The cause of the gap that has just ended, unless it was the usual pause between two
-    /// statuses. A quick change of primary has an event of its own.
+    /// Returns the cause of the gap between commits that has just ended, if it counts as an
+    /// interruption. The usual pause between two status reports does not count, nor does a quick
+    /// change of primary, which is reported by a separate event.
     fn interruption(&self, primary: Position, uptime_s: u64, now_ms: i64) -> Option<Cause> {
         let (node, epoch) = self.record.primary?;
         let gap = &self.gap;
@@ -225,7 +231,7 @@ impl Detector {
         }
 
         let has_reopened = node == primary.node && epoch != primary.epoch;
-        // A status is observed up to one interval after it was sent.
+        // Allow an extra second, because a status is observed up to one interval after it was sent.
         let has_restarted = uptime_s <= now_ms.abs_diff(gap.started_ms) / 1000 + 1;
         if has_reopened && gap.is_planned {
             Some(Cause::Maintenance)
@@ -264,7 +270,8 @@ mod tests {
 
     use super::*;
 
-    /// A service of three nodes that has been available for ten seconds, and its events.
+    /// A simulated three-node service and the events raised for it. It starts with ten seconds of
+    /// normal operation.
     struct Timeline {
         detector: Detector,
         now_ms: i64,

@@ -15,9 +15,11 @@ use pontoon_control::events::{Cause, Details, INTERRUPTION, Outage};
 use super::describe;
 use crate::events::Report;
 
-/// The least time between the first two events of one cause. It doubles with each further event.
+/// The minimum time between the first two events about interruptions with the same cause. It
+/// doubles with each further event.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest interval. A series ends after this long without an interruption.
+/// The maximum interval between summaries. After this long without an interruption, the interval is
+/// reset, and the next interruption is reported at once.
 const SUMMARY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +64,7 @@ impl Interruptions {
         reports
     }
 
-    /// Ends every series, and returns the events for what has not been reported.
+    /// Returns events for all interruptions that are still unreported, and resets the rate limits.
     pub(super) fn take_all(&mut self) -> Vec<Report> {
         let all = std::mem::take(&mut self.0).into_values();
         all.filter_map(|series| series.unreported.map(report))

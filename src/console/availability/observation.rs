@@ -1,11 +1,12 @@
-//! Extracts from the nodes' statuses what the detector needs. It uses no clock and no network.
+//! Reduces the nodes' statuses to the facts that the outage detector needs. It uses no clock and no
+//! network.
 
 use std::time::Instant;
 
 use pontoon_admin_client::Topology;
 use pontoon_control::events::Cause;
 
-/// How far a primary has committed. Even an idle one commits about twice a second.
+/// A primary's epoch and commit index. Even an idle primary commits about twice a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     pub node: u64,
@@ -33,7 +34,7 @@ impl Observation {
         };
         let primary = view.primary.and_then(|(id, _)| status_of(id));
 
-        // Only a leader knows which members it reaches.
+        // Prefer the newest leader's member list: only a leader knows which members are reachable.
         let statuses = view.nodes.keys().filter_map(|id| status_of(*id));
         let newest = statuses.max_by_key(|s| (s.term, s.leader == s.id, s.last_log));
         let members = newest.iter().flat_map(|status| &status.members);
@@ -54,7 +55,7 @@ impl Observation {
         }
     }
 
-    /// The cause, given that the service commits nothing.
+    /// Returns the cause of the outage, assuming that the service is committing nothing.
     pub(super) fn cause(&self) -> Cause {
         if self.voters == 0 {
             Cause::Unreachable

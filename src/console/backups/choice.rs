@@ -3,7 +3,8 @@
 //! Invariants:
 //! - Every plan offers the latest state, the newest full backup, and for the grace period any point
 //!   of a timeline that a restore replaced.
-//! - A full backup is chosen before the log is archived, because that can take a newer one.
+//! - A request for the newest full backup is resolved before the log is archived, because archiving
+//!   can take a newer full backup.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -15,7 +16,7 @@ use pontoon_control::model::Service;
 use super::{Backup, GRACE_MS, PointInTime, RestoreChoice};
 use crate::{Console, Error, now_ms};
 
-/// The most timelines whose states are listed. Older ones can still be named in a request.
+/// Maximum number of timelines listed as restore options. A request can still name an older one.
 const TIMELINES_LISTED_MAX: usize = 10;
 
 /// A state that can be restored or forked on every plan.
@@ -36,7 +37,7 @@ pub(crate) struct RestoreOption {
     pub description: String,
 }
 
-/// A request that has been checked against the plan and the backups.
+/// A restore or fork request that has been checked against the service's plan and backups.
 pub(crate) struct Resolved {
     pub choice: RestoreChoice,
     /// Describes the state, to complete the phrase "restore to ...".
@@ -49,7 +50,7 @@ struct Timeline<'a> {
     newest_full: &'a Backup,
     /// The file with the highest log index.
     end: &'a Backup,
-    /// When a restore replaced it; `None` for the current timeline.
+    /// When a restore replaced this timeline; `None` for the current timeline.
     replaced_ms: Option<u64>,
 }
 
@@ -70,7 +71,7 @@ impl Timeline<'_> {
         self.kept_until_ms() > Some(now_ms().cast_unsigned())
     }
 
-    /// Whether the point lies in this timeline, and a restore has replaced it.
+    /// Whether a restore has replaced this timeline and `moment` lies within the timeline.
     fn has_replaced(&self, moment: &PointInTime) -> bool {
         self.replaced_ms.is_some_and(|replaced_ms| {
             moment.to_target().is_in(Coverage {
@@ -117,7 +118,8 @@ impl Timeline<'_> {
         }
     }
 
-    /// Rewrites a choice in this timeline for the operator, which selects timelines by time.
+    /// Rewrites a choice within this timeline for the Kubernetes operator, which selects a timeline
+    /// by the restore time instead of by name.
     fn for_operator(&self, mut choice: RestoreChoice) -> Result<RestoreChoice, Error> {
         let moment = &mut choice.target.moment;
         let is_full_backup = *moment == PointInTime::Index(self.newest_full.last);
@@ -177,8 +179,8 @@ impl Console {
         Ok(timelines)
     }
 
-    /// The states in a service's backups, newest first. `latest_ms` is the end of its recovery
-    /// window.
+    /// Lists the states that can be restored from the backup `files`, newest first. `latest_ms` is
+    /// the end of the service's recovery window.
     pub(crate) fn restore_options(
         &self,
         id: &str,
@@ -279,7 +281,7 @@ impl Console {
         })
     }
 
-    /// The warning for a restore of the state that the service already has.
+    /// Returns a warning if `choice` would restore the state that the service already has.
     pub(crate) async fn unchanged_warning(
         &self,
         id: &str,
@@ -292,7 +294,8 @@ impl Console {
         let files = self.known_backups(id).await.unwrap_or_default();
         let timelines = self.timelines_in(id, &files).unwrap_or_default();
         let alternative = match timelines.first() {
-            // The restore starts a new timeline, whose first full backup has the same state again.
+            // Name the timeline explicitly: after this restore, the newest full backup will belong
+            // to a new timeline and hold the latest state again.
             Some(timeline) => format!(
                 "{} (--timeline {} --full-backup)",
                 timeline.full_backup().description,
@@ -312,7 +315,7 @@ mod tests {
     use super::*;
     use crate::testing::console_with_one;
 
-    /// Two timelines that overlap in their log indexes.
+    /// Returns the backup files of two timelines whose log indexes overlap.
     fn files() -> [Backup; 4] {
         let rows = [
             ("old", "base", 10, 1000),

@@ -32,12 +32,13 @@ impl Console {
         self.archive(id, base).await
     }
 
-    /// The work of [`Console::back_up`], for a caller that holds the service's backup lock.
+    /// Like [`Console::back_up`], for a caller that already holds the service's backup lock.
     pub(crate) async fn archive(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
         let deployment = self.started_deployment(id)?;
         let cluster = &deployment.cluster;
         let log_permit = self.backup_locks.logs.acquire().await.ok();
-        // The interval counts from here, so that a slow full backup does not postpone the next log.
+        // The archiving interval is measured from the job's start, so that a slow full backup does
+        // not postpone the next archiving of the log.
         let started_ms = now_ms().to_string();
 
         let repository = self.open_repository(id, cluster, true).await?;
@@ -76,7 +77,8 @@ struct Recorder<'a> {
     id: &'a str,
     deployment: &'a Deployment,
     added: Vec<Manifest>,
-    /// The daily full backup was due, so the job's full backup counts as that one.
+    /// Whether the daily full backup was due. If so, this job's full backup counts as the daily
+    /// one.
     was_due: bool,
 }
 
@@ -88,7 +90,8 @@ impl Recorder<'_> {
         let cluster = &self.deployment.cluster;
 
         for Manifest { number, part, .. } in &self.added {
-            // This comes first, because a verification reads the newest recorded timeline.
+            // Record the timeline before marking the backup as unverified, because verification
+            // reads the newest recorded timeline.
             store.archived(id, cluster, *number)?;
 
             let first = part.first.index;
@@ -100,7 +103,8 @@ impl Recorder<'_> {
                         &format!("{cluster} {number}"),
                     )?;
                     if self.was_due {
-                        // Otherwise the schedule would supersede a user's backup within seconds.
+                        // Count this as the daily full backup. Otherwise a scheduled one would
+                        // supersede a user's backup within seconds.
                         store.set(&format!("base/{id}"), started_ms)?;
                     }
                     ("backup", events::base_taken(last))
@@ -167,7 +171,7 @@ impl Owner for Recorder<'_> {
     }
 }
 
-/// The IDs of the nodes that can be backed up, the best first.
+/// Returns the IDs of the nodes that a backup can be taken from, in order of preference.
 fn rank_nodes(nodes: &[Node]) -> Vec<u64> {
     let reachable = nodes.iter().filter(|n| n.answers);
     ranked_sources(reachable.map(|n| (n.id, n.role.as_str(), n.lag)))

@@ -1,9 +1,10 @@
-//! Keeps what a restore replaced restorable for the grace period.
+//! Keeps the data that a restore replaced restorable for the grace period.
 //!
 //! The old nodes' disks hold the writes after the last archived log: those of the last moments, or
 //! many more if archiving failed. They are added to the old timeline after the restore.
 //!
-//! Invariant: the disks are deleted early only after their timeline is complete and recorded.
+//! Invariant: the old disks are deleted before the end of the grace period only if their writes
+//! have been archived and their timeline is recorded in the database.
 
 use std::path::PathBuf;
 
@@ -33,12 +34,14 @@ pub(super) fn lock_name(id: &str) -> String {
 }
 
 impl Console {
-    /// Starts the grace period of a timeline. This has no effect while it remains the current one.
+    /// Records that a restore is replacing `timeline`, which starts its grace period. The record
+    /// has no effect for as long as the timeline remains the current one.
     pub(super) fn record_replacement(&self, id: &str, timeline: &str) -> anyhow::Result<()> {
         self.store.set_json(&setting(id, timeline), &now_ms())
     }
 
-    /// When a timeline was replaced. Earlier releases and the operator leave no record here.
+    /// Returns when a restore replaced `timeline`. Restores performed by earlier releases or by the
+    /// Kubernetes operator are not recorded, and give `None`.
     pub(super) fn replaced_ms(&self, id: &str, timeline: &str) -> anyhow::Result<Option<u64>> {
         self.store.json(&setting(id, timeline))
     }
@@ -49,7 +52,7 @@ impl Console {
         Ok(dir.context("the service has no directory")?.into())
     }
 
-    /// The ids of the replaced nodes whose text logs are kept, newest first.
+    /// Returns the IDs of the nodes that restores replaced, newest first. Their text logs are kept.
     pub(crate) fn replaced_nodes(&self, id: &str) -> anyhow::Result<Vec<u64>> {
         let clusters = replaced::list(&self.cluster_dir(id)?)?;
         let nodes = clusters.iter().flat_map(|cluster| &cluster.spec.nodes);
@@ -59,7 +62,8 @@ impl Console {
         Ok(ids)
     }
 
-    /// Archives the replaced nodes that `choice` may need, ahead of the schedule.
+    /// Archives the last writes on the disks of nodes that an earlier restore replaced. `choice`
+    /// may need these writes before the background task has archived them.
     pub(super) async fn complete_timelines(
         &self,
         service: &Service,
@@ -70,12 +74,14 @@ impl Console {
             Err(error) if choice.target.moment == PointInTime::Newest => Err(Error::Conflict(
                 format!("{FAILURE}: {error}; fix that, or specify a time to restore without them"),
             )),
-            // An earlier point may be archived already, and the schedule reports the failure.
+            // Ignore a failure: a point before the timeline's end may be in the archive already,
+            // and the background task reports the error.
             _ => Ok(()),
         }
     }
 
-    /// Archives the replaced nodes of one timeline, or of all.
+    /// Archives the last writes on the disks of replaced nodes, for the timeline `only` or else for
+    /// all timelines.
     async fn archive_replaced(&self, service: &Service, only: Option<&str>) -> Result<(), Error> {
         let id = service.id.as_str();
         let dir = self.cluster_dir(id)?;
@@ -105,7 +111,8 @@ impl Console {
         ];
         watched(&args, stalled).await?;
 
-        // The timeline is new to the database if it had no backup before the restore.
+        // A timeline that had no backup before the restore is not in the database yet. Collect the
+        // timelines that came after it, so that it is inserted in the right order.
         let replaced_ms = self.replaced_ms(id, &timeline)?;
         let mut later = Vec::new();
         for (other, _) in self.store.timelines(id)?.into_iter().rev() {
@@ -127,7 +134,8 @@ impl Console {
     }
 }
 
-/// Archives the nodes that restores replace, until the service is deleted.
+/// Periodically archives the last writes of nodes that a restore replaced, until the service is
+/// deleted.
 pub(super) async fn keep_archived(console: &Console, id: &str) {
     let mut failures = TaskFailures::default();
     loop {
@@ -137,7 +145,8 @@ pub(super) async fn keep_archived(console: &Console, id: &str) {
             Ok(None) => return,
             Err(_) => continue,
         };
-        // An interrupted restore is repeated, and must find the archive as it was.
+        // Do not archive during a restore: an interrupted restore is repeated, and must find the
+        // archive unchanged.
         if !service.restore.is_empty() || service.wanted == DesiredState::Gone {
             continue;
         }

@@ -19,8 +19,8 @@ use crate::{Console, Error, now_ms};
 const RESTORED: &str = "restored";
 
 impl Console {
-    /// Finds the newest timeline that contains the chosen point. Returns its cluster ID with its
-    /// newest known manifest, and its last log index.
+    /// Finds the newest timeline that contains the chosen point. Returns the timeline's cluster ID
+    /// and newest known manifest number, followed by its last log index.
     pub(crate) async fn timeline(
         &self,
         id: &str,
@@ -72,7 +72,7 @@ impl Console {
         }))
     }
 
-    /// The request that restores `target` from one timeline of a service's archive.
+    /// Builds the request that restores `target` from one timeline of a service's archive.
     pub(crate) fn restore_request(
         &self,
         id: &str,
@@ -145,8 +145,8 @@ impl Console {
         let choice = RestoreChoice::named(&service.restore)?;
         let (timeline, _) = self.timeline(id, &choice).await?;
         let mut request = self.restore_request(id, &timeline, &choice.target)?;
-        // The restore also reads the rules on the nodes' disks, but would have to copy a
-        // container's whole volume for that.
+        // A restore can read the current users and settings from the nodes' disks, but for a
+        // container it would have to copy the whole volume. Pass the console's copy instead.
         if self
             .provider
             .place(id)?
@@ -193,7 +193,7 @@ impl Console {
         let now = now_ms().to_string();
         self.store.set(&format!("base/{id}"), "0")?;
         self.store.set(&format!("{RESTORED}/{id}"), &now)?;
-        // The alert for late archiving counts from now.
+        // Reset the timer of the alert for an overdue log archive.
         self.store.set(&format!("archived/{id}"), &now)
     }
 }

@@ -17,7 +17,8 @@ use crate::{Console, Error, now_ms};
 /// The per-service setting that stores the [`Hold`].
 const HOLD: &str = "history-hold";
 
-/// The retention period of a previous plan, which still applies.
+/// A retention hold: after a downgrade, the previous plan's longer retention period (`days`) still
+/// applies until `until_ms`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Hold {
     pub days: u32,
@@ -25,27 +26,29 @@ pub(crate) struct Hold {
 }
 
 impl Console {
-    /// The service's hold, unless it has expired.
+    /// Returns the retention hold from the service's last downgrade, unless it has expired.
     pub(crate) fn hold(&self, id: &str) -> anyhow::Result<Option<Hold>> {
         let hold = self.store.json::<Hold>(&format!("{HOLD}/{id}"))?;
         Ok(hold.filter(|hold| now_ms() < hold.until_ms))
     }
 
-    /// The days of backups that a hold keeps; 0 without one. They include the grace period, because
-    /// the oldest backup ages by that much before the hold expires.
+    /// Returns the number of days of backups to keep because of a recent downgrade, or 0. The
+    /// number includes the grace period, because the oldest backup ages by that much before the
+    /// hold expires.
     pub(crate) fn held_days(&self, id: &str) -> anyhow::Result<u32> {
         Ok(self.hold(id)?.map_or(0, |hold| hold.days + GRACE_DAYS))
     }
 
-    /// The days for which backups are kept now. `None` if the plan was removed from the catalog, in
-    /// which case nothing is deleted.
+    /// Returns the number of days for which the service's backups are currently kept. Returns
+    /// `None` if its plan was removed from the catalog, in which case nothing is deleted.
     fn retention_days(&self, service: &Service) -> anyhow::Result<Option<u32>> {
         let held = self.held_days(&service.id)?;
         let plan = self.catalog.plan(&service.plan);
         Ok(plan.map(|plan| plan.history_days.max(held)))
     }
 
-    /// The days of history that the service's plan keeps.
+    /// Returns the backup retention of the service's plan, in days. If the plan is no longer in the
+    /// catalog, returns the service's age, up to `HISTORY_DAYS_MAX`.
     pub(crate) fn history_days(&self, service: &Service) -> u32 {
         let age = u32::try_from((now_ms() - service.created_ms) / DAY_MS + 1);
         let everything = age.unwrap_or(0).min(HISTORY_DAYS_MAX);
@@ -53,8 +56,9 @@ impl Console {
         plan.map_or(everything, |plan| plan.history_days)
     }
 
-    /// Starts the grace period if the plan `new` keeps less history, and returns whether it does.
-    /// Call this before storing the plan, so that no pruning sees the new plan without the hold.
+    /// If the plan `new` has a shorter backup retention, keeps the current retention for the grace
+    /// period and returns true. Call this before storing the new plan, so that pruning never
+    /// applies the shorter retention early.
     pub(crate) fn hold_history(&self, service: &Service, new: &Plan) -> anyhow::Result<bool> {
         let days = self.history_days(service);
         if new.history_days >= days {
@@ -62,7 +66,8 @@ impl Console {
         }
 
         let earlier = self.hold(&service.id)?;
-        // An earlier hold has kept history beyond its own days, which must survive too.
+        // The hold from an earlier downgrade protects its `days` plus the days since that
+        // downgrade. The new hold must cover all of them.
         let kept = earlier.map_or(0, |hold| {
             let elapsed_ms = now_ms() - (hold.until_ms - GRACE_MS);
             hold.days + u32::try_from(elapsed_ms / DAY_MS + 1).unwrap_or(0)
@@ -80,7 +85,8 @@ impl Console {
     /// Deletes the backups and timelines that the retention period no longer needs.
     pub(super) async fn prune(&self, id: &str) -> Result<(), Error> {
         let _guard = self.lock_for_pruning(id).await?;
-        // The plan may have changed during the verification or the wait.
+        // Read the plan again: it may have changed during the backup verification that precedes
+        // pruning, or while waiting for the lock.
         let Some(days) = self.retention_days(&self.service(id)?)? else {
             return Ok(());
         };
@@ -90,7 +96,8 @@ impl Console {
         for (age, (cluster, seen)) in self.store.timelines(id)?.into_iter().enumerate() {
             let repository = self.open_repository(id, &cluster, false).await?;
             match writer::claim(&repository, &self.cluster_dir(id)?).await {
-                // This directory is a copy, and the original may still need the archive.
+                // The service's directory is a copy of another one, whose cluster owns the archive
+                // and may still need it.
                 Err(backup::Error::Content(_)) => continue,
                 claimed => claimed?,
             }
@@ -105,8 +112,8 @@ impl Console {
             }
 
             if age > 0 && end < from {
-                // The archive is deleted like that of a deleted service, which resumes after an
-                // interruption.
+                // Queue the archive for the task that removes the archives of deleted services,
+                // because that task resumes after an interruption.
                 self.store.bury_timeline(id, &cluster, now_ms())?;
                 self.store.unset(&replaced::setting(id, &cluster))?;
                 let text = format!("deleted the expired backups up to {}", stamp(end));
@@ -124,7 +131,7 @@ impl Console {
         Ok(plan.is_some_and(|plan| plan.history_days > 0) || self.hold(&service.id)?.is_some())
     }
 
-    /// Refuses a point in time if the service keeps no history.
+    /// Fails if `moment` requires point-in-time restore and the service does not offer it.
     pub(crate) fn check_offered(
         &self,
         service: &Service,

@@ -1,5 +1,5 @@
-//! Keeps a copy of each service's users, allow-list and settings outside its nodes' disks, so that
-//! a restore, a recovery or a fork can start with the current ones.
+//! Keeps a copy of each service's rules (its users, allow-list and settings) outside its nodes'
+//! disks, so that a restore, a recovery or a fork can start with the current ones.
 //!
 //! Invariants: a change made through the console is copied before the request is answered; any
 //! other change is copied within `POLL_INTERVAL`; and a copy is never replaced by an older one.
@@ -19,15 +19,16 @@ use super::schedule::TaskFailures;
 use crate::service_admin::SETTINGS;
 use crate::{Console, Error};
 
-/// How often the primary is asked for its rules.
+/// How often the primary is polled for its users and settings.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a request, a stop or a restore waits for the primary's rules.
+/// How long an API request, a stop or a restore waits to read the primary's users and settings.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Held while a copy is compared and replaced. Copies are small and rarely written.
+/// Held while a saved rules file is compared and replaced. One lock for all services is enough,
+/// because the files are small and rarely written.
 static WRITING: Mutex<()> = Mutex::new(());
 
-/// An operator session at a primary.
+/// An admin connection to a service's primary, for reading its users and settings.
 struct Session {
     admin_session: AdminSession,
     /// The node runs a release without `DEBUG RULES`.
@@ -42,7 +43,7 @@ impl Session {
         })
     }
 
-    /// Fails with `Error::Conflict` if the node cannot answer for now.
+    /// Sends a command. Fails with `Error::Conflict` if the node is temporarily unable to answer.
     async fn ask(&mut self, words: &[&str]) -> Result<Value, Error> {
         match self.admin_session.ask(words).await {
             Ok(Value::Error(text)) if text.starts_with("ERR ") => Err(Error::Invalid(text)),
@@ -67,7 +68,8 @@ impl Session {
             }
         }
 
-        // The position comes first, so that the rules are at least as new.
+        // Read the log position first, so that the users and settings read afterwards are at least
+        // as new as that position.
         let info = self.ask(&["INFO", "pontoon"]).await?;
         let users = self.ask(&["ACL", "LIST"]).await?;
         let mut words = vec!["CONFIG", "GET", "replicaof"];
@@ -85,7 +87,8 @@ fn parse_legacy(info: &Value, users: &Value, settings: &Value) -> Option<SavedRu
         return None;
     }
 
-    // A line is `user NAME RULES`, and the rules are valid as a stored row.
+    // An `ACL LIST` line is `user NAME RULES`. `RULES` can be stored unchanged as the user's
+    // record.
     let user = |line: &Value| {
         let mut words = line.as_bytes()?.splitn(3, |&b| b == b' ').skip(1);
         Some((words.next()?.to_vec(), words.next()?.to_vec()))
@@ -105,7 +108,7 @@ fn parse_legacy(info: &Value, users: &Value, settings: &Value) -> Option<SavedRu
 }
 
 impl Console {
-    /// Copies the rules of a running service now.
+    /// Reads the users and settings from the service's primary and saves a copy of them.
     async fn copy_rules(&self, id: &str) -> Result<(), Error> {
         let read = async { Session::open(self, id).await?.read().await };
         let timed_out = |_| Error::Conflict("the primary did not answer in time".into());
@@ -115,7 +118,8 @@ impl Console {
         self.write_rules(id, rules).await
     }
 
-    /// Copies the rules after the console changed them. The change stands even if this fails.
+    /// Saves a copy of the service's users and settings after the console has changed them. If
+    /// saving fails, a problem is reported, but the change remains in effect.
     pub(crate) async fn rules_changed(&self, id: &str) {
         if let Err(error) = self.copy_rules(id).await {
             let text = format!(
@@ -126,7 +130,8 @@ impl Console {
         }
     }
 
-    /// Updates the copy before it is needed, if the service still has a primary.
+    /// Updates the saved copy of the service's users and settings before the copy is used. Without
+    /// a primary, the last copy is kept.
     pub(crate) async fn refresh_rules(&self, id: &str) {
         if let Err(error) = self.copy_rules(id).await {
             tracing::debug!(service = id, %error, "using the last copy of the rules");
@@ -151,7 +156,8 @@ impl Console {
         Ok(written.map_err(anyhow::Error::from)??)
     }
 
-    /// The copy of a service's rules and its path, if there is a usable one.
+    /// Returns the path and contents of the saved copy of a service's users and settings, if there
+    /// is a usable copy.
     fn saved_rules(&self, id: &str) -> Option<(PathBuf, SavedRules)> {
         let path = self.provider.rules_file(id)?;
         let read = SavedRules::read_of(&path, &self.cluster_of(id)?);
@@ -159,24 +165,25 @@ impl Console {
         Some((path, read.ok()??))
     }
 
-    /// The path of the copy of a service's rules, for a restore or fork to start with.
+    /// Returns the path of the saved users and settings that a restore or fork should start with.
     pub(crate) fn rules_path(&self, id: &str) -> Option<PathBuf> {
         self.saved_rules(id).map(|(path, _)| path)
     }
 
-    /// Describes the rules with which a restored, recovered or forked service starts.
+    /// Describes the users and settings with which a restored, recovered or forked service starts.
     pub(crate) fn rules_report(&self, id: &str) -> Option<Report> {
         self.saved_rules(id)?.1.report
     }
 }
 
-/// Copies changes that were not made through the console, until the service is deleted.
+/// Polls the service's users and settings until the service is deleted, so that the saved copy
+/// includes changes that were not made through the console.
 pub(super) async fn keep_copied(console: &Console, id: &str) {
     let mut session = None;
     let mut failures = TaskFailures::default();
     while !matches!(console.store.service(id), Ok(None)) {
         match poll(console, id, &mut session).await {
-            // Without a primary the rules cannot change either.
+            // A missing primary is not reported: without one, the users and settings cannot change.
             Err(Error::Conflict(_) | Error::NoService(_)) => {}
             result => {
                 let what = "cannot copy the users and settings, so a restore could undo changes";
@@ -189,7 +196,8 @@ pub(super) async fn keep_copied(console: &Console, id: &str) {
     }
 }
 
-/// Copies the rules if they have changed. Leaves `session` empty after an error.
+/// Saves the primary's users and settings if they have changed. Leaves `session` empty after an
+/// error.
 async fn poll(console: &Console, id: &str, session: &mut Option<Session>) -> Result<(), Error> {
     let (mut open, is_new) = match session.take() {
         Some(open) => (open, false),
@@ -203,7 +211,8 @@ async fn poll(console: &Console, id: &str, session: &mut Option<Session>) -> Res
         Some(saved.rules == read.rules)
     };
 
-    // Between two sessions the rules may have changed and changed back, so the position matters.
+    // Always save after reconnecting: the rules may have changed and changed back meanwhile, so the
+    // copy needs the newer log position even if its rules are the same.
     if is_new || is_saved() != Some(true) {
         console.write_rules(id, read).await?;
     }

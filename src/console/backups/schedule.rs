@@ -65,7 +65,7 @@ impl Console {
         Ok(is_base_due(service.backup_hour, last_ms, now_ms))
     }
 
-    /// The time in a setting of a service; 0 if it is not set.
+    /// Reads a Unix time in milliseconds from a per-service setting. Returns 0 if it is not set.
     fn stored_time_ms(&self, setting: &str, id: &str) -> anyhow::Result<u64> {
         let text = self.store.setting(&format!("{setting}/{id}"))?;
         Ok(text.and_then(|text| text.parse().ok()).unwrap_or(0))
@@ -132,8 +132,8 @@ pub async fn keep(console: Arc<Console>, id: String) {
     tokio::spawn(async move { super::rules::keep_copied(&copier, &service_id).await });
 
     if let Err(error) = console.remove_unfinished(&id).await {
-        // Pruning removes them once they are a day old, and the next backup reports a broken
-        // archive.
+        // A warning is enough: pruning removes unfinished files once they are a day old, and the
+        // next backup reports a broken archive.
         tracing::warn!(service = id, %error, "cannot remove unfinished backup files yet");
     }
 
@@ -167,7 +167,8 @@ async fn keep_verified(console: &Console, id: &str) {
     let mut failure = None;
     loop {
         match console.store.service(id) {
-            // Its nodes are about to be deleted, and nothing is pruned during the grace period.
+            // Skip a service that is being deleted: its nodes are about to be removed, and its
+            // backups are not pruned during the grace period.
             Ok(Some(service)) if service.wanted == DesiredState::Gone => {}
             Ok(Some(service)) => verify_and_prune(console, &service, &mut failure).await,
             Ok(None) => return,
@@ -195,7 +196,8 @@ async fn poll_schedule(
     let started = Instant::now();
     let is_backing_off = backoff.as_ref().is_some_and(|(_, until)| started < *until);
     match run_due_job(console, service, &overview, is_backing_off).await {
-        // Such a job only archives the log, which does not show that full backups work again.
+        // During a backoff, a job only archives the log, so its result does not show whether full
+        // backups work again.
         _ if is_backing_off => {}
         Ok(()) => *backoff = None,
         // A planned stop or a change of plan may have removed the source node. The next attempt
@@ -203,7 +205,7 @@ async fn poll_schedule(
         Err(Error::Conflict(_)) if backoff.is_none() => {
             *backoff = Some((LastFailure::default(), started));
         }
-        // That attempt can lose its node as well, because a change of plan removes several.
+        // The retry can lose its source node too, because a change of plan removes several nodes.
         Err(Error::Conflict(_)) if has_lost_a_node(console, &service.id, &overview).await => {}
         Err(error) => {
             let (last, until) = backoff.get_or_insert((LastFailure::default(), started));
@@ -222,7 +224,8 @@ async fn poll_schedule(
 
 /// Whether a node of an earlier overview has been removed from the service.
 async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> bool {
-    /// The overview shows a removal only after the node has stopped.
+    /// How long to wait for the overview to show a removal, which happens only after the node has
+    /// stopped.
     const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
     let lacks_a_node = |now: Overview| {
@@ -279,13 +282,14 @@ async fn verify_and_prune(
     }
 
     let guard = VERIFYING.lock().await;
-    // A newer full backup may have been taken during the wait.
+    // Read the setting again: a newer full backup may have been taken while waiting for the lock.
     let Some(base) = unverified_backup(console, id) else {
         return;
     };
     let started = Instant::now();
     let verified = console.verify_newest_backup(id).await;
-    // Pruning may have to wait for a restore, which must not delay other services.
+    // Release the lock before pruning, which may have to wait for a restore and must not delay the
+    // verifications of other services.
     drop(guard);
 
     let is_verified = verified.is_ok();
@@ -312,7 +316,8 @@ async fn verify_and_prune(
         console.forget_task(&format!("{UNVERIFIED}/{id}"));
     }
 
-    // If both failed, they have the same cause, so only the verification is reported.
+    // If verification and pruning both failed, they have the same cause, so only the verification
+    // failure is reported.
     let (context, result) = match verified {
         Ok(()) => (events::PRUNE_FAILED, pruned),
         failed => (events::VERIFY_FAILED, failed),
@@ -382,8 +387,8 @@ async fn remove_expired_archives(console: &Console) -> Result<(), Error> {
         }
 
         for (cluster, _) in console.store.timelines(&id)? {
-            // A failing store is skipped for the rest of this pass. The records stay, so the next
-            // pass tries it again.
+            // A failing store is skipped for the rest of this pass. The timeline stays in the
+            // database, so the next pass tries again.
             let mut working_stores = Vec::new();
             for url in stores {
                 match Repository::remove(url, &cluster).await {

@@ -21,7 +21,7 @@ pub enum PointInTime {
 }
 
 impl PointInTime {
-    /// The point that a user asked for. A time without a zone is in UTC.
+    /// Parses the restore point that a user asked for. A time without a zone is in UTC.
     ///
     /// # Errors
     /// When the time is invalid or more than a minute in the future, or both are given.
@@ -45,7 +45,8 @@ impl PointInTime {
                 }
 
                 let ms = check_restore_time(moment.ms).map_err(Error::Invalid)?;
-                // The text is stored and read again later, when `10m ago` would be another time.
+                // Store an absolute time: the text is parsed again later, when a relative time such
+                // as `10m ago` would mean a different moment.
                 let text = millis(time).map_or_else(|_| stamp(ms), |_| time.to_string());
                 Ok(PointInTime::Time(text, ms))
             }
@@ -72,7 +73,7 @@ impl PointInTime {
         }
     }
 
-    /// The form stored in the database.
+    /// Serializes the point for storage in the database.
     fn name(&self) -> String {
         match self {
             PointInTime::Newest => "newest".into(),
@@ -81,7 +82,7 @@ impl PointInTime {
         }
     }
 
-    /// The reverse of [`PointInTime::name`].
+    /// Parses the output of [`PointInTime::name`].
     fn named(name: &str) -> Result<PointInTime, Error> {
         match name.split_once('=') {
             Some(("index", n)) => PointInTime::of(n.parse().ok(), None),
@@ -111,13 +112,13 @@ impl RestoreTarget {
         shift_expiry: false,
     };
 
-    /// The form stored in the database.
+    /// Serializes the target for storage in the database.
     pub(crate) fn name(&self) -> String {
         let shifted = if self.shift_expiry { SHIFTED } else { "" };
         format!("{}{shifted}", self.moment.name())
     }
 
-    /// The reverse of [`RestoreTarget::name`].
+    /// Parses the output of [`RestoreTarget::name`].
     pub(crate) fn named(name: &str) -> Result<RestoreTarget, Error> {
         let moment = name.strip_suffix(SHIFTED);
         Ok(RestoreTarget {
@@ -131,13 +132,13 @@ impl RestoreTarget {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RestoreChoice {
     pub target: RestoreTarget,
-    /// Stop at the newest full backup.
+    /// Restore only the newest full backup, without replaying the log after it.
     pub full_backup: bool,
-    /// By default, the newest timeline that has the target.
+    /// The timeline to restore from. By default, the newest timeline that contains the target.
     pub timeline: Option<String>,
 }
 
-/// The suffixes that the stored form of a choice adds to that of its target.
+/// The suffixes that encode `full_backup` and `timeline` in a serialized `RestoreChoice`.
 const FULL_BACKUP: &str = " full-backup";
 const TIMELINE: &str = " timeline=";
 
@@ -157,7 +158,7 @@ impl RestoreChoice {
         self.target.moment == PointInTime::Newest && !self.full_backup && self.timeline.is_none()
     }
 
-    /// The form stored in the database.
+    /// Serializes the choice for storage in the database.
     pub(crate) fn name(&self) -> String {
         let mut name = self.target.name();
         if self.full_backup {
@@ -169,7 +170,7 @@ impl RestoreChoice {
         name
     }
 
-    /// The reverse of [`RestoreChoice::name`].
+    /// Parses the output of [`RestoreChoice::name`].
     pub(crate) fn named(name: &str) -> Result<RestoreChoice, Error> {
         let (rest, timeline) = name.split_once(TIMELINE).unzip();
         let rest = rest.unwrap_or(name);

@@ -30,7 +30,7 @@ pub(crate) struct Source<'a> {
     pub text: &'a str,
 }
 
-/// One table of the file: a plan, a cloud, a region or a release.
+/// One TOML table of the catalog file: a plan, a cloud, a region or a release.
 #[derive(Clone, Copy)]
 struct Entry<'a> {
     source: Source<'a>,
@@ -41,19 +41,21 @@ struct Entry<'a> {
 }
 
 impl Source<'_> {
-    /// The file and the line of a byte offset.
+    /// Formats a byte offset as `FILE, line N`, for error messages.
     pub(crate) fn at(self, offset: usize) -> String {
         let line = input::line_at(self.text, offset);
         format!("{}, line {line}", self.path.display())
     }
 
-    /// A syntax or type error. The line is not quoted, because a store's URL can hold a secret.
+    /// Adds the file and line number to a TOML syntax or type error. The line's text is not quoted,
+    /// because a backup store's URL can contain a secret.
     pub(crate) fn invalid(self, error: &toml::de::Error) -> anyhow::Error {
         let offset = error.span().map_or(0, |span| span.start);
         anyhow!("{}: {}", self.at(offset), error.message())
     }
 
-    /// The catalog and its Kubernetes regions. A catalog without plans gets the default ones.
+    /// Parses and validates the catalog and its Kubernetes regions. A catalog without plans gets
+    /// the default ones.
     pub(super) fn load(self) -> anyhow::Result<(Catalog, Regions)> {
         let original = DeTable::parse(self.text).map_err(|error| self.invalid(&error))?;
         let mut document = original.clone();
@@ -70,7 +72,7 @@ impl Source<'_> {
 }
 
 impl Entry<'_> {
-    /// The offset of `key`, or of the table if it has no such key.
+    /// Returns the byte offset in the file of `key`'s value, or of the table if it has no such key.
     fn offset(&self, key: &str) -> usize {
         let value = |table: &Spanned<DeValue<'_>>| {
             let own = table.get_ref().get(key);
@@ -172,7 +174,7 @@ fn validate_plan(entry: &Entry<'_>, plan: &Plan) -> anyhow::Result<()> {
         HISTORY_DAYS_MAX.into(),
     )?;
     if plan.disk_mib > 0 {
-        // A node refuses a disk that is below its low-space mark from the start.
+        // A node refuses a disk limit so small that even an empty disk counts as low on space.
         check_range(
             "disk_mib",
             plan.disk_mib,
@@ -188,7 +190,7 @@ fn validate_cloud<'a>(
     cloud: &'a Cloud,
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
-    // The form that creates a service joins the two IDs with a slash.
+    // The form that creates a service joins the cloud ID and the region ID with a slash.
     entry.require(
         !cloud.id.contains('/'),
         "id",

@@ -80,7 +80,7 @@ impl Store {
         Ok(Ok(()))
     }
 
-    /// An organization's members, by name.
+    /// Returns an organization's members, sorted by name.
     pub fn members(&self, org: &str) -> anyhow::Result<Vec<Member>> {
         let db = self.reader.lock();
         let mut query = db.prepare("SELECT name, role FROM members WHERE org = ? ORDER BY name")?;
@@ -131,7 +131,7 @@ impl Store {
         Ok(query.exists([name, from])?)
     }
 
-    /// A member and the hash of their password.
+    /// Looks up a member by name, and returns them with their password hash.
     pub fn member(&self, name: &str) -> anyhow::Result<Option<(Principal, String)>> {
         let db = self.writer.lock();
         let mut query =

@@ -14,7 +14,8 @@ use super::{ARCHIVED, NewEvent, SIGN_IN, Store};
 use crate::events::DetailedEvent;
 use crate::limits;
 
-// Each page of events reads only its own rows. SQLite has no statistics to choose the index by.
+// These queries name their index, so that fetching a page of events reads only that page's rows.
+// SQLite has no statistics from which to choose the right index itself.
 const EVENTS_OF_SERVICE: &str = "
     SELECT * FROM events INDEXED BY events_of_service
     WHERE service = ?1 AND org = ?2 AND id < ?3 ORDER BY id DESC LIMIT ?4";
@@ -22,18 +23,19 @@ const EVENTS_OF_ORG: &str = "
     SELECT * FROM events INDEXED BY events_of_org
     WHERE org = ?2 AND id < ?3 ORDER BY id DESC LIMIT ?4";
 
-/// A request that one webhook has not accepted yet.
+/// A pending HTTP request that delivers one event to one webhook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Delivery {
     /// A hash of the webhook's format and URL. The URL itself is often a secret.
     pub webhook: String,
-    /// The ID in the payload.
+    /// The event ID that is sent in the webhook's payload.
     pub id: String,
     pub queued_ms: i64,
     pub body: String,
 }
 
-/// Adds what this module needs, without raising the schema version.
+/// Adds the `details` column and the `deliveries` table if they are missing. The schema version is
+/// not raised, so that earlier releases can still open the file.
 pub(super) fn extend_schema(db: &Connection) -> rusqlite::Result<()> {
     let sql = "SELECT 1 FROM pragma_table_info('events') WHERE name = 'details'";
     if !db.prepare(sql)?.exists([])? {
@@ -54,7 +56,8 @@ impl Store {
         self.add_event(at_ms, event, None, &[])
     }
 
-    /// Like [`Store::event`], with the event's classification and its webhook deliveries.
+    /// Like [`Store::note`], but also stores the event's structured details and its webhook
+    /// deliveries.
     pub(crate) fn add_event(
         &self,
         at_ms: i64,
@@ -62,7 +65,7 @@ impl Store {
         details: Option<&Details>,
         deliveries: &[Delivery],
     ) -> anyhow::Result<()> {
-        // A text can quote a value that is as long as a request.
+        // Truncate the text: it can quote user input that is as long as a whole request body.
         let text = &event.text[..event.text.floor_char_boundary(limits::EVENT_LEN_MAX)];
         let details = details.map(serde_json::to_string).transpose()?;
 
@@ -84,7 +87,7 @@ impl Store {
         prune(&tx, tx.last_insert_rowid(), event)?;
 
         for delivery in deliveries {
-            // The same URL may be configured twice.
+            // Ignore duplicates, because the same webhook URL may be configured twice.
             tx.execute(
                 "INSERT OR IGNORE INTO deliveries VALUES (NULL, ?, ?, ?, ?)",
                 params![
@@ -98,7 +101,8 @@ impl Store {
         Ok(tx.commit()?)
     }
 
-    /// An organization's newest events first, of one service or of all.
+    /// Returns an organization's newest `count` events, newest first, optionally only those of one
+    /// `service`.
     pub fn events(
         &self,
         org: &str,
@@ -120,7 +124,7 @@ impl Store {
         Ok(events.into_iter().map(|event| event.entry).collect())
     }
 
-    /// Like [`Store::events_before`], with each event's classification.
+    /// Like [`Store::events_before`], but includes each event's structured details.
     pub(crate) fn detailed_events(
         &self,
         org: &str,
@@ -137,7 +141,7 @@ impl Store {
         Ok(events.collect::<Result<_, _>>()?)
     }
 
-    /// The deliveries of all webhooks, oldest first.
+    /// Returns the pending deliveries of all webhooks, oldest first.
     pub(crate) fn deliveries(&self) -> anyhow::Result<Vec<Delivery>> {
         let db = self.reader.lock();
         let mut query = db.prepare("SELECT * FROM deliveries ORDER BY position")?;
@@ -161,7 +165,7 @@ impl Store {
     }
 }
 
-/// Deletes the events that the new one, whose ID is `id`, pushes out.
+/// Deletes the old events that exceed the retention limits after inserting the event with ID `id`.
 fn prune(db: &Connection, id: i64, event: NewEvent<'_>) -> rusqlite::Result<()> {
     if event.kind == ARCHIVED {
         let sql = "DELETE FROM events WHERE service = ? AND kind = ? AND id < ?";
@@ -177,7 +181,8 @@ fn prune(db: &Connection, id: i64, event: NewEvent<'_>) -> rusqlite::Result<()> 
         db.execute(sql, params![org, SIGN_IN, limits::SIGN_INS_NOTED_MAX])?;
     }
 
-    // Rows are counted, because archive events leave large gaps in the IDs.
+    // Find the cutoff by counting rows instead of subtracting from the ID, because deleted archive
+    // events leave large gaps in the IDs.
     let sql = "DELETE FROM events WHERE org = ?1 AND id <=
                (SELECT id FROM events WHERE org = ?1 ORDER BY id DESC LIMIT 1 OFFSET ?2)";
     db.execute(sql, params![org, limits::EVENTS_MAX])?;

@@ -7,7 +7,8 @@ use super::Store;
 const NEXT_NUMBER: &str = "(SELECT 1 + COALESCE(max(number), 0) FROM timelines WHERE service = ?1)";
 
 impl Store {
-    /// Adds `timeline`, unless it is known, before those in `later`, which are oldest first.
+    /// Inserts `timeline` into the service's history before the timelines in `later`, which must be
+    /// sorted oldest first. Does nothing if `timeline` is already recorded.
     pub(crate) fn insert_timeline(
         &self,
         id: &str,

@@ -26,7 +26,8 @@ pub(crate) struct Tombstone {
 }
 
 impl Tombstone {
-    /// The tombstone of a service whose settings still exist; `None` if it has no backups.
+    /// Builds the tombstone of a service, or returns `None` if it has no backups. Call this before
+    /// deleting the service's settings, which it reads.
     pub(super) fn of(
         db: &Connection,
         service: Service,

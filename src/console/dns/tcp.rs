@@ -1,5 +1,5 @@
-//! DNS over TCP (RFC 7766). Hickory's own listener accepts any number of connections, and the
-//! console shares its file descriptors with this server.
+//! DNS over TCP (RFC 7766). Hickory's own listener is not used, because it accepts any number of
+//! connections and could exhaust the console's file descriptors.
 //!
 //! At most [`CONNECTIONS_MAX`] connections are open; others wait in the listen backlog. Each has
 //! one query in progress and a limited lifetime, so no client can keep a slot.
@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Resolver;
 
-/// Connections open at once.
+/// Maximum number of open TCP connections.
 const CONNECTIONS_MAX: usize = 128;
 /// How long a client may take to send a query and receive its response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

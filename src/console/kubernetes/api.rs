@@ -30,7 +30,8 @@ use crate::limits::{POD_LOG_LEN_MAX, POD_LOG_LINES_MAX};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request, or one page of a list, may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// The query of a request that writes a `Cache`. Without it, a misspelled field would be dropped.
+/// The query string for requests that write a `Cache`. Without strict validation, the API server
+/// would silently drop a misspelled field.
 const WRITE_QUERY: &str = "fieldManager=pontoon-console&fieldValidation=Strict";
 
 /// Why a request failed.
@@ -55,7 +56,8 @@ impl ApiError {
         ApiError::Unreachable("the reply is not the expected object".into())
     }
 
-    /// The innermost cause. The outer errors of the client only name its layers.
+    /// Converts an error by its innermost cause, because the `kube` client's outer errors only name
+    /// the layer that failed.
     fn of(error: &(dyn std::error::Error + 'static)) -> ApiError {
         if let Some(kube::Error::Api(status)) = error.downcast_ref() {
             return ApiError::Refused {
@@ -64,7 +66,8 @@ impl ApiError {
             };
         }
 
-        // These two quote the kubeconfig, or the environment and output of a credential plugin.
+        // Replace the messages of the next two error types: they can quote secrets from a
+        // credential plugin's environment and output, or from the kubeconfig.
         if error.is::<AuthError>() {
             let why = "cannot obtain credentials; test the region's context with kubectl";
             return ApiError::Unreachable(why.into());
@@ -137,11 +140,12 @@ impl Api {
 
         let mut config = self.load_config().await?;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
-        // Callers retry, and a refused eviction must be reported.
+        // Disable the client's automatic retries: callers do their own retrying, and must see when
+        // a pod eviction is refused.
         config.default_retry = false;
         crate::install_crypto_provider();
 
-        // This runs the credential plugin, if there is one.
+        // Building the client can block, because it runs the credential plugin, if there is one.
         let built = tokio::task::spawn_blocking(|| Client::try_from(config).map_err(Box::new));
         let built = built.await.map_err(|error| ApiError::of(&error))?;
         let client = built.map_err(|error| ApiError::of(&*error))?;
@@ -205,7 +209,7 @@ impl Api {
         reply.map_err(|error| self.invalidate_client(error))
     }
 
-    /// Like `send`, with `None` for an object that does not exist.
+    /// Like `send`, but returns `None` if the object does not exist.
     async fn send_optional(&self, method: Method, url: &str) -> Result<Option<String>, ApiError> {
         match self.send(method, url, None).await {
             Err(error) if error.has_code(404) => Ok(None),
@@ -258,7 +262,7 @@ impl Api {
         self.send_optional(Method::DELETE, &url).await.map(drop)
     }
 
-    /// The entries of a Secret; none if it does not exist.
+    /// Returns the entries of a Secret, or an empty map if the Secret does not exist.
     pub(super) async fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, ApiError> {
         #[derive(Deserialize)]
         struct Secret {
@@ -343,7 +347,8 @@ impl Api {
                 }
                 watcher::Event::Delete(object) => report(Change::Deleted(json!(object))),
                 watcher::Event::InitDone => {
-                    // From here on, silence means that nothing has changed.
+                    // The initial list is complete. Drop the timeout, because a watch sends nothing
+                    // while nothing changes.
                     time_limit = Duration::MAX;
                     report(Change::Listed);
                 }

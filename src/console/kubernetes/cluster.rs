@@ -30,13 +30,13 @@ pub(super) struct Cluster {
     pub region: String,
     pub api: Api,
     caches: Mutex<Mirror<Arc<Resource>>>,
-    /// The events of each cache, by their UIDs.
+    /// The Kubernetes events of each `Cache`, keyed by event UID.
     events: Mutex<Mirror<BTreeMap<String, CacheEvent>>>,
     /// Notified when the caches have been listed.
     listed: Notify,
 }
 
-/// Values by the name of their cache.
+/// An in-memory copy of watched Kubernetes objects, keyed by the name of their `Cache`.
 struct Mirror<T> {
     is_complete: bool,
     items: HashMap<String, T>,
@@ -78,7 +78,8 @@ impl Cluster {
         self.caches.lock().items.get(name).cloned()
     }
 
-    /// A `Cache` of at least this generation: from the mirror, or else from the API server.
+    /// Reads a `Cache` from the in-memory mirror if that copy has at least this `generation`, and
+    /// otherwise from the API server.
     pub(super) async fn read(
         &self,
         name: &str,
@@ -90,7 +91,7 @@ impl Cluster {
         }
     }
 
-    /// All events about a `Cache`, oldest first; `None` while they are not known.
+    /// Returns all events about a `Cache`, oldest first, or `None` until the watch has listed them.
     pub(super) fn events(&self, name: &str) -> Option<Vec<CacheEvent>> {
         let mirror = self.events.lock();
         let cache_events = mirror.items.get(name).into_iter().flat_map(|e| e.values());
@@ -99,7 +100,7 @@ impl Cluster {
         mirror.is_complete.then_some(events)
     }
 
-    /// Runs for as long as the console does.
+    /// Watches the region's caches and events, and adopts unknown caches. Never returns.
     pub(super) async fn run(self: Arc<Self>, console: Arc<Console>) {
         tokio::join!(
             self.keep_watching(&console, Watched::Caches),
@@ -140,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the name of the cache that changed.
+    /// Applies a watch notification to the mirrored caches. Returns the name of the changed cache.
     fn cache_changed(&self, change: Change) -> Option<String> {
         let name_of = |object: &Value| object["metadata"]["name"].as_str().map(String::from);
         let mut mirror = self.caches.lock();
@@ -166,7 +167,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the name of the cache that has a new event.
+    /// Applies a watch notification to the mirrored events. If an event was added or updated,
+    /// returns the name of its cache.
     fn event_changed(&self, change: Change) -> Option<String> {
         let mut mirror = self.events.lock();
         match change {

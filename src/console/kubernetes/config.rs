@@ -33,14 +33,15 @@ pub(crate) struct RegionConfig {
     pub domain: Option<String>,
     /// Copied to `spec.scheduling`. The API server validates it.
     pub scheduling: Option<serde_json::Map<String, serde_json::Value>>,
-    /// The region's own `backup_store`, which is outside the table.
+    /// Copied from the region's `backup_store` key, which is outside the `kubernetes` table.
     #[serde(skip)]
     pub backup_store: Option<String>,
     pub backup_credentials_secret: Option<String>,
     pub backup_master_key_secret: Option<String>,
 }
 
-/// Removes the tables from `catalog`, which was parsed from `source`, and returns them.
+/// Removes the regions' `kubernetes` tables from `catalog`, which was parsed from `source`, and
+/// returns them.
 ///
 /// # Errors
 /// When a table is invalid.
@@ -74,7 +75,8 @@ pub(crate) fn take_regions(
     Ok(regions)
 }
 
-/// The tables in an array. Anything else is left for the catalog's own parser to report.
+/// Returns the tables in the TOML array `key`. Values of other types are skipped, and left for the
+/// catalog's own parser to report.
 fn tables<'a, 'i>(parent: &'a mut DeTable<'i>, key: &str) -> Vec<&'a mut DeTable<'i>> {
     let Some(DeValue::Array(items)) = parent.get_mut(key).map(|value| value.get_mut()) else {
         return Vec::new();

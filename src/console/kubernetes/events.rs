@@ -14,9 +14,9 @@ use pontoon_kube::names::{ASYNC_LOSS, reason};
 use crate::events::automatic;
 use crate::{Console, now_ms};
 
-/// The per-service setting that lists the events that were copied.
+/// The per-service setting that lists the Kubernetes events already copied to the event log.
 const COPIED: &str = "kubernetes-events";
-/// The per-service setting that holds the outage whose end has not been copied yet.
+/// The per-service setting that holds the ongoing outage, until the operator reports its end.
 const OPEN_OUTAGE: &str = "kubernetes-outage";
 
 /// An event about a `Cache`.
@@ -26,7 +26,7 @@ pub(super) struct CacheEvent {
     /// The number of occurrences.
     count: u64,
     at_ms: i64,
-    /// Orders events of the same millisecond.
+    /// The event's `resourceVersion`, which orders events of the same millisecond.
     version: u64,
     kind: &'static str,
     text: String,
@@ -43,7 +43,7 @@ impl CacheEvent {
     }
 }
 
-/// An event of the core API, and the name of the `Cache` that it is about.
+/// Parses a Kubernetes `Event`, and returns it with the name of the `Cache` that it is about.
 pub(super) fn parse(object: &Value) -> Option<(String, CacheEvent)> {
     let text = |pointer: &str| object.pointer(pointer)?.as_str();
     let times = [
@@ -70,7 +70,8 @@ pub(super) fn parse(object: &Value) -> Option<(String, CacheEvent)> {
         reason::OUTAGE_ENDED => Details::of(RESOLVED),
         reason::SWITCHOVER => Details::of(SWITCHOVER),
         reason::RESTORE_FAILED => Details::of_failed_restore(),
-        // An earlier operator gives this reason for a failed restore too.
+        // Operators of earlier releases also report a failed restore as `PROBLEM`, so the message
+        // has to be inspected.
         reason::PROBLEM => Details {
             reason: Details::of_earlier_release(PROBLEM, "", message).reason,
             ..Details::of(PROBLEM)
@@ -90,7 +91,7 @@ pub(super) fn parse(object: &Value) -> Option<(String, CacheEvent)> {
     Some((text("/involvedObject/name")?.into(), event))
 }
 
-/// The kind that the same event has for a local service.
+/// Maps a Kubernetes event's reason to the kind that the same event has for a local service.
 fn kind_of(reason: &str, is_warning: bool) -> &'static str {
     match reason {
         reason::SERVING => "serving",
@@ -131,7 +132,8 @@ pub(super) fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow
     Ok(!new.is_empty())
 }
 
-/// Returns an event's details, in which the end of an outage repeats its start and cause.
+/// Returns an event's details. The start time and cause of an outage are saved, and added to the
+/// event that reports its end.
 fn track_outage(console: &Console, id: &str, event: &CacheEvent) -> anyhow::Result<Details> {
     let mut details = event.details.clone();
     let setting = format!("{OPEN_OUTAGE}/{id}");

@@ -41,7 +41,8 @@ pub(super) fn health(service: &Service, cache: &Resource, live: &ServiceStatus) 
     }
 }
 
-/// The recovery sources of a cache whose majority is lost or has long been unreachable.
+/// Returns the disks and the archive from which a cache can be recovered, if a majority of its
+/// voters is lost or has been unreachable for `OUTAGE_MIN_MS`.
 pub(super) fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<RecoveryOption> {
     let ready = status
         .conditions
@@ -50,7 +51,7 @@ pub(super) fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<Recover
     let since_ms = ready.map_or(now_ms, |c| c.last_transition_time.0.as_millisecond());
     let is_long = now_ms - since_ms >= OUTAGE_MIN_MS;
 
-    // Without a node that answers, the operator may not know which ones vote.
+    // If no node responds, the operator may not know which nodes are voters. Then count them all.
     let is_known = status.nodes.iter().any(|node| node.voter);
     let voters = status.nodes.iter().filter(|node| node.voter || !is_known);
     let (gone, left): (Vec<_>, Vec<_>) =
@@ -73,7 +74,7 @@ pub(super) fn recovery_options(status: &CacheStatus, now_ms: i64) -> Vec<Recover
     disks.chain(archive).collect()
 }
 
-/// Where the service runs, and which guarantees do not apply there.
+/// Returns notes for the user on where the service runs and which limitations apply there.
 pub(super) fn notes(cache: &Resource, namespace: &str) -> Vec<String> {
     let mut notes = vec![format!(
         "Runs on Kubernetes as the Cache {} in the namespace {namespace}. The plan's memory and \

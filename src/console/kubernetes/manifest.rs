@@ -24,7 +24,8 @@ use crate::{Error, checked_name};
 /// The label of every `Cache` that a console created.
 pub(super) const LABEL: &str = "pontoon.dev/console";
 
-// Annotations with everything else that is needed to adopt the service.
+// These annotations hold the service's fields that the spec lacks, so that a console can rebuild
+// its database row from the `Cache` alone.
 const NAME: &str = "console.pontoon.dev/name";
 const ORGANIZATION: &str = "console.pontoon.dev/organization";
 const CLOUD: &str = "console.pontoon.dev/cloud";
@@ -32,13 +33,13 @@ const REGION: &str = "console.pontoon.dev/region";
 const RELEASE: &str = "console.pontoon.dev/release";
 const NEXT_RELEASE: &str = "console.pontoon.dev/next-release";
 const WINDOW: &str = "console.pontoon.dev/window";
-/// The plan's ID, if it has a size. `spec.plan` holds only the tier.
+/// The annotation for a plan ID with a size, such as `startup-4`. `spec.plan` holds only the tier.
 const PLAN: &str = "console.pontoon.dev/plan";
 
 /// The limit of `spec.backup.retentionDays` in the resource definition.
 const RETENTION_DAYS_MAX: u32 = 35;
 
-/// A `Cache` as it was read.
+/// A `Cache` resource as read from the API server.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Resource {
     pub name: String,
@@ -93,7 +94,8 @@ impl Resource {
         plan.unwrap_or_default().to_ascii_lowercase()
     }
 
-    /// The ID of the plan. The annotation is out of date if someone has edited `spec.plan`.
+    /// Returns the plan ID from the annotation, or just the tier if the annotation is missing or no
+    /// longer matches because someone has edited `spec.plan`.
     fn plan(&self) -> String {
         let id = self.annotation(PLAN);
         let tier = self.tier();
@@ -135,7 +137,8 @@ fn tag_of(image: &str) -> &str {
     last.split_once(':').map_or("latest", |(_, tag)| tag)
 }
 
-/// The members of `wanted` that `actual` does not have. A null removes a member.
+/// Returns the fields of the JSON object `wanted` whose values differ in `actual`. In a merge
+/// patch, a null value removes the field.
 fn differences(actual: &Value, wanted: Value) -> Map<String, Value> {
     let Value::Object(mut wanted) = wanted else {
         return Map::new();
@@ -153,7 +156,8 @@ pub(super) fn patch(
     held_days: u32,
     cache: &Resource,
 ) -> Option<Value> {
-    // A plan or release that was removed from the catalog leaves its fields as they are.
+    // If the service's plan or release is no longer in the catalog, the spec fields that would come
+    // from the catalog are left unchanged.
     let plan = catalog.plan(&service.plan);
     let mut spec = json!({});
     let memory_mib = u64::from(service.memory_mib);
@@ -206,7 +210,7 @@ pub(super) fn patch(
     is_needed.then(|| json!({ "metadata": { "annotations": annotations }, "spec": spec }))
 }
 
-/// The `Cache` of a new service.
+/// Builds the `Cache` manifest for a new service.
 pub(super) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
     let mut cache = patch(catalog, config, service, 0, &Resource::default()).unwrap_or_default();
     cache["apiVersion"] = json!(Cache::api_version(&()));
@@ -249,7 +253,7 @@ pub(super) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Serv
     cache
 }
 
-/// The service that a `Cache` was created for.
+/// Reconstructs a service's record from the spec and annotations of its `Cache`.
 ///
 /// # Errors
 /// When its plan is unknown.

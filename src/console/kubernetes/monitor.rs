@@ -40,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failed request. It doubles with each further failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
-/// How often the Secrets are read without a sign that they have changed.
+/// How often the Secrets are reread even if nothing suggests that they have changed.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the Secrets are read while no node responds. This detects an unreachable API server.
 const SECRETS_INTERVAL_UNREACHABLE: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ struct Problem {
     since: Instant,
     failures: u32,
     retry_at: Instant,
-    /// The gist of the event that reported it.
+    /// The last reported message, normalized by `gist`, so that a repeated error raises one event.
     reported: Option<String>,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Monitor {
     nodes: Nodes,
     secrets_read: Instant,
     problem: Option<Problem>,
-    /// Since when the status has been behind the spec.
+    /// When the console first saw a spec change that the operator has not yet acted on.
     unobserved_since: Option<Instant>,
     alerts: alerts::Record,
     availability: availability::Monitor,
@@ -132,7 +132,8 @@ impl Monitor {
         self.console.note(Some(&self.service.id), kind, text);
     }
 
-    /// Returns true once the service is deleted.
+    /// Runs one pass: writes the service's desired state to its `Cache`, and reads the status,
+    /// events and Secrets. Returns true once the service is deleted.
     async fn synchronize(&mut self) -> anyhow::Result<bool> {
         let console = self.console.clone();
         let id = self.service.id.clone();
@@ -168,7 +169,8 @@ impl Monitor {
             self.remote.secrets_are_stale.store(true, Ordering::Relaxed);
         }
 
-        // A change that is refused must not keep the console from showing the service.
+        // Defer a write error until the end, so that the console still shows the service's state
+        // when the API server refuses a change.
         let written = self.write(&cluster, cache.clone()).await;
         self.read_secrets(&cluster, &cache).await?;
         self.nodes.follow(&cluster, &cache).await?;
@@ -316,7 +318,8 @@ impl Monitor {
         self.console.store.forget(id, now_ms() + GRACE_MS)
     }
 
-    /// Schedules the next attempt, and reports a problem once it has lasted and when it is over.
+    /// Schedules the retry after an `error`. Raises one event when the problem has lasted for
+    /// `PROBLEM_DELAY`, and another when it is resolved.
     fn track_problem(&mut self, error: Option<anyhow::Error>) {
         let before = self.problem.take();
         let now = Instant::now();
@@ -363,7 +366,8 @@ impl Monitor {
             .as_ref()
             .map_or_else(Vec::new, |d| colocation_warnings(&d.nodes, &live));
         let troubles = self.troubles(&view, &live, &sharing);
-        // Nodes that are hidden behind an unreachable API server may be healthy.
+        // Skip alerts if the API server and all nodes are failing together: the nodes are reached
+        // through the API server, so they may still be healthy.
         if self.problem.is_none() || live.nodes.iter().any(|node| node.answers) {
             for report in self.alerts.take_reports(Instant::now(), &troubles) {
                 self.console.note_report(&self.service.id, PROBLEM, report);
@@ -431,7 +435,7 @@ impl Monitor {
         }
     }
 
-    /// Adds what is known from the `Cache` and its nodes.
+    /// Fills in `overview` from the status of the `Cache` and of its nodes.
     fn describe(
         &self,
         overview: &mut Overview,

@@ -31,11 +31,12 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Nodes {
     dir: PathBuf,
-    /// The cluster that the admin certificate is for; empty until there is one.
+    /// The ID of the Pontoon cluster that the admin certificate is for; empty until the certificate
+    /// has been read.
     cluster_id: String,
     connection: Option<Connection>,
     tunnels: BTreeMap<u64, Tunnel>,
-    /// The watcher, and the cluster that it watches.
+    /// The ID of the watched Pontoon cluster, and the watcher that streams its nodes' statuses.
     watcher: Option<(String, Watcher)>,
 }
 
@@ -47,7 +48,7 @@ fn names<'a>(cluster: &'a Cluster, cache: &'a Resource) -> Names<'a> {
 }
 
 impl Nodes {
-    /// The certificate is kept in `dir`.
+    /// Starts without connections. The admin certificate will be stored in `dir`.
     pub(super) fn new(dir: PathBuf) -> Nodes {
         Nodes {
             dir,
@@ -70,7 +71,7 @@ impl Nodes {
         view.unwrap_or_default()
     }
 
-    /// Why a node cannot be reached.
+    /// Returns the error of the first tunnel that cannot reach its node, if any.
     pub(super) fn failure(&self) -> Option<String> {
         self.tunnels.values().find_map(Tunnel::failure)
     }
@@ -91,7 +92,8 @@ impl Nodes {
         }
     }
 
-    /// Reads the connection details and the admin certificate, as far as they exist yet.
+    /// Reads the connection details and the admin certificate from their Secrets. A Secret that
+    /// does not exist yet is not an error.
     pub(super) async fn read_secrets(
         &mut self,
         cluster: &Cluster,
@@ -121,7 +123,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Follows the nodes that the status of `cache` lists.
+    /// Opens and closes tunnels and status streams to match the nodes in the status of `cache`.
     pub(super) async fn follow(
         &mut self,
         cluster: &Arc<Cluster>,
@@ -146,7 +148,7 @@ impl Nodes {
 
         let credentials = Credentials::open(&self.cluster_id, self.files())?;
         let names = names(cluster, cache);
-        // If anything below fails, the next pass starts again.
+        // Clear the watcher first, so that the next pass starts over if anything below fails.
         self.watcher = None;
         self.tunnels
             .retain(|id, _| reports.iter().any(|n| n.id == *id));
@@ -162,7 +164,8 @@ impl Nodes {
             addresses.insert(node.id, self.address(names, node.id));
         }
 
-        // The members' own addresses resolve only inside Kubernetes, so the list is fixed.
+        // Restrict the watcher to the tunnels' addresses: the addresses that the nodes advertise
+        // resolve only inside Kubernetes.
         let watcher = Watcher::start(credentials, addresses, true);
         // Wait for the first reports, or a healthy service would briefly appear to have no primary.
         let has_all = |view: &Topology| {

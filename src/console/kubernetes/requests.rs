@@ -47,7 +47,7 @@ fn still_requested(what: &str, waited: Duration) -> Error {
     ))
 }
 
-/// A value that the operator has not seen in a request annotation yet.
+/// Generates a unique value for a request annotation, so that the operator sees a new request.
 fn new_token() -> String {
     format!("console-{:016x}", rand::random::<u64>())
 }
@@ -140,8 +140,8 @@ impl Remote {
     }
 
     /// Archives the last writes of a service that is being deleted, so that undeleting it loses
-    /// nothing. It polls the API server, because the monitor is the caller and observes nothing
-    /// meanwhile.
+    /// nothing. It polls the API server directly: the caller is the monitor, which cannot update
+    /// the observed state during the call.
     pub(crate) async fn archive_before_deletion(&self, console: &Console) {
         let id = self.id.as_str();
         let token = new_token();
@@ -175,8 +175,8 @@ impl Remote {
         console.report_final_archive(id, archived);
     }
 
-    /// Records that the newest full backup is verified. The operator reports only the time of the
-    /// last verification, so this is how older backups keep theirs.
+    /// Records the verification of the newest full backup, if it has been verified. The operator
+    /// reports only the last verification, so the console stores each one to show it later.
     pub(crate) fn record_verification(
         &self,
         console: &Console,

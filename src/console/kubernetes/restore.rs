@@ -22,14 +22,16 @@ use crate::backups::{Forked, PointInTime, RestoreChoice};
 use crate::provider::RestorePoint;
 use crate::{Console, Error, now_ms};
 
-/// The annotation that marks `spec.restoreInPlace` as the console's. Its value is the generation
-/// before the request, which tells its outcome from that of an earlier one.
+/// The annotation that marks `spec.restoreInPlace` as set by the console. Its value is the
+/// generation of the `Cache` before the request, which distinguishes this request's outcome from
+/// that of an earlier request.
 const REQUESTED: &str = "console.pontoon.dev/restore-after";
 /// The per-service setting that holds the ID of the cluster to replace and the time of the request.
 const CONFIRMED: &str = "restore-cluster";
 /// How long a restore in place may wait to be started.
 const START_TIMEOUT_MS: i64 = 10 * 60 * 1000;
-/// How long a fork may report no progress. It reports none while it waits for a volume or loads.
+/// How long a fork may run without reporting progress. This is long, because no progress is
+/// reported while the fork waits for a volume or loads its data.
 const FORK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,7 +40,8 @@ const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 enum Step {
     Wait,
     Request,
-    /// Remove an earlier request. The operator does not retry one that has not changed.
+    /// Remove an earlier request from the spec first, because the operator does not retry an
+    /// unchanged request.
     Clear,
     /// The operator has reported the outcome in an event.
     Finish,
@@ -110,7 +113,8 @@ pub(super) async fn advance(
     let (confirmed, at_ms) = confirmed.unwrap_or_default();
     let waited_ms = now_ms() - at_ms.parse().unwrap_or(0);
     let step = match service.restore.as_str() {
-        // The request is from a database that was lost. It is left to finish.
+        // The `Cache` has a request that the database does not know, because the database was lost.
+        // Let the restore finish, then remove the request.
         "" => match next_step(cache, requested_cluster(cache), 0) {
             Step::Wait => Step::Wait,
             _ => Step::Finish,
@@ -169,8 +173,9 @@ fn is_beyond(cache: &Resource, moment: &PointInTime) -> bool {
     matches!(moment, PointInTime::Index(index) if files.all(|file| file.last < *index))
 }
 
-/// Refuses a point that the backups are known not to reach. The operator makes the exact check.
-/// A point after the newest backup is refused only if the log `is_archived` up to now.
+/// Fails if `moment` is clearly outside the backups; the operator makes the exact check later. A
+/// log index after the newest backup is refused only if `is_archived`, which means that the log has
+/// just been archived.
 fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Result<(), Error> {
     requests::require_backups(cache)?;
     let backup = cache.status.backup.as_ref();
@@ -184,7 +189,8 @@ fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Res
     let to = to.unwrap_or(0);
     // After a restore, a newer timeline can start at a lower index than an older one.
     let firsts = backup.iter().flat_map(|b| &b.files).map(|file| file.first);
-    // Without retention, a replaced timeline lies before the window.
+    // On a plan without backup history, the files of a replaced timeline predate the recovery
+    // window, but can still be restored.
     let times = backup
         .iter()
         .flat_map(|b| &b.files)

@@ -19,21 +19,22 @@ use pontoon_common::backoff::doubling;
 use super::cluster::Cluster;
 use crate::limits::TUNNEL_CONNECTIONS_MAX;
 
-/// How long connections are closed after a failure. The time doubles with each further one.
+/// How long new connections are rejected after a failure. It doubles with each further failure.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// Chooses the pod for a new connection.
 type Target = Box<dyn Fn() -> Option<String> + Send>;
 
-/// Dropping it closes the listener and all connections.
+/// A loopback listener that forwards connections to a pod. Dropping it closes the listener and all
+/// connections.
 pub(crate) struct Tunnel {
     pub addr: SocketAddr,
     failure: Arc<Mutex<Option<Failure>>>,
     task: JoinHandle<()>,
 }
 
-/// The connections that have failed since the pod last sent anything.
+/// The backoff state after failed connections. It is cleared when the pod sends any data.
 struct Failure {
     count: u32,
     retry_at: Instant,
@@ -103,8 +104,8 @@ async fn serve(
     }
 }
 
-/// Runs until either side closes. Fails if the pod sent nothing: the API server accepts a forward
-/// before it knows whether the port is open.
+/// Copies bytes between the caller and the pod until either side closes. Fails if the pod sent
+/// nothing, because the API server accepts a port forward before it knows whether the port is open.
 async fn forward(
     mut caller: TcpStream,
     cluster: &Cluster,

@@ -11,7 +11,7 @@ use pontoon_common::input;
 use crate::Error;
 
 /// A metric of a service's primary.
-// The order is that of the history files.
+// Do not reorder the variants: the history files store the metrics in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, EnumCount, VariantArray)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Metric {
@@ -61,7 +61,8 @@ impl Metric {
         }
     }
 
-    /// Whether a point is the maximum of its readings, because a mean would hide the peaks.
+    /// Whether readings of this metric are combined by taking their maximum instead of their mean,
+    /// which would hide the peaks.
     fn keeps_maximum(self) -> bool {
         matches!(
             self,
@@ -70,13 +71,14 @@ impl Metric {
     }
 }
 
-/// Every metric over one period, as a value and its weight in a mean: the seconds, calls or lookups
-/// that it covers. A metric without weight has no value.
+/// The value and weight of every metric over one period. The weight is used for averaging, and is
+/// the number of seconds, calls or lookups that the value covers. A weight of 0 means that the
+/// metric was not measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Reading(pub(super) [(f64, f64); Metric::COUNT]);
 
 impl Reading {
-    /// `measure` returns a metric's value and weight.
+    /// Builds a reading by calling `measure` for each metric's value and weight.
     pub(crate) fn new(measure: impl Fn(Metric) -> Option<(f64, f64)>) -> Reading {
         Reading(std::array::from_fn(|index| {
             let measured = measure(Metric::VARIANTS[index]);
@@ -89,7 +91,7 @@ impl Reading {
         (weight > 0.0).then_some(value)
     }
 
-    /// The reading that covers both periods.
+    /// Combines two readings into one that covers both of their periods.
     pub(super) fn merge(&self, other: &Reading) -> Reading {
         Reading::new(|metric| {
             let (a, a_weight) = self.0[metric as usize];
@@ -141,7 +143,7 @@ impl Range {
         }
     }
 
-    /// The time that one point covers.
+    /// Returns the duration of one data point in this range, in milliseconds.
     pub fn step_ms(self) -> i64 {
         match self {
             Range::Hour => 15_000,
@@ -150,7 +152,7 @@ impl Range {
         }
     }
 
-    /// The number of points.
+    /// Returns the number of data points in this range.
     pub fn points(self) -> i64 {
         match self {
             Range::Hour => 240,
@@ -159,12 +161,12 @@ impl Range {
         }
     }
 
-    /// The time that all points cover.
+    /// Returns the duration of the whole range, in milliseconds.
     pub fn span_ms(self) -> i64 {
         self.step_ms() * self.points()
     }
 
-    /// The start of the first point, if the last one contains `now_ms`.
+    /// Returns the start time of the range whose last data point contains `now_ms`.
     pub(crate) fn start_ms(self, now_ms: i64) -> i64 {
         (now_ms.div_euclid(self.step_ms()) + 1 - self.points()) * self.step_ms()
     }
@@ -210,7 +212,8 @@ pub struct Marker {
 }
 
 impl Metrics {
-    /// `points` are those of `range` from `start_ms` on.
+    /// Builds one series per metric from `points`, the consecutive data points of `range` that
+    /// begin at `start_ms`.
     pub(crate) fn new(
         range: Range,
         start_ms: i64,

@@ -21,14 +21,16 @@ use pontoon_control::model::Service;
 
 use super::metric::{Metric, Range, Reading};
 
-/// Seeds the checksums, so that a slot in another format reads as a gap.
+/// The file format's version. It seeds the checksums, so that a slot written in another format
+/// fails its checksum and is treated as missing.
 const FORMAT: u64 = 1;
-/// The metrics in one file. This is part of the format.
+/// Number of metrics stored in one history file. Changing it changes the file format.
 const METRICS_PER_FILE: usize = 15;
 /// The suffix that follows the service's ID in the name of each file.
 const SUFFIXES: [&str; Metric::COUNT.div_ceil(METRICS_PER_FILE)] = ["", ".2"];
 
-/// A checksum, the point's start time, and each metric's value and weight, all little-endian.
+/// One data point on disk: a checksum, the point's start time, and each metric's value and weight,
+/// all little-endian.
 type Slot = [[u8; 8]; 2 + 2 * METRICS_PER_FILE];
 
 /// The directory of history files, which are named after the services' IDs.
@@ -37,7 +39,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// `dir` is created with the first reading.
+    /// Does not touch the disk: `dir` is created when the first reading is recorded.
     pub(crate) fn new(dir: PathBuf) -> History {
         History { dir }
     }
@@ -46,7 +48,7 @@ impl History {
         SUFFIXES.map(|suffix| self.dir.join(format!("{id}{suffix}")))
     }
 
-    /// Adds a reading to the point of each range that contains `at_ms`.
+    /// Merges a reading into the data point that contains `at_ms`, in each range (hour, day, week).
     pub(crate) async fn record(&self, id: &str, at_ms: i64, reading: Reading) -> io::Result<()> {
         let dir = self.dir.clone();
         let paths = self.paths(id);
@@ -58,7 +60,7 @@ impl History {
         background::blocking(record).await?
     }
 
-    /// The points of `range` from `start_ms` on.
+    /// Reads the data points of `range`, beginning at `start_ms`.
     pub(crate) fn read(&self, id: &str, range: Range, start_ms: i64) -> io::Result<Vec<Reading>> {
         let mut points = vec![Reading::default(); range.points() as usize];
         for (part, path) in self.paths(id).iter().enumerate() {
@@ -79,7 +81,8 @@ impl History {
         self.paths(id).iter().for_each(|path| remove_file(path));
     }
 
-    /// Deletes the history of all other services, which a console that was killed may have left.
+    /// Deletes all history files except those of `services`. A killed console may have left the
+    /// files of a deleted service.
     pub(crate) fn retain(&self, services: &[Service]) {
         let kept: HashSet<PathBuf> = services.iter().flat_map(|s| self.paths(&s.id)).collect();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
@@ -98,7 +101,7 @@ fn remove_file(path: &Path) {
     }
 }
 
-/// The metrics of a point that the file with this index holds.
+/// Returns the slice of a data point's metrics that is stored in history file number `part`.
 fn part_of(point: &mut Reading, part: usize) -> &mut [(f64, f64)] {
     let mut parts = point.0.chunks_mut(METRICS_PER_FILE);
     parts.nth(part).unwrap_or_default()
@@ -124,7 +127,8 @@ fn record(path: &Path, part: usize, at_ms: i64, reading: &Reading) -> io::Result
     Ok(())
 }
 
-/// Leaves `metrics` unchanged if the slot is a gap.
+/// Reads the data point that starts at `start_ms` into `metrics`. Leaves `metrics` unchanged if the
+/// slot is missing, corrupt or holds a point of another time.
 fn read_slot(
     file: &File,
     range: Range,
@@ -172,7 +176,7 @@ fn encode(start_ms: i64, metrics: &[(f64, f64)]) -> Slot {
 mod tests {
     use super::*;
 
-    /// A time at which a point of every range starts.
+    /// A time that is a multiple of every range's step.
     const START_MS: i64 = 1_800_000_000_000;
 
     async fn add(history: &History, at_ms: i64, value: f64) {

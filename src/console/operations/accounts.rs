@@ -23,7 +23,8 @@ impl Operations {
         Ok(all)
     }
 
-    /// Creates an organization and its first admin. Only this call returns the password.
+    /// Creates an organization and its first admin. Returns the admin's generated password, which
+    /// cannot be retrieved later.
     ///
     /// # Errors
     /// When the caller lacks permission, or a name is invalid or taken.
@@ -61,7 +62,7 @@ impl Operations {
         Ok(self.console.store.members(&self.who.org)?)
     }
 
-    /// Adds a member. Only this call returns the initial password.
+    /// Adds a member. Returns the generated initial password, which cannot be retrieved later.
     ///
     /// # Errors
     /// When the caller is not an administrator, or the name is invalid or taken.
@@ -155,7 +156,8 @@ impl Operations {
         Ok(self.console.store.tokens(&self.who.org)?)
     }
 
-    /// Creates a token that expires after `days`, or never. Only this call returns its secret.
+    /// Creates an API token that expires after `days`, or never. Returns it with its secret, which
+    /// cannot be retrieved later.
     ///
     /// # Errors
     /// When the caller is not an administrator, or the name or lifetime is invalid.

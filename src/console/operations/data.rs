@@ -17,7 +17,7 @@ impl Operations {
         self.authorize_read(id)
     }
 
-    /// A page of the keys that match a pattern.
+    /// Returns one page of the keys that match a pattern.
     pub(crate) async fn search_keys(
         &self,
         id: &str,
@@ -29,7 +29,7 @@ impl Operations {
         self.console.search_keys(id, db, pattern, cursor).await
     }
 
-    /// A key's type, size and expiry.
+    /// Returns a key's type, size and expiry.
     pub(crate) async fn key_summary(
         &self,
         id: &str,
@@ -40,7 +40,7 @@ impl Operations {
         self.console.key_summary(id, db, key).await
     }
 
-    /// A page of a key's elements, or a part of one value.
+    /// Reads one page of a collection's elements, or a byte range of a single value.
     pub(crate) async fn read_key(
         &self,
         id: &str,
@@ -52,7 +52,7 @@ impl Operations {
         self.console.read_key(id, db, key, selection).await
     }
 
-    /// The largest keys of a database, and its memory by prefix.
+    /// Samples a database to find its largest keys and its memory use by key prefix.
     pub(crate) async fn sample_memory(
         &self,
         id: &str,
@@ -63,7 +63,8 @@ impl Operations {
         self.console.sample_memory(id, db, sampling).await
     }
 
-    /// Changes a key and records an event, also if the outcome is unknown.
+    /// Applies an edit to a key and records an event. An event is also recorded if the primary did
+    /// not reply, because the edit may have been applied.
     pub(crate) async fn edit_key(&self, id: &str, edit: &KeyEdit) -> Result<EditResult, Refusal> {
         let _permit = self.acquire_query_permit(id).await?;
         let result = self.console.edit_key(id, edit).await;

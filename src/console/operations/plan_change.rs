@@ -122,7 +122,7 @@ impl PlanChange {
         }
     }
 
-    /// A limit of each data node, where 0 is unlimited.
+    /// Adds a sentence that describes the change of a per-node limit, if any. 0 means unlimited.
     fn limit(&mut self, what: &str, old: u64, new: u64, text: impl Fn(u64) -> String) {
         if old == new {
             return;

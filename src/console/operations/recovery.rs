@@ -73,7 +73,8 @@ impl Operations {
         })
     }
 
-    /// Creates a service with a state of another. This continues if the caller stops waiting.
+    /// Creates a new service from the chosen `state` of service `id`. The fork continues if the
+    /// caller stops waiting.
     pub(crate) async fn fork_at(
         &self,
         id: &str,
@@ -83,7 +84,8 @@ impl Operations {
     ) -> Result<Forked, Error> {
         let source = self.authorize_change(id)?;
         let size = self.console.catalog.chosen(plan)?;
-        // The restore checks the size too, but only after it has loaded the data.
+        // Fail early if the data does not fit the plan. The restore checks this too, but only after
+        // it has loaded the data.
         if state.choice.is_latest() && size.memory_mib < source.memory_mib {
             super::update::check_data_fits(&self.overview(id)?, size)?;
         }
@@ -94,7 +96,8 @@ impl Operations {
         forking.await.map_err(anyhow::Error::from)?
     }
 
-    /// Like [`Operations::recovery_window`], with the states that every plan offers.
+    /// Like [`Operations::recovery_window`], but also lists the states that can be restored on
+    /// every plan, such as the latest state and the newest full backup.
     pub(crate) async fn restorable_states(&self, id: &str) -> Result<Restorable, Error> {
         let files = self.known_backups(id).await?;
         let window = self.console.recovery_window(&self.overview(id)?, &files)?;
@@ -167,7 +170,8 @@ impl Operations {
         restoring.await.map_err(anyhow::Error::from)?
     }
 
-    /// Like [`Operations::undelete`], but returns `None` if the restore takes long.
+    /// Like [`Operations::undelete`], but returns `None` if the restore has not finished within
+    /// `FORK_TIMEOUT`. It then continues in the background.
     ///
     /// # Errors
     /// As for [`Operations::undelete`]. Errors after the timeout are recorded as events.

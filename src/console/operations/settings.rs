@@ -14,7 +14,7 @@ use crate::{Console, Error};
 const OVERLAP_MAX: Duration = Duration::from_secs(30 * 86400);
 
 impl Operations {
-    /// The settings of a service.
+    /// Reads a service's settings from its primary.
     ///
     /// # Errors
     /// When the service has no primary.
@@ -90,7 +90,7 @@ impl Operations {
         Ok(deployment.and_then(|p| p.connection))
     }
 
-    /// The users of a service.
+    /// Reads a service's ACL users from its primary.
     ///
     /// # Errors
     /// When the service has no primary.
@@ -99,7 +99,7 @@ impl Operations {
         self.console.users(id).await
     }
 
-    /// Creates an ACL user. Only this call returns the password.
+    /// Creates an ACL user. Returns its generated password, which cannot be retrieved later.
     pub(crate) async fn add_user_with(
         &self,
         id: &str,

@@ -44,7 +44,8 @@ impl Operations {
             self.check_state_change(id, wanted)?;
         }
 
-        // The plan goes first, because it alone can still be refused, if the data does not fit.
+        // Change the plan first: it is the only change that can still be refused, for example
+        // because the data does not fit.
         if let Some(plan) = &change.plan {
             self.change_plan(id, plan).await?;
         }
@@ -118,14 +119,15 @@ impl Operations {
         Ok(())
     }
 
-    /// The plan that a user asked for, if it can run where the service does.
+    /// Looks up the requested plan, and checks that it can run where the service runs.
     pub(super) fn allowed_plan(&self, overview: &Overview, plan: &str) -> Result<&Plan, Error> {
         let catalog = &self.console.catalog;
         let service = &overview.service;
         let new = catalog.chosen(plan)?;
         let runtime = self.console.runtime_of(overview);
         let old = catalog.plan(&service.plan);
-        // A service that has outgrown its host must still be able to shrink.
+        // Check the host's capacity only if the new plan needs more, so that a service that is
+        // already too large for its host can still be downgraded.
         let needs_more = new.memory_mib > service.memory_mib
             || new.tier().shape().0 > shape_of(&service.plan).0
             || old.is_some_and(|old| (1..new.disk_mib).contains(&old.disk_mib));

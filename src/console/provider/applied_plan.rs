@@ -21,8 +21,8 @@ const FILE: &str = "service-plan";
 pub(super) struct AppliedPlan {
     /// The plan's ID in the catalog.
     pub id: String,
-    /// By node ID, the processes that ran when the disk limit last changed. A node reads that limit
-    /// only at startup.
+    /// The PID of each data node, by node ID, when the disk limit last changed. A node reads that
+    /// limit only at startup, so a node that still has this PID needs a restart.
     pub outdated_pids: BTreeMap<u64, u32>,
 }
 
@@ -38,8 +38,9 @@ impl AppliedPlan {
             .with_context(|| path.display().to_string())
     }
 
-    /// The plan ID of a cluster whose spec has `tier`. A restore, for example, changes the tier
-    /// without updating the record.
+    /// Returns the recorded plan ID if it belongs to `tier`, the tier in the cluster's spec, and
+    /// otherwise `tier` itself. They can differ because a restore, for example, changes the tier
+    /// without updating this record.
     pub(super) fn id_for(self, tier: &str) -> String {
         if Plan::of_id(&self.id).is_some_and(|own| own.name() == tier) {
             self.id
@@ -49,7 +50,7 @@ impl AppliedPlan {
     }
 }
 
-/// The processes of the running data nodes, by node ID.
+/// Returns the PIDs of the running data nodes, by node ID.
 pub(super) fn data_pids(dir: &Path) -> BTreeMap<u64, u32> {
     let nodes = StatusFile::read(dir).unwrap_or_default().nodes;
     let data = nodes.iter().filter(|node| !node.witness);

@@ -1,7 +1,7 @@
 //! The capacity of the console's machine, and whether a plan fits it.
 //!
-//! Invariant: a plan is judged alone. Its memory and disk are limits and not reservations, so the
-//! other services on the machine do not count. A figure that cannot be read refuses nothing.
+//! Invariant: a plan is checked without regard to the machine's other services, because its memory
+//! and disk are limits and not reservations. A capacity that cannot be read counts as unlimited.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use pontoon_config::open_files::OWN_FILES;
 
 use crate::catalog::{Plan, mib_text};
 
-/// The most memory that a plan had before plans came in sizes.
+/// The memory of the largest original plan. The original plans have no size suffix in their IDs
+/// (`startup`, as opposed to `startup-4`).
 const ORIGINAL_MEMORY_MIB: u64 = 1024;
 
 /// The machine's capacity, in MiB.
@@ -43,8 +44,8 @@ impl Host {
     /// Returns the reason if the machine cannot hold all data nodes of `plan`.
     pub(super) fn check(self, plan: &Plan) -> Result<(), String> {
         let memory_mib = u64::from(plan.memory_mib);
-        // Earlier releases accepted a plan without a size on any machine, and it worked while it
-        // held little data. Such a plan is refused only if even one node cannot fit.
+        // Earlier releases accepted a plan without a size suffix on any machine, and it worked
+        // while it held little data. Such a plan is refused only if not even one node fits.
         let has_size = plan.id != plan.tier().name();
         if !has_size && memory_mib <= ORIGINAL_MEMORY_MIB {
             return Ok(());
@@ -78,8 +79,9 @@ impl Host {
     }
 }
 
-/// Returns the reason if a node of `plan` could not open a file for each client. Nodes inherit this
-/// process's limit, in containers too, and raise it in the same way.
+/// Fails if the open file limit cannot be raised enough for the maximum number of clients of
+/// `plan`. Testing this process is enough: nodes inherit its limit, in containers too, and raise it
+/// in the same way.
 pub(super) fn check_open_files(plan: &Plan) -> Result<(), String> {
     let clients = plan.max_connections();
     let files = clients + OWN_FILES;
@@ -87,15 +89,15 @@ pub(super) fn check_open_files(plan: &Plan) -> Result<(), String> {
     raised.map_err(|why| format!("the console's open file limit is too low: {why}"))
 }
 
-/// `MemTotal` in bytes.
+/// Parses `MemTotal` from the text of `/proc/meminfo`, and returns it in bytes.
 fn physical_memory(meminfo: &str) -> Option<u64> {
     let total = meminfo.lines().find_map(|l| l.strip_prefix("MemTotal:"))?;
     let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
     Some(kib << 10)
 }
 
-/// The lowest memory limit, in bytes, of the groups in `membership` and their ancestors.
-/// `membership` is the text of `/proc/self/cgroup`, under version 1 or 2.
+/// Returns the lowest memory limit, in bytes, of the cgroups in `membership` and their ancestors.
+/// `membership` is the text of `/proc/self/cgroup`, for cgroup v1 or v2.
 fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

@@ -38,9 +38,9 @@ use crate::{ProviderConfig, catalog};
 const STAGING_PREFIX: &str = ".half-";
 /// The file in a service's directory that holds its display name.
 const NAME_FILE: &str = "service-name";
-/// How long reading a survivor's log may take before a forced recovery.
+/// How long reading a surviving node's log may take before a forced recovery.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// How long any other operation on a cluster may take.
+/// The timeout for supervisor operations, such as stopping a service or adding a node.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The provider of services whose supervisors run on this machine.
@@ -74,8 +74,8 @@ impl Local {
     /// When `dir` cannot be created.
     pub fn new(dir: PathBuf, bind: IpAddr, endpoint: Endpoint) -> anyhow::Result<Local> {
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
-        // Delete the partial forks of a killed console. A locked one is still being restored, and
-        // is cleaned up when the fork is resumed.
+        // Delete the staging directories of forks that a killed console left unfinished. A locked
+        // directory still has a restore running in it, and is cleaned up when the fork is resumed.
         for entry in std::fs::read_dir(&dir)? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -149,7 +149,8 @@ async fn with_timeout<T>(
 }
 
 async fn stop(cluster: &Cluster) -> anyhow::Result<()> {
-    // The reconciler learns from the status file which nodes may still run, and reports that.
+    // Warnings are only logged here. The reconciler learns from the status file which nodes may
+    // still be running, and reports them to the user.
     for warning in with_timeout("stopping the service", cluster.stop())
         .await?
         .warnings
@@ -196,7 +197,8 @@ impl Provider for Local {
                 "service {id} is still running; power it off first"
             );
             if cluster.exists() {
-                // The nodes of a killed supervisor keep serving.
+                // Stop the nodes even without a running supervisor: they outlive one that was
+                // killed.
                 stop(&cluster).await?;
                 with_timeout("deleting the containers", cluster.purge()).await?;
             }
@@ -269,8 +271,8 @@ impl Provider for Local {
         Box::pin(async move {
             let staging_dir = self.staging_dir(id);
             if staging_dir.exists() {
-                // The restore of a killed console may still be running. If it cannot be stopped,
-                // the next step reports that.
+                // A restore process started by a killed console may still be running. Ignore a
+                // failure to stop it, because the following steps then fail and report the error.
                 let _ = stop(&Cluster::at(&staging_dir)).await;
                 tokio::fs::remove_dir_all(&staging_dir).await?;
             }
@@ -283,7 +285,7 @@ impl Provider for Local {
                 format!("--port={port}"),
                 format!("--bind={}", self.bind),
             ];
-            // The certificate is passed when the service starts.
+            // Pass only the host name. Its certificate is supplied later, when the service starts.
             command.extend(
                 self.endpoint
                     .host()
@@ -492,7 +494,7 @@ impl Provider for Local {
     }
 
     fn kept_elsewhere(&self, id: &str) -> bool {
-        // A cluster that runs its own console links its directory here.
+        // A supervisor that starts its own console puts a symlink to its cluster directory here.
         self.service_dir(id).is_symlink()
     }
 
@@ -634,8 +636,9 @@ fn program_of(template: &NodeTemplate) -> Option<PathBuf> {
     (!template.program.is_empty()).then(|| PathBuf::from(&template.program))
 }
 
-/// The binary for the first start of a service, including a fork. Without it the nodes would run
-/// the console's binary, which may be a later release from which there is no downgrade.
+/// Returns the release's binary if the service or fork has never been started. Without it, the
+/// nodes would run the console's binary, which may be a later release from which there is no
+/// downgrade.
 fn first_program(cluster: &Cluster, template: &NodeTemplate) -> Option<PathBuf> {
     program_of(template).filter(|_| !cluster.was_started())
 }

@@ -14,11 +14,12 @@ pub struct RestoreRequest {
     pub master_key: PathBuf,
     /// The timeline's name: the id that the cluster had when it was backed up.
     pub timeline: String,
-    /// The newest manifest known to exist. An archive that ends earlier was rolled back.
+    /// The number of the newest manifest known to exist. An archive without it was rolled back.
     pub seen: u64,
     /// Where the restore stops.
     pub to: RestoreTo,
-    /// Whether keys keep the time to live that they had then, instead of their expiry time.
+    /// Whether each key gets the time to live that it had at the restore point, instead of keeping
+    /// its absolute expiry time.
     pub shift_expiry: bool,
     /// A file with the users, allow-list and settings to start with.
     pub rules: Option<PathBuf>,
@@ -38,13 +39,13 @@ pub enum RestoreTo {
 /// The service that a fork creates. It starts with one node and a new password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForkOptions {
-    /// The port of its endpoint.
+    /// The port of the new service's endpoint.
     pub port: u16,
-    /// The memory of its node, MiB.
+    /// The memory of the new service's node, in MiB.
     pub memory_mib: u32,
-    /// The file of the Docker hosts, if its nodes are containers.
+    /// The file that lists the Docker hosts, if the new service's nodes are containers.
     pub engines: Option<PathBuf>,
-    /// Its domain name, if it has one.
+    /// The new service's domain name, if it has one.
     pub name: Option<String>,
 }
 

@@ -43,8 +43,8 @@ impl Reconciler {
                 self.note("start", "service started".into());
             }
             Action::Stop => {
-                // An idle import would not notice the stop, and could not be canceled after a
-                // deletion.
+                // Cancel any import explicitly. An idle import would not notice that the service
+                // has stopped, and a user could no longer cancel it once the service is deleted.
                 let _ = console.stop_import(&id);
                 console.refresh_rules(&id).await;
                 console.archive_before_stop(&self.service).await;
@@ -214,7 +214,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// The request that adds `node` to the membership.
+    /// Builds the request that adds `node` to the Raft membership.
     fn add_request(
         &self,
         node: u64,
@@ -278,7 +278,8 @@ impl Reconciler {
         self.console.admin_client(&self.service.id, view, id).await
     }
 
-    /// Reports a failed restore, unless an automatic one has failed in the same way again.
+    /// Records a failed restore, and delays the next automatic attempt. No event is raised if an
+    /// automatic restore fails with the same error as before.
     fn fail_restore(&mut self, why: String) {
         if self.last_problem != why || !self.service.restore.is_empty() {
             self.console.note_failed_restore(&self.service.id, &why);

@@ -20,9 +20,9 @@ use crate::provider::Deployment;
 
 /// How long a node must be unresponsive before its first restart.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
-/// The limit of the timeout, which doubles with each restart.
+/// The upper limit for the hang timeout, which doubles with each restart of the same node.
 const HANG_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
-/// How long a restart counts towards the timeout.
+/// How long after a node's last restart its hang timeout is reset to `HANG_TIMEOUT`.
 const HANG_HISTORY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// How long a live node may take to react to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -70,7 +70,8 @@ pub(crate) fn observe(
     });
     let mut nodes: Vec<NodeStatus> = nodes.collect();
 
-    // A leader notices that its majority is gone only at its next write.
+    // Disregard a primary that has lost its majority. It would notice that itself only at its next
+    // write.
     let is_reached = |id: u64| members.iter().any(|m| m.id == id && m.reachable);
     let voters = || nodes.iter().filter(|n| n.voter);
     let gone = voters().filter(|n| (n.lost || n.away) && !is_reached(n.id));
@@ -196,8 +197,9 @@ pub(crate) fn committed(view: &Topology) -> u64 {
     reply.map_or(0, |s| s.committed)
 }
 
-/// How far a node is behind the `committed` index. A witness applies no entries, so its log end
-/// counts. The node's own `committed` field would not do, because it only echoes the primary's.
+/// Returns the number of log entries by which a node is behind the `committed` index. This uses the
+/// node's applied index, or the last log index for a witness, which applies nothing. The node's own
+/// `committed` field is useless here, because it only echoes the primary's.
 fn lag_of(committed: u64, reply: &StatusReply) -> u64 {
     committed.saturating_sub(match reply.role.as_str() {
         "witness" => reply.last_log,

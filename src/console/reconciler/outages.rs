@@ -50,7 +50,7 @@ enum Probe {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
-    /// The supervisor, unless it is known to have exited.
+    /// The last known supervisor process; `None` once it has exited or the console has stopped it.
     supervisor: Option<ProcessIdentity>,
     /// The last known process of each gateway.
     gateways: Vec<Option<ProcessIdentity>>,
@@ -60,11 +60,13 @@ struct Record {
     gateway_down: bool,
     /// The supervisor's outage, if it took the service endpoint down.
     supervisor_outage: Option<Outage>,
-    /// The gateway's outage, unless an earlier release reported it.
+    /// The start time and cause of the gateway's ongoing outage. `None` if there is no outage, or
+    /// if it was reported by an earlier release, which did not store these details.
     gateway_outage: Option<Outage>,
 }
 
-/// Turns observations into events. It uses no clock and no network.
+/// Turns observations of the supervisor and the gateways into outage events. It uses no clock and
+/// no network.
 #[derive(Debug, Default)]
 struct Detector {
     record: Record,
@@ -79,14 +81,15 @@ fn duration_held(since: &mut Option<Instant>, holds: bool, now: Instant) -> Dura
     since.map_or(Duration::ZERO, |since| now.duration_since(since))
 }
 
-/// The event for an outage that ended `healthy` ago.
+/// Builds the event that resolves an outage. `healthy` is the time since the outage ended.
 fn resolved(text: &str, outage: Option<Outage>, healthy: Duration, now_ms: i64) -> Report {
     let outage = outage.map(|outage| outage.until(now_ms - healthy.as_millis() as i64));
     Report::new(text, Details::of(RESOLVED).with_outage(outage))
 }
 
 impl Detector {
-    /// The console is stopping the service. Reported outages stay open until it runs again.
+    /// Forgets the known processes, so that their exit is not reported as a crash. Outages that
+    /// were already reported stay open until the service runs again.
     fn expect_stop(&mut self) {
         self.record.supervisor = None;
         self.record.gateways = Vec::new();
@@ -95,7 +98,7 @@ impl Detector {
         self.failing_since = None;
     }
 
-    /// Returns the events that are due.
+    /// Processes one observation and probe result, and returns the events that are due.
     fn update(
         &mut self,
         liveness: &Liveness,
@@ -176,8 +179,9 @@ impl Detector {
         now_ms: i64,
     ) -> Option<Report> {
         let record = &mut self.record;
-        // A supervisor never restarts a gateway that is running. A new one replaces outdated
-        // gateways, which is part of the outage that was already reported.
+        // A changed gateway process means a crash, because a supervisor never restarts a running
+        // gateway. The exception is a new supervisor, which replaces outdated gateways; that is
+        // part of the supervisor outage that was already reported.
         let mut restarted = false;
         record.gateways.resize(liveness.gateways.len(), None);
         for (known, current) in record.gateways.iter_mut().zip(&liveness.gateways) {
@@ -253,8 +257,9 @@ async fn probe(endpoint: SocketAddr, primary: String) -> Probe {
     }
 }
 
-/// Whether a node is behind `addr`. It closes a connection that does not start with a TLS
-/// handshake, so the probe needs no password and works whatever the allow-list says.
+/// Sends plain text to `addr`, and returns whether the peer closes the connection. A live node
+/// closes any connection that does not start with a TLS handshake, so this probe needs no password
+/// and works regardless of the allow-list.
 async fn hangs_up(addr: impl ToSocketAddrs) -> bool {
     let closed = async {
         let mut tcp = TcpStream::connect(addr).await.ok()?;
@@ -284,7 +289,8 @@ impl Monitor {
 }
 
 impl Reconciler {
-    /// Raises the events that are due. It must run before `action` is carried out.
+    /// Raises events for outages of the gateway and the supervisor. Call this before carrying out
+    /// `action`, which may start or stop those processes.
     pub(super) fn note_outages(&mut self, view: &Topology, action: Option<&Action>) {
         let checked = self.check_outages(view, action).map_err(Error::from);
         self.debug_once("cannot check the gateway and the supervisor", checked);
@@ -380,7 +386,8 @@ mod tests {
             reports.into_iter().map(|report| report.text).collect()
         }
 
-        /// Observes the same state for ten seconds, and checks how the events start.
+        /// Observes the same state for ten seconds, and checks that the raised events begin with
+        /// the prefixes in `starts`.
         #[track_caller]
         fn expect(
             &mut self,
@@ -480,7 +487,7 @@ mod tests {
         );
         t.expect(running(4, false), Some(13), Answered, &[OVER]);
 
-        // A console without a record, such as one that was just upgraded.
+        // Simulate a console without a saved outage record, such as one that was just upgraded.
         t.0 = Detector::default();
         t.expect(
             Crashed,
@@ -499,7 +506,7 @@ mod tests {
         t.expect(Stopped, None, Unknown, &[]);
         t.expect(running(2, false), None, Unknown, &[]);
         t.expect(running(2, false), Some(11), Answered, &[]);
-        // A cluster with its own console, restarted by its operator.
+        // An administrator cleanly restarts a supervisor together with the console that it runs.
         t.restart_console();
         t.expect(running(3, false), Some(12), Answered, &[]);
     }

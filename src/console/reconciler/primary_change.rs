@@ -18,10 +18,11 @@ use crate::events::Report;
 use crate::provider::Deployment;
 use crate::{Console, Error, now_ms};
 
-/// How long after a request a change of primary is attributed to it.
+/// A change of primary within this time after a switchover request counts as that switchover.
 const SWITCHOVER_WINDOW: Duration = Duration::from_secs(10);
 
-/// The event that node `new` has succeeded node `old`. Only a failover reports the `outage`.
+/// Builds the event for a change of primary from node `old` to node `new`, as a switchover or a
+/// failover. Only a failover event includes the `outage`.
 fn describe(
     old: u64,
     new: u64,
@@ -33,10 +34,11 @@ fn describe(
 ) -> Report {
     let why = failover_reason(old, deployment, view);
     let term = |id: u64| Some(view.nodes.get(&id)?.status.as_ref()?.term);
-    // `pontoon admin switchover` bypasses the console. A primary that hangs or is cut off from its
-    // peers can look healthy too, but it has not heard of the election.
+    // A switchover by `pontoon admin switchover` bypasses the console, so it is recognized by a
+    // healthy old primary that knows the new term. A primary that hangs or is cut off from its
+    // peers can look healthy too, but is still in its old term.
     let looks_planned = was_requested || why == STEPPED_DOWN && term(old) >= term(new);
-    // A switchover loses nothing, so a loss proves that this was not one.
+    // A switchover loses no writes, so lost asynchronous writes prove that this was a failover.
     if looks_planned && loss.is_none() {
         let text = format!(
             "node {new} was promoted to primary in a switchover: node {old} {STEPPED_DOWN}"
@@ -123,7 +125,8 @@ impl Reconciler {
         self.console.note_report(&id, FAILOVER, report);
     }
 
-    /// Reports a loss without a failover, as after the crash of a service's only node.
+    /// Reports asynchronous writes that were lost without a failover, as after the crash of a
+    /// service's only node.
     pub(super) fn note_loss(&mut self, primary: u64, view: &Topology) {
         if let Some(loss) = self.take_loss(primary, view) {
             let report = Report::new(loss.event_text(), Details::of_async_loss(PROBLEM));
@@ -150,7 +153,8 @@ impl Console {
         primary: &mut grpc::Client,
         to: u64,
     ) -> Result<tonic::Response<ChangeReply>, tonic::Status> {
-        // The reconciler may observe the new primary before the reply arrives.
+        // Record the request before sending it, because the reconciler may observe the new primary
+        // before the reply arrives.
         let requests = &self.status_cache.switchovers;
         let earlier = requests.lock().insert(id.into(), Instant::now());
         let result = with_timeout(primary.transfer(NodeRequest { id: to })).await;

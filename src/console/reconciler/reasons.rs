@@ -10,7 +10,7 @@ use crate::provider::Deployment;
 
 /// An uptime below this many seconds means that the old primary restarted.
 const RECENT_RESTART_S: u64 = 10;
-/// The reason for a primary that is still running.
+/// The reason given when the old primary still responds and has not restarted.
 pub(super) const STEPPED_DOWN: &str = "is healthy and stepped down";
 
 /// Describes why node `old` is no longer the primary.

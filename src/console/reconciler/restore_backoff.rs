@@ -9,7 +9,7 @@ use pontoon_common::backoff::doubling;
 
 /// The delay after the first failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The longest delay.
+/// The maximum delay between two automatic restore attempts.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// The restores that have failed since the service last had a primary.
@@ -21,7 +21,7 @@ pub(super) struct RestoreBackoff {
 }
 
 impl RestoreBackoff {
-    /// The last error, while the next attempt is being delayed.
+    /// Returns the last restore's error if the backoff delay has not yet passed.
     pub(super) fn pending_error(&self, now: Instant) -> Option<String> {
         let last = self.last.as_ref().filter(|(until, _)| now < *until);
         last.map(|(_, error)| error.clone())

@@ -20,8 +20,8 @@ pub(crate) fn connection_of(published: Connection, nodes: &[Node], name: &str) -
     let by_name =
         |host: String| (!name.is_empty()).then(|| uri(&host, &published.port.to_string()));
 
-    // The supervisor of an earlier release has no replica endpoint until the service is powered off
-    // and on. Its clients get one standby's own address, as they did from that release.
+    // Fall back to one standby's own address as the replica URI, as earlier releases did. A
+    // supervisor of such a release has no replica endpoint until the service is powered off and on.
     let standby_uri = standby.and_then(|n| {
         let (host, port) = n.client_addr.rsplit_once(':')?;
         // Certificates cover the addresses of Docker hosts. They do not cover a local node's own

@@ -30,11 +30,11 @@ pub(crate) struct StatusCache {
     samples: RwLock<HashMap<String, VecDeque<Sample>>>,
     /// Wakes a service's loop when its desired state changes.
     wakeups: RwLock<HashMap<String, Arc<Notify>>>,
-    /// Held while one of the service's nodes restarts.
+    /// One lock per service, held while one of its nodes restarts.
     restarts: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// When the restart of a node was last requested, in Unix milliseconds.
     restart_times: Mutex<HashMap<String, i64>>,
-    /// When a switchover was requested whose new primary has not been observed yet.
+    /// The request time of each pending switchover. It is removed when the new primary is observed.
     pub(super) switchovers: Mutex<HashMap<String, Instant>>,
 }
 
@@ -44,7 +44,7 @@ impl StatusCache {
         self.status(id).map(|status| status.overview)
     }
 
-    /// Like [`StatusCache::overview`], with the details that the API does not show.
+    /// Like [`StatusCache::overview`], but also returns whether a restore is in progress.
     pub(crate) fn status(&self, id: &str) -> Option<CachedStatus> {
         self.overviews.read().get(id).cloned()
     }
@@ -79,7 +79,7 @@ impl StatusCache {
         self.restart_times.lock().get(id).copied()
     }
 
-    /// Returns the notifier on which a service's loop waits for [`StatusCache::ring`].
+    /// Returns the notifier on which a service's loop waits for [`StatusCache::wake`].
     pub(crate) fn register(&self, id: &str) -> Arc<Notify> {
         self.wakeups.write().entry(id.into()).or_default().clone()
     }
@@ -117,7 +117,7 @@ impl Console {
         }
     }
 
-    /// Removes a deleted service from the status cache, and its metric history.
+    /// Removes a deleted service from the status cache, and deletes its metric history.
     pub(crate) fn unpublish(&self, id: &str) {
         self.status_cache.wakeups.write().remove(id);
         self.status_cache.overviews.write().remove(id);

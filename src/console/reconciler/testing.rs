@@ -16,7 +16,7 @@ fn address() -> Address {
     }
 }
 
-/// A deployment of node 1.
+/// Returns a deployment with a single running node, whose ID is 1.
 pub(crate) fn deployment() -> Deployment {
     let pair = Pair {
         cert: "admin.pem".into(),
@@ -51,7 +51,7 @@ pub(crate) fn deployment() -> Deployment {
     }
 }
 
-/// A node that answers.
+/// Returns a responsive node with the given uptime and Raft term.
 pub(crate) fn observed(uptime_s: u64, term: u64) -> ObservedNode {
     let mut peer = ObservedNode::new(address());
     let status = StatusReply {

@@ -1,5 +1,6 @@
-//! The data browser. This file has the slow log, the client list, and the first API's lossy views
-//! of keys and values. The submodules, which keep every byte, serve the Data tab and its API.
+//! The data browser. This file reads the slow log and the client list, and serves the older key and
+//! value endpoints, which replace invalid UTF-8. The submodules are binary-safe, and serve the Data
+//! tab and its API.
 //!
 //! Invariant: only `edit` modifies the data.
 
@@ -77,7 +78,7 @@ impl Console {
     pub(crate) async fn clients(&self, id: &str) -> Result<Vec<String>, Error> {
         let mut session = self.admin_session(id).await?;
         let reply = execute(&mut session, &["CLIENT", "LIST"]).await?;
-        // `text` would truncate the list.
+        // Do not use the `text` helper here, because it would truncate a long client list.
         let lines = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
         // Hide admin sessions. They are recognized by an empty `laddr`, which a client cannot fake.
         let clients = lines.lines().filter(|l| !l.contains(" laddr= "));
@@ -99,7 +100,8 @@ impl Console {
         let mut cursor = cursor.to_string();
         let mut keys = Vec::new();
         let mut rounds = 0;
-        // Limit the rounds for a pattern that rarely matches. The caller continues from the cursor.
+        // Limit the number of SCAN calls, in case the pattern rarely matches. The caller continues
+        // from the cursor.
         while keys.len() < limits::BROWSED_MAX / 2 && rounds < 50 {
             let words = ["SCAN", &cursor, "MATCH", pattern, "COUNT", "100"];
             let reply = execute(&mut session, &words).await?;

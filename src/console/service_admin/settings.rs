@@ -123,7 +123,7 @@ pub struct Set {
 }
 
 impl Console {
-    /// The settings of a service.
+    /// Reads the current values of all `SETTINGS` from the service's primary.
     pub(crate) async fn settings(&self, id: &str) -> Result<Vec<Set>, Error> {
         let mut session = self.admin_session(id).await?;
         let mut words = vec!["CONFIG", "GET"];
@@ -174,7 +174,8 @@ impl Console {
     }
 }
 
-/// The value of the setting `name` for CONFIG SET, which reports the mistakes that remain.
+/// Converts a typed value of the setting `name` to the syntax of CONFIG SET. Most validation is
+/// left to CONFIG SET itself.
 fn normalize(name: &str, value: &str) -> Result<String, String> {
     let value = input::trim(value);
     let setting = SETTINGS.iter().find(|s| s.name == name);
@@ -202,7 +203,7 @@ fn normalize(name: &str, value: &str) -> Result<String, String> {
     })
 }
 
-/// Normalizes groups of `CLASS HARD SOFT SECONDS`.
+/// Normalizes a `client-output-buffer-limit` value: groups of `CLASS HARD SOFT SECONDS`.
 fn buffer_limits(value: &str) -> Result<String, String> {
     let mut words: Vec<String> = Vec::new();
     for word in value
@@ -219,7 +220,8 @@ fn buffer_limits(value: &str) -> Result<String, String> {
 
     for [_, hard, soft, seconds] in words.as_chunks_mut::<4>().0 {
         for size in [hard, soft] {
-            // In Redis, whose meaning these keep, 1k, 1m and 1g are powers of 1000.
+            // Pass 1k, 1m and 1g through unchanged, so that they keep their Redis meaning as powers
+            // of 1000.
             let digits = size.strip_suffix(['k', 'm', 'g', 'K', 'M', 'G']);
             if digits.is_none_or(|digits| digits.parse::<u64>().is_err()) {
                 *size = input::size(size, input::BYTE)?.to_string();

@@ -105,7 +105,7 @@ impl UserDurability {
         self.into()
     }
 
-    /// The mode that a user's rules select.
+    /// Returns the durability mode that is set in a user's ACL rules.
     pub fn of(user: &User) -> Self {
         let is_set = |mode: &Self| user.rules.split(' ').any(|rule| rule == mode.rule());
         Self::ALL.into_iter().find(is_set).unwrap_or_default()
@@ -243,7 +243,7 @@ impl Console {
         Ok(())
     }
 
-    /// The users of a service.
+    /// Lists a service's ACL users, without their password hashes.
     pub(crate) async fn users(&self, id: &str) -> Result<Vec<User>, Error> {
         let mut session = self.admin_session(id).await?;
         let reply = execute(&mut session, &["ACL", "LIST"]).await?;
@@ -282,7 +282,8 @@ impl Console {
         let password_rule = format!(">{password}");
         let mut words = vec!["ACL", "SETUSER", name, "reset", "on", &password_rule];
         words.extend(preset.rules());
-        // Nodes of earlier releases do not know this rule.
+        // Omit the rule for the default mode, because nodes of earlier releases reject
+        // `durability=`.
         let rule = durability.rule();
         if durability != UserDurability::Default {
             words.push(&rule);
@@ -306,7 +307,7 @@ impl Console {
         name: &str,
         durability: UserDurability,
     ) -> Result<(), Error> {
-        // ACL SETUSER would create a user that does not exist.
+        // Check that the user exists, because ACL SETUSER would otherwise create it.
         let user = self.user(id, name).await?;
         if UserDurability::of(&user) == durability {
             return Ok(());

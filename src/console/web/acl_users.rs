@@ -31,7 +31,7 @@ use crate::{Console, Error, now_ms};
 
 /// How long a rotated password stays valid by default, in seconds.
 const DEFAULT_OVERLAP_S: u64 = 86400;
-/// The overlap periods that the page offers, in seconds.
+/// The page's choices for how long the old password stays valid after a rotation, in seconds.
 const OVERLAPS: [(u64, &str); 4] = [
     (0, "Immediately"),
     (3600, "In an hour"),
@@ -168,7 +168,7 @@ async fn remove_user(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The Users tab, or with `remove=NAME` the confirmation before that user is removed.
+/// Renders the Users tab. With `remove=NAME`, renders the confirmation for removing that user.
 pub(super) async fn show(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -206,7 +206,8 @@ async fn render(
     secret: Option<OneTimeSecret>,
 ) -> Result<Response, Error> {
     let users = match caller.operations.users(id).await {
-        // A new password, or the reason for a refusal, matters more than the list.
+        // If there is a new password or a form error to show, render the page even without the user
+        // list.
         Err(error) if secret.is_none() && !state.is_refused() => return Err(error),
         users => users,
     };
@@ -323,7 +324,7 @@ fn user_table(caller: &SessionUser, users: &[User], path: &str, may_change: bool
     table("Users", &rows)
 }
 
-/// Performs one of the tab's forms.
+/// Handles a form submitted from the Users tab.
 pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -358,7 +359,7 @@ async fn perform(caller: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
                 .add_user_with(id, name, preset.at("preset")?, durability)
                 .await
                 .at("name")?;
-            // Not a redirect, which would have to carry the password.
+            // Render the page directly, because a redirect would have to carry the new password.
             let secret = OneTimeSecret(format!("Password for {name}."), password);
             return Ok(render(caller, id, &FormState::default(), Some(secret)).await?);
         }

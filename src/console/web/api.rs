@@ -50,7 +50,7 @@ impl Modify for Bearer {
     }
 }
 
-/// All routes of the API, with their description.
+/// Builds the router for all API routes, and the OpenAPI document that describes them.
 pub(super) fn router() -> (Router<Arc<Console>>, Document) {
     OpenApiRouter::with_openapi(ApiInfo::openapi())
         .routes(routes!(me))
@@ -633,7 +633,7 @@ mod tests {
         }
     }
 
-    /// The Rust code below `path`.
+    /// Returns the concatenated text of all Rust files under `path`.
     fn sources(path: &std::path::Path) -> String {
         match path.read_dir() {
             Ok(entries) => entries

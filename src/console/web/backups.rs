@@ -29,7 +29,7 @@ use crate::catalog::{Plan, mib_text};
 use crate::operations::FORK_TIMEOUT;
 use crate::{Console, Error, checked_name};
 
-/// The action of the restore form, which leads to the confirmation.
+/// The `action` value of the restore form. It shows the confirmation page and restores nothing.
 const REVIEW: &str = "review-restore";
 
 pub(super) fn routes() -> Router<Arc<Console>> {
@@ -59,7 +59,7 @@ async fn act(
     submit(&caller, &id, &fields).await
 }
 
-/// Performs one of the tab's forms. The caller has checked the CSRF token.
+/// Handles a form submitted from the Backups tab. The CSRF token must already have been checked.
 pub(super) async fn submit(caller: &SessionUser, id: &str, fields: &Fields) -> PageResult {
     let fail = |error: Error| tab_error(caller, id, Tab::Backups, &error);
     match perform(caller, id, fields).await {
@@ -140,7 +140,8 @@ async fn restore(
     ))
 }
 
-/// Refuses a point that is known to be out of reach, so that the form can say so at its field.
+/// Fails if `moment` is a time before the oldest backup. Checking this before the confirmation lets
+/// the form show the error next to the time field.
 async fn check_reach(
     caller: &SessionUser,
     service: &Service,
@@ -255,7 +256,7 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
             .map_or(&[], |states| &states.restore_options),
     };
 
-    // Without its form on the page, an error is shown at the top.
+    // If the form that failed is not on the page, its error is shown at the top instead.
     let action = form.value("action", "");
     let has_form = may_change && ["fork", REVIEW, "restore", "backup-hour"].contains(&action);
     let restore = form.of(if action == "restore" { action } else { REVIEW });
@@ -282,7 +283,7 @@ async fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result<Resp
     Ok(form.respond(tab_page(caller, id, Tab::Backups, &body)?))
 }
 
-/// The plans for a drop-down list, with labels that fit a phone.
+/// Returns the ID and label of each plan for a drop-down list. Labels are kept short for phones.
 pub(super) fn plan_options(caller: &SessionUser) -> Vec<(&str, String)> {
     let plans = caller.console().catalog().tiers().concat();
     let label = |plan: &Plan| format!("{} ({})", plan.name, mib_text(plan.memory_mib.into()));
@@ -344,7 +345,8 @@ impl BackupsTab<'_> {
         }
     }
 
-    /// `form` is `None` for a user who cannot change the service.
+    /// Renders the card that lists the full backups. `form` is `None` for a user who cannot change
+    /// the service, which hides the backup and schedule forms.
     fn full_backups(&self, window: Option<&RecoveryWindow>, form: Option<&FormState>) -> Markup {
         html! {
             section.card {

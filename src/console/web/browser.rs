@@ -32,7 +32,7 @@ use crate::web::service::{Tab, tab_error, tab_page};
 use crate::web::user::{SessionUser, TokenUser};
 use crate::{Console, Error};
 
-/// The pages of the Data tab, with their style sheet and script.
+/// Returns the routes for the Data tab's pages, style sheet and script.
 pub(super) fn routes() -> Router<Arc<Console>> {
     let style = || file("text/css", include_str!("browser/data.css"));
     let script = || file("text/javascript", include_str!("browser/data.js"));
@@ -58,7 +58,7 @@ pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
         .merge(api::router())
 }
 
-/// The Data tab around a page's body, or around the error that prevented it.
+/// Renders the Data tab with `body` as its content, or with the error if `body` is one.
 fn tab(caller: &SessionUser, id: &str, body: Result<Markup, Error>) -> Response {
     let version = [("v", env!("CARGO_PKG_VERSION"))];
     let page = body.and_then(|body| {

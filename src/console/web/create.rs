@@ -137,7 +137,7 @@ pub(super) async fn submit(caller: SessionUser, Form(fields): Form<Fields>) -> P
 
 fn create(caller: &SessionUser, fields: &Fields) -> Result<Service, FieldError> {
     caller.operations.may(Role::Operator)?;
-    // The operation repeats these checks, but its error does not say which field is at fault.
+    // `create_for` repeats these checks, but its errors do not say which form field is at fault.
     let name = checked_name(field(fields, "name")).at("name")?;
     let place = input::trim(field(fields, "place"));
     let (cloud, region) = match place.split_once('/') {

@@ -26,7 +26,8 @@ pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new().route("/deleted/{id}", get(ask).post(restore))
 }
 
-/// The card for the list of services; empty if no service can be restored.
+/// Renders the "Recently deleted" card of the services page, or nothing if no deleted service can
+/// be restored.
 pub(super) fn section(caller: &SessionUser) -> Markup {
     let all = match caller.operations.deleted_services() {
         Ok(all) if all.is_empty() => return html! {},

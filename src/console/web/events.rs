@@ -1,6 +1,7 @@
 //! The event log's page, and lists of events.
 //!
-//! Invariant: a page reads at most [`PAGE_LEN`] events and one more, however long the log is.
+//! Invariant: however long the log is, a page reads at most [`PAGE_LEN`] events, plus one to find
+//! out whether older events exist.
 
 use std::collections::HashMap;
 
@@ -16,7 +17,7 @@ use super::user::SessionUser;
 use crate::Error;
 use crate::events::DetailedEvent;
 
-/// Events per page.
+/// Maximum number of events per page.
 const PAGE_LEN: usize = 100;
 
 pub(super) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
@@ -24,7 +25,7 @@ pub(super) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> Pa
     let before = field(&query, "before").parse().ok();
     let events =
         one_page(&caller, service, before).map_err(|e| error_response(Some(&caller), &e))?;
-    // Older pages do not change.
+    // Only the first page gets live updates, because pages of older events do not change.
     let live = link("/events/live", &[("service", service)]);
     let live = before.is_none().then_some(live);
     let overview = (!service.is_empty()).then(|| caller.operations.overview(service).ok());
@@ -45,7 +46,8 @@ pub(super) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> Pa
     Ok(page("Events", Some(&caller), &body).into_response())
 }
 
-/// The newest events with ids below `before`, of one service or (if empty) of all.
+/// Renders one page of the newest events with IDs below `before`. An empty `service` means all of
+/// the organization's events.
 pub(super) fn one_page(
     caller: &SessionUser,
     service: &str,
@@ -106,7 +108,7 @@ pub(super) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) ->
 }
 
 fn badge(details: &Details) -> Markup {
-    // Stored kinds never change, so some get their usual names only here.
+    // Two stored event kinds keep their old names for compatibility. Display the current terms.
     let label = match details.event.as_str() {
         "hand-over" => "switchover",
         "proof" => "verification",

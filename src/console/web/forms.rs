@@ -15,7 +15,8 @@ use super::problem::status_and_code;
 use super::user::SessionUser;
 use crate::Error;
 
-/// The state of a page's forms: fresh, or with the one submission that was refused.
+/// The state of a page's forms: empty on a first visit, or holding the input and error of a
+/// submission that was refused.
 #[derive(Default)]
 pub(super) struct FormState(Option<Refusal>);
 
@@ -30,8 +31,8 @@ struct Refusal {
 static FRESH: FormState = FormState(None);
 
 impl FormState {
-    /// A form that sent `fields` and was refused because of the field `at`, or as a whole if `at`
-    /// is empty.
+    /// Creates the state for a refused submission of `fields`. `at` names the field at fault, and
+    /// is empty if the error concerns the whole form.
     pub(super) fn refused(fields: &Fields, at: &str, error: &Error) -> FormState {
         log_failure(error);
         FormState(Some(Refusal {
@@ -42,7 +43,8 @@ impl FormState {
         }))
     }
 
-    /// The state of one form among several, identified by its `action` field.
+    /// Returns the state for the page's form with this `action`: `self` if that form is the one
+    /// that was refused, and otherwise an empty state.
     pub(super) fn of(&self, action: &str) -> &FormState {
         if self.value("action", "") == action {
             self
@@ -55,7 +57,7 @@ impl FormState {
         self.0.is_some()
     }
 
-    /// Whether the form was valid, but not acceptable in the current state.
+    /// Whether the submission was refused because of a conflict (status 409), not invalid input.
     pub(super) fn is_conflict(&self) -> bool {
         matches!(&self.0, Some(refusal) if refusal.status == StatusCode::CONFLICT)
     }
@@ -66,7 +68,7 @@ impl FormState {
         sent.map_or(default, String::as_str)
     }
 
-    /// The error of a field, if it is at fault.
+    /// Returns the error message if the field `name` caused the refusal.
     pub(super) fn message_at(&self, name: &str) -> Option<&str> {
         let refusal = self.0.as_ref().filter(|refusal| refusal.at == name)?;
         Some(&refusal.message)
@@ -81,7 +83,7 @@ impl FormState {
         }
     }
 
-    /// The error of an action that has only a button, for the top of its page.
+    /// Renders an error that belongs to no field, as a notice for the top of the page.
     pub(super) fn alert(&self) -> Markup {
         html! {
             @if let Some(message) = self.message_at("") {
@@ -90,7 +92,7 @@ impl FormState {
         }
     }
 
-    /// Gives a page the HTTP status of the refusal.
+    /// Sets the page's HTTP status to that of the error, if a submission was refused.
     pub(super) fn respond(&self, mut page: Response) -> Response {
         if let Some(refusal) = &self.0 {
             *page.status_mut() = refusal.status;
@@ -124,7 +126,7 @@ impl FormState {
         }
     }
 
-    /// A checkbox, which sends `yes` if it is checked.
+    /// Creates a checkbox, which sends `yes` if it is checked.
     pub(super) fn checkbox<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             control: Control::Checkbox,
@@ -132,7 +134,7 @@ impl FormState {
         }
     }
 
-    /// A drop-down list of values with their labels.
+    /// Creates a drop-down list of values with their labels.
     pub(super) fn select<'a, V: ToString, L: ToString>(
         &'a self,
         id: &'a str,
@@ -155,7 +157,7 @@ enum Control {
     Select(Vec<(String, String)>),
 }
 
-/// A control with its label, hint and error.
+/// A builder for a form control, which is rendered with its label, hint and error.
 pub(super) struct Field<'a> {
     form: &'a FormState,
     control: Control,
@@ -174,13 +176,13 @@ pub(super) struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// The value in a fresh form.
+    /// Sets the initial value. After a refused submission, the submitted value is shown instead.
     pub(super) fn value(mut self, value: impl ToString) -> Self {
         self.value = value.to_string();
         self
     }
 
-    /// The input's `type`.
+    /// Sets the input's `type` attribute.
     pub(super) fn kind(mut self, kind: &'a str) -> Self {
         self.kind = kind;
         self
@@ -196,7 +198,7 @@ impl<'a> Field<'a> {
         self
     }
 
-    /// The input's `step`.
+    /// Sets the input's `step` attribute.
     pub(super) fn attr_step(mut self, step: &'a str) -> Self {
         self.step = Some(step);
         self
@@ -265,7 +267,8 @@ impl Render for Field<'_> {
                             maxlength=[self.maxlength] autocapitalize="none" spellcheck="false"
                             required[self.is_required] disabled[self.is_disabled]
                             aria-describedby=[notes] aria-invalid=[invalid] autofocus[is_invalid] {
-                            // Browsers drop the first line break, which must not be the value's.
+                            // Browsers drop a line break right after `<textarea>`. Add one, so that
+                            // the value keeps its own.
                             "\n" (value)
                         }
                     }
@@ -333,11 +336,12 @@ impl Confirmation<'_> {
     }
 }
 
-/// Checks that the field `name` repeats a service's name. `verb` completes "nothing was ...".
+/// Checks that the user confirmed an action by typing the service's `name`. `verb` completes the
+/// error message "nothing was ...".
 pub(super) fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Result<(), Error> {
     let typed = field(fields, "name");
-    // A browser collapses the spaces in the name that it shows. Letter case counts, because two
-    // services can differ in nothing else.
+    // Ignore differences in spacing, because a browser collapses spaces in the displayed name.
+    // Letter case must match, because two service names may differ only in case.
     let words = input::trim(typed).split_whitespace();
     if words.eq(input::trim(name).split_whitespace()) {
         return Ok(());
@@ -367,7 +371,7 @@ impl<T> AtField<T> for Result<T, Error> {
     }
 }
 
-/// The parsers in [`input`] return their errors as text.
+/// This implementation is for the parsers in [`input`], which return their errors as strings.
 impl<T> AtField<T> for Result<T, String> {
     fn at(self, name: &'static str) -> Result<T, FieldError> {
         self.map_err(|message| FieldError(name, Error::Invalid(message)))
@@ -375,7 +379,8 @@ impl<T> AtField<T> for Result<T, String> {
 }
 
 impl FieldError {
-    /// The form to show again, or the error itself if no correction can help.
+    /// Converts the error into the state for showing the form again. Returns the error itself if
+    /// different input cannot help: the service does not exist, or permission is denied.
     pub(super) fn into_form(self, fields: &Fields) -> Result<FormState, Error> {
         match self {
             FieldError(_, error @ (Error::NoService(_) | Error::Forbidden(_))) => Err(error),
@@ -384,7 +389,7 @@ impl FieldError {
     }
 }
 
-/// The error for a form whose `action` field is not one of its page.
+/// Returns the error for a submitted `action` that the page does not support.
 pub(super) fn unknown_action(action: &str) -> FieldError {
     Error::Invalid(format!("unknown action {action:?}")).into()
 }

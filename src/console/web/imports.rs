@@ -91,7 +91,7 @@ async fn stop_import(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The form that starts an import, or the progress of the one that is running.
+/// Renders the form that starts an import, or the progress of the one that is running.
 pub(super) fn import_form(caller: &SessionUser, id: &str) -> Markup {
     card(caller, id, &FormState::default())
 }

@@ -20,7 +20,7 @@ pub(super) type PageResult = Result<Response, Response>;
 /// The fields that a form sent.
 pub(super) type Fields = HashMap<String, String>;
 
-/// A field of a form; empty if it was not sent.
+/// Returns the value of a form field, or an empty string if it was not sent.
 pub(super) fn field<'a>(fields: &'a Fields, name: &str) -> &'a str {
     fields.get(name).map_or("", String::as_str)
 }
@@ -36,7 +36,7 @@ pub(super) async fn file(kind: &'static str, text: &'static str) -> impl IntoRes
     )
 }
 
-/// A path with a query. Parameters with empty values are left out.
+/// Builds a URL from a path and query parameters. Parameters with empty values are left out.
 pub(super) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     let mut query = url::form_urlencoded::Serializer::new(String::new());
@@ -51,14 +51,16 @@ pub(super) fn page(title: &str, caller: Option<&SessionUser>, body: &Markup) -> 
     page_with_heading(title, caller, &html! {}, body)
 }
 
-/// Like [`page`], with the result of the last action between `heading` and `body`.
+/// Like [`page`], with a `heading`. Any notice about the user's last action appears between
+/// `heading` and `body`.
 pub(super) fn page_with_heading(
     title: &str,
     caller: Option<&SessionUser>,
     heading: &Markup,
     body: &Markup,
 ) -> Html<String> {
-    // Browsers cache these files, and a new release's pages need its own.
+    // Add the version to the style sheet and script URLs, so that browsers do not use cached files
+    // from an earlier release.
     let version = [("v", env!("CARGO_PKG_VERSION"))];
 
     let page = html! {
@@ -124,12 +126,12 @@ fn navigation(caller: &SessionUser) -> Markup {
     }
 }
 
-/// The CSRF token that each form of a session carries.
+/// Renders the hidden input with the session's CSRF token, which every POST form must include.
 pub(super) fn csrf_field(caller: &SessionUser) -> Markup {
     html! { input type="hidden" name="csrf" value=(caller.csrf); }
 }
 
-/// The result of an action that succeeded.
+/// Renders a notice that an action succeeded.
 pub(super) fn success(message: &str) -> Markup {
     html! { p.notice.success role="status" { (message) } }
 }
@@ -138,7 +140,7 @@ pub(super) fn success(message: &str) -> Markup {
 pub(super) struct OneTimeSecret(pub String, pub String);
 
 impl OneTimeSecret {
-    /// The notice that displays the secret.
+    /// Renders the notice that displays the secret.
     pub(super) fn card(&self) -> Markup {
         let OneTimeSecret(description, secret) = self;
         html! {
@@ -150,7 +152,7 @@ impl OneTimeSecret {
     }
 }
 
-/// A button that copies `text`. Screen readers announce it as "Copy `what`".
+/// Renders a button that copies `text`. Screen readers announce it as "Copy `what`".
 pub(super) fn copy_button(text: &str, what: &str) -> Markup {
     html! {
         button.plain.small.copy type="button" data-copy=(text) aria-label={ "Copy " (what) } {
@@ -159,17 +161,18 @@ pub(super) fn copy_button(text: &str, what: &str) -> Markup {
     }
 }
 
-/// A table that scrolls within its card if it is too wide, also by keyboard.
+/// Renders a table that scrolls within its card if it is too wide. The wrapper is focusable, so
+/// that it can be scrolled with the keyboard.
 pub(super) fn table(label: &str, content: &Markup) -> Markup {
     html! { div.table role="group" aria-label=(label) tabindex="0" { table { (content) } } }
 }
 
-/// An error as a page.
+/// Renders an error as a page.
 pub(super) fn error_response(caller: Option<&SessionUser>, error: &Error) -> Response {
     error_response_from(caller, error, "/")
 }
 
-/// An error as a page, with a link back to the page `from`.
+/// Renders an error as a page, with a link back to the page `from`.
 pub(super) fn error_response_from(
     caller: Option<&SessionUser>,
     error: &Error,
@@ -188,7 +191,7 @@ pub(super) fn error_response_from(
         .into_response()
 }
 
-/// A page that has only an error message and a link back.
+/// Renders a page that has only an error message and a link back.
 pub(super) fn error_page(
     title: &str,
     caller: Option<&SessionUser>,
@@ -212,7 +215,7 @@ pub(super) fn log_failure(error: &Error) {
     }
 }
 
-/// A service's health in one word.
+/// Renders a service's health as a colored badge.
 pub(super) fn badge(health: Health) -> Markup {
     let tone = match health {
         Health::Running => "good",
@@ -223,7 +226,7 @@ pub(super) fn badge(health: Health) -> Markup {
     html! { span.badge.(tone) data-status { (health.name()) } }
 }
 
-/// Unix milliseconds as a date and time in UTC, to the second: `2026-12-26 14:03:07Z`.
+/// Formats unix milliseconds as a date and time in UTC, to the second: `2026-12-26 14:03:07Z`.
 pub(super) fn stamp(ms: i64) -> String {
     let format =
         time::macros::format_description!("[year]-[month]-[day] [hour]:[minute]:[second]Z");
@@ -233,18 +236,18 @@ pub(super) fn stamp(ms: i64) -> String {
         .unwrap_or_default()
 }
 
-/// Unix milliseconds as a `time` element.
+/// Renders unix milliseconds as a `time` element.
 pub(super) fn time(ms: i64) -> Markup {
     let stamp = stamp(ms);
     html! { time datetime=(stamp) { (stamp.replace('Z', " UTC")) } }
 }
 
-/// A size in the largest binary unit that fits, with at most one decimal.
+/// Formats a size in the largest binary unit that fits, with at most one decimal.
 pub(super) fn bytes(count: u64) -> String {
     let mut value = count as f64;
     let mut unit = "B";
     for larger in ["KiB", "MiB", "GiB", "TiB"] {
-        // From here on, the value would be rounded to 1024.
+        // Switch to the larger unit at 1023.95, which would otherwise be printed as 1024.
         if value >= 1023.95 {
             (value, unit) = (value / 1024.0, larger);
         }
@@ -253,7 +256,7 @@ pub(super) fn bytes(count: u64) -> String {
     format!("{} {unit}", number.trim_end_matches(".0"))
 }
 
-/// A number with thousands separators.
+/// Formats a number with thousands separators.
 pub(super) fn count(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),
@@ -261,13 +264,13 @@ pub(super) fn count(number: u64) -> String {
     }
 }
 
-/// A number with its noun, in the plural unless the number is 1.
+/// Formats a number with its noun, in the plural unless the number is 1.
 pub(super) fn plural(number: u64, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{} {noun}{ending}", count(number))
 }
 
-/// The text with its first letter in upper case.
+/// Returns the text with its first letter in upper case.
 pub(super) fn capitalized(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().into_iter().flat_map(char::to_uppercase);

@@ -32,15 +32,16 @@ use crate::{Console, Error, limits, now_ms};
 
 /// How often a stream checks its session and sends `ping`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// How long changes are collected, because a change to any service renders all open pages again.
+/// How long to batch changes before rendering an update. This limits the load, because a change to
+/// any service renders all open pages again.
 const UPDATE_DEBOUNCE: Duration = Duration::from_millis(200);
 /// The value of the parameter `parts` that asks for a service's overview as well as its header.
 pub(super) const OVERVIEW: &str = "overview";
 
-/// The id of an element that is kept up to date, and its content.
+/// A live-updated part of a page: the ID of its HTML element, and its content.
 pub(super) type Part = (&'static str, Markup);
 
-/// A part as it first appears in its page.
+/// Wraps a part in the element whose content later live updates replace.
 pub(super) fn region((id, content): Part) -> Markup {
     html! { div id=(id) data-part { (content) } }
 }
@@ -65,14 +66,16 @@ async fn follow_service(
     Path(id): Path<String>,
     Query(query): Query<Fields>,
 ) -> Response {
-    // Only the pages of earlier releases send `shape`. They have other parts, and must reload.
+    // Only pages loaded from an earlier release send `shape`. Their elements differ, so treat them
+    // as signed out, which makes them reload.
     let caller = caller.filter(|_| !query.contains_key("shape"));
     let with_overview = field(&query, "parts") == OVERVIEW;
     follow(caller, Page::Service { id, with_overview })
 }
 
 fn follow(caller: Option<SessionUser>, page: Page) -> Response {
-    // A reload leads to the sign-in page, which a redirect of this request would not.
+    // Without a session, tell the page to reload, which takes the user to the sign-in page.
+    // Redirecting this event stream would not navigate the page.
     let Some(caller) = caller else {
         let reload = Ok::<_, Infallible>(signal("reload"));
         return Sse::new(stream::iter([reload])).into_response();
@@ -98,7 +101,8 @@ fn follow(caller: Option<SessionUser>, page: Page) -> Response {
     Sse::new(events).into_response()
 }
 
-/// An event without content. Browsers drop events whose data is empty.
+/// Builds an event that carries only its name. It has placeholder data, because browsers drop
+/// events whose data is empty.
 fn signal(name: &str) -> Event {
     Event::default().event(name).data("-")
 }
@@ -131,16 +135,16 @@ impl Page {
     }
 }
 
-/// The stream to one browser.
+/// The state of the server-sent event stream to one open page.
 struct Follower {
     caller: SessionUser,
     page: Page,
     changes: watch::Receiver<u64>,
-    /// The content that the browser has of each part.
+    /// The content last sent for each part, by element ID.
     sent: HashMap<&'static str, String>,
-    /// Holds at most one event per part, and a signal.
+    /// The events waiting to be sent: at most one per part, plus a `ping`, `reload` or `gone`.
     queue: VecDeque<Event>,
-    /// `None` until the first update.
+    /// When the next `ping` is due; `None` until the first update.
     next_ping: Option<Instant>,
     has_ended: bool,
 }
@@ -171,14 +175,15 @@ impl Follower {
         let parts = match self.page.parts(&self.caller) {
             Ok(parts) => parts,
             Err(Error::NoService(_)) => return self.end(Some("gone")),
-            // The browser connects again, and warns if the failure lasts.
+            // End the stream. The browser reconnects, and shows a warning if the failure lasts.
             Err(_) => return self.end(None),
         };
 
         for (id, content) in parts {
             let content = content.into_string();
             if self.sent.get(id) != Some(&content) {
-                // Browsers would drop the event of a part that has become empty.
+                // Send an HTML comment for an empty part, because browsers drop events without
+                // data.
                 let data = if content.is_empty() {
                     "<!---->"
                 } else {

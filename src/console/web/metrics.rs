@@ -66,7 +66,8 @@ async fn metrics(
     }
 
     let mut events = console.event_counts_of(&operations.who.org);
-    // Alerts watch these series, and Prometheus sees no increase in one that first appears at 1.
+    // Export these counters from 0. Alert rules depend on them, and Prometheus sees no increase in
+    // a series that first appears at 1.
     events.entry("problem".into()).or_default();
     events.entry("outage".into()).or_default();
 
@@ -93,7 +94,8 @@ struct ServiceMetrics {
     health: Health,
     reachable: usize,
     unreachable: usize,
-    /// The primary's latest sample. Nodes in containers have no metrics endpoint of their own.
+    /// The primary's latest sample. The console exports it because nodes in containers have no
+    /// metrics endpoint of their own.
     sample: Option<Sample>,
     archived_ms: Option<i64>,
     durability: Option<DurabilityStatus>,

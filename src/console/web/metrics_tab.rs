@@ -118,7 +118,7 @@ const CHARTS: [Chart; 12] = [
     },
 ];
 
-/// The tab and its static files.
+/// Returns the routes for the Metrics tab and its static files.
 pub(super) fn routes() -> Router<Arc<Console>> {
     let style = || layout::file("text/css", include_str!("metrics.css"));
     let script = || layout::file("text/javascript", include_str!("metrics.js"));
@@ -207,7 +207,8 @@ fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
     })
 }
 
-/// The point that is shown without a cursor. The last one may not have its first sample yet.
+/// Returns the index of the data point that the legend shows by default: the last point, or the one
+/// before it if the last has no sample yet.
 fn latest(metrics: &Metrics) -> usize {
     let operations = metrics.values(Metric::Operations);
     let is_pending = operations.last().is_some_and(Option::is_none);

@@ -13,9 +13,10 @@ use axum_extra::extract::CookieJar;
 use super::user::{cookie, expired_cookie, new_cookie};
 
 const COOKIE: &str = "__Host-pontoon-notice";
-/// Bytes of a message. A longer one is truncated, because browsers drop cookies above 4 KiB.
+/// Maximum length of a notice in bytes. A longer one is truncated, because it is hex-encoded and
+/// browsers drop cookies above 4 KiB.
 const MESSAGE_LEN_MAX: usize = 1500;
-/// How long a message waits for its page.
+/// The lifetime of the notice cookie. A notice that is not shown within this time is discarded.
 const LIFETIME: time::Duration = time::Duration::minutes(1);
 
 /// Redirects to the page `to`, which shows `message`.
@@ -26,7 +27,7 @@ pub(super) fn redirect_with_notice(to: &str, message: &str) -> Response {
     (CookieJar::new().add(cookie), Redirect::to(to)).into_response()
 }
 
-/// The message that a request carries.
+/// Returns the message in the request's notice cookie, if there is one.
 pub(super) fn pending(headers: &HeaderMap) -> Option<String> {
     let message = hex::decode(cookie(headers, COOKIE)?).ok()?;
     (!message.is_empty()).then(|| String::from_utf8_lossy(&message).into_owned())

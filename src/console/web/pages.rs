@@ -23,10 +23,10 @@ use super::{
 };
 use crate::{Console, Error};
 
-/// Services per page of the list.
+/// Maximum number of services per page of the list.
 const PAGE_LEN: usize = 50;
 
-/// All pages.
+/// Builds the router for all pages and static files of the web console.
 pub(super) fn router() -> Router<Arc<Console>> {
     let asset = |kind: &'static str, text: &'static str| get(move || file(kind, text));
     Router::new()
@@ -90,13 +90,13 @@ async fn list(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
     Ok(page("Services", Some(&caller), &body).into_response())
 }
 
-/// The parts of the list that are kept up to date.
+/// Renders the parts of the services page that receive live updates.
 pub(super) fn live_parts(caller: &SessionUser, query: &Fields) -> Result<[live::Part; 2], Error> {
     let services = services(caller.console(), caller.operations.overviews()?, query);
     Ok([("now", services), ("deleted", deleted::section(caller))])
 }
 
-/// One page of the services that match the search, by name.
+/// Renders one page of the services that match the search, sorted by name.
 fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup {
     if all.is_empty() {
         return html! {

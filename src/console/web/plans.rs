@@ -25,7 +25,7 @@ pub(super) fn mib(mebibytes: u64) -> String {
     bytes(mebibytes.saturating_mul(1 << 20))
 }
 
-/// The memory that a primary's data uses, and the share of the plan's memory that it may use.
+/// Formats the primary's memory use and the plan's `maxmemory`, such as `12 MiB of 768 MiB`.
 pub(super) fn memory_used(service: &Service, primary: &Node) -> String {
     let limit = config::maxmemory(service.memory_mib.into(), config::MAXMEMORY_PERCENT);
     format!("{} of {}", bytes(primary.used_memory), bytes(limit))
@@ -39,7 +39,7 @@ pub(super) fn failover(plan: &Plan) -> &'static str {
     }
 }
 
-/// Where a service runs.
+/// Describes where a service runs.
 pub(super) fn location(console: &Console, overview: &Overview) -> String {
     let service = &overview.service;
     if console.runtime_of(overview) == Runtime::Local {
@@ -52,7 +52,7 @@ pub(super) fn location(console: &Console, overview: &Overview) -> String {
     }
 }
 
-/// Like [`location`], with the cloud and region label of a local service.
+/// Like [`location`], but adds the cloud and region that a local service is labeled with.
 pub(super) fn location_with_label(console: &Console, overview: &Overview) -> String {
     let service = &overview.service;
     if console.runtime_of(overview) == Runtime::Local && !service.region.is_empty() {
@@ -99,11 +99,12 @@ impl<'a> Place<'a> {
     }
 }
 
-/// The tiers side by side, and the sizes of each. It sends the field `plan`.
+/// The form control for choosing a plan. It shows the tiers side by side with the sizes of each,
+/// and submits the field `plan`.
 pub(super) struct Picker<'a> {
     console: &'a Console,
-    /// The regions for which prices and refusals are rendered. The script shows only the chosen
-    /// one.
+    /// The regions for which each plan's price or unavailability is rendered. The page's script
+    /// shows only those of the selected region.
     places: Vec<Place<'a>>,
     chosen_place: String,
     /// The plan of the service that is being resized.
@@ -187,10 +188,11 @@ impl<'a> Picker<'a> {
         }
     }
 
-    /// The price of a plan in each place, or that it is not available there.
+    /// Renders the price of a plan in each region, or a note that the plan is not available there.
     fn offers(&self, plan: &Plan) -> Markup {
         html! {
-            // Checking a size measures the host, so neighbors with one runtime share the result.
+            // `check_size` measures the host, so call it once for each run of consecutive regions
+            // with the same runtime.
             @for places in self.places.chunk_by(|a, b| a.runtime == b.runtime) {
                 @let is_local = places[0].runtime == Runtime::Local;
                 @let refusal = self.console.check_size(plan, places[0].runtime).err();
@@ -212,7 +214,7 @@ impl<'a> Picker<'a> {
     }
 }
 
-/// The card of the tier that has these sizes, smallest first.
+/// Renders a tier's card. `sizes` are the tier's plans, smallest first.
 fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
     let smallest = sizes[0];
     let largest = sizes[sizes.len() - 1];

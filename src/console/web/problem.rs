@@ -35,7 +35,7 @@ impl Problem {
         Problem(status, ErrorBody { code, message })
     }
 
-    /// The request body exceeds the limit.
+    /// The error for a request body that exceeds the size limit.
     pub(super) fn too_long() -> Problem {
         let message = format!(
             "the request body exceeds the limit of {} bytes",
@@ -44,7 +44,7 @@ impl Problem {
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-long", message)
     }
 
-    /// The token is missing or, if one was `sent`, invalid.
+    /// The error for a missing API token, or for an invalid one if a token was `sent`.
     pub(super) fn unauthorized(sent: bool) -> Problem {
         let message = if sent {
             "invalid API token: it has expired, was revoked, or belongs to another console; \
@@ -55,7 +55,7 @@ impl Problem {
         Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
 
-    /// No route matches the path.
+    /// The error for a path that matches no route.
     pub(super) fn no_path(uri: &Uri) -> Problem {
         let message = format!(
             "unknown path {}; /openapi.json lists the available routes",
@@ -64,7 +64,7 @@ impl Problem {
         Problem::new(StatusCode::NOT_FOUND, "no-path", message)
     }
 
-    /// The route does not support the method.
+    /// The error for an HTTP method that the route does not support.
     pub(super) fn no_method() -> Problem {
         let message = "method not allowed; the Allow header lists the methods of this path";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "no-method", message)

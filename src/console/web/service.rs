@@ -26,7 +26,8 @@ use crate::{Console, Error};
 pub(super) use general::general_settings;
 pub(super) use overview::live_parts;
 
-/// The overview, the logs, and the pages that change the service as a whole.
+/// Returns the routes for a service's overview and logs, and for the pages that resize, power off
+/// or delete it.
 pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/services/{id}", get(overview::show).post(actions::act))
@@ -83,13 +84,13 @@ impl Tab {
 
     /// The path of this tab for the service `id`.
     pub(super) fn path(self, id: &str) -> String {
-        // An id that comes from a request can contain anything, and the path goes into headers.
+        // Percent-encode the ID: it can come from a request, and the path is used in HTTP headers.
         let id: String = url::form_urlencoded::byte_serialize(id.as_bytes()).collect();
         format!("/services/{id}{}", self.label_and_suffix().1)
     }
 }
 
-/// A page with the service's header and tab bar above `body`.
+/// Renders a page with the service's header and tab bar above `body`.
 pub(super) fn tab_page(
     caller: &SessionUser,
     id: &str,
@@ -105,7 +106,7 @@ pub(super) fn tab_page(
     ))
 }
 
-/// A tab that cannot show its content, with the reason.
+/// Renders a service's tab with `error` in place of its content.
 pub(super) fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error) -> Response {
     let body = html! { div.card { (unavailable(error)) } };
     match tab_page(caller, id, tab, &body) {
@@ -114,13 +115,14 @@ pub(super) fn tab_error(caller: &SessionUser, id: &str, tab: Tab, error: &Error)
     }
 }
 
-/// The reason why a card has no content.
+/// Renders an error in place of a card's content.
 pub(super) fn unavailable(error: &Error) -> Markup {
     log_failure(error);
     html! { p.empty role="alert" { (capitalized(&error.to_string())) } }
 }
 
-/// `parts` selects what is kept up to date besides the header; see [`super::live`].
+/// Renders `body` below the service's header and tab bar. `parts` selects what receives live
+/// updates besides the header; see [`super::live`].
 fn framed(
     caller: &SessionUser,
     overview: &Overview,
@@ -147,7 +149,7 @@ fn framed(
     page_with_heading(&title, Some(caller), &heading, body).into_response()
 }
 
-/// The service's name and status, and what is being done to it.
+/// Renders the service's header: its name, its status and any operations in progress.
 pub(super) fn header(caller: &SessionUser, overview: &Overview) -> Markup {
     let console = caller.console();
     let service = &overview.service;

@@ -75,7 +75,8 @@ pub(super) async fn show(caller: SessionUser, Path(id): Path<String>) -> PageRes
     page.map_err(|e| error_response(Some(&caller), &e))
 }
 
-/// The Advanced settings tab. A setting's form is identified by the setting's name.
+/// Renders the Advanced settings tab. Each server setting has its own form, which `state`
+/// identifies by the setting's name.
 pub(super) async fn settings_tab(
     caller: &SessionUser,
     id: &str,

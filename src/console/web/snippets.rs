@@ -101,7 +101,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }"#;
 
-/// The examples by name, in display order. `ca_file` needs no quoting in a shell.
+/// Returns the name and code of each connection example, in display order. `ca_file` must be safe
+/// to use unquoted in a shell.
 pub(super) fn all(connection: &Connection, ca_file: &str) -> Vec<(&'static str, String)> {
     let uri = connection.uri.replace('\'', r"'\''");
     let shell = format!("redis-cli --no-auth-warning --cacert {ca_file} -u '{uri}' PING");

@@ -54,7 +54,7 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
         .value_raw()
 }
 
-/// A cookie that the browser returns only over TLS, and only from this host's own pages.
+/// Builds a cookie that the browser returns only over TLS, and only from this host's own pages.
 pub(super) fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
     Cookie::build((name, value))
         .path("/")
@@ -64,7 +64,8 @@ pub(super) fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
         .build()
 }
 
-/// Makes the browser delete a cookie. With the `__Host-` prefix, this needs the same attributes.
+/// Builds a cookie that makes the browser delete the cookie `name`. A `__Host-` cookie can be
+/// deleted only with the `Secure` and `Path` attributes that it was set with.
 pub(super) fn expired_cookie(name: &'static str) -> Cookie<'static> {
     let mut cookie = new_cookie(name, String::new());
     cookie.set_max_age(time::Duration::ZERO);
@@ -97,7 +98,8 @@ pub(super) struct SessionUser {
 }
 
 impl SessionUser {
-    /// The console, for what needs no authorization, such as the catalog.
+    /// Returns the console itself, for reading data that needs no authorization, such as the
+    /// catalog.
     pub(super) fn console(&self) -> &Arc<Console> {
         &self.console
     }

@@ -15,7 +15,8 @@ use super::{Format, Webhook};
 /// The file in the console's directory that holds the generated secret.
 const SECRET_FILE: &str = "webhook-secret";
 const SECRET_LEN_MIN: usize = 16;
-/// Slack interprets markup in the `text` field, so this host always gets its own format.
+/// A webhook on this host always gets the Slack format, because Slack would interpret markup in the
+/// unescaped `text` field of the JSON format.
 const SLACK_HOST: &str = "hooks.slack.com";
 
 /// The console's webhook flags.
@@ -30,7 +31,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Validates what a start in the console's directory `dir` would need, and changes nothing.
+    /// Validates the webhook URLs and the signing secret without writing anything. `dir` is the
+    /// console's directory.
     ///
     /// # Errors
     /// When a URL or the secret is invalid.
@@ -42,7 +44,7 @@ impl Options {
     pub(super) fn targets(&self) -> anyhow::Result<Vec<(Webhook, Url)>> {
         let json = self.urls.iter().map(|url| (url, Format::Json));
         let slack = self.slack_urls.iter().map(|url| (url, Format::Slack));
-        // Stray spaces in a variable give empty values.
+        // Skip empty URLs, which result from stray spaces in an environment variable.
         let given = json.chain(slack).filter(|(url, _)| !url.trim().is_empty());
 
         let mut targets = Vec::new();

@@ -14,7 +14,7 @@ use super::{Format, KINDS};
 use crate::db::NewEvent;
 use crate::limits::EVENT_LEN_MAX;
 
-/// Bytes of an event's text in a Slack message. The rest is left out.
+/// Maximum length in bytes of an event's text in a Slack message. Longer texts are truncated.
 const SLACK_TEXT_LEN_MAX: usize = 2000;
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
@@ -26,7 +26,8 @@ pub(super) struct Payload {
     kind: String,
     text: String,
     by: String,
-    /// The same in every attempt, so that a receiver can drop duplicates.
+    /// A random event ID that stays the same across retries, so that a receiver can drop
+    /// duplicates.
     pub id: String,
     service_name: Option<String>,
     #[serde(flatten)]

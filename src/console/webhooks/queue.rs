@@ -22,7 +22,8 @@ use crate::now_ms;
 /// The delay after a failed attempt. It doubles with each further failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-/// Attempts that every event gets, whatever its age and the response.
+/// Minimum number of delivery attempts before an event is dropped, whatever its age and the
+/// response.
 const ATTEMPTS_MIN: u32 = 3;
 /// How long an event is retried.
 pub(super) const RETRY_PERIOD_MS: i64 = 24 * 3600 * 1000;
@@ -100,7 +101,8 @@ impl Endpoint {
 fn is_retried(status: Option<u16>, attempts: u32, age_ms: i64) -> bool {
     match status {
         _ if attempts < ATTEMPTS_MIN => true,
-        // The receiver is up and refuses this body. A 404 can come from a proxy while it is down.
+        // These statuses mean that the receiver rejects this body, so retrying cannot help. 404 is
+        // not among them, because a proxy can return it while the receiver is down.
         Some(400 | 409 | 413 | 415 | 422) => false,
         Some(500) => age_ms < SERVER_ERROR_RETRY_PERIOD_MS,
         _ => age_ms < RETRY_PERIOD_MS,

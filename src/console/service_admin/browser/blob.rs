@@ -64,7 +64,7 @@ impl Blob {
             .map_err(|e| format!("invalid hexadecimal bytes ({e}); use two digits per byte"))
     }
 
-    /// A name for a listing, and whether it had to be truncated.
+    /// Truncates a name to `BROWSED_LEN` bytes for a listing, and returns whether it was truncated.
     pub(crate) fn name(bytes: &[u8]) -> (Blob, bool) {
         match bytes
             .get(..BROWSED_LEN)
@@ -120,7 +120,7 @@ pub(crate) fn escape(bytes: &[u8], keep_lines: bool) -> String {
     text
 }
 
-/// The start of a name, quoted for an error message.
+/// Escapes and quotes a name for an error message, truncated to 100 bytes.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     match bytes.get(..100).filter(|start| start.len() < bytes.len()) {
         Some(start) => format!("\"{}…\"", escape(whole_characters(start), false)),
@@ -128,7 +128,8 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     }
 }
 
-/// The byte that the text after a backslash stands for, and the remaining text.
+/// Decodes the escape sequence at the start of `text`, which follows a backslash. Returns the byte
+/// and the remaining text.
 fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
     match text {
         [b'n', rest @ ..] => Some((b'\n', rest)),
@@ -162,8 +163,8 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// A glob pattern in which the escapes of [`escape`] match the bytes that they stand for. Any other
-/// backslash keeps its meaning, so `\*` still matches an asterisk.
+/// Converts a typed pattern to a Redis glob, in which the escapes of [`escape`] match the bytes
+/// that they stand for. Any other backslash keeps its meaning, so `\*` still matches an asterisk.
 pub(crate) fn glob(pattern: &str) -> Vec<u8> {
     let mut glob = Vec::with_capacity(pattern.len());
     let mut rest = pattern.as_bytes();

@@ -13,33 +13,33 @@ use super::blob;
 use crate::service_admin::{CommandError, execute};
 use crate::{Console, Error};
 
-/// The most elements that one scan command visits.
+/// Maximum `COUNT` argument of one scan command.
 const SCAN_COUNT_MAX: usize = 1000;
 /// How long a search runs before it returns what it has found, with a cursor to continue from.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes of a pattern. A longer one is refused.
+/// Maximum length of a search pattern, in bytes. A longer pattern is refused.
 const PATTERN_LEN_MAX: usize = 1024;
 
 /// A command and its arguments.
 pub(super) type Command = Vec<Vec<u8>>;
 
-/// Copies the words of a command.
+/// Builds an owned `Command` from a command name and its arguments.
 pub(super) fn command(words: &[&[u8]]) -> Command {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
-/// The bytes of a string reply; empty for any other reply.
+/// Returns the contents of a string reply, or an empty slice for any other reply.
 pub(super) fn bytes(reply: &Value) -> &[u8] {
     reply.as_bytes().unwrap_or_default()
 }
 
-/// The count in an integer reply; 0 for any other reply.
+/// Returns the value of a non-negative integer reply, or 0 for any other reply.
 pub(super) fn count(reply: &Value) -> u64 {
     let number = reply.as_int().and_then(|n| u64::try_from(n).ok());
     number.unwrap_or(0)
 }
 
-/// The items of an array reply; none for any other reply.
+/// Returns the items of an array reply, or an empty vector for any other reply.
 pub(super) fn items(reply: Value) -> Vec<Value> {
     match reply {
         Value::Array(items) => items,
@@ -47,7 +47,7 @@ pub(super) fn items(reply: Value) -> Vec<Value> {
     }
 }
 
-/// A numeric cursor. The empty text is the start.
+/// Parses a numeric page cursor. An empty string means the first page.
 pub(super) fn position(cursor: &str) -> Result<u64, Error> {
     if cursor.is_empty() {
         return Ok(0);
@@ -59,7 +59,8 @@ pub(super) fn position(cursor: &str) -> Result<u64, Error> {
     })
 }
 
-/// The glob for a pattern as a user types it. The empty text matches everything.
+/// Checks the length of a typed pattern and converts it to a glob. An empty pattern matches
+/// everything.
 pub(super) fn checked_glob(pattern: &str) -> Result<Vec<u8>, Error> {
     match pattern.len() {
         0 => Ok(b"*".to_vec()),
@@ -98,13 +99,14 @@ impl Database {
         Ok(execute(&mut self.session, words).await?)
     }
 
-    /// Runs commands in one round trip. Error replies are returned among the others.
+    /// Runs commands in one round trip. An error reply is returned as a value, not as an `Err`.
     pub(super) async fn pipeline(&mut self, commands: &[Command]) -> Result<Vec<Value>, Error> {
         let replies = self.session.pipeline(commands).await;
         Ok(replies.map_err(CommandError::NoResponse)?)
     }
 
-    /// One step of the scan command that starts with `head`: the next cursor and the items.
+    /// Runs one scan command, and returns the next cursor and the items. `head` holds the words
+    /// before the cursor, such as `SCAN` or `HSCAN key`.
     pub(super) async fn scan_step(
         &mut self,
         head: &[&[u8]],
@@ -128,8 +130,9 @@ impl Database {
         Ok((position(&String::from_utf8_lossy(next))?, found))
     }
 
-    /// Scans until it has about `wanted` matches of `width` items each, or the time is up. Returns
-    /// the items, and the cursor unless the scan is complete. No match is dropped between pages.
+    /// Scans until about `wanted` matches are found or `SEARCH_TIMEOUT` has passed. `width` is the
+    /// number of reply items per match, such as 2 for a field and its value. Returns the items, and
+    /// the next cursor unless the scan is complete. No match is dropped between pages.
     pub(super) async fn scan(
         &mut self,
         head: &[&[u8]],
@@ -140,7 +143,8 @@ impl Database {
         let started = Instant::now();
         let mut found = Vec::new();
         let mut count = wanted;
-        // A page of large values must not be overshot by much, even in a step that is discarded.
+        // `COUNT` grows while matches are rare, and a step that then returns too much is repeated.
+        // Cap it at ten pages, so that even such a discarded reply stays small if values are large.
         let count_max = SCAN_COUNT_MAX.min(wanted * 10);
 
         loop {

@@ -25,7 +25,7 @@ use crate::{Console, Error};
 /// The largest value that can be edited in part, in bytes. The console must read and rewrite the
 /// whole value to do so.
 pub(crate) const REWRITE_LEN_MAX: u64 = 8 * 1024 * 1024;
-/// The number of attempts at an edit that conflicts with other clients' writes.
+/// Maximum number of attempts at an edit while other clients keep writing to the same key.
 const ATTEMPTS_MAX: usize = 20;
 /// The longest expiry, in seconds: 100 years. A longer one is refused.
 const TTL_MAX_S: u64 = 100 * 365 * 86400;
@@ -106,16 +106,15 @@ pub(crate) struct EditResult {
 /// Why an edit did not succeed.
 #[derive(Debug)]
 pub(crate) struct Refusal {
-    /// The field of [`KeyEdit`] that is at fault, or the empty text.
+    /// The name of the [`KeyEdit`] field that is at fault; empty if no single field is.
     pub field: &'static str,
-    /// The reason.
     pub error: Error,
     /// The transaction was sent and not answered, so it may have been applied.
     pub is_uncertain: bool,
 }
 
 impl Refusal {
-    /// An error in one field.
+    /// Creates a refusal that attributes `error` to one field of the edit.
     pub(crate) fn at(field: &'static str, error: Error) -> Refusal {
         Refusal {
             field,
@@ -124,7 +123,7 @@ impl Refusal {
         }
     }
 
-    /// An invalid value in one field.
+    /// Creates a refusal for an invalid value in one field of the edit.
     pub(crate) fn invalid(field: &'static str, message: impl Into<String>) -> Refusal {
         Refusal::at(field, Error::Invalid(message.into()))
     }
@@ -157,7 +156,8 @@ impl KeyEdit {
         }
     }
 
-    /// Refuses an action that a type does not have, and any field that the edit would ignore.
+    /// Fails if the data type `kind` does not support the action, or if the edit sets a field that
+    /// would be ignored.
     fn check(&self, kind: DataType) -> Result<(), Refusal> {
         use {DataType as T, EditAction as A};
         let (action, type_name): (&str, _) = (self.action.into(), kind.name());
@@ -224,13 +224,14 @@ impl KeyEdit {
         }
     }
 
-    /// The command that sets the key's expiry to `ttl`.
+    /// Builds the command that sets the key's expiry to `ttl`.
     fn expire(&self) -> Result<Command, Refusal> {
         let seconds = ttl_seconds("ttl", self.ttl.as_deref())?;
         Ok(command(&[b"EXPIRE", &self.key.0, seconds.as_bytes()]))
     }
 
-    /// The command that stores a new element. With `creates`, it may create the key.
+    /// Builds the command that stores a new element. For a list or stream, the command creates a
+    /// missing key only if `creates` is set.
     fn insert(&self, kind: DataType, creates: bool) -> Result<Command, Refusal> {
         let key = self.key.0.as_slice();
         let name = required("name", &self.name);
@@ -269,7 +270,8 @@ impl KeyEdit {
         })
     }
 
-    /// The bytes of `current` that the edit refers to, provided that they have not changed.
+    /// Returns the byte range of the value `current` that the edit replaces. Fails if those bytes
+    /// no longer match the edit's version.
     fn unchanged_range(&self, current: &[u8]) -> Result<Range<usize>, Refusal> {
         let Some(expected) = &self.version else {
             return Ok(0..current.len());
@@ -292,7 +294,7 @@ impl KeyEdit {
         Err(Refusal::at("version", Error::Conflict(message)))
     }
 
-    /// `current` with the bytes that the edit refers to replaced by its value.
+    /// Returns a copy of `current` in which the edited byte range is replaced by the new value.
     fn spliced(&self, current: &[u8]) -> Result<Vec<u8>, Refusal> {
         let range = self.unchanged_range(current)?;
         let value = required("value", &self.value)?;
@@ -322,7 +324,7 @@ fn required<'a>(field: &'static str, blob: &'a Option<Blob>) -> Result<&'a [u8],
     bytes.ok_or_else(|| Refusal::invalid(field, format!("this edit requires the field {field}")))
 }
 
-/// The time to live in the edit's `field`, as a command's argument in seconds.
+/// Parses a time to live into a number of seconds for a command. Errors are attributed to `field`.
 fn ttl_seconds(field: &'static str, ttl: Option<&str>) -> Result<String, Refusal> {
     let text = ttl.map(input::trim).unwrap_or_default();
     if text.is_empty() {
@@ -389,7 +391,8 @@ impl Console {
 }
 
 impl Database {
-    /// The type of the key, or the type that it is to be created with.
+    /// Returns the key's data type, or the requested type for a new key. Fails if the key's
+    /// existence or type is not what the edit expects.
     async fn checked_type(&mut self, edit: &KeyEdit) -> Result<DataType, Refusal> {
         let key = edit.key.0.as_slice();
         let found = DataType::of(bytes(&self.ask(&[b"TYPE", key]).await?));
@@ -415,7 +418,7 @@ impl Database {
         }
     }
 
-    /// The commands that carry out an edit, given the key's current contents.
+    /// Builds the commands that carry out an edit, given the key's current contents.
     async fn plan(&mut self, edit: &KeyEdit, kind: DataType) -> Result<Vec<Command>, Refusal> {
         let key = edit.key.0.as_slice();
         Ok(match edit.action {
@@ -449,7 +452,7 @@ impl Database {
         })
     }
 
-    /// The command that stores a new element, with its own expiry if it is a hash field.
+    /// Builds the command that stores a new element, including the expiry of a new hash field.
     async fn plan_insert(&mut self, edit: &KeyEdit, kind: DataType) -> Result<Command, Refusal> {
         if edit.field_ttl.is_none() {
             return edit.insert(kind, edit.action == EditAction::Create);
@@ -463,12 +466,12 @@ impl Database {
             return Err(Refusal::at("field_ttl", field_expiry::unsupported()));
         }
 
-        // One command, so that the field is not stored if its expiry is refused.
+        // Use a single command, so that the field is not stored if its expiry is refused.
         let head: &[&[u8]] = &[b"HSETEX", key, b"EX", seconds.as_bytes()];
         Ok(field_command(head, &[name, value]))
     }
 
-    /// The command that sets or removes the expiry of a hash field.
+    /// Builds the command that sets or removes the expiry of a hash field.
     async fn plan_field_expiry(&mut self, edit: &KeyEdit) -> Result<Command, Refusal> {
         let key = edit.key.0.as_slice();
         let name = required("name", &edit.name)?;
@@ -489,7 +492,7 @@ impl Database {
         }
     }
 
-    /// The command that replaces the value of a hash field and keeps its expiry.
+    /// Builds the command that replaces the value of a hash field and keeps its expiry.
     async fn plan_field_update(
         &mut self,
         key: &[u8],
@@ -502,7 +505,7 @@ impl Database {
         })
     }
 
-    /// The commands that update or remove an existing element.
+    /// Builds the commands that update or remove an existing element.
     async fn plan_element(
         &mut self,
         edit: &KeyEdit,
@@ -521,7 +524,8 @@ impl Database {
             DataType::Zset => vec![command(&[b"ZREM", key, name])],
             DataType::Stream => vec![command(&[b"XDEL", key, name])],
             DataType::List | DataType::String => {
-                // No command removes by index, so the element first gets a unique value.
+                // No command removes a list element by index, so overwrite it with a unique marker
+                // and remove that by value.
                 let marker = format!("removed:{:032x}", rand::random::<u128>());
                 vec![
                     command(&[b"LSET", key, name, marker.as_bytes()]),
@@ -549,7 +553,8 @@ impl Database {
 
         if new_name != name {
             self.check_absent(kind, key, new_name, "new_name").await?;
-            // Removing a key's only member first would delete the key, and its expiry with it.
+            // Remove the old member after adding the new one. Removing a key's only member first
+            // would delete the key and lose its expiry.
             commands.extend(remove);
         }
         Ok(commands)
@@ -622,7 +627,8 @@ impl Database {
             });
         }
 
-        // If the target is missing, the next attempt reports it.
+        // If the key or element has disappeared, return `None`. The caller's retry then reports it
+        // as missing.
         let is_applied = match outcome {
             Value::Null | Value::NullArray => false,
             // PERSIST also replies 0 for a key without an expiry.

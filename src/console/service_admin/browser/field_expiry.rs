@@ -21,7 +21,8 @@ pub(super) enum FieldExpiry {
 }
 
 impl FieldExpiry {
-    /// Milliseconds until a field that was just read expires, if it does.
+    /// Returns the milliseconds until the field expires, or `None` if it has no expiry. A missing
+    /// field gives 0, because it must have disappeared just after it was read.
     pub(super) fn ttl_ms(self) -> Option<u64> {
         match self {
             FieldExpiry::Unsupported | FieldExpiry::Never => None,
@@ -31,7 +32,8 @@ impl FieldExpiry {
     }
 }
 
-/// The command `head` for one field. `field` is its name, and its value if the command takes one.
+/// Builds a command of the form `head FIELDS 1 field`. `field` holds the hash field's name,
+/// followed by its value if the command takes one.
 pub(super) fn field_command(head: &[&[u8]], field: &[&[u8]]) -> Command {
     command(&[head, &[b"FIELDS", b"1"], field].concat())
 }

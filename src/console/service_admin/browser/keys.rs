@@ -11,7 +11,8 @@ use super::blob::{Blob, quoted};
 use super::database::{Database, bytes, checked_glob, command, count, position};
 use crate::{Console, Error};
 
-/// The target number of keys or elements on a page. The last scan step can double it.
+/// The target number of keys or elements on a page. A page can be about twice as long, because all
+/// matches of the last scan step are included.
 pub(crate) const PAGE_LEN: usize = 100;
 
 /// The data type of a key, as TYPE reports it.
@@ -39,7 +40,6 @@ pub enum DataType {
 }
 
 impl DataType {
-    /// Every type.
     pub const ALL: [DataType; 6] = [
         DataType::String,
         DataType::Hash,
@@ -153,7 +153,7 @@ impl Console {
         })
     }
 
-    /// Describes one key.
+    /// Returns one key's type, expiry, length and memory use.
     pub(crate) async fn key_summary(
         &self,
         id: &str,
@@ -165,7 +165,7 @@ impl Console {
 }
 
 impl Database {
-    /// Describes those of the keys that exist, in the given order.
+    /// Returns a summary of each key in `names`, in the same order. Missing keys are skipped.
     pub(super) async fn describe(&mut self, names: &[Vec<u8>]) -> Result<Vec<KeySummary>, Error> {
         let mut commands = Vec::new();
         for name in names {
@@ -203,7 +203,7 @@ impl Database {
         Ok(keys)
     }
 
-    /// Describes a key that must exist.
+    /// Returns the summary of one key. Fails if the key does not exist.
     pub(super) async fn summary(&mut self, key: &[u8]) -> Result<KeySummary, Error> {
         let found = self.describe(&[key.to_vec()]).await?.pop();
         found.ok_or_else(|| self.no_key(key))

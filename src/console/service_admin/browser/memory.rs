@@ -17,19 +17,20 @@ use super::database::{Database, bytes, command, count};
 use super::keys::KeySummary;
 use crate::{Console, Error};
 
-/// How long a sample runs by default, in milliseconds.
+/// The default time limit for sampling a database's memory use, in milliseconds.
 pub(crate) const SAMPLE_MS: u64 = 2000;
-/// How long a sample can run, in milliseconds. More is refused.
+/// The maximum time limit that a request can specify, in milliseconds.
 pub(crate) const SAMPLE_MS_MAX: u64 = 10_000;
-/// Keys measured in one step.
+/// Approximate number of keys measured in one SCAN step.
 const STEP_LEN: usize = 250;
-/// Largest keys in a report.
+/// Maximum number of keys in a report's list of the largest keys.
 const LARGEST_MAX: usize = 20;
-/// Prefixes in a report. Smaller ones are added to `other`.
+/// Maximum number of prefixes in a report. Those that use less memory are summed up in `other`.
 const PREFIXES_SHOWN_MAX: usize = 50;
-/// Prefixes counted during a sample. Keys with further prefixes are added to `other`.
+/// Maximum number of distinct prefixes tracked while sampling. Keys with further prefixes are
+/// counted in `other`.
 const PREFIXES_MAX: usize = 10_000;
-/// Bytes of a prefix. Keys with a longer one are added to `other`.
+/// Maximum length of a prefix, in bytes. Keys with a longer prefix are counted in `other`.
 const PREFIX_LEN_MAX: usize = 256;
 
 /// The parameters of a memory sample.
@@ -39,7 +40,7 @@ pub(crate) struct Sampling {
     pub prefix: Vec<u8>,
     /// Keys are grouped by their name up to the next occurrence of this text.
     pub separator: String,
-    /// When to stop, in milliseconds.
+    /// The time limit for sampling, in milliseconds.
     pub time_limit_ms: u64,
 }
 
@@ -99,7 +100,7 @@ pub(crate) struct MemoryReport {
 struct Tally {
     prefixes: HashMap<Vec<u8>, KeyUsage>,
     other: KeyUsage,
-    /// Sizes and names, largest first.
+    /// The memory sizes and names of the largest keys so far, largest first.
     largest: Vec<(u64, Vec<u8>)>,
 }
 
@@ -131,7 +132,8 @@ impl Tally {
         }
     }
 
-    /// The largest prefixes and the remainder, multiplied by `factor`.
+    /// Returns the prefixes that use the most memory, and the total of all other keys. The figures
+    /// are multiplied by `factor` to extrapolate from the sample to the whole database.
     fn ranked(mut self, factor: f64) -> (Vec<PrefixUsage>, KeyUsage) {
         let mut all: Vec<_> = self.prefixes.into_iter().collect();
         all.sort_by_cached_key(|(prefix, usage)| (Reverse(usage.memory_bytes), prefix.clone()));
@@ -172,7 +174,8 @@ impl Console {
         let mut keys_sampled = 0;
         loop {
             let step = Instant::now();
-            // Without MATCH, the number of keys visited is known, and with it the sample's share.
+            // Scan all keys and filter by prefix here. Filtering with MATCH would hide the number
+            // of visited keys, which is needed to extrapolate from the sample.
             let (next, found) = database
                 .scan_step(&[b"SCAN"], cursor, b"*", STEP_LEN)
                 .await?;

@@ -16,12 +16,12 @@ use super::keys::{DataType, KeySummary, PAGE_LEN};
 use crate::limits::{BROWSED_LEN, BROWSED_MAX};
 use crate::{Console, Error};
 
-/// Bytes of a value that are returned by default. At six characters per byte, the worst case of a
-/// form's encoding, they still fit into a request body.
+/// Number of bytes of a value that are returned by default. An edit form with this many bytes fits
+/// in a request body even at six characters per byte, the worst case of its encoding.
 pub(crate) const PART_LEN: usize = 8 * 1024;
-/// Bytes of a value that a request can ask for. More is refused.
+/// Maximum number of bytes of a value that one request can read. A larger request is refused.
 const PART_LEN_MAX: usize = 1024 * 1024;
-/// The memory of a key that one page should cover. Larger elements make shorter pages.
+/// The target size of one page of a collection, in bytes. Pages of large elements have fewer rows.
 const PAGE_BYTES: u64 = 1024 * 1024;
 
 /// All of a value, or a part of it.
@@ -40,7 +40,7 @@ pub(crate) struct Excerpt {
 }
 
 impl Excerpt {
-    /// The bytes `part`, which start at `offset` in a value of `total` bytes.
+    /// Creates an excerpt from `part`, which starts at `offset` in a value of `total` bytes.
     fn new(part: &[u8], offset: u64, total: u64) -> Excerpt {
         let is_last = offset + part.len() as u64 >= total;
         let part = if is_last {
@@ -57,7 +57,8 @@ impl Excerpt {
         }
     }
 
-    /// Up to `length` bytes of `value`, from `offset` or its end, whichever comes first.
+    /// Takes up to `length` bytes of `value`, starting at `offset`. An offset beyond the end gives
+    /// an empty excerpt.
     fn of(value: &[u8], offset: u64, length: usize) -> Excerpt {
         let total = value.len() as u64;
         let rest = &value[offset.min(total) as usize..];
@@ -70,7 +71,8 @@ impl Excerpt {
     }
 }
 
-/// The version of the bytes `part` at `offset` in a value of `total` bytes.
+/// Hashes the bytes `part`, their `offset` and the value's `total` length into a version string,
+/// with which an edit detects concurrent changes.
 pub(crate) fn version(part: &[u8], offset: u64, total: u64) -> String {
     let mut hash = Xxh3::new();
     hash.update(&offset.to_le_bytes());
@@ -122,15 +124,16 @@ impl Element {
         Element::new(name, Some(Excerpt::of(bytes(value), 0, BROWSED_LEN)))
     }
 
-    /// A member and its score. The score is reformatted to match ZSCORE, because an edit compares
-    /// versions with that reply and ZSCAN can print more digits.
+    /// Converts a sorted set's member and score. The score is reformatted as ZSCORE prints it,
+    /// because an edit checks its version against ZSCORE's reply, and ZSCAN can print more digits.
     fn scored(pair: &[Value]) -> Element {
         let score = parse_f64(bytes(&pair[1])).map(format_double);
         let score = score.map(|score| Excerpt::of(score.as_str().as_bytes(), 0, BROWSED_LEN));
         Element::new(bytes(&pair[0]), score)
     }
 
-    /// An entry of XRANGE's reply, with the field that `selection` names, or else the first ones.
+    /// Converts a stream entry from XRANGE's reply. It includes only the field that `selection`
+    /// names, or without a selection the first `BROWSED_MAX` fields.
     fn entry(entry: &Value, selection: Option<&Selection>) -> Option<Element> {
         let [id, pairs] = entry.as_slice()? else {
             return None;
@@ -177,11 +180,11 @@ pub(crate) struct Selection {
     pub cursor: String,
     /// One element to read instead of a page.
     pub element: Option<Blob>,
-    /// The position of a field within that element, if it is a stream entry.
+    /// The index of the field to read, if `element` is a stream entry.
     pub field: usize,
-    /// The first byte to read of that element or of a string.
+    /// The offset of the first byte to read from a string or from the value of `element`.
     pub offset: u64,
-    /// The most bytes to read from there.
+    /// Maximum number of bytes to read, starting at `offset`.
     pub length: usize,
 }
 
@@ -291,7 +294,8 @@ impl Database {
             DataType::Set => self.ask(&[b"SISMEMBER", key, name]).await?,
             DataType::Zset => self.ask(&[b"ZSCORE", key, name]).await?,
             DataType::List if is_number(name) => self.ask(&[b"LINDEX", key, name]).await?,
-            // XRANGE would take an incomplete ID as a range, and XDEL as another entry.
+            // Require a complete `MS-SEQ` ID. For an incomplete one, XRANGE matches a range of
+            // entries while XDEL assumes sequence 0, so they could refer to different entries.
             DataType::Stream if name.split(|b| *b == b'-').map(is_number).eq([true; 2]) => {
                 let mut entries = items(self.ask(&[b"XRANGE", key, name, name]).await?);
                 entries.pop().unwrap_or(Value::Null)
@@ -362,7 +366,7 @@ impl Database {
         }
     }
 
-    /// The fields in HSCAN's reply, with their expiry.
+    /// Converts the fields in HSCAN's reply to elements, and looks up each field's expiry.
     async fn hash_fields(&mut self, key: &[u8], found: &[Value]) -> Result<Vec<Element>, Error> {
         let names: Vec<_> = found.iter().step_by(2).map(bytes).collect();
         let expiries = self.field_expiries(key, &names).await?;
@@ -375,7 +379,8 @@ impl Database {
         Ok(fields.collect())
     }
 
-    /// Entries from the ID `cursor` on, and the ID of the entry after them.
+    /// Reads up to `wanted` stream entries, starting at the ID `cursor`. Also returns the next
+    /// entry's ID, as the cursor of the next page.
     async fn stream_page(
         &mut self,
         key: &[u8],

@@ -11,7 +11,7 @@ use crate::web::layout::{self, bytes, plural, time};
 
 /// The maximum number of full backups shown. The API lists all of them.
 const BACKUPS_SHOWN_MAX: usize = 100;
-/// A window that ends this recently reaches the present.
+/// A recovery window that ended less than this many milliseconds ago is shown as ending "now".
 const PRESENT_MS: u64 = 2000;
 
 /// The label and the CSS class of a verification's state.
@@ -52,7 +52,8 @@ pub(super) fn timeline(window: &RecoveryWindow) -> Markup {
     } else {
         utc(to)
     };
-    // Users choose whole seconds, and the one in which the window starts is partly outside it.
+    // Round the start up to a whole second: users choose whole seconds, and rounding down would
+    // give a time before the window.
     let first = from.next_multiple_of(1000).min(to);
     let summary = if window.point_in_time {
         format!(
@@ -113,7 +114,7 @@ fn facts(window: &RecoveryWindow) -> Markup {
     }
 }
 
-/// The full backups, newest first.
+/// Renders the table of full backups, newest first.
 pub(super) fn table(backups: &[FullBackup]) -> Markup {
     if backups.is_empty() {
         return html! { p.hint { "No full backups to show." } };

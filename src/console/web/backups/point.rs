@@ -13,11 +13,11 @@ use crate::backups::{PointInTime, RestoreChoice, RestoreOption, RestoreTarget};
 use crate::web::forms::{AtField, FieldError, FormState};
 use crate::web::layout::{Fields, field, stamp};
 
-/// The fields that can each name the point.
+/// The form fields that can specify the restore point. At most one may be filled in.
 const ALTERNATIVES: [&str; 4] = ["state", "at", "time", "index"];
 
-/// The zones in the list besides UTC. The script adds the browser's own, and any other can be typed
-/// after a time.
+/// The named time zones in the drop-down list, besides UTC. `backups.js` adds the browser's own
+/// zone, and any other can be typed after a time.
 const NAMED_ZONES: [&str; 14] = [
     "America/Los_Angeles",
     "America/Denver",
@@ -35,7 +35,8 @@ const NAMED_ZONES: [&str; 14] = [
     "Pacific/Auckland",
 ];
 
-/// Named zones need the host's tzdata package. Offsets always work.
+/// All time zones in the drop-down list. Named zones are included only if the host has tzdata for
+/// them; UTC offsets always work.
 static ZONES: LazyLock<Vec<String>> = LazyLock::new(|| {
     let named = NAMED_ZONES
         .into_iter()
@@ -56,7 +57,7 @@ fn value_of(option: &RestoreOption) -> String {
     }
 }
 
-/// The radio buttons for the states that every plan offers.
+/// Renders the radio buttons for the states that can be restored on every plan.
 pub(super) fn states(form: &FormState, options: &[RestoreOption], has_history: bool) -> Markup {
     let (latest, earlier): (Vec<_>, Vec<_>) = options
         .iter()
@@ -84,7 +85,7 @@ pub(super) fn states(form: &FormState, options: &[RestoreOption], has_history: b
     }
 }
 
-/// The fields for a time or a log index, with IDs that start with `prefix`.
+/// Renders the inputs for a restore time or log index, with element IDs that start with `prefix`.
 pub(super) fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
     if !has_history {
         return html! {
@@ -117,7 +118,8 @@ pub(super) fn fields(form: &FormState, prefix: &str, has_history: bool) -> Marku
     }
 }
 
-/// A slider along the timeline. The script shows it, and copies its position into the pickers.
+/// Renders a hidden slider along the recovery window. `backups.js` reveals it, and copies its
+/// position into the date and time pickers.
 pub(super) fn slider() -> Markup {
     html! {
         div #point-slider hidden {
@@ -132,12 +134,13 @@ fn filled(fields: &Fields) -> impl Iterator<Item = &'static str> {
     all.filter(move |name| !input::trim(field(fields, name)).is_empty())
 }
 
-/// The field that names the point; empty for the latest state.
+/// Returns the name of the form field that specifies the restore point, or an empty string if none
+/// is filled in, which means the latest state.
 pub(super) fn field_of(fields: &Fields) -> &'static str {
     filled(fields).next().unwrap_or_default()
 }
 
-/// The choice that a form sent.
+/// Parses a submitted form into the state to restore or fork.
 pub(super) fn choice(fields: &Fields) -> Result<RestoreChoice, FieldError> {
     if let Some(second) = filled(fields).nth(1) {
         let why =
@@ -168,7 +171,8 @@ pub(super) fn choice(fields: &Fields) -> Result<RestoreChoice, FieldError> {
     })
 }
 
-/// The name and value of the field that makes the same choice again.
+/// Returns the name and value of the hidden field that carries `choice` through the confirmation
+/// form.
 pub(super) fn hidden_field(choice: &RestoreChoice) -> (&'static str, String) {
     match (&choice.timeline, &choice.target.moment) {
         (Some(timeline), PointInTime::Index(index)) => ("state", format!("{timeline}@{index}")),
@@ -178,12 +182,13 @@ pub(super) fn hidden_field(choice: &RestoreChoice) -> (&'static str, String) {
     }
 }
 
-/// A time, with its zone spelled out.
+/// Formats Unix milliseconds as, for example, `2026-12-26 14:03:07 UTC`.
 pub(super) fn utc(ms: u64) -> String {
     format!("{} UTC", stamp(ms.cast_signed()).trim_end_matches('Z'))
 }
 
-/// Describes a choice: its time in the pages' format, or else its `description`.
+/// Describes `choice` for a page: as a formatted time if it is a time, and otherwise as
+/// `description`.
 pub(super) fn text(choice: &RestoreChoice, description: &str) -> String {
     match choice.target.moment {
         PointInTime::Time(_, ms) => utc(ms),

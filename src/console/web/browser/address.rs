@@ -12,7 +12,8 @@ use crate::Error;
 use crate::service_admin::browser::blob::Blob;
 use crate::web::layout::{Fields, field};
 
-/// The bytes that the parameter `what` or `what_hex` names, if either was sent.
+/// Decodes a name that was sent either as `text` or as `hex`. `what` is the parameter's name, for
+/// error messages. Returns `None` if neither was sent, and fails if both were.
 pub(super) fn named(
     what: &str,
     text: Option<String>,
@@ -32,12 +33,12 @@ pub(super) fn named(
     }
 }
 
-/// The key of a request that needs one.
+/// Returns the key, or an error if the request named none.
 pub(super) fn required_key(key: Option<Blob>) -> Result<Blob, Error> {
     key.ok_or_else(|| Error::Invalid("no key was named; add the parameter key or key_hex".into()))
 }
 
-/// A numeric parameter or form field, which is 0 if it is empty.
+/// Parses a numeric query parameter or form field. A missing or empty one is 0.
 pub(super) fn number<T: TryFrom<u64>>(fields: &Fields, name: &str) -> Result<T, Error> {
     let text = input::trim(field(fields, name));
     let number = if text.is_empty() {
@@ -54,19 +55,19 @@ pub(super) fn number<T: TryFrom<u64>>(fields: &Fields, name: &str) -> Result<T, 
     })
 }
 
-/// A database, key or element of a service.
+/// Identifies what a page of the Data tab shows: a database, a key, or one element of a key.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Address {
     pub service: String,
     pub db: u32,
-    /// The search pattern that links back to the key list preserve.
+    /// The current search pattern, kept so that links back to the key list repeat the search.
     pub pattern: String,
     pub key: Option<Blob>,
     pub element: Option<Blob>,
 }
 
 impl Address {
-    /// Reads the query of a page.
+    /// Parses the address from a page's query parameters.
     pub(super) fn parse(service: &str, query: &Fields) -> Result<Address, Error> {
         let name = |what: &str| {
             let hex = query.get(&format!("{what}_hex"));
@@ -81,12 +82,12 @@ impl Address {
         })
     }
 
-    /// The key, on a page that needs one.
+    /// Returns the key, or an error if this address has none.
     pub(super) fn key(&self) -> Result<Blob, Error> {
         required_key(self.key.clone())
     }
 
-    /// A key of the same database, or with `None` its key list.
+    /// Returns the address of `key` in the same database, or of the key list if `key` is `None`.
     pub(super) fn with_key(&self, key: Option<&Blob>) -> Address {
         Address {
             key: key.cloned(),
@@ -95,7 +96,7 @@ impl Address {
         }
     }
 
-    /// An element of the same key, or with `None` the key itself.
+    /// Returns the address of `element` in the same key, or of the key if `element` is `None`.
     pub(super) fn with_element(&self, element: Option<&Blob>) -> Address {
         Address {
             element: element.cloned(),
@@ -103,7 +104,7 @@ impl Address {
         }
     }
 
-    /// The path of a page of the tab, such as `/edit`.
+    /// Returns the URL path of a page of the Data tab. `page` is a suffix such as `/edit`.
     pub(super) fn path(&self, page: &str) -> String {
         format!("/services/{}/data{page}", self.service)
     }
@@ -114,7 +115,8 @@ impl Address {
             all.push(("pattern".into(), self.pattern.clone()));
         }
         for (what, name) in [("key", &self.key), ("element", &self.element)] {
-            // Hidden fields carry these too, and only hexadecimal protects their line breaks.
+            // Hex-encode names with control characters: these parameters are also sent as hidden
+            // form fields, in which browsers rewrite line breaks.
             let is_plain = |text: &&str| !text.contains(char::is_control);
             all.extend(name.as_ref().map(|name| {
                 match std::str::from_utf8(&name.0).ok().filter(is_plain) {
@@ -126,7 +128,7 @@ impl Address {
         all
     }
 
-    /// The URL of `page` for this address, with the non-empty parameters of `more`.
+    /// Builds the URL of `page` for this address, with the non-empty parameters of `more`.
     pub(super) fn url(&self, page: &str, more: &[(&str, &str)]) -> String {
         let mut query = Serializer::new(String::new());
         query.extend_pairs(self.parameters());
@@ -134,7 +136,7 @@ impl Address {
         format!("{}?{}", self.path(page), query.finish())
     }
 
-    /// This address as the hidden fields of a GET form.
+    /// Renders this address as the hidden fields of a GET form.
     pub(super) fn hidden_fields(&self) -> Markup {
         html! {
             @for (name, value) in self.parameters() {

@@ -18,10 +18,10 @@ use crate::web::layout::{Fields, csrf_field, field};
 use crate::web::problem::{Path, Query};
 use crate::web::user::SessionUser;
 
-/// Fields that the form for a stream entry has room for. The API takes more.
+/// Number of field-value pairs in the form for a new stream entry. The API accepts more.
 pub(super) const ENTRY_FIELDS_MAX: usize = 10;
 
-/// The type that a form or query names in `kind`.
+/// Parses the data type in the `kind` field of a form or query, if there is one.
 pub(super) fn kind(fields: &Fields) -> Result<Option<DataType>, Error> {
     let text = field(fields, "kind").trim();
     let parsed = (!text.is_empty()).then(|| text.parse::<DataType>());
@@ -31,7 +31,8 @@ pub(super) fn kind(fields: &Fields) -> Result<Option<DataType>, Error> {
     })
 }
 
-/// A form that posts an edit. The script checks its size against `data-limit` before it is sent.
+/// Renders a form that posts an edit. `data.js` checks the form's size against `data-limit` before
+/// it is sent.
 fn edit_form(
     caller: &SessionUser,
     at: &Address,
@@ -47,7 +48,7 @@ fn edit_form(
     }
 }
 
-/// The page for a new key.
+/// Renders the page for creating a key.
 pub(super) async fn new_key_page(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -61,7 +62,7 @@ pub(super) async fn new_key_page(
     tab(&caller, &id, body)
 }
 
-/// The form for a new key with its first element.
+/// Renders the form for a new key with its first element.
 pub(super) fn create_form(
     caller: &SessionUser,
     at: &Address,
@@ -100,7 +101,7 @@ pub(super) fn create_form(
     }
 }
 
-/// The form that adds an element to an existing key.
+/// Renders the form that adds an element to an existing key.
 pub(super) fn add_form(
     caller: &SessionUser,
     at: &Address,
@@ -178,7 +179,8 @@ fn format_choice(form: &FormState, initial: &str) -> Markup {
     }
 }
 
-/// The fields that tie an edit to the bytes that were shown.
+/// Returns the hidden fields that identify the displayed bytes, so that an edit fails if those
+/// bytes have changed since.
 pub(super) fn version_fields(value: &Excerpt) -> [(&'static str, String); 3] {
     [
         ("version", value.version.clone()),
@@ -187,7 +189,7 @@ pub(super) fn version_fields(value: &Excerpt) -> [(&'static str, String); 3] {
     ]
 }
 
-/// The initial fields of [`update_form`] for an element.
+/// Returns the initial field values of [`update_form`] for an element.
 pub(super) fn update_fields(kind: DataType, element: &Element) -> Fields {
     let value = element.value.as_ref();
     let data = value
@@ -213,7 +215,7 @@ pub(super) fn update_fields(kind: DataType, element: &Element) -> Fields {
         .collect()
 }
 
-/// The form that changes a string or an element, filled in from `fields`.
+/// Renders the form that changes a string or an element, filled in from `fields`.
 pub(super) fn update_form(
     caller: &SessionUser,
     at: &Address,
@@ -249,7 +251,7 @@ pub(super) fn update_form(
     edit_form(caller, at, &hidden, &content)
 }
 
-/// The form that sets or removes the expiry of a key, or of the hash field that `at` names.
+/// Renders the form that sets or removes the expiry of a key, or of the hash field that `at` names.
 pub(super) fn expiry_form(
     caller: &SessionUser,
     at: &Address,

@@ -19,10 +19,11 @@ use crate::web::layout::{Fields, bytes, capitalized, count, field, table};
 use crate::web::problem::{Path, Query};
 use crate::web::user::SessionUser;
 
-/// Fields of a stream entry that its row shows. The entry's page has all of them.
+/// Maximum number of a stream entry's fields shown in its table row. The entry's own page gives
+/// access to all of them.
 const ROW_FIELDS_MAX: usize = 8;
 
-/// Parses the part of the key that a page's query selects.
+/// Parses the query parameters that select which elements or bytes of a key to show.
 fn selection(at: &Address, query: &Fields) -> Result<Selection, Error> {
     Ok(Selection {
         pattern: field(query, "match").trim().into(),
@@ -49,7 +50,7 @@ pub(super) async fn read_element(
     Ok((contents.key, contents.elements.pop().unwrap_or_default()))
 }
 
-/// The page of a key.
+/// Handles a request for the page of one key.
 pub(super) async fn page(caller: &SessionUser, id: &str, query: &Fields) -> Response {
     let at = match Address::parse(id, query) {
         Ok(at) => at.with_element(None),
@@ -62,7 +63,7 @@ pub(super) async fn page(caller: &SessionUser, id: &str, query: &Fields) -> Resp
     )
 }
 
-/// A key with its value and its forms.
+/// Renders a key's page: its details, its value and the forms for editing it.
 pub(super) async fn view(
     caller: &SessionUser,
     at: &Address,
@@ -84,7 +85,8 @@ pub(super) async fn view(
             };
             (contents.key, value)
         }
-        // A key with an element too large to transfer can still be expired and deleted.
+        // Render the page without the value, so that a key with an element too large to transfer
+        // can still be deleted or given an expiry.
         Err(Error::Conflict(reason)) => {
             let key = operations.key_summary(id, at.db, &name.0).await?;
             (
@@ -120,7 +122,7 @@ pub(super) async fn view(
     })
 }
 
-/// A page of a collection's elements.
+/// Renders one page of a collection's elements, with the search form and the page links.
 fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Markup {
     let kind = contents.key.kind;
     let (name_heading, value_heading) = match kind {
@@ -207,7 +209,7 @@ fn row(at: &Address, kind: DataType, element: &Element, shows_expiry: bool) -> M
     }
 }
 
-/// The start of an element's value, or of a stream entry's fields.
+/// Renders a short preview of an element's value, or of a stream entry's first fields.
 fn summary(element: &Element) -> Markup {
     let shown = &element.fields[..element.fields.len().min(ROW_FIELDS_MAX)];
 
@@ -222,7 +224,7 @@ fn summary(element: &Element) -> Markup {
     }
 }
 
-/// The page of one element.
+/// Handles a request for the page of one element of a collection.
 pub(super) async fn element_page(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -233,7 +235,8 @@ pub(super) async fn element_page(
         .may_browse(&id)
         .and(Address::parse(&id, &query))
     {
-        // Refused forms are shown at this path, too.
+        // A rejected form for a whole key also leaves the browser at this URL. Opening it again has
+        // no element, so redirect to the key's page.
         Ok(at) if at.element.is_none() => return Redirect::to(&at.url("", &[])).into_response(),
         Ok(at) => at,
         Err(error) => return tab(&caller, &id, Err(error)),
@@ -242,7 +245,8 @@ pub(super) async fn element_page(
     tab(&caller, &id, body)
 }
 
-/// An element with its forms. `form` is the state of a hash field's expiry form.
+/// Renders an element's value with the forms for editing it. `form` is the state of a hash field's
+/// expiry form.
 pub(super) async fn element_cards(
     caller: &SessionUser,
     at: &Address,
@@ -260,7 +264,7 @@ pub(super) async fn element_cards(
     })
 }
 
-/// A card for one element or string, with a link back to its key.
+/// Renders a card for one element or string, with a link back to its key.
 pub(super) fn element_card(at: &Address, kind: DataType, content: &Markup) -> Markup {
     let key = at.key.as_ref().map(|key| preview(&key.0));
 
@@ -278,12 +282,13 @@ pub(super) fn element_card(at: &Address, kind: DataType, content: &Markup) -> Ma
     }
 }
 
-/// The link from a page about an element or an action to the page of its key.
+/// Renders the link from a page about an element or an action to the page of its key.
 pub(super) fn back_to_key(at: &Address) -> Markup {
     html! { a.back href=(at.with_element(None).url("", &[])) { "← Back to the key" } }
 }
 
-/// One value: a form if it can be edited, and else its text. `position` is a stream entry's field.
+/// Renders one value: as a form if it can be edited, and otherwise as read-only text. For a stream
+/// entry, `position` is the index of the displayed field.
 fn element_view(
     caller: &SessionUser,
     at: &Address,
@@ -330,7 +335,7 @@ pub(super) fn read_only(value: &Excerpt) -> Markup {
     let (format, text) = Format::encode(&value.data.0);
 
     html! {
-        // Browsers drop the first line break, which must not be the value's.
+        // Browsers drop a line break right after `<pre>`. Add one, so that the value keeps its own.
         pre { "\n" (text) }
         @if format == Format::Escaped { p.hint { r"Bytes that are not text are shown as \xHH." } }
     }
@@ -368,7 +373,7 @@ fn parts(at: &Address, value: &Excerpt, position: usize) -> Markup {
     }
 }
 
-/// The confirmation before a key or an element is deleted.
+/// Renders the confirmation before a key or an element is deleted.
 pub(super) async fn delete_page(
     caller: SessionUser,
     Path(id): Path<String>,

@@ -14,10 +14,11 @@ use crate::web::layout::{Fields, bytes, count, field, plural, table};
 use crate::web::problem::{Path, Query};
 use crate::web::user::SessionUser;
 
-/// Databases that are linked below the list. The form reaches the others.
+/// Maximum number of other databases linked below the key list. The rest can be opened through the
+/// search form.
 const OTHER_DATABASES_MAX: usize = 16;
 
-/// The key list, or one key if the query names it.
+/// Renders the key list, or the page of one key if the query names one.
 pub(super) async fn page(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -83,13 +84,15 @@ pub(super) async fn page(
 /// fields.
 pub(super) fn field_named_by(error: &Error, words: &[(&str, &'static str)]) -> &'static str {
     let message = error.to_string();
-    // The subject comes before the quoted input, which can contain any word.
+    // Search only the text before the first quote, because the quoted user input can contain any
+    // word.
     let subject = message.split('"').next().unwrap_or_default();
     let found = words.iter().find(|(word, _)| subject.contains(word));
     found.map_or("", |(_, field)| *field)
 }
 
-/// The switch between the key list and the memory report. `current` is the page that is shown.
+/// Renders the switch between the key list and the memory report. `current` is the page that is
+/// shown.
 pub(super) fn views(at: &Address, current: &str) -> Markup {
     html! {
         nav.segments aria-label="Data" {
@@ -141,7 +144,7 @@ fn results(at: &Address, found: &KeyPage, cursor: &str) -> Markup {
     }
 }
 
-/// Links to the first and the next page of a listing, where those differ from this one.
+/// Renders the "First page" and "Next page" links of a listing, where they apply.
 pub(super) fn page_links(
     at: &Address,
     more: &[(&str, &str)],
@@ -159,7 +162,7 @@ pub(super) fn page_links(
     }
 }
 
-/// A key's length with its unit.
+/// Formats a key's length with its unit, such as `12 bytes` or `3 fields`.
 pub(super) fn length(key: &KeySummary) -> String {
     match key.kind {
         DataType::String => plural(key.length, "byte"),
@@ -168,7 +171,7 @@ pub(super) fn length(key: &KeySummary) -> String {
     }
 }
 
-/// A table of keys, each with a link to its page.
+/// Renders a table of keys, each with a link to its page.
 pub(super) fn key_table(label: &str, at: &Address, keys: &[KeySummary]) -> Markup {
     let content = html! {
         thead {

@@ -119,7 +119,7 @@ async fn sample(
     })
 }
 
-/// How much of the database the report is based on.
+/// Describes how much of the database the report is based on.
 fn coverage(report: &MemoryReport) -> String {
     let total = plural(report.keys_total, "key");
     if report.complete {

@@ -22,7 +22,7 @@ use crate::web::layout::{Fields, PageResult, capitalized, field, redirect_with_n
 use crate::web::problem::{Path, Query};
 use crate::web::user::SessionUser;
 
-/// Applies a form.
+/// Handles a submitted edit form: applies the edit, or shows the form again with the error.
 pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
@@ -48,7 +48,7 @@ pub(super) async fn submit(
     })
 }
 
-/// The name of the field at fault, or the empty text, and the error.
+/// Why a form was rejected: the name of the field at fault (empty if none), and the error.
 struct Rejection(String, Error);
 
 impl From<Error> for Rejection {
@@ -66,7 +66,7 @@ struct Submission<'a> {
 }
 
 impl Submission<'_> {
-    /// The bytes of a text field, in the format that the form chose.
+    /// Decodes the text field `name` into bytes, according to the form's `format` field.
     fn bytes(&self, name: &str) -> Result<Option<Blob>, Rejection> {
         let invalid = |at: &str, message: String| Rejection(at.into(), Error::Invalid(message));
         let format = match field(self.fields, "format") {
@@ -84,7 +84,7 @@ impl Submission<'_> {
             .map_err(|message| invalid(name, message))
     }
 
-    /// The fields and values of a stream entry, without the rows that were left empty.
+    /// Collects the fields and values of a new stream entry, skipping rows that were left empty.
     fn entry_fields(&self) -> Result<Vec<Blob>, Rejection> {
         let mut all = Vec::new();
         for n in 1..=editor::ENTRY_FIELDS_MAX {
@@ -103,7 +103,7 @@ impl Submission<'_> {
         (!text.is_empty()).then(|| text.into())
     }
 
-    /// Whether the form changes a member of a sorted set, and has the score that it showed.
+    /// Whether the form edits a sorted set's member and the user left the score unchanged.
     fn keeps_score(&self) -> bool {
         let score = field(self.fields, "value").trim().as_bytes();
 
@@ -123,7 +123,7 @@ impl Submission<'_> {
         };
 
         edit.kind = self.kind;
-        // The expiry form sends its field with either of its buttons.
+        // Ignore `ttl` when removing an expiry: the form sends that field with both of its buttons.
         if self.action != EditAction::Persist {
             edit.ttl = self.optional("ttl");
         }
@@ -186,7 +186,7 @@ impl Submission<'_> {
         ))
     }
 
-    /// The form again, with what was typed and with the error at its field.
+    /// Renders a rejected form again, with the user's input and with the error next to its field.
     async fn refused(&self, caller: &SessionUser, rejection: Rejection) -> Response {
         let at = &self.at;
         let kind = self.kind.unwrap_or(DataType::String);
@@ -208,7 +208,8 @@ impl Submission<'_> {
             EditAction::Update => {
                 let mut fields = self.fields.clone();
                 let mut current = None;
-                // After a push or pop, the same index names another element of a list.
+                // After a conflict, show the current value and allow saving over it. Lists are
+                // excluded: after a push or pop, the same index refers to another element.
                 if is_stale
                     && kind != DataType::List
                     && let Ok(read) = key::read_element(caller, at, &Fields::new()).await
@@ -239,7 +240,8 @@ impl Submission<'_> {
                     Some(_) => key::element_cards(caller, at, &Fields::new(), &form).await,
                     None => key::view(caller, at, &Fields::new(), &form).await,
                 };
-                // If the key is gone or has another type, its page would not have this form.
+                // Render the form on its own if the key is gone or has changed type, because the
+                // key's page would then not include it.
                 match (view, self.action) {
                     (Ok(view), _) if !is_hidden => view,
                     (_, EditAction::Add) => editor::add_form(caller, at, kind, &form),

@@ -6,10 +6,10 @@
 use crate::service_admin::browser::blob::{escape, is_unprintable, unescape, whole_characters};
 use crate::service_admin::browser::keys::DataType;
 
-/// Bytes of a name or value that a table shows.
+/// Maximum number of bytes of a name or value shown in a table cell.
 const PREVIEW_LEN: usize = 160;
 
-/// How the text in a form stands for bytes.
+/// The encoding with which a form's text represents a value's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase", ascii_case_insensitive)]
 pub enum Format {
@@ -19,14 +19,15 @@ pub enum Format {
 }
 
 impl Format {
-    /// The values and labels of a form's choice.
+    /// The values and labels for the "Format" drop-down list.
     pub const OPTIONS: [(&'static str, &'static str); 3] = [
         ("text", "Text"),
         ("crlf", "Text with CRLF line ends"),
         ("escaped", r"Escaped bytes (\xHH, \r, \\)"),
     ];
 
-    /// The most readable format that preserves `bytes`, and their text in it.
+    /// Encodes `bytes` in the most readable format that preserves them. Returns the format and the
+    /// text.
     pub fn encode(bytes: &[u8]) -> (Format, String) {
         let is_plain = |text: &str| !text.contains(|c| is_unprintable(c) && c != '\n' && c != '\t');
         if let Ok(text) = std::str::from_utf8(bytes) {
@@ -41,7 +42,7 @@ impl Format {
         (Format::Escaped, escape(bytes, true))
     }
 
-    /// The bytes that a submitted text stands for.
+    /// Decodes submitted text in this format into bytes.
     pub fn decode(self, text: &str) -> Result<Vec<u8>, String> {
         let lines = text.replace("\r\n", "\n");
         match self {
@@ -52,7 +53,7 @@ impl Format {
     }
 }
 
-/// A name on one line: as it is, or quoted and escaped if it could be misread.
+/// Formats a name for display on one line. It is quoted and escaped if it could be misread.
 pub(super) fn label(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok("") => "\"\" (empty)".into(),
@@ -65,7 +66,7 @@ pub(super) fn label(bytes: &[u8]) -> String {
     }
 }
 
-/// The start of a name or value, for a table.
+/// Formats a name or value for a table cell, truncated to `PREVIEW_LEN` bytes.
 pub(super) fn preview(bytes: &[u8]) -> String {
     if bytes.len() <= PREVIEW_LEN {
         return label(bytes);
@@ -73,7 +74,7 @@ pub(super) fn preview(bytes: &[u8]) -> String {
     label(whole_characters(&bytes[..PREVIEW_LEN])) + "…"
 }
 
-/// The name of a type on a page.
+/// Returns the display name of a data type.
 pub(super) fn type_label(kind: DataType) -> &'static str {
     match kind {
         DataType::String => "String",
@@ -85,7 +86,7 @@ pub(super) fn type_label(kind: DataType) -> &'static str {
     }
 }
 
-/// The time until a key or field expires, in its two largest units.
+/// Formats the time until a key or field expires in its two largest units, such as `in 1 d 3 h`.
 pub(super) fn expiry(ttl_ms: Option<u64>) -> String {
     let Some(s) = ttl_ms.map(|ms| ms.div_ceil(1000)) else {
         return "never".into();

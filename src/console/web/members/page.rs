@@ -20,7 +20,8 @@ use crate::{Error, auth, checked_name};
 
 const PATH: &str = "/members";
 
-/// The page, or with `remove=NAME` or `revoke=ID` the confirmation before that action.
+/// Renders the Members page. With `remove=NAME` or `revoke=ID`, renders the confirmation for
+/// removing that member or revoking that token.
 pub(crate) async fn show(caller: SessionUser, Query(query): Query<Fields>) -> PageResult {
     let page = match (query.get("remove"), query.get("revoke")) {
         (Some(name), _) => confirm_removal(&caller, name),
@@ -232,7 +233,7 @@ fn own_password(caller: &SessionUser, form: &FormState) -> Markup {
     }
 }
 
-/// Performs one of the page's forms.
+/// Handles a form submitted from the Members page.
 pub(crate) async fn act(caller: SessionUser, Form(fields): Form<Fields>) -> PageResult {
     caller.check_csrf(field(&fields, "csrf"))?;
     let page = match perform(&caller, &fields) {
@@ -308,12 +309,12 @@ fn role(fields: &Fields) -> Result<Role, String> {
     name.parse::<Role>().map_err(|e| e.to_string())
 }
 
-/// A token's lifetime; `None` if it never expires.
+/// Parses a new token's lifetime in days. Returns `None` if it should never expire.
 fn days(fields: &Fields) -> Result<Option<u32>, String> {
     let text = input::trim(field(fields, "days"));
     if text.is_empty() || input::same(text, "never") {
         return Ok(None);
     }
-    // The operation refuses a lifetime that is too long, and names its limit.
+    // Saturate on overflow: `add_token` then refuses the value with an error that states the limit.
     Ok(Some(u32::try_from(input::days(text)?).unwrap_or(u32::MAX)))
 }

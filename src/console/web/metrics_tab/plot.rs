@@ -13,7 +13,8 @@ use pontoon_control::events;
 use super::units;
 use crate::metrics_history::{Metric, Metrics, Range};
 
-/// About the size on a phone, so that labels are not scaled down there.
+/// A chart's width and height in pixels. This is about its size on a phone, so that the labels are
+/// not scaled down there.
 const SIZE: (u32, u32) = (330, 170);
 const LINES: [RGBColor; 3] = [
     RGBColor(0x00, 0x66, 0xCC),
@@ -24,10 +25,10 @@ const FAILOVER: RGBColor = RGBColor(0xCC, 0x00, 0x00);
 const SWITCHOVER: RGBColor = RGBColor(0x00, 0x66, 0x00);
 const GRID: RGBColor = RGBColor(0xDD, 0xDD, 0xDD);
 const AXES: RGBColor = RGBColor(0x66, 0x66, 0x66);
-/// Coordinates from one label of the value axis to the next. The axis is in integers because
-/// plotters takes custom label positions only for those.
+/// The distance between two labels of the Y axis, in chart coordinates. Values are scaled to
+/// integers, because plotters supports custom label positions only on integer axes.
 const STEP_HEIGHT: i64 = 1000;
-/// Letters of markers that fit side by side above the time axis.
+/// Number of marker letters (F for failover, S for switchover) that fit across a chart.
 const LETTERS_MAX: i64 = 25;
 
 pub(super) struct Plot {
@@ -82,7 +83,7 @@ pub(super) fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> an
             .y_label_formatter(&|y| units::format((y / STEP_HEIGHT) as f64 * step, first.unit()))
             .draw()?;
 
-        // Where letters would overlap, a failover's is kept.
+        // Draw failovers first, so that where marker letters would overlap, the F is the one shown.
         let mut lettered: Vec<i64> = Vec::new();
         for (change, letter, color) in [
             (events::FAILOVER, "F", FAILOVER),
@@ -111,7 +112,7 @@ pub(super) fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> an
                 if run.len() > 1 {
                     chart.draw_series([PathElement::new(run.clone(), color.stroke_width(2))])?;
                 }
-                // A run this short may cover a single pixel, so mark it with a dot.
+                // A line of up to three points may be only a pixel long, so mark it with a dot.
                 if let (Some(last), 1..=3) = (run.last(), run.len()) {
                     chart.draw_series([Circle::new(*last, 2, color.filled())])?;
                 }
@@ -125,7 +126,7 @@ pub(super) fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> an
     Ok(Plot { svg, left, right })
 }
 
-/// The round times that the time axis labels.
+/// Returns the times at which the time axis has labels, such as every full quarter of an hour.
 fn time_labels(range: Range, start_ms: i64) -> Vec<i64> {
     let every_ms: i64 = match range {
         Range::Hour => 15 * 60_000,

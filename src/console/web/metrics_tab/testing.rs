@@ -2,7 +2,7 @@
 
 use crate::metrics_history::{Marker, Metrics, Range, Reading};
 
-/// An hour whose last points have these values for every metric, and a failover.
+/// Builds an hour of history with one failover, in which every metric ends with the values `last`.
 pub(crate) fn hour(last: &[Option<f64>]) -> Metrics {
     let mut points = vec![Reading::default(); 240 - last.len()];
     points.extend(last.iter().map(|v| Reading::new(|_| Some(((*v)?, 1.0)))));

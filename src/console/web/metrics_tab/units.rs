@@ -2,7 +2,7 @@
 
 use crate::metrics_history::Unit;
 
-/// A value with about three significant digits and its unit, such as `1.5 ms` or `12.3k/s`.
+/// Formats a value with about three significant digits and its unit, such as `1.5 ms` or `12.3k/s`.
 pub(super) fn format(value: f64, unit: Unit) -> String {
     const BYTES: &[&str] = &[" B", " KiB", " MiB", " GiB", " TiB"];
     const COUNTS: &[&str] = &["", "k", "M", "G"];
@@ -30,7 +30,8 @@ fn scaled(mut value: f64, base: f64, suffixes: &[&str]) -> String {
     format!("{rounded}{}", suffixes[index])
 }
 
-/// The smallest round step, at least 1, of which five reach `max`.
+/// Returns the interval between axis labels: the smallest round number, at least 1, such that five
+/// intervals cover `max`.
 pub(super) fn step(max: f64, unit: Unit) -> f64 {
     let least = (max / 5.0).max(1.0);
     if matches!(unit, Unit::Bytes | Unit::BytesPerSecond) {

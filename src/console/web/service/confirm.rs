@@ -24,7 +24,7 @@ pub(super) async fn delete(caller: SessionUser, Path(id): Path<String>) -> Respo
     page.unwrap_or_else(|e| tab_error(&caller, &id, Tab::Overview, &e))
 }
 
-/// A service that the user may change.
+/// Returns a service's overview, after checking that the user may change the service.
 pub(super) fn changeable(caller: &SessionUser, id: &str) -> Result<Overview, Error> {
     let overview = caller.operations.overview(id)?;
     caller.operations.may(Role::Operator)?;

@@ -16,10 +16,11 @@ use crate::web::snippets;
 use crate::web::user::SessionUser;
 
 const MASK: &str = "••••••••";
-/// Characters of a service's name that go into the name of its CA file.
+/// Maximum number of characters of a service's name that are used in its CA file's name.
 const FILE_NAME_PREFIX_LEN: usize = 30;
 
-/// The Connect card. `is_revealed` serves browsers without JavaScript.
+/// Renders the Connect card. With `is_revealed`, the password is rendered unmasked, which is how
+/// "Show password" works without JavaScript.
 pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool) -> Markup {
     let Some(connection) = &overview.connection else {
         return html! {
@@ -95,7 +96,7 @@ pub(super) fn card(caller: &SessionUser, overview: &Overview, is_revealed: bool)
     }
 }
 
-/// The labels and values of the parameters that the service has.
+/// Returns the label and value of each connection parameter, omitting URIs that the service lacks.
 fn parameters(connection: &Connection) -> Vec<(&'static str, String)> {
     let all = [
         ("URI", Some(connection.uri.clone())),
@@ -125,7 +126,8 @@ fn masked(connection: &Connection) -> Connection {
     }
 }
 
-/// Masks by position, because the password in a URI may be percent-encoded.
+/// Masks the password in a URI. It is located by position and not by its text, because it may be
+/// percent-encoded.
 fn masked_uri(uri: &str) -> String {
     let masked = || {
         let (scheme, rest) = uri.split_once("://")?;
@@ -136,8 +138,8 @@ fn masked_uri(uri: &str) -> String {
     masked().unwrap_or_else(|| uri.to_string())
 }
 
-/// A file name that tells the service's CA from the console's `ca.pem` and from other services'.
-/// It is safe in a header and in a shell command.
+/// Returns the download name of the service's CA certificate, which differs from the console's
+/// `ca.pem` and from those of other services. It is safe in an HTTP header and in a shell command.
 fn ca_file_name(service: &Service) -> String {
     let name: String = service.name.chars().take(FILE_NAME_PREFIX_LEN).collect();
     let name = name.to_ascii_lowercase();

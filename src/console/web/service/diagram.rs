@@ -6,7 +6,8 @@ use maud::{Markup, html};
 
 use pontoon_control::model::Node;
 
-/// The clients, the primary, and the nodes that replicate from it; nothing without a primary.
+/// Draws the clients, the primary and the nodes that replicate from it. Draws nothing if there is
+/// no primary.
 pub(super) fn cluster(nodes: &[Node]) -> Markup {
     let Some(primary) = nodes.iter().find(|n| n.role == "primary") else {
         return html! {};

@@ -11,7 +11,8 @@ use crate::web::forms::FormState;
 use crate::web::layout::{capitalized, csrf_field};
 use crate::web::user::SessionUser;
 
-/// The cards with these settings, for an operator.
+/// Renders the forms for the service's release, maintenance window and name. They are meant only
+/// for users who may change the service.
 pub(crate) fn general_settings(
     caller: &SessionUser,
     service: &Service,
@@ -72,7 +73,7 @@ pub(super) fn release_name<'a>(console: &'a Console, id: &'a str) -> &'a str {
     release.map_or(id, |release| release.name.as_str())
 }
 
-/// The service's release, and the upgrade that is scheduled for it.
+/// Describes the service's current release and any scheduled upgrade.
 pub(super) fn upgrade_result(console: &Console, service: &Service) -> String {
     let current = release_name(console, &service.release);
     match service.next_release.as_str() {

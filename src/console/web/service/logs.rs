@@ -14,14 +14,16 @@ use crate::web::user::SessionUser;
 
 /// The maximum number of clients listed. The heading shows the total.
 const CLIENTS_SHOWN_MAX: usize = 500;
-/// Replaced nodes whose logs the page shows. `pontoon service logs --node` reads the others.
+/// Maximum number of nodes replaced by a restore whose logs are shown. `pontoon service logs
+/// --node` reads the others.
 const REPLACED_SHOWN_MAX: usize = 3;
 const VIEWS: [(&str, &str); 3] = [
     ("logs", "Node logs"),
     ("slow", "Slow log"),
     ("clients", "Clients"),
 ];
-/// Fields of CLIENT LIST, with their headings and whether a phone's screen leaves them out.
+/// The columns of the client table: the CLIENT LIST field, its heading, and whether the column is
+/// hidden on narrow screens.
 const CLIENT_COLUMNS: [(&str, &str, bool); 8] = [
     ("addr", "Address", false),
     ("name", "Name", false),
@@ -33,7 +35,8 @@ const CLIENT_COLUMNS: [(&str, &str, bool); 8] = [
     ("lib-name", "Library", true),
 ];
 
-/// One of the tab's views. The links to the others remain if it fails.
+/// Renders the `current` view of the Logs tab. The links to the other views are shown even if
+/// `content` is an error.
 fn view(caller: &SessionUser, id: &str, current: &str, content: Result<Markup, Error>) -> Response {
     let path = Tab::Overview.path(id);
 
@@ -160,7 +163,7 @@ pub(super) async fn clients(caller: SessionUser, Path(id): Path<String>) -> Resp
     view(&caller, &id, "clients", content)
 }
 
-/// A field of a line of CLIENT LIST.
+/// Returns the value of the field `name` in a line of CLIENT LIST, or an empty string.
 fn client_field<'a>(line: &'a str, name: &str) -> &'a str {
     let mut words = line.split(' ');
     let found = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='));

@@ -17,7 +17,7 @@ use crate::web::layout::{
 use crate::web::user::SessionUser;
 use crate::web::{events, live, plans};
 
-/// Events on the overview. The events page has the older ones.
+/// Number of recent events shown on the Overview tab. The Events page has the older ones.
 const EVENTS_SHOWN: usize = 8;
 
 pub(super) async fn show(
@@ -42,7 +42,8 @@ pub(super) fn render(
 
     let body = html! {
         (form.alert())
-        // A live update would remove the error of a refused form, so this copy is not updated.
+        // Render a refused recovery form outside its live region, because a live update would erase
+        // its error message.
         @if form.of("recover").is_refused() && !overview.left.is_empty() {
             (recover_form(caller, &overview, form))
         } @else {
@@ -68,7 +69,7 @@ pub(super) fn render(
     )))
 }
 
-/// The parts of the overview that are kept up to date.
+/// Renders the parts of the Overview tab that receive live updates.
 pub(crate) fn live_parts(
     caller: &SessionUser,
     overview: &Overview,
@@ -224,7 +225,8 @@ fn node_card(caller: &SessionUser, overview: &Overview, node: &Node) -> Markup {
     }
 }
 
-/// The choice of a source to recover from, if the service has lost a majority of its disks.
+/// Renders the form for choosing a disk or archive to recover from, if a majority of the service's
+/// disks is lost or unreachable.
 fn recover_form(caller: &SessionUser, overview: &Overview, form: &FormState) -> Markup {
     if overview.left.is_empty() || !may_change(caller, overview) {
         return html! {};

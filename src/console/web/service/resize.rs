@@ -41,7 +41,8 @@ pub(super) fn render(caller: &SessionUser, id: &str, form: &FormState) -> Result
     Ok(form.respond(tab_page(caller, id, Tab::Overview, &body)?))
 }
 
-/// Changes the plan, unless that is a downgrade, which is confirmed first.
+/// Handles the resize form. A downgrade shows a confirmation first; any other change of plan is
+/// applied at once.
 pub(super) async fn submit(
     caller: SessionUser,
     Path(id): Path<String>,
