@@ -17,7 +17,8 @@ use crate::manifest::{Kind, Manifest, Part};
 use crate::source::{Client, MESSAGE_LEN, receive};
 use crate::{Error, Repository, format, time_of};
 
-/// How many entries before a full backup may have had no effect, like those of a closed epoch.
+/// Maximum number of log entries that are searched backwards from a full backup's index for the
+/// last entry that took effect. Some entries, such as those of a closed epoch, change no data.
 const VOID_ENTRIES_MAX: u64 = 256;
 
 /// Where a log is read from.
@@ -35,7 +36,8 @@ impl Source<'_> {
     }
 }
 
-/// The end of the archived log, and the newest full backup if that reaches further.
+/// Returns the backup files at the end of the archive: the newest log file, and also the newest
+/// full backup if it ends after that log file.
 fn ends(chain: &[Manifest]) -> Vec<&Part> {
     let newest = |kind| {
         let parts = chain.iter().map(|manifest| &manifest.part);
@@ -48,7 +50,7 @@ fn ends(chain: &[Manifest]) -> Vec<&Part> {
     log.into_iter().chain(base).collect()
 }
 
-/// Whether the log of a stopped node has another history than the archive.
+/// Whether the log of a stopped node has diverged from the history in the archive.
 pub(crate) async fn disk_diverges(
     repository: &Repository,
     chain: &[Manifest],
@@ -70,7 +72,7 @@ pub(crate) async fn disk_diverges(
     }
 }
 
-/// Whether one of `nodes` has another history than the archive, whose manifests are `chain`.
+/// Whether the log of any of `nodes` has diverged from the archive, whose manifests are `chain`.
 pub async fn diverges(
     repository: &Repository,
     chain: &[Manifest],
@@ -86,7 +88,7 @@ pub async fn diverges(
     Ok(false)
 }
 
-/// Fails if one of `nodes` has another history than the archive.
+/// Fails if the log of any of `nodes` has diverged from the history in the archive.
 pub(crate) async fn check(
     repository: &Repository,
     chain: &[Manifest],
@@ -115,7 +117,8 @@ async fn contradicts(
     };
     let status = status.into_inner();
 
-    // A primary has every committed entry, and only those are archived.
+    // Only committed entries are archived, and a primary has all of them. A primary that is behind
+    // the archive therefore has a different history.
     let is_behind = status.term < part.last.term || status.last_log < part.last.index;
     if is_behind && leads_majority(&status) {
         return Ok(true);
@@ -131,7 +134,7 @@ async fn contradicts(
     .await
 }
 
-/// Whether `source` is known to have another entry at `index` than `part`.
+/// Whether the entry at `index` in `source` is known to differ from the one in the file `part`.
 async fn differs(
     repository: &Repository,
     chain: &[Manifest],
@@ -166,7 +169,10 @@ fn has_time_of(entry: &Entry, part: &Part) -> bool {
     time_of(entry).is_ok_and(|time| time == Some(part.last_time_ms))
 }
 
-/// A full backup has no entries, only the digest and the time of the last one that took effect.
+/// Whether `entry`, the log entry at the index of the full backup `base`, contradicts that backup.
+///
+/// A full backup contains no entries to compare, so this uses what it does record: the digest and
+/// the time of the last entry that took effect.
 async fn differs_from_base(entry: Entry, base: &Part, source: &Source<'_>) -> bool {
     let decoded = (entry.kind == KIND_NORMAL).then(|| mutation::decode(&entry.body));
     let digest = match decoded {

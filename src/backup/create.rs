@@ -24,15 +24,16 @@ use super::{Error, Repository, format, object, time_of};
 use crate::continuity;
 use crate::source::{Client, MESSAGE_LEN, receive};
 
-/// The most buffers that wait for encryption. Each is at most one snapshot chunk.
+/// Maximum number of buffers queued for the encryption thread. Each holds one snapshot chunk or one
+/// message of log entries.
 const QUEUE_LEN: usize = 8;
 /// The nice value of the thread that compresses and encrypts.
 const NICENESS: i32 = 19;
-/// How often a standby is polled until it has applied all committed entries.
+/// Maximum number of times that a node is polled while waiting for it to apply the committed log.
 const CATCH_UP_POLLS: u32 = 20;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How much larger than the data in memory a compressed checkpoint may be. Between compactions,
-/// the store holds each row up to 2.5 times.
+/// An upper bound on the size of a compressed checkpoint, as a multiple of the data's size in
+/// memory. Between compactions, RocksDB may hold up to 2.5 times the live data.
 const CHECKPOINT_GROWTH_MAX: u64 = 4;
 
 fn node_error(status: tonic::Status) -> Error {
@@ -191,7 +192,8 @@ impl PartWriter {
         }
     }
 
-    /// Discards the draft now. Dropping does so too, but a process may exit before that is done.
+    /// Deletes the unfinished file and waits for the deletion. Dropping the writer also deletes the
+    /// file, but the process may exit before that has completed.
     async fn discard(mut self) {
         drop(self.out);
         if !self.done.is_terminated() {
@@ -257,7 +259,7 @@ async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Chun
     Ok(chunk.and_then(|c| c.part))
 }
 
-/// Checks the files of a checkpoint and passes them on.
+/// Copies the files of a checkpoint from `chunks` to `writer`, verifying lengths and checksums.
 async fn copy_files(
     repository: &Repository,
     chunks: &mut Streaming<SnapshotChunk>,
@@ -303,8 +305,10 @@ async fn copy_files(
     }
 }
 
-/// The end of the archived log, and the end of the newest backup file. Without any log, the former
-/// is the oldest full backup, so that the time between two full backups becomes restorable.
+/// Returns two positions: the end of the archived log, and the highest end of any backup file.
+///
+/// If no log is archived yet, the first position is that of the oldest full backup. Archiving then
+/// starts there, which makes the times between full backups restorable.
 fn archive_ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
     let ends_of = |kind| {
         let parts = chain.iter().map(|m| &m.part);
@@ -316,8 +320,8 @@ fn archive_ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
     Some((log, newest))
 }
 
-/// Reports the archived position to a node, which passes it on, so that all retain the later
-/// entries.
+/// Tells a node how far the log is archived. The node forwards the position to the other nodes, so
+/// that all of them retain the entries that are not archived yet.
 async fn report_archived(repository: &Repository, mut client: Client) {
     let report = async {
         if let Some((log, newest)) = archive_ends(&repository.chain(0).await?) {
@@ -416,8 +420,8 @@ pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option
             return Err(error);
         }
 
-        // A lagging node can send the entries later, unless others have purged them: then it never
-        // gets them.
+        // A lagging node can send the entries once it has caught up, so try again later. If other
+        // nodes have purged the entries, however, the lagging node will never receive them.
         if let Some(client) = lagging.filter(|_| !is_purged) {
             report_archived(repository, client).await;
             return Ok(None);
@@ -434,7 +438,8 @@ async fn archive_from(
     last: LogPosition,
     newest: LogPosition,
 ) -> Result<Option<Manifest>, Error> {
-    // The margin is for encryption, and for entries that are appended meanwhile.
+    // Add a margin of one eighth to the log's size, for the overhead of encryption and for entries
+    // that are appended during the transfer.
     let status = receive(client.status(Empty {})).await.map_err(node_error)?;
     let len_max = status.get_ref().log_bytes / 8 * 9;
 

@@ -61,7 +61,7 @@ const KEYS: [(&str, Format); 18] = [
     ("GOOGLE_ALLOW_HTTP", Format::Switch),
 ];
 
-/// Other common names of those keys.
+/// Alternative names for the keys in `KEYS`, as pairs of alias and canonical name.
 const ALIASES: [(&str, &str); 8] = [
     ("AWS_DEFAULT_REGION", "AWS_REGION"),
     ("AWS_ENDPOINT", "AWS_ENDPOINT_URL"),
@@ -73,7 +73,7 @@ const ALIASES: [(&str, &str); 8] = [
     ("AZURE_ENDPOINT", "AZURE_STORAGE_ENDPOINT"),
 ];
 
-/// Credentials that have been validated, by the names in `KEYS`.
+/// Validated credentials for an object store, keyed by the canonical names in `KEYS`.
 #[derive(Clone)]
 pub struct StoreCredentials(BTreeMap<&'static str, String>);
 
@@ -84,9 +84,9 @@ pub struct WorkloadIdentity {
     pub scheme: &'static str,
     /// The audience that the token must have.
     pub audience: &'static str,
-    /// The key that selects this method.
+    /// The credential key whose presence in the Secret selects this authentication method.
     selector: &'static str,
-    /// The client's option for the path of the token.
+    /// The name of the `object_store` option that takes the path of the token file.
     token_option: &'static str,
 }
 
@@ -116,7 +116,8 @@ impl WorkloadIdentity {
             .then_some(identity)
     }
 
-    /// Completes `credentials` with the token in `file`, which is read at each exchange.
+    /// Adds the path of the service account's token file to `credentials`. The store's client reads
+    /// the file again each time it exchanges the token.
     pub fn use_token(self, credentials: &mut StoreCredentials, file: &Path) {
         credentials
             .0
@@ -182,7 +183,8 @@ impl StoreCredentials {
         StoreCredentials::from_pairs(pairs.into_iter())
     }
 
-    /// The options of the client for `url`.
+    /// Returns the `object_store` options for the store at `url`. Fails if the credentials are
+    /// incomplete for that store.
     pub(super) fn options(&self, url: &str) -> Result<Vec<(&str, &str)>, Error> {
         let identity = WorkloadIdentity::of(self, url);
         let (prefix, required): (_, &[&[&str]]) = match url.split_once("://") {
@@ -237,7 +239,8 @@ impl StoreCredentials {
     }
 }
 
-/// The value as the store's client reads it, or what was expected instead.
+/// Validates `value` and converts it to the form that the store's client expects. The error
+/// describes the valid format.
 fn normalized(format: Format, value: &str) -> Result<String, &'static str> {
     let made_of = |allowed: fn(u8) -> bool| value.bytes().all(allowed).then(|| value.to_string());
     match format {
@@ -265,7 +268,8 @@ fn endpoint(value: &str) -> Result<String, &'static str> {
         && url.fragment().is_none()
         && url.as_str().parse::<tonic::transport::Uri>().is_ok();
 
-    // Clouds serve the credentials of a machine at such an address.
+    // Refuse link-local addresses: a cloud's metadata service hands out the machine's credentials
+    // there.
     let is_link_local = match url.host() {
         Some(Host::Ipv4(ip)) => ip.is_link_local(),
         Some(Host::Ipv6(ip)) => {
@@ -281,7 +285,8 @@ fn endpoint(value: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Keeps the three fields that sign a request. Others could name an endpoint.
+/// Reduces a Google service account's JSON key to the three fields needed to sign requests. The
+/// other fields are dropped because they could redirect the client to another endpoint.
 fn service_account(value: &str) -> Option<String> {
     let file: serde_json::Value = serde_json::from_str(value).ok()?;
     let field = |name| Some((name, file.get(name)?.as_str()?));

@@ -42,7 +42,8 @@ pub async fn read_part<T: Send + 'static>(
     let decrypted = decrypting.await.map_err(|e| failed(e.into()))?;
     let result = reading.await.map_err(|e| failed(e.into()))?;
 
-    // A step that fails makes the earlier ones fail with a broken pipe.
+    // When one stage of the pipeline (download, decrypt, read) fails, the stages before it fail
+    // with a broken pipe. Report a broken pipe only if there is no other error.
     let mut consequence = Ok(());
     for step in [downloaded, decrypted] {
         match &step {

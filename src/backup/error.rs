@@ -15,7 +15,7 @@ pub enum Error {
          it, or the stored key was changed"
     )]
     WrongKey(String),
-    /// An object that the chain names is not there.
+    /// A backup file or manifest that the chain of manifests refers to is missing from the store.
     #[error("{0} is missing from the archive")]
     Missing(String),
     /// An object ends early.
@@ -80,7 +80,7 @@ impl Error {
     }
 }
 
-/// The longest error code of a store, bytes.
+/// Maximum length in bytes of an object store's error code that is kept in a redacted message.
 const CODE_LEN_MAX: usize = 64;
 
 fn redact(text: &str) -> String {

@@ -12,7 +12,8 @@ use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::limits;
 use pontoon_wal::{Entry, Id};
 
-/// Unsynced bytes of an unpacked file, which count toward a container's memory.
+/// A file that is being unpacked is synced after this many bytes, because dirty pages count toward
+/// a container's memory limit.
 const SYNC_LEN: u64 = 8 << 20;
 
 /// Writes the header of one file in a full backup. The file's content must follow.
@@ -23,7 +24,7 @@ pub fn file_head(name: &str, len: u64, out: &mut impl Write) -> io::Result<()> {
     out.write_all(&len.to_be_bytes())
 }
 
-/// Writes an entry.
+/// Writes one log entry, in the format that [`read_entry`] reads.
 pub fn entry(entry: &Entry, out: &mut impl Write) -> io::Result<()> {
     out.write_all(&entry.id.term.to_be_bytes())?;
     out.write_all(&entry.id.index.to_be_bytes())?;

@@ -21,7 +21,8 @@ pub trait Owner: Send {
     /// Connects to the nodes that can be backed up: at least one, the best first.
     async fn sources(&self) -> Result<Vec<Client>, Self::Error>;
 
-    /// Records that the writes before `started_ms` are archived. `log` is `None` if none were new.
+    /// Records that all writes before `started_ms` are archived. `log` is the manifest of the new
+    /// log file, or `None` if there were no new entries.
     async fn record_log(
         &mut self,
         log: Option<Manifest>,
@@ -40,13 +41,13 @@ pub trait Owner: Send {
 
 pub struct Job<'a> {
     pub repository: &'a Repository,
-    /// The newest manifest that is known to exist.
+    /// The number of the newest manifest known to have been written, used to detect a rollback.
     pub seen: u64,
     pub base: Base,
-    /// Limits the full backups that are taken at once.
+    /// Limits the number of concurrent full backups.
     pub bases: &'a Semaphore,
-    /// Archive the log after a full backup that starts or resumes the archive, because the standby
-    /// that it came from may have lagged.
+    /// Whether to archive the log again after a full backup that starts or resumes the archive. The
+    /// backup may have come from a lagging standby, and so lack the latest writes.
     pub catch_up: bool,
 }
 
@@ -86,7 +87,8 @@ impl Job<'_> {
         Ok(true)
     }
 
-    /// If the nodes have purged the next entries, this fails, or with `allow_gap` returns false.
+    /// Archives the new log entries and returns true. If the nodes have already purged the entries
+    /// that the archive needs next, returns false when `allow_gap` is set, and fails otherwise.
     async fn archive_log<O: Owner>(
         &self,
         owner: &mut O,
@@ -114,7 +116,8 @@ pub async fn base_permit(bases: &Semaphore, base: Base) -> Option<SemaphorePermi
     }
 }
 
-/// Makes the connection attempts in order. If all fail, returns the last error's message.
+/// Awaits the connection attempts in order, and returns the clients that connected. If all attempts
+/// fail, returns the last error's message.
 pub async fn connect_sources<E: Display>(
     attempts: Vec<impl Future<Output = Result<Client, E>>>,
 ) -> Result<Vec<Client>, String> {

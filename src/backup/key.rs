@@ -11,9 +11,9 @@ use pontoon_common::input;
 
 use super::Error;
 
-/// Bytes of a key.
+/// The length of a master key or data key, in bytes.
 const KEY_LEN: usize = 32;
-/// Bytes of the nonce before a wrapped key.
+/// The length in bytes of the nonce that is stored in front of a wrapped (encrypted) data key.
 const NONCE_LEN: usize = 12;
 
 /// The operator's key. It encrypts data keys and nothing else.
@@ -27,7 +27,7 @@ impl MasterKey {
         Ok(Self(key))
     }
 
-    /// The text of a new key file.
+    /// Generates a random master key, and returns it in hexadecimal, as a key file stores it.
     pub fn generate() -> String {
         hex::encode(rand::random::<[u8; KEY_LEN]>())
     }

@@ -56,7 +56,8 @@ pub fn generation(now_ms: u64) -> String {
     format!("db-{}", now_ms / 86_400_000 % 7)
 }
 
-/// How far in the future a restore time may be, to allow for clocks that differ, milliseconds.
+/// Maximum number of milliseconds by which a restore time may be in the future, to allow for clock
+/// skew.
 const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
 /// The wall-clock time in Unix milliseconds.

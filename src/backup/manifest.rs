@@ -18,9 +18,9 @@ use super::{Error, object};
 /// The position of an entry in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// The term in which a leader proposed it.
+    /// The term in which a leader proposed the entry.
     pub term: u64,
-    /// Its index.
+    /// The entry's log index.
     pub index: u64,
 }
 
@@ -65,7 +65,7 @@ pub struct Manifest {
     pub cluster: String,
     /// The timeline: each restore or forced recovery begins a new one.
     pub timeline: u64,
-    /// SHA-256 of the previous manifest as stored, hexadecimal; empty for the first ever.
+    /// The SHA-256 of the previous manifest's stored bytes, in hexadecimal. Empty in manifest 1.
     pub previous: String,
     /// The backup file that this manifest adds.
     pub part: Part,
@@ -77,7 +77,8 @@ impl Manifest {
         format!("manifest/{number:020}")
     }
 
-    /// The manifest as stored: encrypted and authenticated, under its name and number.
+    /// Serializes and encrypts the manifest for storage. Its object name, which contains its
+    /// number, is authenticated along with the content.
     pub fn seal(&self, key: &DataKey) -> Result<Vec<u8>, Error> {
         let name = Self::name_of(self.number);
         let text = serde_json::to_vec(self).map_err(|e| Error::Io(name.clone(), e.into()))?;
@@ -95,7 +96,7 @@ impl Manifest {
     }
 }
 
-/// The hash of an object as stored, hexadecimal.
+/// Returns the SHA-256 of an object's stored (encrypted) bytes, in hexadecimal.
 pub fn hash(stored: &[u8]) -> String {
     hex::encode(Sha256::digest(stored))
 }
@@ -154,7 +155,8 @@ pub fn checked(
 
     let mut chain: Vec<Manifest> = Vec::new();
     let mut previous_hash: Option<&String> = None;
-    // The highest position so far. A full backup from a lagging standby may end before it.
+    // The highest log position in the files checked so far. This is not always the end of the
+    // previous file, because a full backup from a lagging standby may end earlier.
     let mut end: Option<LogPosition> = None;
 
     for (&number, link) in links {
@@ -208,7 +210,7 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// `None` if the chain has no full backup.
+    /// Returns the range that `chain` can restore, or `None` if the chain has no full backup.
     pub fn of(chain: &[Manifest]) -> Option<Coverage> {
         let parts = || chain.iter().map(|m| &m.part);
         let bases = parts().filter(|part| part.kind == Kind::Base);
@@ -227,7 +229,8 @@ impl Coverage {
         (self.from_index..=self.to_index).contains(&index)
     }
 
-    /// Whether the range reaches back to that time. A time after its end restores its last entry.
+    /// Whether the time `ms` can be restored. A time after the end of the range is accepted, and
+    /// restores the last archived entry.
     pub fn has_time(&self, ms: u64) -> bool {
         self.from_ms <= ms
     }
@@ -246,8 +249,10 @@ impl std::fmt::Display for Coverage {
     }
 }
 
-/// The number of the first manifest needed to restore `from_ms` or later: that of the newest full
-/// backup up to that time, or of an earlier log file that continues it. `chain` must be valid.
+/// Returns the number of the oldest manifest that is needed to restore to `from_ms` or later.
+///
+/// This is the manifest of the newest full backup up to `from_ms`, unless a log file with a lower
+/// number contains entries after that backup. `chain` must be valid.
 pub fn first_kept(chain: &[Manifest], from_ms: u64) -> Option<u64> {
     let bases = chain.iter().filter(|m| m.part.kind == Kind::Base);
     let base = bases

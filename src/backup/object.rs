@@ -27,7 +27,7 @@ fn stream(key: &DataKey, salt: &[u8; 32]) -> StreamBE32<Aes256Gcm> {
     StreamBE32::new(&key.derive(salt).into(), &Default::default())
 }
 
-/// Writes `plain` as the object `name` to `out`.
+/// Compresses and encrypts `plain` into `out`. The result decrypts only under the same `name`.
 pub fn seal(key: &DataKey, name: &str, mut plain: impl Read, out: impl Write) -> io::Result<()> {
     let salt: [u8; 32] = rand::random();
     let mut sealer = Sealer {

@@ -28,15 +28,17 @@ use super::stores::{Location, local_dir, store_of, store_with};
 use super::upload::Upload;
 use super::{Error, StoreCredentials};
 
-/// The most attempts of a reader whose archive is pruned while it reads.
+/// Maximum number of attempts to read an archive that is being pruned concurrently.
 const READ_ATTEMPTS_MAX: u32 = 5;
-/// Bytes of a backup file that one request fetches. The timeout applies to each request.
+/// Number of bytes of a backup file that one request downloads. The store's timeout applies to each
+/// request, not to the whole file.
 const FETCH_LEN: u64 = 8 << 20;
-/// A draft in a directory is synced after this many bytes.
+/// A backup file that is being written to a local directory is synced after this many bytes.
 const SYNC_LEN: u64 = 512 * 1024;
-/// The most manifests that are fetched concurrently.
+/// Maximum number of manifests that are fetched concurrently.
 const CONCURRENT_READS_MAX: usize = 32;
-/// Marks the files that a console or operator writes. The ID of its run follows.
+/// Appears in the names of the backup files that a console or operator writes. It is followed by a
+/// run ID, which changes each time that process restarts.
 const RUN_MARKER: &str = "-console-";
 
 /// A backup file that is being written, called a draft. Dropping it discards the file.
@@ -89,9 +91,9 @@ pub struct Repository {
     cache: Arc<ManifestCache>,
     /// The suffix for the names of new backup files.
     suffix: String,
-    /// The bytes of backup files that have been downloaded.
+    /// Number of bytes of backup files downloaded so far, for progress reports.
     read: AtomicU64,
-    /// The bytes that the current restore must download; 0 if unknown.
+    /// Number of bytes that the current restore must download in total; 0 if unknown.
     needed: AtomicU64,
 }
 
@@ -314,7 +316,8 @@ impl Repository {
             .fold(self.root.clone(), |location, part| location.join(part))
     }
 
-    /// Reads and validates the chain of manifests. `seen` is the newest known to have been written.
+    /// Reads and validates the chain of manifests. `seen` is the number of the newest manifest
+    /// known to have been written, and is used to detect a rollback.
     ///
     /// # Errors
     /// When the chain has been tampered with, is incomplete, or ends before `seen`.
@@ -335,7 +338,8 @@ impl Repository {
                 done => return done,
             };
 
-            // A full backup may have been added, and all before it pruned, since the listing.
+            // The listing may be stale: another process may since have added a full backup and
+            // pruned all older files. Retry if a new listing shows new manifests.
             found = self.manifests().await?;
             if found.iter().all(|meta| listed.contains(&meta.location)) {
                 return Err(error);
@@ -344,8 +348,9 @@ impl Repository {
         self.chain_of(found, &mut cache, seen).await
     }
 
-    /// Handles the `error` of a reader. If pruning removed a backup file that it needed, returns
-    /// the new chain to start over with. `attempts` counts from 1.
+    /// Decides whether a read of the archive that failed with `error` can be retried. If a needed
+    /// file was pruned during the read, returns the current chain to start over with; otherwise
+    /// returns the error. `attempts` is the number of attempts so far, starting at 1.
     pub async fn after_pruning(
         &self,
         error: Error,
@@ -356,7 +361,8 @@ impl Repository {
             return Err(error);
         };
 
-        // Pruning removes a manifest before its file, so a file that is still listed was lost.
+        // Pruning deletes a manifest before its file. If the chain still lists the missing file,
+        // the file was lost, not pruned.
         let chain = self.chain(seen).await?;
         if chain.iter().any(|manifest| manifest.part.name == *name) {
             return Err(error);
@@ -371,7 +377,7 @@ impl Repository {
         Ok(chain)
     }
 
-    /// The object at `location`, if it exists.
+    /// Returns the metadata of the object at `location`, or `None` if it does not exist.
     async fn find(&self, location: &Path) -> Result<Option<ObjectMeta>, Error> {
         match self.store.head(location).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -379,7 +385,7 @@ impl Repository {
         }
     }
 
-    /// Removes an object, unless another process that prunes the archive was faster.
+    /// Deletes an object. A missing object is not an error: another process may have pruned it.
     async fn delete(&self, location: &Path) -> Result<(), Error> {
         match self.store.delete(location).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -387,8 +393,9 @@ impl Repository {
         }
     }
 
-    /// Corrects a listing of manifests. A listing is not a snapshot: it can skip a manifest that
-    /// was added or pruned meanwhile, and still show its neighbours. A real gap stays.
+    /// Repairs gaps in a listing of manifests that concurrent changes have caused. A listing is not
+    /// atomic: it can skip a manifest that was being added or pruned, and still show its
+    /// neighbours. A gap left by a lost manifest remains, so that validation reports it.
     async fn close_gaps(&self, listed: &mut BTreeMap<u64, ObjectMeta>) -> Result<(), Error> {
         let mut above = listed.keys().next_back().copied().unwrap_or(0);
         while let Some(below) = listed.range(..above).next_back().map(|(number, _)| *number) {
@@ -401,7 +408,8 @@ impl Repository {
                 listed.insert(above, added);
                 continue;
             }
-            // Pruning removes the oldest first, so it leaves nothing below a gap.
+            // Pruning deletes the oldest manifests first. If the manifest below the gap is gone
+            // too, pruning caused the gap, so drop all manifests below it.
             if self.find(&listed[&below].location).await?.is_none() {
                 *listed = listed.split_off(&above);
             }
@@ -452,7 +460,8 @@ impl Repository {
             }
         }
 
-        // Reading them sequentially could take longer than the archiving interval.
+        // Fetch the manifests concurrently: one at a time could take longer than the archiving
+        // interval.
         let read: Vec<_> = stream::iter(reads)
             .buffer_unordered(CONCURRENT_READS_MAX)
             .try_collect()
@@ -461,7 +470,8 @@ impl Repository {
         // Pruning removes the oldest first, so all manifests before a missing one are gone too.
         let gone = read.iter().filter(|(.., sealed)| sealed.is_none());
         let pruned = gone.map(|(number, ..)| *number).max();
-        // Pruning keeps the newest manifest, so an empty chain means that there is a newer one.
+        // Pruning never deletes the newest manifest. If the newest listed one is gone, the listing
+        // is stale, and this error makes the caller list the manifests again.
         if let Some(number) =
             pruned.filter(|number| present.last() == Some(number) && *number > seen)
         {
@@ -499,9 +509,9 @@ impl Repository {
         format!("part/{index:020}-{kind}-{random:08x}{}", self.suffix)
     }
 
-    /// Creates the draft of a backup file. In a local archive, it is written in place and synced
-    /// gradually. Copying it there would need one large sync, which stalls other syncs on that
-    /// disk.
+    /// Starts writing a new backup file. In a local archive, the file is written directly in the
+    /// archive's directory and synced gradually. Copying a finished file there would need one large
+    /// sync, which stalls other syncs on that disk.
     pub(super) fn draft(&self, name: &str, len_max: u64) -> io::Result<PendingUpload> {
         let Some(dir) = &self.dir else {
             return Ok(PendingUpload::Remote(Upload::new(
@@ -636,7 +646,7 @@ impl Repository {
         Ok(found.len())
     }
 
-    /// Removes the archive: its key first, so that nothing of the rest can be read from then on.
+    /// Deletes the archive. Its data key is deleted first, which makes all other files unreadable.
     ///
     /// # Errors
     /// When the store fails. The removal can then be repeated.

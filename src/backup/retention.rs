@@ -2,8 +2,8 @@
 
 use crate::schedule::DAY_MS;
 
-/// Whether anything may be deleted. Without a retention period, only the newest full backup
-/// remains, so it must have been verified.
+/// Whether old backups may be pruned. With a retention of 0 `days`, pruning keeps only the newest
+/// full backup, so that backup must have been verified first.
 pub fn may_prune(days: u32, is_newest_verified: bool) -> bool {
     is_newest_verified || days > 0
 }

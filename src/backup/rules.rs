@@ -18,24 +18,26 @@ use pontoon_wal as wal;
 /// The file's name.
 pub const FILE: &str = "rules.json";
 const VERSION: u32 = 1;
-/// A report lists at most this many names of users, and of settings.
+/// Maximum number of user names, and of setting names, that a report lists.
 const NAMES_LISTED_MAX: usize = 20;
 
-/// The rules of a cluster as of one log entry.
+/// A cluster's rules (its users, allow-list and settings) as of one log entry.
 #[derive(Clone)]
 pub struct SavedRules {
     pub cluster: String,
     pub term: u64,
     pub index: u64,
     pub rules: Rules,
-    /// Set by the restore or recovery that created the cluster, until the rules are read again.
+    /// Describes the rules that a restore or recovery installed when it created the cluster. `None`
+    /// once this copy has been refreshed from the running cluster.
     pub report: Option<Report>,
 }
 
-/// Which rules a restored or recovered service starts with. Holds no secret.
+/// A summary of the users, allow-list and settings that a restored or recovered service starts
+/// with. It contains no secrets.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Report {
-    /// False if the rules came with the restored data.
+    /// True if the service kept its current rules, false if they came from the restored data.
     pub current: bool,
     pub users: Vec<String>,
     pub allow_list: String,
@@ -58,7 +60,8 @@ struct Stored {
 }
 
 impl SavedRules {
-    /// The rules that the new `cluster` starts with, whose data ends at the given entry.
+    /// Records the rules that a restore or recovery installed in the new `cluster`. `term` and
+    /// `index` identify the last log entry of the restored data.
     pub fn installed(cluster: &str, term: u64, index: u64, installed: &Installed) -> SavedRules {
         SavedRules {
             cluster: cluster.into(),
@@ -80,8 +83,8 @@ impl SavedRules {
         parsed.map(Some).with_context(context)
     }
 
-    /// Reads the file if it belongs to `cluster`. A copy of any other cluster dates from before a
-    /// restore that did not maintain the file.
+    /// Reads the file, and returns `None` unless it belongs to `cluster`. A file with another
+    /// cluster ID is stale: it was left by a restore that did not update it.
     pub fn read_of(path: &Path, cluster: &str) -> anyhow::Result<Option<SavedRules>> {
         Ok(SavedRules::read(path)?.filter(|saved| saved.cluster == cluster))
     }
@@ -104,9 +107,9 @@ impl SavedRules {
         })
     }
 
-    /// Reads the content of the file.
+    /// Parses the content of `rules.json`.
     pub fn parse(text: &[u8]) -> anyhow::Result<SavedRules> {
-        // The parser's own message may quote the content.
+        // Report only the position: serde's message may quote the file, which has password hashes.
         let stored: Stored = serde_json::from_slice(text).map_err(|e| {
             anyhow!(
                 "not a valid {FILE} (line {}, column {})",
@@ -143,7 +146,7 @@ impl SavedRules {
         fs::replace(path, &self.to_json()?, 0o600).with_context(context)
     }
 
-    /// The content of the file.
+    /// Serializes the rules in the format of `rules.json`.
     pub fn to_json(&self) -> serde_json::Result<Vec<u8>> {
         let encode = |entries: &Entries| {
             let pair = |(name, value)| (hex::encode(name), hex::encode(value));
@@ -161,7 +164,8 @@ impl SavedRules {
         })
     }
 
-    /// Orders the copies of one cluster.
+    /// The term and log index at which the rules were read. Of two copies from the same cluster,
+    /// the one with the higher position is newer.
     pub fn position(&self) -> (u64, u64) {
         (self.term, self.index)
     }
@@ -192,7 +196,7 @@ impl Report {
         }
     }
 
-    /// One line for the operator. `origin` names where the data came from.
+    /// Formats the report as one line for display. `origin` names the source of the restored data.
     pub fn text(&self, origin: &str) -> String {
         let summary = if self.current {
             "users, passwords, the allow-list and settings are the current ones".into()

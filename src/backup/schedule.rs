@@ -12,11 +12,11 @@ pub const DAY_MS: u64 = 24 * HOUR_MS;
 pub const LOG_INTERVAL_MS: u64 = 5 * 60 * 1000;
 /// How long a verification or restore may take if its progress cannot be measured.
 pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// A standby that lags by more log entries is the last choice as a source.
+/// A standby that lags by more than this many log entries is the last choice to back up from.
 pub const SOURCE_LAG_MAX: u64 = 10_000;
-/// A failure delays the next attempt by this multiple of the time that it took.
+/// The delay before a retry, as a multiple of the time that the failed attempt took.
 const RETRY_DELAY_FACTOR: u32 = 10;
-/// The pause before a job that a node asks for, and the shortest pause after a failure.
+/// The minimum time between two jobs, if the first one failed or a node requested the second.
 pub const PAUSE_MS: u64 = 10_000;
 
 /// Whether a job takes a full backup in addition to archiving the log.
@@ -61,7 +61,7 @@ pub struct Situation {
     pub is_backing_off: bool,
 }
 
-/// The job to start now, if any.
+/// Returns `None` if no backup job is due now, and otherwise whether the job takes a full backup.
 pub fn due_job(s: &Situation) -> Option<Base> {
     let has_paused = s.now >= s.finished_ms + PAUSE_MS;
     if has_paused || !s.is_backing_off {
@@ -97,18 +97,21 @@ pub fn is_base_due(hour: Option<u8>, last: u64, now: u64) -> bool {
     let Some(hour) = hour else {
         return age >= DAY_MS;
     };
-    // Once in the chosen hour, and at once if that hour has been missed.
+    // A full backup is due once during the chosen hour. If that hour is missed, it is due as soon
+    // as the last full backup is two days old.
     let is_in_hour = now / HOUR_MS % 24 == u64::from(hour);
     is_in_hour && age >= 2 * HOUR_MS || age >= 2 * DAY_MS
 }
 
-/// The delay after a backup that failed after `took`. It ends before the next log is due.
+/// Returns the delay before retrying a backup that ran for `took` and then failed. The delay never
+/// exceeds the interval at which the log is archived.
 pub fn retry_delay(took: Duration) -> Duration {
     let longest = Duration::from_millis(LOG_INTERVAL_MS);
     (took * RETRY_DELAY_FACTOR).clamp(Duration::from_secs(60), longest)
 }
 
-/// The delay after a verification that failed after `took`. Each attempt reads a full backup.
+/// Returns the delay before retrying a verification that ran for `took` and then failed. The delay
+/// is long because each attempt reads a whole full backup.
 pub fn verify_retry_delay(took: Duration) -> Duration {
     (took * RETRY_DELAY_FACTOR).max(Duration::from_secs(10 * 60))
 }
@@ -123,8 +126,8 @@ pub fn ranked_sources<'a>(nodes: impl Iterator<Item = (u64, &'a str, u64)>) -> V
     sources.into_iter().map(|(id, ..)| id).collect()
 }
 
-/// The words of an error that stay the same when it recurs, so that it is reported only once. File
-/// names, times and counts contain digits.
+/// Removes the words that contain digits (file names, times and counts) from an error message.
+/// Repeats of an error then compare as equal, so that it is reported only once.
 pub fn gist(error: &str) -> String {
     let words = error.split_whitespace();
     let same = words.filter(|word| !word.contains(|c: char| c.is_ascii_digit()));

@@ -9,7 +9,7 @@ use crate::stall::STALL_TIMEOUT;
 /// The client of a node's Admin service.
 pub type Client = AdminClient<Channel>;
 
-/// The largest message of a node: a log entry with its framing.
+/// Maximum size in bytes of a gRPC message from a node. It fits the largest log entry plus framing.
 pub(crate) const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
 
 /// Waits for a node's next message. A transfer may take any time as long as messages arrive.

@@ -23,10 +23,11 @@ use pontoon_keyspace::owners::Spill;
 use super::scratch::{MEMORY, check_room};
 
 const PAGE_LEN: usize = 64 << 10;
-/// Dirty pages count toward a container's memory, and delay the syncs of nodes on the same disk.
+/// The file is synced after this many bytes, because dirty pages count toward a container's memory
+/// limit and delay the syncs of nodes on the same disk.
 const SYNC_LEN: u64 = 4 << 20;
 
-/// Where a page starts in the data and in the file.
+/// The offsets at which a page starts: in the plain data, and in the encrypted file.
 #[derive(Clone, Copy, Default)]
 struct Offsets {
     plain: u64,
@@ -44,8 +45,8 @@ pub struct Spool {
     pages: Vec<Offsets>,
 }
 
-/// The first writable directory for temporary files. `/tmp` is often in memory, and a container
-/// with a read-only root may have nothing but shared memory.
+/// Returns the first writable directory of `$TMPDIR`, `/var/tmp` and `/tmp` (which is often in
+/// memory). Falls back on `/dev/shm`, which may be all that a container with a read-only root has.
 pub fn default_dir() -> PathBuf {
     let chosen = std::env::var_os("TMPDIR").map(PathBuf::from);
     let mut dirs = chosen.into_iter().chain(["/var/tmp".into(), "/tmp".into()]);
@@ -110,7 +111,7 @@ impl Spool {
         self.writer.write_all(&sealed)
     }
 
-    /// The page that holds the byte at `offset`, positioned there.
+    /// Reads and decrypts the page that contains `offset`, and returns a cursor at that offset.
     fn read_page(&self, offset: u64) -> io::Result<io::Cursor<Vec<u8>>> {
         let number = self.pages.partition_point(|page| page.plain <= offset) - 1;
         let Some(&[start, end]) = self.pages.get(number..number + 2) else {

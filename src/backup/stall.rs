@@ -9,7 +9,8 @@ use super::schedule::VERIFY_TIMEOUT;
 
 /// How long a backup, verification or restore may make no progress.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Less I/O per [`STALL_TIMEOUT`] is not progress, because timers and status reports cause some.
+/// Minimum number of bytes of I/O per [`STALL_TIMEOUT`] that counts as progress. Even a stalled
+/// process does some I/O, for timers and status reports.
 const PROGRESS_LEN_MIN: u64 = 4 << 20;
 
 /// Waits until the process `pid` has stalled, and returns the error message.
@@ -37,7 +38,7 @@ async fn watch(interval: Duration, mut count: impl FnMut() -> Option<u64>) -> St
     }
 }
 
-/// The bytes that a process has read and written, if the kernel counts them.
+/// Returns the number of bytes that a process has read and written, if the kernel counts them.
 fn transferred(pid: u32) -> Option<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     let field = |name| {

@@ -11,7 +11,8 @@ use object_store::{ObjectStore, ObjectStoreScheme};
 
 use super::{Error, StoreCredentials};
 
-/// Azure sets this variable, without its usual prefix, where a managed identity is available.
+/// The environment variable that Azure sets where a managed identity is available. Unlike Azure's
+/// other variables, it has no `AZURE_` prefix.
 const AZURE_IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
 
 /// The directory that `url` names, if it is a plain path.
@@ -22,7 +23,7 @@ pub(super) fn local_dir(url: &str) -> Option<&std::path::Path> {
 /// A store, and the path within it.
 pub(super) type Location = (Arc<dyn ObjectStore>, Path);
 
-/// The store at `url`, configured by the environment.
+/// Opens the store at `url`, configured by environment variables.
 pub(super) fn store_of(url: &str) -> Result<Location, Error> {
     if let Some(dir) = local_dir(url) {
         let failed = |e| Error::Io(url.to_string(), e);
@@ -36,7 +37,7 @@ pub(super) fn store_of(url: &str) -> Result<Location, Error> {
     remote(&parsed, provider_options(&scheme, std::env::vars_os()))
 }
 
-/// The remote store at `url`, configured by `credentials` alone.
+/// Opens the remote store at `url`, configured by `credentials` alone.
 pub(super) fn store_with(url: &str, credentials: &StoreCredentials) -> Result<Location, Error> {
     let options = credentials.options(url)?;
     remote(&parse(url)?, options)
@@ -50,15 +51,17 @@ fn remote(
     url: &url::Url,
     options: Vec<(impl AsRef<str>, impl Into<String>)>,
 ) -> Result<Location, Error> {
-    // The HTTP client uses the process's default provider, which may be installed already.
+    // The HTTP client needs a process-wide rustls crypto provider. Installing one fails harmlessly
+    // if there is one already.
     let _ =
         rustls::crypto::CryptoProvider::install_default((*pontoon_net::tls::provider()).clone());
     let (store, path) = object_store::parse_url_opts(url, options)?;
     Ok((store.into(), path))
 }
 
-/// The variables of the scheme's provider. `object_store` also accepts every option without its
-/// prefix, so an unrelated `TOKEN` or `ENDPOINT` would otherwise configure the store.
+/// Returns the environment variables that belong to the cloud provider of `scheme`. `object_store`
+/// also accepts every option without its prefix, so an unrelated `TOKEN` or `ENDPOINT` would
+/// otherwise configure the store.
 fn provider_options(
     scheme: &ObjectStoreScheme,
     environment: impl Iterator<Item = (OsString, OsString)>,

@@ -40,7 +40,8 @@ pub fn out_of_range(coverage: Coverage) -> String {
     format!("the backups cover {coverage}; choose a point in that range")
 }
 
-/// The newest full backup in `chain` up to `limit`, as a target.
+/// Returns a target at the log index of the newest full backup in `chain` that is not after
+/// `limit`.
 pub fn full_backup(chain: &[Manifest], limit: Target) -> Result<Target, String> {
     let parts = chain.iter().map(|manifest| &manifest.part);
     let bases = parts.filter(|part| part.kind == Kind::Base && is_within(part, limit));

@@ -16,10 +16,11 @@ use super::Error;
 
 /// The smallest size of a chunk, in bytes.
 const CHUNK_LEN: usize = 8 << 20;
-/// The most chunks that S3 and Google Cloud Storage accept for one object.
+/// Maximum number of chunks that S3 and Google Cloud Storage accept in one multipart upload.
 const CHUNKS_MAX: usize = 10_000;
 
-/// The size of all chunks but the last. Some stores, such as Cloudflare R2, refuse unequal chunks.
+/// Returns the chunk size for an object of up to `len_max` bytes. All chunks but the last have this
+/// size, because some stores, such as Cloudflare R2, refuse unequal chunks.
 fn chunk_len(len_max: u64) -> usize {
     let len = (len_max as usize).div_ceil(CHUNKS_MAX);
     len.next_multiple_of(1 << 20).max(CHUNK_LEN)
@@ -37,14 +38,15 @@ struct State {
     chunk: Vec<u8>,
     chunk_len: usize,
     chunks_sent: usize,
-    /// Started with the first full chunk. A smaller object takes a single request.
+    /// The multipart upload, which starts when the first chunk is sent. An object that fits in one
+    /// chunk is uploaded with a single request instead.
     multipart: Option<Box<dyn MultipartUpload>>,
     in_flight: Option<JoinHandle<object_store::Result<()>>>,
 }
 
 impl Upload {
-    /// Must be called within a runtime, which then sends the requests. The object may grow to at
-    /// least `len_max` bytes.
+    /// Prepares an upload whose chunks are large enough for an object of `len_max` bytes. Must be
+    /// called within a Tokio runtime, on which the requests are then sent.
     pub(crate) fn new(store: Arc<dyn ObjectStore>, location: Path, len_max: u64) -> Upload {
         Upload(Arc::new(Mutex::new(State {
             store,
@@ -58,7 +60,7 @@ impl Upload {
         })))
     }
 
-    /// Sends the rest and completes the object.
+    /// Uploads the buffered bytes and completes the object.
     pub(crate) async fn finish(self) -> Result<(), Error> {
         let location = self.0.lock().location.to_string();
         let upload = self.clone();

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Repository};
 
-/// The name of the object in the archive.
+/// The name of the object in the archive that stores the `Claim`.
 const NAME: &str = "writer";
 
 #[derive(Serialize, Deserialize)]
@@ -51,7 +51,8 @@ impl Claim {
     }
 }
 
-/// Checks that the cluster in `dir` is the archive's writer. The first to ask becomes it.
+/// Checks that the cluster in `dir` is the archive's recorded writer. If the archive has no writer
+/// yet, or is itself a copy, this cluster becomes its writer.
 pub async fn claim(repository: &Repository, dir: &Path) -> Result<(), Error> {
     let recorded = match repository.kept(NAME).await {
         Err(Error::Store(object_store::Error::NotFound { .. })) => {

@@ -26,7 +26,8 @@ pub struct DurabilityStatus {
     pub loss: Option<AsyncLoss>,
 }
 
-/// A primary with asynchronous connections failed. A cluster's later losses compare as greater.
+/// A possible loss of acknowledged writes: a primary failed while it had asynchronous connections.
+/// Within one cluster, a later loss compares as greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AsyncLoss {
@@ -64,7 +65,7 @@ impl DurabilityStatus {
         self.mode == "async"
     }
 
-    /// The mode in words, with the connections that are an exception to `sync`.
+    /// Formats the mode for display. In `sync` mode, adds the number of asynchronous connections.
     pub fn mode_text(&self) -> String {
         match self.async_clients {
             count if count == 0 || self.is_async() => self.mode.clone(),
@@ -73,7 +74,7 @@ impl DurabilityStatus {
         }
     }
 
-    /// The lag and its limit in words, if asynchronous writes are in use.
+    /// Formats the lag and its limit for display. Returns `None` if no writes are asynchronous.
     pub fn lag_text(&self) -> Option<String> {
         let is_used = self.is_async() || self.async_clients > 0 || self.lag_ms > 0;
         is_used.then(|| {

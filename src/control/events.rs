@@ -90,7 +90,7 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// An outage that is not over.
+    /// Creates an ongoing outage that started at `started_ms`.
     pub fn since(started_ms: i64, cause: Cause) -> Outage {
         Outage {
             started_ms,
@@ -100,7 +100,8 @@ impl Outage {
         }
     }
 
-    /// The same outage with its end, which is not before its start even if the clock was set back.
+    /// Sets the outage's end time. The end is never before the start, even if the clock was set
+    /// back.
     #[must_use]
     pub fn until(self, ended_ms: i64) -> Outage {
         Outage {
@@ -128,7 +129,7 @@ pub struct Details {
 }
 
 impl Details {
-    /// An `event` with its usual severity.
+    /// Creates the details for `event`, with the default severity of that event.
     pub fn of(event: &str) -> Details {
         let severity = match event {
             OUTAGE => Severity::Critical,
@@ -145,7 +146,7 @@ impl Details {
         }
     }
 
-    /// The problem that a restore has failed.
+    /// Creates the details for a problem event that reports a failed restore.
     pub fn of_failed_restore() -> Details {
         Details {
             reason: Some(Reason::RestoreFailed),
@@ -153,7 +154,7 @@ impl Details {
         }
     }
 
-    /// An `event` which reports that asynchronous writes may have been lost.
+    /// Creates the details for an `event` that reports a possible loss of asynchronous writes.
     pub fn of_async_loss(event: &str) -> Details {
         Details {
             reason: Some(Reason::AsyncLoss),
@@ -174,7 +175,7 @@ impl Details {
             FAILOVER if text.contains("promoted to primary in a switchover") => {
                 Details::of(SWITCHOVER)
             }
-            // With a user's name, this is only the request for a switchover.
+            // If `by` names a user, the event records only the request for a switchover.
             "hand-over" if by.is_empty() && text.starts_with("switchover from") => {
                 Details::of(SWITCHOVER)
             }
@@ -203,13 +204,13 @@ impl Details {
         }
     }
 
-    /// Whether the event reports that the service has another primary.
+    /// Whether the event reports a change of primary, planned or not.
     pub fn is_primary_change(&self) -> bool {
         self.event == FAILOVER || self.event == SWITCHOVER
     }
 }
 
-/// Splits `node 2: text`.
+/// Splits a message such as `node 2: text` into the node ID and the text.
 fn split_node(text: &str) -> Option<(u64, &str)> {
     let (node, rest) = text.strip_prefix("node ")?.split_once(": ")?;
     Some((node.parse().ok()?, rest))

@@ -307,7 +307,7 @@ pub struct RecoveryOption {
 }
 
 impl RecoveryOption {
-    /// The disk of a node whose log ends at `last`.
+    /// Creates the option to recover from the disk of `node`, whose log ends at index `last`.
     pub fn disk(node: u64, last: u64) -> RecoveryOption {
         RecoveryOption {
             confirm: format!("node-{node}@{last}"),
@@ -317,7 +317,7 @@ impl RecoveryOption {
         }
     }
 
-    /// The archive, which ends at `last`.
+    /// Creates the option to recover from the archive, whose log ends at index `last`.
     pub fn archive(last: u64, time_ms: u64) -> RecoveryOption {
         RecoveryOption {
             confirm: format!("archive@{last}"),

@@ -45,7 +45,7 @@ pub struct ServiceStatus {
     pub exists: bool,
     /// The supervisor is running.
     pub supervised: bool,
-    /// New nodes start with the desired plan and release.
+    /// The desired plan and release have been applied, so any node that starts now will use them.
     pub planned: bool,
     /// The service has at least one backup.
     pub archived: bool,
@@ -239,9 +239,11 @@ pub fn next(spec: &ServiceSpec, status: &ServiceStatus) -> Option<Action> {
         DesiredState::On if spec.restore => Some(Action::Restore),
         DesiredState::On if !status.supervised => Some(Action::Start),
         DesiredState::On => match status.primary {
-            // This comes first, because a replacement node can hang too.
+            // Restart hung nodes before planning replacements: a replacement node can hang too.
             Some(_) if status.hung_node().is_some() => status.hung_node().map(Action::Revive),
-            // A new node may be unable to start with a size or a release that has been reverted.
+            // A new node may be failing to start because of a memory size or release that the user
+            // has since reverted. Apply the current plan, so that the node can be restarted with
+            // it.
             Some(_) if !status.planned && status.stalled().next().is_some() => {
                 Some(Action::SetPlan)
             }
@@ -324,7 +326,7 @@ fn plan_without_primary(status: &ServiceStatus) -> Option<Action> {
     )))
 }
 
-/// "node 1", or "nodes 1 and 2".
+/// Formats node IDs as "node 1" or "nodes 1 and 2".
 fn node_list(ids: &[String]) -> String {
     let noun = if ids.len() == 1 { "node" } else { "nodes" };
     format!("{noun} {}", ids.join(" and "))

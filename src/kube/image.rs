@@ -1,6 +1,6 @@
 //! Image references. A version is a tag, a digest, or `TAG@DIGEST`.
 
-/// The image with that version.
+/// Builds an image reference from a repository and a version (a tag, a digest or `TAG@DIGEST`).
 pub fn join(repository: &str, version: &str) -> String {
     let separator = if version.starts_with("sha256:") {
         '@'
@@ -10,7 +10,8 @@ pub fn join(repository: &str, version: &str) -> String {
     format!("{repository}{separator}{version}")
 }
 
-/// The repository and the version of an image. A registry's port is not a tag.
+/// Splits an image reference into its repository and version. Returns `None` if it has no valid
+/// version. The port in `host:5000/name` is not mistaken for a tag.
 pub fn split(image: &str) -> Option<(&str, &str)> {
     if let Some((_, digest)) = image.split_once('@') {
         let hex = digest.strip_prefix("sha256:")?;

@@ -20,7 +20,8 @@ pub mod env {
     pub const MACHINE: &str = "POD_MACHINE";
 }
 
-/// In a pod with an IPv6 address, replaces the IPv4 wildcard, because the kubelet probes over IPv6.
+/// Returns the address to listen on. In a pod with an IPv6 address, `0.0.0.0` becomes `[::]`,
+/// because the kubelet sends its probes over IPv6.
 pub fn listen_addr(mut addr: SocketAddr) -> SocketAddr {
     let is_ipv6 = std::env::var(env::IP).is_ok_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
     if is_ipv6 && addr.ip().is_unspecified() {
@@ -78,8 +79,8 @@ pub struct NodeLaunch {
     pub memory_mib: u64,
     /// The size of the volume.
     pub disk_mib: u64,
-    /// The members that a node with an empty log asks for admission, or bootstraps the cluster
-    /// with.
+    /// The cluster's members. A node with an empty log either bootstraps the cluster with them, or
+    /// asks them whether it may join.
     pub members: Vec<Member>,
     /// The source of the node's data.
     pub origin: Origin,
@@ -94,14 +95,14 @@ pub struct Member {
     pub witness: bool,
 }
 
-/// Where a node's data comes from at its first start. At every later start, also of a container in
-/// the same pod, the data must be on the volume.
+/// Where a node's data comes from when it first starts. On every later start, including a container
+/// restart within the same pod, the data must already be on the volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "kind")]
 pub enum Origin {
     /// The node has run before. An empty volume means that its data is lost.
     Existing,
-    /// The node creates the cluster from the members.
+    /// The node creates a new cluster that consists of [`NodeLaunch::members`].
     Bootstrap,
     /// The node starts empty and waits to be admitted.
     Join,
@@ -127,7 +128,7 @@ pub struct ArchiveSource {
     pub master_key_secret: String,
     /// The ID of the cluster that was backed up.
     pub timeline: String,
-    /// The newest manifest known to exist. An archive that ends earlier was rolled back.
+    /// The number of the newest manifest known to exist. An archive that lacks it was rolled back.
     pub seen: u64,
 }
 
@@ -139,11 +140,12 @@ pub struct Restore {
     pub source: ArchiveSource,
     /// Where the restore stops.
     pub target: Target,
-    /// Whether keys keep the time to live that they had then, instead of their expiry time.
+    /// Whether each key gets the time to live that it had at the restore point, instead of keeping
+    /// its absolute expiry time.
     pub shift_expiry: bool,
-    /// The Secret that is mounted at [`path::RULES`]. Without a copy of the rules, the node starts
-    /// with those in the backup. Either way, the default user accepts only the cache's own
-    /// password.
+    /// The Secret with the saved users, allow-list and settings, mounted at [`path::RULES`].
+    /// Without it, the node starts with those in the backup. Either way, the default user accepts
+    /// only the cache's own password.
     pub rules_secret: Option<String>,
 }
 

@@ -16,7 +16,7 @@ pub const CLIENT_PORT_NAME: &str = "redis";
 /// The name of Pontoon's container in a pod, which may also have sidecars.
 pub const CONTAINER: &str = "pontoon";
 
-/// The longest name of a cache. It leaves room for the suffixes within a DNS label.
+/// Maximum length of a cache's name. With any suffix added, the name still fits in a DNS label.
 pub const NAME_LEN_MAX: usize = 40;
 /// The suffixes of Services, which a cache's own name must not end in.
 pub(crate) const RESERVED_SUFFIXES: [&str; 3] = ["-replica", "-any", "-nodes"];
@@ -56,12 +56,12 @@ pub mod request {
 
 /// Annotations on the two EndpointSlices. They decide which node may write a slice.
 pub mod slice {
-    /// The cluster whose nodes may write it. Only the operator sets this; when it changes the
-    /// value, it also empties the slice and resets [`TERM`].
+    /// The ID of the cluster whose nodes may write the slice. Only the operator sets this; when it
+    /// changes the value, it also empties the slice and resets [`TERM`].
     pub const CLUSTER: &str = "pontoon.dev/cluster";
-    /// The Raft term of the primary that wrote it; `0` until the cluster has had a primary.
+    /// The Raft term of the primary that wrote the slice; `0` until the cluster has had a primary.
     pub const TERM: &str = "pontoon.dev/term";
-    /// The ID of that primary.
+    /// The node ID of the primary that wrote the slice.
     pub const PRIMARY: &str = "pontoon.dev/primary";
     /// A standby that is about to leave the cluster, and that the primary leaves out of the replica
     /// slice. The operator sets this.

@@ -18,12 +18,12 @@ pub enum Quantity {
 }
 
 impl Quantity {
-    /// The quantity of this many MiB.
+    /// Creates a quantity from a number of MiB, such as `512Mi`.
     pub fn from_mib(mib: u64) -> Quantity {
         Quantity::Text(format!("{mib}Mi"))
     }
 
-    /// The quantity of this many thousandths.
+    /// Creates a quantity from a number of thousandths, such as `500m` for half a CPU.
     pub fn from_millis(millis: u64) -> Quantity {
         Quantity::Text(format!("{millis}m"))
     }

@@ -126,7 +126,7 @@ pub struct Size {
 }
 
 impl CacheSpec {
-    /// The plan, in whichever letter case it was written.
+    /// Parses `spec.plan`, ignoring letter case.
     ///
     /// # Errors
     /// When the name is unknown, which the resource definition does not admit.
@@ -155,8 +155,8 @@ impl CacheSpec {
         }
     }
 
-    /// The number of days for which every second can be restored under `plan`. With 0, only the
-    /// newest state can.
+    /// The number of days of point-in-time recovery, from the spec or else the default of `plan`.
+    /// With 0, only the newest state can be restored.
     pub fn retention_days(&self, plan: Plan) -> u32 {
         let chosen = self.backup.as_ref().and_then(|b| b.retention_days);
         chosen.unwrap_or(match plan {
@@ -167,7 +167,7 @@ impl CacheSpec {
         })
     }
 
-    /// The settings and the allow-list that are set, by their names in `CONFIG SET`.
+    /// Returns the spec's settings, including the allow-list, keyed by their `CONFIG SET` names.
     pub fn config(&self) -> BTreeMap<&'static str, String> {
         let none = Settings::default();
         let s = self.settings.as_ref().unwrap_or(&none);

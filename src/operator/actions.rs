@@ -23,7 +23,7 @@ use crate::owned::Kind;
 use crate::reconcile::Pass;
 use crate::{limits, machines};
 
-/// How long one step waits for a node to catch up. The next pass continues.
+/// How long one reconcile pass waits for a replacement node to catch up. The next pass waits again.
 const CATCH_UP_TIMEOUT_MS: u64 = 1000;
 /// How long the primary may take to answer. Without a majority, a membership change never ends.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,9 +31,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
 /// How long the primary and kube-proxy get to stop routing clients to a node that is leaving.
 const RETIRE_DELAY: Duration = Duration::from_secs(3);
-/// How long a move off a shared machine may wait to be scheduled.
+/// How long a replacement for a node on a shared machine may stay unschedulable before the move is
+/// abandoned.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// The delay before an abandoned move is tried again.
+/// The delay before an abandoned attempt to move a node off a shared machine is repeated.
 const SPREAD_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The operator's memory of its recent steps.
@@ -43,11 +44,11 @@ pub(crate) struct History {
     retiring: Option<(u64, Instant)>,
     spread_blocked_since: Option<Instant>,
     spread_abandoned_at: Option<Instant>,
-    /// The primary that was asked to hand over.
+    /// The ID of the primary that the operator has asked to switch over.
     pub switching_from: Option<u64>,
 }
 
-/// The primary's reply, if it comes in time.
+/// Awaits a request to the primary, and fails it after `REQUEST_TIMEOUT`.
 async fn with_timeout<T>(request: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
     let with_timeout = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
     with_timeout.unwrap_or_else(|_| Err(tonic::Status::unavailable("no reply in time")))
@@ -150,7 +151,7 @@ impl Pass<'_> {
                     return self.start_restore(Some(survivor)).await;
                 }
 
-                // The planner's own text is about the console's commands.
+                // Replace the planner's alarm text, which recommends console commands.
                 self.problems.insert(0, self.majority_alarm());
                 Ok(())
             }
@@ -216,7 +217,8 @@ impl Pass<'_> {
 
     async fn add_node(&mut self, witness: bool, old: Option<u64>) -> anyhow::Result<()> {
         let nodes = &self.observed.service.nodes;
-        // First remove any replacement that was itself lost, because it counts toward quotas.
+        // First remove any failed replacement node, whose pod and volume count toward resource
+        // quotas.
         if let Some(spare) = nodes.iter().find(|n| (n.lost || n.away) && !n.voter) {
             let id = spare.id;
             let is_member = spare.member;
@@ -284,7 +286,8 @@ impl Pass<'_> {
         self.commit(reason, text).await
     }
 
-    /// The request that adds a new node to the cluster; `None` while the node has not started.
+    /// Builds the request that adds node `id` to the cluster. Returns `None` until the node
+    /// responds.
     fn add_request(&mut self, id: u64) -> Option<AddRequest> {
         if self.observed.node_status(id).is_none() {
             let objects = &self.observed.objects[&id];

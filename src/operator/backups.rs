@@ -68,9 +68,9 @@ pub(crate) struct Backups {
     /// The cluster that the running jobs belong to.
     cluster_id: String,
     shared: Arc<Shared>,
-    /// Since when the cache has had a cluster, as far as this process knows.
+    /// When this process first saw the cache's cluster running; `None` while it is not running.
     running_since_ms: Option<u64>,
-    /// Keeps the record in line with the spec, and copies the rules.
+    /// The task that updates the backup record from the spec, and saves the users and settings.
     upkeep: Activity,
     backup: Activity,
     /// The kind of the last backup job.
@@ -83,7 +83,7 @@ pub(crate) struct Backups {
     verifying_ms: u64,
 }
 
-/// One kind of task, and its failures.
+/// One kind of background task: the running instance, if any, and the backoff after failures.
 #[derive(Default)]
 struct Activity {
     slot: Slot,
@@ -95,8 +95,8 @@ impl Activity {
         self.slot.is_free() && !self.backoff.is_backing_off(now)
     }
 
-    /// Collects the result of a finished task, and reports a failure that is new. Returns whether
-    /// the task succeeded.
+    /// Collects the result of a finished task, and reports a failure unless it repeats the last
+    /// one. Returns whether the task succeeded, or `None` if no task has finished.
     async fn finish(
         &mut self,
         task: &TaskContext,
@@ -118,8 +118,9 @@ impl Activity {
 }
 
 impl Backups {
-    /// Starts what is due, and reports the state. `cluster` is `None` while the cache is stopped,
-    /// not yet created or being restored.
+    /// Starts the backup tasks that are due, and returns `status.backup` and the Archiving
+    /// condition. `cluster` is `None` while the cache is stopped, not yet created or being
+    /// restored.
     pub(crate) async fn reconcile(
         &mut self,
         ctx: &Arc<Context>,
@@ -128,7 +129,8 @@ impl Backups {
     ) -> (Option<BackupReport>, Archiving) {
         let task = self.task_context(ctx, cache);
 
-        // A pass that failed early has no cluster either, and must not interrupt a full backup.
+        // `cluster` is also `None` if this reconcile pass failed early. That must not abort a
+        // running full backup, so check the spec too.
         let is_stopped = cluster.is_none() && cache.spec.stopped == Some(true);
         let is_replaced = cluster.is_some_and(|cluster| cluster.id != self.cluster_id);
         if let Some(cluster) = cluster {
@@ -214,13 +216,13 @@ impl Backups {
         Ok(())
     }
 
-    /// Whether the cache has any full backup. Sends no request.
+    /// Whether the cache has any full backup. Sends no API request.
     pub(crate) fn exist(&self, ctx: &Context, cache: &Cache) -> bool {
         let stored = self.stored(ctx, cache);
         stored.is_some_and(|stored| stored.record.has_backups())
     }
 
-    /// The last log index of that cluster that is known to be archived. Sends no request.
+    /// The last log index of the cluster `cluster_id` known to be archived. Sends no API request.
     pub(crate) fn archived_to(
         &self,
         ctx: &Context,
@@ -232,8 +234,8 @@ impl Backups {
         Some(window.to_index)
     }
 
-    /// Finds the backup that replaces `cluster`. Stops the running jobs first and, if the cluster
-    /// has a primary, archives its log and copies its rules.
+    /// Finds the backup for an in-place restore of `cluster` to `point`. First stops the running
+    /// jobs and, if the cluster has a primary, archives its log and saves its users and settings.
     ///
     /// # Errors
     /// When no backup reaches `point`, or that cannot be checked now.
@@ -408,7 +410,8 @@ impl Backups {
     }
 }
 
-/// Brings the record in line with the spec, and copies the rules if they have changed.
+/// Updates the backup record from the spec, and saves the cluster's users, allow-list and settings
+/// if they have changed.
 async fn upkeep(task: TaskContext, cluster: Option<Cluster>) -> Result<(), Error> {
     let cache = &task.cache;
     let rules = match &cluster {

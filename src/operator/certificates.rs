@@ -27,17 +27,20 @@ const CA_NOTICE_S: i64 = 120;
 /// How long the previous CA stays published, until every node has the new certificate.
 const CA_LINGER_S: i64 = 600;
 
-/// The key of `NAME-keys` with the last value of the annotation that requests a renewal.
+/// The key in the Secret `NAME-keys` that stores the last value of the `renew-certificates`
+/// annotation.
 pub(crate) const RENEWAL: &str = "renewal";
 
 const CERT: &str = "tls.crt";
 const KEY: &str = "tls.key";
 const CA: &str = "ca.crt";
-/// The key with a digest of the certificate's subject, CA and renewal request.
+/// The Secret key that stores a digest of the certificate's subject, CA and renewal request. The
+/// certificate is reissued when this digest changes.
 const ISSUED_FOR: &str = "issued-for";
-/// The key with the time at which the certificate is renewed, in Unix seconds.
+/// The Secret key that stores when the certificate is due for renewal, in Unix seconds.
 const RENEW_AT: &str = "renew-at";
-/// The keys for a change of CA: the next CA, the previous one, and the end of the current phase.
+/// The Secret keys used during a CA rotation. They store the next CA, the previous CA, and the time
+/// at which the rotation's current phase ends.
 const NEXT_CA: &str = "next-ca.crt";
 const PREVIOUS_CA: &str = "previous-ca.crt";
 const PHASE_ENDS: &str = "ca-change-at";
@@ -76,8 +79,8 @@ pub(crate) fn ensure_authority(keys: &mut OwnSecret, cache: &str) -> anyhow::Res
     Ok(())
 }
 
-/// Puts a certificate of the cache's CA into `secret`, unless it has a current one for `subject`.
-/// True if that replaced an earlier one.
+/// Issues a certificate from the cache's CA into `secret`, unless the Secret already has a current
+/// one for `subject`. Returns true if an earlier certificate was replaced.
 fn issue(
     secret: &mut OwnSecret,
     keys: &OwnSecret,
@@ -149,7 +152,8 @@ impl UserCertificate {
     }
 }
 
-/// Announces `ca` if the server has another one. True once a certificate of `ca` may be served.
+/// Advances the rotation to `ca` in the server Secret, and returns whether a certificate signed by
+/// `ca` may be served yet. A new CA is first published to clients for `CA_NOTICE_S` seconds.
 fn may_serve(server: &mut OwnSecret, ca: &str, now: i64) -> bool {
     let has_ended = server
         .get(PHASE_ENDS)
@@ -220,7 +224,7 @@ impl Pass<'_> {
         all
     }
 
-    /// Issues the certificates of the nodes and the admin, and returns the admin's.
+    /// Issues any missing or outdated node and admin certificates. Returns the admin credentials.
     pub(crate) async fn ensure_peer_certificates(
         &mut self,
         keys: &OwnSecret,

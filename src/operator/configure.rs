@@ -120,7 +120,7 @@ impl Pass<'_> {
         secret.save(self.ctx, self.cache).await
     }
 
-    /// An admin session at the primary.
+    /// Opens an admin session to the primary.
     pub(crate) async fn session(&self) -> anyhow::Result<AdminSession> {
         let (cluster, id, address) = self.observed.primary_address()?;
         Ok(AdminSession::open(&cluster.credentials, address, id, CONNECT_TIMEOUT).await?)
@@ -141,7 +141,7 @@ impl Pass<'_> {
         words.extend(accepted.iter().map(|password| format!(">{password}")));
         let reply = self.session().await?.ask(&words).await;
         if let Value::Error(text) = reply.context("cannot set the password")? {
-            // The rest of the reply may quote an argument.
+            // Report only the error code, because the rest of the reply may quote a password.
             let code = text.split(' ').next().unwrap_or_default();
             bail!("cannot set the password: the primary replied {code}");
         }
@@ -216,7 +216,7 @@ impl Pass<'_> {
     }
 }
 
-/// None if the node does not know the setting.
+/// Reads a setting with `CONFIG GET`. Returns `None` if the node does not know the setting.
 async fn current_value(session: &mut AdminSession, name: &str) -> anyhow::Result<Option<String>> {
     let reply = session.ask(&["CONFIG", "GET", name]).await?;
     let pair = reply

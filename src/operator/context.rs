@@ -24,9 +24,9 @@ pub(crate) use crate::watches::Stores;
 use crate::watches::Wakes;
 use crate::{Options, limits};
 
-/// How often the memory of deleted caches is dropped, which stops their backups.
+/// How often the in-memory state of deleted caches is dropped, which aborts their backup tasks.
 const FORGET_INTERVAL: Duration = Duration::from_secs(1);
-/// The action of an ordinary event.
+/// The default value of the `action` field in the operator's Kubernetes events.
 const RECONCILE: &str = "Reconcile";
 /// How long the API server may take to accept an event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,7 +41,8 @@ pub(crate) struct Context {
     pub stores: Stores,
     pub metrics: Arc<Metrics>,
     wakes: Wakes,
-    /// By UID, so that a new cache inherits nothing from a deleted one of the same name.
+    /// The in-memory state of each cache. It is keyed by UID, so that a new cache inherits nothing
+    /// from a deleted one of the same name.
     memories: Mutex<HashMap<String, MemoryEntry>>,
 }
 
@@ -76,7 +77,7 @@ impl Context {
         }
     }
 
-    /// Requests a pass over a cache.
+    /// Triggers a reconcile pass over a cache.
     pub(crate) fn wake(&self, cache: &Cache) {
         // If the queue is full, the cache's next regular pass will do.
         let _ = self.wakes.try_send(ObjectRef::from_obj(cache));
@@ -109,7 +110,7 @@ impl Context {
         }
     }
 
-    /// The API of a kind in the cache's namespace.
+    /// Returns an API client for objects of kind `K` in the cache's namespace.
     pub(crate) fn api<K>(&self, cache: &Cache) -> Api<K>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
@@ -154,8 +155,8 @@ impl Context {
         self.event(cache, "Warning", reason, cause, text).await;
     }
 
-    /// kube's `Recorder` is not used, because it merges events that have the same reason and keeps
-    /// only the first text.
+    /// Creates a Kubernetes event about the cache. This avoids kube's `Recorder`, which merges
+    /// events that have the same reason and keeps only the first text.
     async fn event(&self, cache: &Cache, kind: &str, reason: &str, action: &str, mut text: String) {
         text.truncate(text.floor_char_boundary(limits::EVENT_LEN_MAX));
         let now = Timestamp::now();

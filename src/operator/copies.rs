@@ -23,7 +23,8 @@ impl Pass<'_> {
         !["", names(self.cache).namespace].contains(&self.state.namespace.as_str())
     }
 
-    /// Finds the cluster's namespace if the state is new, rebuilt, or from an earlier release.
+    /// Fills in `state.namespace`, the namespace in which the cluster was created. It is unset if
+    /// the state is new, was rebuilt, or was written by an earlier release.
     pub(crate) async fn locate_cluster(&mut self) -> anyhow::Result<()> {
         let names = names(self.cache);
         if self.state.cluster.is_empty() {
@@ -44,7 +45,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Recognizes a copy that an earlier release started, by the peers that its nodes connect to.
+    /// Detects a copied cache that an earlier release has already started: its nodes list peers in
+    /// another namespace. Recording that namespace marks the cache as a copy.
     pub(crate) fn note_foreign_peers(&mut self) {
         if self.observed.primary().is_some() {
             return;
@@ -63,7 +65,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Says why a copy is stopped, and how to start it.
+    /// Returns the message that explains why a copied cache is stopped and how to start it.
     pub(crate) fn copy_advice(&self) -> String {
         let state = &self.state;
         let data_nodes = self

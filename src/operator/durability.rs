@@ -11,7 +11,8 @@ use crate::context::now_s;
 use crate::observe::CONNECT_TIMEOUT;
 use crate::reconcile::Pass;
 
-/// The status has the lag in steps of this size, so that a steady load does not change it.
+/// The reported lag is rounded up to a multiple of this, so that a steady load does not keep
+/// changing the cache's status.
 const LAG_STEP_MS: u64 = 10;
 
 impl Pass<'_> {
@@ -34,8 +35,8 @@ impl Pass<'_> {
         })
     }
 
-    /// Call this for a cluster's first primary, which would report restored data as a loss in a
-    /// crash.
+    /// Marks all losses of asynchronous writes up to now as reported. Called when a cluster gets
+    /// its first primary, which would otherwise mistake the end of restored data for a crash.
     pub(crate) fn ignore_earlier_losses(&mut self) {
         self.state.reported_loss = AsyncLoss {
             term: self.endpoints.term,
@@ -43,13 +44,13 @@ impl Pass<'_> {
         };
     }
 
-    /// The loss that no event has reported yet.
+    /// Returns the primary's last loss of asynchronous writes, unless an event has reported it.
     pub(crate) fn new_loss(&self) -> Option<AsyncLoss> {
         let loss = self.observed.durability.as_ref()?.loss;
         loss.filter(|loss| self.state.has_served && *loss > self.state.reported_loss)
     }
 
-    /// Records the event for a loss.
+    /// Marks a loss of asynchronous writes as reported, and emits a warning event for it.
     pub(crate) async fn report_loss(
         &mut self,
         loss: AsyncLoss,
@@ -64,7 +65,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Reports a loss without a failover, as after the crash of a cache's only node.
+    /// Reports a loss of asynchronous writes that involved no failover, such as after the crash of
+    /// a cache's only node.
     pub(crate) async fn note_loss(&mut self) -> anyhow::Result<()> {
         let Some(loss) = self.new_loss() else {
             return Ok(());

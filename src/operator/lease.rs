@@ -21,10 +21,10 @@ use crate::Options;
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// How long the holder keeps working without a successful renewal.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
-/// The pause between two attempts, and the time that one may take.
+/// The pause between attempts to acquire or renew the Lease, and also the timeout of each attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// One replica's part in the election.
+/// This operator replica's state in the leader election.
 pub(crate) struct Election {
     api: Api<Lease>,
     identity: String,
@@ -75,7 +75,7 @@ impl Election {
         }
     }
 
-    /// Lets another replica take over at once.
+    /// Releases the Lease, so that another replica can take over without waiting for it to expire.
     pub(crate) async fn release(&mut self) {
         if self.renewed.take().is_none() {
             return;

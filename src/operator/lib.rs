@@ -63,7 +63,8 @@ pub struct Options {
     pub identity: String,
     /// The address of the probes and metrics.
     pub listen: SocketAddr,
-    /// Whether the cluster is OpenShift, which chooses the pods' user and guards EndpointSlices.
+    /// Whether the operator runs on OpenShift, which assigns the pods' user ID itself and requires
+    /// an extra permission to write EndpointSlices.
     pub openshift: bool,
     /// Whether a cache without `spec.networkPolicy` admits no clients.
     pub default_deny: bool,

@@ -75,9 +75,10 @@ pub(crate) struct MachinePin {
 }
 
 impl MachinePin {
-    /// The machine that a local volume is pinned to. Storage drivers use labels of their own, which
-    /// are recognized by naming the machine that the pod last ran on. A zonal volume has no pin,
-    /// because a zone without machines has not lost its disks.
+    /// Returns the machine that a local volume's node affinity pins it to. Besides the hostname
+    /// label, a storage driver's own label counts if its value is `last_machine`, where the pod
+    /// last ran. Returns `None` for a zonal volume, which survives even if its zone has no
+    /// machines.
     pub(crate) fn of(volume: &PersistentVolume, last_machine: &str) -> Option<MachinePin> {
         let required = volume
             .spec

@@ -41,12 +41,14 @@ pub(crate) struct Metrics {
 impl Metrics {
     /// A Kubernetes client whose requests are counted.
     pub(crate) async fn counting_client(&self) -> anyhow::Result<kube::Client> {
-        // The client uses the process's default provider, which may be installed already.
+        // The client needs a process-wide rustls crypto provider. Installing one fails harmlessly
+        // if there is one already.
         let _ = (*pontoon_net::tls::provider()).clone().install_default();
         let mut config = kube::Config::infer()
             .await
             .context("no Kubernetes configuration: run in a pod, or set KUBECONFIG")?;
-        // A refused eviction would be retried for minutes. Each pass has its own backoff.
+        // Disable the client's retries, which would repeat a refused eviction for minutes. A failed
+        // reconcile pass is retried with its own backoff.
         config.default_retry = false;
 
         let requests = self.api_requests.clone();
@@ -60,7 +62,7 @@ impl Metrics {
         Ok(ClientBuilder::try_from(config)?.with_layer(&count).build())
     }
 
-    /// Exports the conditions of a cache, or stops exporting them.
+    /// Sets a cache's gauges from its conditions, or removes the gauges if `status` is `None`.
     pub(crate) fn report(&self, names: Names<'_>, status: Option<&CacheStatus>) {
         let labels = [
             ("namespace", names.namespace.to_string()),

@@ -53,7 +53,7 @@ impl Pass<'_> {
         }
     }
 
-    /// A machine by its name.
+    /// Looks up a machine (a Kubernetes node) by name.
     pub(crate) fn machine(&self, name: &str) -> Option<Arc<Node>> {
         self.ctx.stores.machines.get(&ObjectRef::new(name))
     }
@@ -110,7 +110,7 @@ impl Pass<'_> {
     /// Works out which nodes have lost their data, and which differ from the spec.
     pub(crate) async fn diagnose_nodes(&mut self) -> anyhow::Result<()> {
         let volume = self.volume();
-        // The store needs as much space again while it compacts.
+        // A volume needs twice the size of the data, to leave room for the store's compactions.
         let needed_mib = self
             .observed
             .primary()
@@ -131,8 +131,9 @@ impl Pass<'_> {
                 objects.loss = objects.evident_loss(node.has_data());
             }
 
-            // Kubernetes removes the pods of a deleted machine, and the new pod cannot be
-            // scheduled.
+            // An unschedulable pod with a bound volume may mean that the volume's machine was
+            // deleted: Kubernetes removes that machine's pods, and their successors fit nowhere
+            // else.
             if objects.loss.is_none() && objects.is_bound() && objects.unschedulable().is_some() {
                 let pin = self.pin(&node, &objects).await?;
                 let deleted =
@@ -174,7 +175,7 @@ impl Pass<'_> {
         Ok(pin)
     }
 
-    /// Deletes the objects of nodes that have left the state.
+    /// Deletes the pods, claims and Secrets of nodes that are no longer in the recorded state.
     pub(crate) async fn remove_leftovers(&self) -> anyhow::Result<()> {
         let ctx = self.ctx;
         let cache = self.cache;
@@ -182,8 +183,8 @@ impl Pass<'_> {
 
         for pod in labelled(&ctx.stores.pods, cache) {
             if node_id(&*pod, cache).is_some_and(|id| state.node(id).is_none()) {
-                // The node is no longer a member, so it does no harm if it still runs on the
-                // unreachable machine.
+                // Force the deletion if the machine is down. The process may still run there, but
+                // that is harmless because the node is no longer a member.
                 let force = self.is_on_down_machine(&pod);
                 ctx.delete(cache, Kind::Pod, &pod.metadata, force).await?;
             }
@@ -207,7 +208,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Adopts a claim that is still needed, and marks it while it is a kept volume.
+    /// Adopts a claim that is still needed. The claim has the `KEPT` annotation for as long as it
+    /// is retained only as the volume of a cluster that a restore replaced.
     async fn keep_claim(&self, claim: &PersistentVolumeClaim, id: u64) -> anyhow::Result<()> {
         let kind = Kind::PersistentVolumeClaim;
         self.ctx.own(self.cache, kind, &claim.metadata).await?;
@@ -280,13 +282,15 @@ impl Pass<'_> {
         let is_stuck = !objects.is_running()
             && (objects.has_ended()
                 || !claim_is_usable
-                // A lost node's pod stays, because its exit code is the evidence.
+                // Keep the pod of a node that lost its data: its exit code proves the loss.
                 || objects.needs_restart && objects.loss.is_none()
                 || is_bound
                     && objects.unschedulable().is_some()
                     && objects.annotation(STRICT_SPREAD).is_some());
         let is_foreign = objects.annotation(slice::CLUSTER) != Some(&state.cluster);
-        // The planner restarts nothing without a primary, and the disruption budget may forbid it.
+        // An outdated pod that has long been unready is deleted here, as the new spec may fix it.
+        // The planner restarts nothing without a primary, and the disruption budget may block an
+        // eviction.
         let is_useless =
             self.observed.primary().is_none() || self.observed.node_status(node.id).is_none();
         let awaits_fix = objects.needs_restart

@@ -30,11 +30,13 @@ use crate::state::State;
 
 /// How long a node may take to accept a connection and report its status.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// For this long after a restart, a container is expected to exit as it did before.
+/// For this many seconds after a container restarts, its previous exit status still counts, because
+/// it is likely to fail in the same way again.
 const RESTART_GRACE_S: i64 = 15;
 /// How long a pod may be unready before it is recreated with a changed spec, which may fix it.
 const UNREADY_GRACE_S: i64 = 60;
-/// How long a node must be unreachable to count as such for the planner. A restart takes less.
+/// How long a node must be unreachable before the planner is told so. This is longer than an
+/// ordinary restart.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// A cluster and the status that its nodes reported in this pass.
@@ -155,7 +157,8 @@ impl NodeObjects {
             .condition("PodScheduled")
             .filter(|c| c.status == "False")?;
         let message = condition.message.as_deref().unwrap_or_default();
-        // The rest is about preemption, and changes from one attempt to the next.
+        // Drop the part of the message about preemption, which changes with each scheduling
+        // attempt.
         Some(
             message
                 .split(" preemption:")
@@ -183,7 +186,8 @@ impl NodeObjects {
             .is_some_and(|claim| claim.metadata.deletion_timestamp.is_some())
     }
 
-    /// How the container last exited, unless it has been running for a while since.
+    /// Returns the container's last exit status, unless it has since run for over
+    /// `RESTART_GRACE_S`.
     pub(crate) fn exit(&self) -> Option<&ContainerStateTerminated> {
         let container = self.container()?;
         let state = container.state.as_ref()?;
@@ -262,7 +266,7 @@ pub(crate) struct Observed {
     pub cluster: Option<Cluster>,
     /// The primary's durability mode, if it reported that in time.
     pub durability: Option<DurabilityStatus>,
-    /// The planner's view.
+    /// The observed state in the form that the planner takes as input.
     pub service: ServiceStatus,
 }
 
@@ -296,7 +300,8 @@ fn track_duration(
 }
 
 impl Observed {
-    /// Asks every running node for its status. `published_term` is that of the Service's primary.
+    /// Asks every running node for its status. `published_term` is the Raft term on the primary's
+    /// EndpointSlice; a node that claims to be the primary of an older term is not treated as one.
     pub(crate) async fn poll(
         &mut self,
         cluster: &str,
@@ -418,12 +423,13 @@ impl Observed {
             let node_status = self.node_status(id).filter(|_| !objects.is_terminating());
             let is_reached = self.primary().is_some() && member.is_some_and(|m| m.reachable);
             let is_unreachable = node_status.is_none() && !is_reached;
-            // A container that runs on a healthy machine is either loading, or will fail its
-            // liveness probe.
+            // A container that runs on a healthy machine does not count as down. Either it is
+            // loading its data, or it will fail its liveness probe and be restarted.
             let may_load =
                 objects.is_running() && !objects.machine_is_down && objects.exit().is_none();
             let is_down = is_unreachable && (!may_load || objects.is_terminating());
-            // A new node that is tied to an unusable machine would be waited for indefinitely.
+            // A new node that is tied to an unusable machine must eventually count as failed too.
+            // Otherwise the planner would wait for it indefinitely.
             let is_new = !node.has_data() || self.primary().is_some() && !voter;
             let is_stranded = is_new
                 && (objects.machine_is_down
@@ -436,7 +442,8 @@ impl Observed {
                 voter,
                 witness: node.witness,
                 running: objects.is_running(),
-                // Until a voter is ready, the disruption budget does not count on it either.
+                // A voter counts as responsive only once its pod is ready, to match the
+                // PodDisruptionBudget.
                 answers: node_status.is_some() && (objects.is_ready() || !voter),
                 silent: track_duration(&mut timers.unreachable_since, id, is_unreachable, now)
                     >= UNREACHABLE_AFTER,
@@ -462,8 +469,8 @@ impl Observed {
         };
     }
 
-    /// Marks one node for replacement that needs another volume, or that shares its machine while
-    /// one of `eligible` is free.
+    /// Marks at most one node for replacement: a node that needs a new volume, or that shares its
+    /// machine while one of the `eligible` machines is free.
     pub(crate) fn mark_move(&mut self, state: &State, plan: Plan, eligible: &[String]) {
         let nodes = &mut self.service.nodes;
         let objects = &self.objects;
@@ -471,8 +478,9 @@ impl Observed {
         let needs_move = |node: &NodeStatus| objects[&node.id].needs_move;
 
         if plan.nodes() == 1 {
-            // The planner replaces a single node that is outdated. Surplus nodes leave first,
-            // because it would try to restart them.
+            // In a one-node plan, the planner replaces a node that is marked as outdated. If there
+            // are surplus voters and none is up to date, wait for them to leave first: the planner
+            // would try to restart them, which does not change their volumes.
             let has_successor = voters().any(|node| !node.outdated && !needs_move(node));
             if voters().count() == 1 || has_successor {
                 nodes

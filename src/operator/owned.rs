@@ -42,7 +42,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The kinds that are watched without a Rust type.
+    /// The kinds that are watched as untyped `DynamicObject`s.
     pub(crate) const WATCHED: [Kind; 8] = [
         Kind::ConfigMap,
         Kind::EndpointSlice,
@@ -76,7 +76,7 @@ impl Kind {
 /// The content of a Secret.
 pub(crate) type Data = BTreeMap<String, String>;
 
-/// The metadata of an object of the cache.
+/// Builds the metadata (name, labels and owner reference) for an object that the cache owns.
 pub(crate) fn metadata(cache: &Cache, name: &str) -> Value {
     json!({
         "name": name,
@@ -107,13 +107,14 @@ pub(crate) fn data_of(secret: &core::Secret) -> Data {
     entries.map(|(key, v)| (key.clone(), text(v))).collect()
 }
 
-/// Whether an error only means that a watched copy was outdated, so that the next pass will do.
+/// Whether `error` is a 409 Conflict. That only means that the cached copy of an object was stale,
+/// so the next reconcile pass simply retries.
 pub(crate) fn is_conflict(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 409)
 }
 
-/// Whether `actual` has everything that `wanted` has. The API server and other controllers add
-/// fields of their own.
+/// Whether `actual` has every field of `wanted`, with the same value. Extra fields are ignored,
+/// because the API server and other controllers add their own.
 fn contains(actual: &Value, wanted: &Value) -> bool {
     match (actual, wanted) {
         (_, Value::Null) => true,
@@ -138,7 +139,8 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// The API server's own message, without the client's rendering of the whole response.
+/// Adds `context` to an API error, and keeps only the server's message instead of the whole
+/// response. A conflict keeps its type, so that [`is_conflict`] can recognize it.
 fn api_error(error: kube::Error, context: String) -> anyhow::Error {
     match &error {
         kube::Error::Api(status) if status.code != 409 => {
@@ -196,7 +198,7 @@ impl Context {
         object.map_err(|e| api_error(e, format!("cannot read the {kind:?} {name}")))
     }
 
-    /// The watched copy of an object of one of [`Kind::WATCHED`].
+    /// Returns an object from the watch's in-memory copy. `kind` must be in [`Kind::WATCHED`].
     pub(crate) fn watched(
         &self,
         cache: &Cache,
@@ -207,7 +209,8 @@ impl Context {
         self.stores.others[&kind].get(&key)
     }
 
-    /// An object of the cache, of one of [`Kind::WATCHED`].
+    /// Returns an object from the watch, or else from the API server, and checks that it belongs to
+    /// the cache. `kind` must be in [`Kind::WATCHED`].
     pub(crate) async fn get(
         &self,
         cache: &Cache,
@@ -288,8 +291,8 @@ impl Context {
         }
     }
 
-    /// Deletes this very object, not a later one of the same name. With `force`, a pod is removed
-    /// without waiting for its machine.
+    /// Deletes the object with the UID in `meta`, and never a newer object of the same name. With
+    /// `force`, a pod is removed without waiting for its kubelet to confirm that it has stopped.
     pub(crate) async fn delete(
         &self,
         cache: &Cache,
@@ -339,7 +342,7 @@ impl Context {
         }
     }
 
-    /// A Secret of the cache. It is empty if it does not exist yet.
+    /// Reads one of the cache's own Secrets. Returns an empty one if it does not exist yet.
     pub(crate) async fn own_secret(&self, cache: &Cache, name: &str) -> anyhow::Result<OwnSecret> {
         let key = ObjectRef::new(name).within(names(cache).namespace);
         let secret = match self.stores.secrets.get(&key) {

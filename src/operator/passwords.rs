@@ -19,17 +19,17 @@ const KEY: &str = "passwords.json";
 pub(crate) struct Passwords {
     /// The password that clients are given.
     pub published: String,
-    /// The password that they will be given once the cluster accepts it.
+    /// A new password, which is published once the cluster accepts it.
     pending: Option<String>,
     /// Earlier passwords with their expiry in Unix seconds, oldest first.
     previous: Vec<(String, i64)>,
     /// The last value of the annotation that requests a rotation.
     rotation: String,
-    /// The cluster that accepts the published and the previous passwords, and no others.
+    /// The ID of the cluster that has been configured to accept exactly `published` and `previous`.
     applied_to: String,
 }
 
-/// The password in a user's Secret.
+/// Reads and validates the password in the Secret that `spec.passwordSecret` names.
 pub(crate) fn from_secret(data: &Data) -> anyhow::Result<String> {
     let text = data.get("password").context("it has no key password")?;
     // Strip the byte order mark and the line ending that editors and `echo` add.
@@ -54,8 +54,8 @@ impl Passwords {
         keys.set(KEY, serde_json::json!(self));
     }
 
-    /// Notes the password that the user chose or, without one, generates one when `rotation` has a
-    /// new value.
+    /// Requests a change to the password `chosen` by the user. Without one, generates a password if
+    /// there is none yet, or if the rotation annotation has a new value.
     pub(crate) fn request(&mut self, chosen: Option<String>, rotation: Option<&String>) {
         let rotates = rotation.is_some_and(|rotation| *rotation != self.rotation);
         self.rotation = rotation.unwrap_or(&self.rotation).clone();
@@ -77,8 +77,8 @@ impl Passwords {
         self.pending.is_some()
     }
 
-    /// The next step, if one is due: the passwords that `cluster` must accept, and the record to
-    /// keep once it does.
+    /// Returns the passwords that `cluster` must accept now, and the state to record once it does.
+    /// Returns `None` if the cluster's passwords are up to date.
     pub(crate) fn next(
         &self,
         cluster: &str,

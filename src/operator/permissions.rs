@@ -56,7 +56,8 @@ impl Pass<'_> {
     fn role_binding(&self) -> Value {
         let names = names(self.cache);
 
-        // After a change of the account, the nodes keep the previous one until they restart.
+        // Also bind the accounts of the existing pods. After `spec.serviceAccountName` changes,
+        // they use the previous account until they are recreated.
         let pods = labelled(&self.ctx.stores.pods, self.cache);
         let in_use = pods
             .iter()

@@ -22,14 +22,14 @@ use crate::state::{NAMESPACE, NodeRecord, State, VOLUME};
 
 /// The annotation of a pod that may not share a machine while another one is free.
 pub(crate) const STRICT_SPREAD: &str = "pontoon.dev/strict-spread";
-/// The annotation of a pod with its memory limit in MiB.
+/// The pod annotation that records the pod's memory limit in MiB.
 pub(crate) const MEMORY: &str = "pontoon.dev/memory-mib";
-/// A witness holds no data.
+/// The memory limit of a witness. It is small and fixed, because a witness holds no data set.
 const WITNESS_MEMORY_MIB: u64 = 256;
-/// The memory request of a verification. Its limit is a node's memory, which only huge elements
-/// need.
+/// The memory request of a verification pod. The pod's memory limit is that of a data node, but
+/// only data with very large elements needs that much.
 const VERIFY_MEMORY_MIB: u64 = 512;
-/// The user and group of the image.
+/// The user ID and group ID that the Pontoon image runs as.
 const USER: u32 = 10001;
 
 fn size(cache: &Cache) -> Size {
@@ -111,8 +111,8 @@ fn secret(name: &str) -> Value {
     json!({ "secret": { "secretName": name, "defaultMode": 0o440 } })
 }
 
-/// One key of a Secret, or all of them. The Secret is needed only for a restore, so the pod must
-/// still start after it has been deleted.
+/// Builds an optional volume with one `key` of a Secret, or with all its keys. A node needs the
+/// Secret only for a restore, so its pod must still start after the Secret has been deleted.
 fn optional_secret(name: &str, key: Option<&str>) -> Value {
     let mut volume = secret(name);
     volume["secret"]["optional"] = json!(true);
@@ -171,9 +171,11 @@ pub(crate) fn verification(
     let mut spec = common_spec(options, cache, "verify", size(cache).memory_mib);
 
     let requests = &mut spec["containers"][0]["resources"]["requests"];
-    // The temporary files hold the backup, and the names of its collections a second time.
+    // Request twice the backup's size: verification writes the backup to temporary files, plus a
+    // second copy of the key names of its collections.
     requests["ephemeral-storage"] = json!(format!("{}Mi", (backup_len >> 20) * 2 + 64));
-    // Another release may load the whole backup into memory.
+    // Lower the memory request only if the pod runs the operator's own release. Another release may
+    // load the whole backup into memory.
     if cache.spec.version.iter().all(|tag| *tag == options.tag) {
         let memory_mib = VERIFY_MEMORY_MIB.min(size(cache).memory_mib);
         requests["memory"] = json!(format!("{memory_mib}Mi"));
@@ -224,7 +226,7 @@ impl Template<'_> {
         metadata
     }
 
-    /// The node's claim.
+    /// Builds the node's PersistentVolumeClaim.
     pub(crate) fn claim(&self) -> Value {
         let volume = &self.node.volume;
         let mut metadata = self.metadata();
@@ -283,19 +285,21 @@ impl Template<'_> {
         pod
     }
 
-    /// Differs from a running pod's digest if that pod must be restarted.
+    /// Returns a digest of the pod's desired configuration. A running pod with a different digest
+    /// must be restarted.
     pub(crate) fn digest(&self) -> String {
         let spec = &self.cache.spec;
         let mut parts = vec![self.stable_spec(), json!(self.state.restart)];
-        // Left out while unused, so that the pods of earlier releases keep their digest.
+        // Include these two fields only if set, so that pods of earlier releases keep their digest.
         if spec.pod_annotations.is_some() || spec.pod_labels.is_some() {
             parts.push(json!([spec.pod_annotations, spec.pod_labels]));
         }
         owned::digest(&json!(parts))
     }
 
-    /// The node's pod. With `strict`, it stays pending rather than share a machine while another is
-    /// free. That suits a new volume only: an existing one may be tied to a shared machine.
+    /// Builds the node's pod. With `strict`, the pod stays pending rather than share a machine with
+    /// another node while some machine has none. Use `strict` only with a new volume, because an
+    /// existing volume may be tied to a shared machine.
     pub(crate) fn pod(&self, strict: bool) -> Value {
         let names = names(self.cache);
         let mut spec = self.stable_spec();
@@ -330,9 +334,11 @@ impl Template<'_> {
         metadata["labels"][label::ROLE] = json!("unknown");
         metadata["annotations"][DIGEST] = json!(self.digest());
         metadata["annotations"][MEMORY] = json!(self.memory_mib().to_string());
-        // The operator recreates the pod, and the disruption budget protects the majority.
+        // Eviction is safe: the operator recreates the pod, and the disruption budget protects the
+        // majority.
         metadata["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] = json!("true");
-        // The user's ServiceAccount may turn this off, and the node needs it for its slices.
+        // Always mount the API token, even if the user's ServiceAccount disables that by default.
+        // The node needs the token to write its EndpointSlices.
         spec["automountServiceAccountToken"] = json!(true);
         decorate(&mut metadata, self.cache);
         json!({ "metadata": metadata, "spec": spec })

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A watch resumes without an event, so it counts as working once it has not failed for longer than
-/// the delay between its attempts.
+/// A watch counts as recovered once it has not failed for this long, because a resumed watch emits
+/// no event. This must be longer than the delay between the watch's retries.
 const RECOVERED_AFTER: Duration = Duration::from_secs(75);
 
 #[derive(Default)]
 struct Health {
     has_listed: bool,
-    /// The failures since the last event. A single one is routine.
+    /// Number of failures since the watch's last event. A single failure is routine.
     failures: u32,
     failed_at: Option<Instant>,
 }
@@ -33,12 +33,12 @@ impl Health {
 pub(crate) struct Readiness(Mutex<BTreeMap<String, Health>>);
 
 impl Readiness {
-    /// The watch has started to list its objects.
+    /// Records that the watch of `kind` has started to list its objects.
     pub(crate) fn note_listing(&self, kind: &str) {
         self.0.lock().insert(kind.into(), Health::default());
     }
 
-    /// The watch has listed its objects or has seen a change.
+    /// Records that the watch of `kind` has listed its objects or has seen a change.
     pub(crate) fn note_current(&self, kind: &str) {
         let health = Health {
             has_listed: true,

@@ -35,20 +35,22 @@ use crate::services::Endpoints;
 use crate::state::{State, Stored, Volume};
 use crate::{limits, nodes};
 
-/// The time between passes while a step is in progress, while nodes run, and otherwise. Changes to
-/// the cache's objects, which include every failover, cause a pass at once.
+/// The time between reconcile passes while a step is in progress. Regardless of these intervals, a
+/// change to the cache's objects, which every failover causes, triggers a pass at once.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between reconcile passes while nodes are running or a problem is reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between reconcile passes over a cache without running nodes or problems.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The in-memory state of a cache between passes. Losing it only costs time.
 #[derive(Default)]
 pub(crate) struct Memory {
-    /// The state as last read or written, which is newer than the watched copy.
+    /// The state ConfigMap as last read or written, which may be newer than the watch's copy.
     stored: Option<Stored>,
-    /// The passes that have failed in a row.
+    /// Number of consecutive reconcile passes that have failed.
     failures: u32,
-    /// Whether the API server refused a pod or a claim in the last pass, as for a quota.
+    /// Whether the API server refused a pod or a claim in the last pass, for example over a quota.
     is_refused: bool,
     /// Whether a pass has seen the nodes since the operator started.
     has_observed: bool,
@@ -77,9 +79,9 @@ pub(crate) struct Pass<'a> {
     pub observed: Observed,
     /// The password and the settings have been applied to the current cluster.
     pub is_configured: bool,
-    /// The step in progress.
+    /// A description of the step in progress, for the cache's status.
     pub doing: Option<String>,
-    /// That step needs another pass soon.
+    /// Whether the next pass should run soon, to continue the step in progress.
     pub is_busy: bool,
     /// The problems that need a user's attention.
     pub problems: Vec<String>,
@@ -220,7 +222,8 @@ impl Pass<'_> {
 
     fn interval(&self) -> Duration {
         let running = || self.observed.objects.iter().filter(|(_, p)| p.is_running());
-        // A node that starts or is elected changes no object until it is ready.
+        // Poll often while a node is starting: until it is ready, no object changes to trigger a
+        // pass.
         let is_starting = running().any(|(_, p)| !p.is_ready() && !p.machine_is_down)
             && self.observed.primary().is_some();
         if self.is_busy || is_starting {
@@ -252,7 +255,8 @@ impl Pass<'_> {
 
     /// Writes the state, if it has changed.
     pub(crate) async fn save(&mut self) -> anyhow::Result<()> {
-        // If this fails or is interrupted, the next pass reads what was really written.
+        // Take the cached copy out, so that if the write fails or is interrupted, the next pass
+        // reads the ConfigMap again.
         let mut stored = self
             .memory
             .stored
@@ -263,7 +267,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Reads the state, or creates the initial one. False while a new cache waits for its backup.
+    /// Reads the recorded state, or creates the initial one. Returns false while a new cache is
+    /// waiting for the backup that `spec.restore` selects.
     async fn load(&mut self) -> anyhow::Result<bool> {
         let ctx = self.ctx;
         let cache = self.cache;
@@ -320,8 +325,9 @@ impl Pass<'_> {
         let was_watching = std::mem::replace(&mut self.memory.has_observed, true);
         let primary = self.observed.primary().map(|status| status.id);
         if !self.state.has_served {
-            // Only the slice tells what a restore reached, and it also proves that the cluster
-            // served if its nodes are gone by now.
+            // Take the first primary from the EndpointSlice, not from the nodes. Only the slice has
+            // the point that a restore reached, and it proves that the cluster served even if the
+            // nodes have since failed.
             let Some(id) = self.endpoints.primary else {
                 return Ok(());
             };
@@ -346,7 +352,8 @@ impl Pass<'_> {
             return Ok(());
         };
 
-        // Volumes that were found with a rebuilt state are no longer needed.
+        // A state that was rebuilt from the claims may list an older cluster's volumes. They are no
+        // longer needed now that this cluster has a primary.
         self.state.previous = None;
         let Some(old) = self.state.primary.replace(new) else {
             return self
@@ -360,7 +367,7 @@ impl Pass<'_> {
         let was_requested = self.memory.history.switching_from.take() == Some(old);
         let looks_planned =
             was_requested || was_watching && node_status.is_some() && !has_restarted;
-        // A switchover loses nothing, so a loss proves that this was not one.
+        // A switchover loses no asynchronous writes, so a loss proves that this was a failover.
         let loss = self.new_loss();
         if looks_planned && loss.is_none() {
             let text = format!("switchover from node {old} to node {new}");
@@ -399,7 +406,8 @@ impl Pass<'_> {
             if has_log && self.state.has_served {
                 node.origin = Origin::Existing;
             }
-            // A size or class that could not be provided can still be corrected.
+            // Until a new node's claim is bound, its volume follows the spec. The user can thus
+            // correct a size or storage class that cannot be provisioned.
             if !node.has_data() && !objects.is_bound() {
                 node.volume = volume.clone();
             }

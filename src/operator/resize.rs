@@ -8,7 +8,8 @@ use pontoon_config::{MAXMEMORY_PERCENT, maxmemory};
 use crate::pods::MEMORY;
 use crate::reconcile::Pass;
 
-/// The need is rounded up to this fraction of the memory, so that few writes change the state.
+/// `State::needed_mib` is rounded up to a multiple of 1/`STEPS` of the node's memory, so that small
+/// changes in the data size do not rewrite the state ConfigMap.
 const STEPS: u64 = 16;
 
 fn fits(memory_mib: u64, bytes: u64) -> bool {
@@ -36,7 +37,7 @@ impl Pass<'_> {
             Some(primary) if wanted >= needed || fits(wanted, primary.used_memory) => wanted,
             Some(_) => self.state.memory_mib,
             None if is_blocked => wanted.max(needed).min(self.state.memory_mib),
-            // The data may have grown since it was last seen, so the next primary decides.
+            // Wait for a primary before shrinking: the data may have grown since it was measured.
             None => return,
         };
 
@@ -60,7 +61,8 @@ impl Pass<'_> {
             .and_then(|mib| mib.parse().ok())
             .unwrap_or(self.state.memory_mib);
 
-        // A full cache may be slightly over its limit, and still fits the memory that it has.
+        // If no smaller size fits, use the current one, even if a full cache is slightly over its
+        // limit.
         let mut sizes = (1..STEPS).map(|step| current * step / STEPS);
         self.state.needed_mib = sizes
             .find(|size| fits(*size, primary.used_memory))

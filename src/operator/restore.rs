@@ -38,7 +38,8 @@ fn describe(restore: &Restore) -> String {
 }
 
 impl Pass<'_> {
-    /// Gives a new cache its first node, which restores `from`. False while it has to wait.
+    /// Adds a new cache's first node, which restores the backup `from`. Returns false if that
+    /// backup is not available yet.
     pub(crate) async fn create_from(&mut self, from: &RestoreFrom) -> anyhow::Result<bool> {
         let restore = match backups::source_of(self.ctx, self.cache, from).await {
             Ok(restore) => restore,
@@ -63,7 +64,8 @@ impl Pass<'_> {
         Ok(true)
     }
 
-    /// The request in the spec, if it is for the current cluster and has not failed.
+    /// Returns `spec.restoreInPlace` if it is due: it names the current cluster, it has not already
+    /// failed, and the cache is not stopped.
     pub(crate) fn restore_request(&self) -> Option<&RestoreInPlace> {
         let request = self.cache.spec.restore_in_place.as_ref()?;
         let is_due = request.cluster_id == self.state.cluster
@@ -140,7 +142,8 @@ impl Pass<'_> {
             is_requested: request.is_some(),
         };
         let losses = self.losses();
-        // A restore that replaces an unfinished one must not drop the volumes from before both.
+        // If an earlier restore is still unfinished, keep the volumes of the original cluster,
+        // which that restore was replacing.
         if let Some(earlier) = self.state.previous.take() {
             previous = earlier;
         }
@@ -183,8 +186,9 @@ impl Pass<'_> {
         self.commit(reason::RESTORING, text).await
     }
 
-    /// Keeps the volume with the longest log, unless the archive has all of that. Returns a remark
-    /// for the event.
+    /// Before a restore, retains the volume with the longest log for the grace period, unless that
+    /// log is fully archived. If a volume is retained, returns text to append to the restore's
+    /// event.
     fn keep_unarchived_volume(&mut self) -> Option<String> {
         let cluster = self.state.cluster.clone();
         let intact = self
@@ -240,8 +244,9 @@ impl Pass<'_> {
         kept.drain(..kept.len().saturating_sub(KEPT_VOLUMES_MAX));
     }
 
-    /// The survivor of a cluster with two voters, as during the replacement of a single node. Each
-    /// commit needed both, so it has every committed write.
+    /// Returns the surviving node if a two-voter cluster has lost the other, as can happen while a
+    /// single node is being replaced. Every commit needed both voters, so the survivor has all
+    /// committed writes.
     pub(crate) fn complete_survivor(&self) -> Option<u64> {
         let voters = self.observed.service.nodes.iter().filter(|node| node.voter);
         let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|node| node.lost);
@@ -255,7 +260,8 @@ impl Pass<'_> {
     }
 
     async fn warn_of_failure(&self, text: String) {
-        // Alerts that were written for earlier releases know only the second reason.
+        // Emit the event under both reasons: alerts written for earlier releases match only
+        // `Problem`.
         for reason in [reason::RESTORE_FAILED, reason::PROBLEM] {
             self.ctx.warn(self.cache, reason, text.clone()).await;
         }
@@ -325,9 +331,10 @@ impl Pass<'_> {
         format!("restored{index}{time}; later writes are not included{expired}")
     }
 
-    /// Returns to the previous cluster if a requested restore has failed, or was withdrawn while it
-    /// could not start. Any other restore has nothing to return to, and Kubernetes keeps retrying
-    /// its pod. True if the state changed.
+    /// Rolls back to the previous cluster if a restore that the user requested has failed, or was
+    /// removed from the spec while its pod could not start. Returns whether it rolled back.
+    ///
+    /// Other restores have no cluster to roll back to, so Kubernetes keeps retrying their pod.
     pub(crate) async fn undo_failed_restore(&mut self) -> anyhow::Result<bool> {
         if !self.state.is_restoring() {
             return Ok(false);
@@ -338,7 +345,8 @@ impl Pass<'_> {
             |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
         let is_withdrawn = request.is_none() && self.state.previous.iter().any(|p| p.is_requested);
         let is_recovery = self.state.nodes.iter().any(NodeRecord::has_data);
-        // A recovery may already have changed its volume, which matters if that is to serve again.
+        // A request can be withdrawn only if it uses none of the previous cluster's volumes,
+        // because a recovery may already have modified the volume that it runs on.
         let is_separate = !is_recovery
             || self
                 .state

@@ -21,8 +21,9 @@ use crate::reconcile::Pass;
 /// The observed state of the Services and their slices.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Endpoints {
-    /// The addresses of the two load balancers.
+    /// The address of the primary Service's load balancer.
     pub external: Option<String>,
+    /// The address of the replica Service's load balancer.
     pub external_replica: Option<String>,
     /// The node that the Service routes to, once the cluster has had a primary.
     pub primary: Option<u64>,
@@ -68,7 +69,7 @@ impl Pass<'_> {
             "metadata": metadata(cache, &names.nodes()),
             "spec": {
                 "clusterIP": "None",
-                // A node becomes ready only after the others have reached it.
+                // Peers must resolve a node's name before it is ready, or it could never catch up.
                 "publishNotReadyAddresses": true,
                 "selector": { label::CACHE: names.cache },
                 "ports": [client, port("peer", names::PEER_PORT)],
@@ -99,7 +100,8 @@ impl Pass<'_> {
         })
     }
 
-    /// A Service without a selector, exposed as the spec says.
+    /// Creates or updates the primary or replica Service, as `spec.service` describes it. The
+    /// Service has no selector, because the primary node writes its EndpointSlice.
     async fn exposed_service(
         &mut self,
         name: &str,
@@ -162,7 +164,8 @@ impl Pass<'_> {
                 return self.drop_stale_endpoints(&current).await.map(|()| current);
             }
 
-            // Adopting a copied slice has just changed its version.
+            // If the slice had no owner, `get` has just adopted it, which changed its
+            // resourceVersion. Read the slice again.
             let adopted = if current.owner_references().is_empty() {
                 ctx.fetch(cache, Kind::EndpointSlice, &name).await?
             } else {
@@ -174,7 +177,8 @@ impl Pass<'_> {
 
         metadata["labels"]["kubernetes.io/service-name"] = json!(name);
         metadata["labels"]["endpointslice.kubernetes.io/managed-by"] = json!("pontoon.dev");
-        // A copy of the slice would send the copy's clients to these pods.
+        // Keep the slice out of Velero backups. Restored elsewhere, it would route the clients of
+        // the copied cache to this cache's pods.
         metadata["labels"]["velero.io/exclude-from-backup"] = json!("true");
         // A term above 0 keeps a pod with an empty volume from creating the cluster again.
         let term = if self.state.has_served { "1" } else { "0" };
@@ -190,7 +194,8 @@ impl Pass<'_> {
         Ok(Arc::new(created))
     }
 
-    /// Whether a slice was written for other pods. Its term may then be beyond the nodes' own.
+    /// Whether a slice was copied from another cache, and so was written for other pods. Its term
+    /// may then be higher than that of this cache's nodes, which could not overwrite it.
     fn is_copied_slice(&self, slice: &DynamicObject) -> bool {
         let address = slice.data["endpoints"][0]["addresses"][0].as_str();
         let is_own = |address: &str| {
@@ -205,8 +210,8 @@ impl Pass<'_> {
             || is_adopted && self.state.has_served && !address.is_some_and(is_own)
     }
 
-    /// Removes the addresses of pods that are gone, which may pass to somebody else's pods. No node
-    /// does that while there is no primary.
+    /// Removes the endpoints of deleted pods from a slice, because unrelated pods may reuse their
+    /// IP addresses. The primary normally does this, but there may be no primary.
     async fn drop_stale_endpoints(&self, slice: &DynamicObject) -> anyhow::Result<()> {
         let listed = slice.data["endpoints"]
             .as_array()
@@ -230,7 +235,8 @@ impl Pass<'_> {
             .await
     }
 
-    /// One budget for all voters. A node counts from the moment that it could be promoted.
+    /// Creates or updates the PodDisruptionBudget that protects the majority of voters. A new node
+    /// counts as soon as it responds, because it could then be promoted to voter.
     pub(crate) async fn ensure_budget(&self) -> anyhow::Result<()> {
         let names = names(self.cache);
         let counts = |id: u64, has_data: bool| {

@@ -26,11 +26,11 @@ use crate::owned::{self, Kind};
 
 const VERSION: u32 = 1;
 const KEY: &str = "state.json";
-/// The annotation of a claim that holds its [`Volume`], as JSON.
+/// The annotation on a PersistentVolumeClaim that stores its [`Volume`] as JSON.
 pub(crate) const VOLUME: &str = "pontoon.dev/volume";
-/// The annotation of a claim with [`State::namespace`].
+/// The annotation on a PersistentVolumeClaim that stores [`State::namespace`].
 pub(crate) const NAMESPACE: &str = "pontoon.dev/namespace";
-/// The annotation of the claim of a [`KeptVolume`], which holds that as JSON.
+/// The annotation on a claim that is retained after a restore. It stores a [`KeptVolume`] as JSON.
 pub(crate) const KEPT: &str = "pontoon.dev/kept";
 
 /// The recorded state of a cache.
@@ -44,16 +44,19 @@ pub(crate) struct State {
     pub has_served: bool,
     /// The last primary that was seen.
     pub primary: Option<u64>,
-    /// Losses of asynchronous writes up to this one need no further event.
+    /// The last loss of asynchronous writes that was reported. Only a later loss causes an event.
     pub reported_loss: AsyncLoss,
     pub nodes: Vec<NodeRecord>,
     last_id: u64,
     pub stopped: bool,
-    /// The memory of a data node. It lags behind the spec while the data would not fit.
+    /// The memory limit of a data node. A lower limit in the spec is adopted only once the data
+    /// fits.
     pub memory_mib: u64,
-    /// The least memory that held the data when a primary was last seen; 0 if that is unknown.
+    /// The smallest memory limit that would fit the data, as last measured on a primary; 0 if
+    /// unknown.
     pub needed_mib: u64,
-    /// The namespace that the cluster's nodes have their addresses in.
+    /// The namespace in the addresses of the cluster's nodes. If it differs from the cache's own
+    /// namespace, the cache is a copy.
     pub namespace: String,
     /// Volumes of replaced clusters whose log is not completely in the archive, oldest first.
     pub kept: Vec<KeptVolume>,
@@ -64,7 +67,7 @@ pub(crate) struct State {
     pub previous: Option<Previous>,
     /// The last restore.
     pub restore: Option<RestoreReport>,
-    /// A request that failed and is not tried again.
+    /// The value of `spec.restoreInPlace` that failed. It is not retried until the user changes it.
     pub failed_request: Option<RestoreInPlace>,
     /// The cluster that `settings` were applied to.
     pub configured: String,
@@ -94,7 +97,7 @@ pub(crate) struct Volume {
     pub storage_class: Option<String>,
 }
 
-/// A cluster that is being replaced.
+/// A cluster that a restore in progress is replacing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Previous {
@@ -103,7 +106,8 @@ pub(crate) struct Previous {
     /// Its [`State::namespace`].
     #[serde(default)]
     pub namespace: String,
-    /// Whether the spec asked for the restore, so that it can also withdraw it.
+    /// Whether `spec.restoreInPlace` requested the restore. If so, removing that field can cancel
+    /// it.
     #[serde(default)]
     pub is_requested: bool,
 }

@@ -27,13 +27,13 @@ use crate::machines::ZONE;
 use crate::pods::MEMORY;
 use crate::reconcile::Pass;
 
-/// The least time between two writes that differ only in lag.
+/// The minimum time between two status updates that differ only in the reported lag.
 const LAG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long a cache may be without a primary before it is reported as down.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
 
-/// The reason of the conditions of a cache whose spec cannot be read.
+/// The `reason` in a cache's conditions when its spec cannot be deserialized.
 const INVALID_SPEC: &str = "InvalidSpec";
 
 /// Whether a condition holds, its reason and its message.
@@ -94,7 +94,7 @@ impl Pass<'_> {
         }
 
         let patch = json!({ "metadata": { "uid": cache.uid() }, "status": status });
-        // The reply contains the spec, which may be unreadable.
+        // Use the untyped API: the reply contains the spec, which may fail to deserialize.
         let kind = ApiResource::erase::<Cache>(&());
         let api = Api::<DynamicObject>::namespaced_with(
             ctx.client.clone(),
@@ -124,14 +124,15 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// An outage lasts until the cache serves or is stopped, so it includes a restore that ends it.
+    /// Returns the start time of the current outage, if there is one. An outage lasts until the
+    /// cache is ready or stopped, so it includes the time spent on a restore.
     fn down_since(&mut self, old: &CacheStatus, new: &CacheStatus) -> Option<String> {
         if new.is(condition::READY) || new.phase == "Stopped" {
             self.memory.ready_at = new.is(condition::READY).then(Timestamp::now);
             return None;
         }
 
-        // A new cache may need a second election before it is ready.
+        // Going from Starting to Down is no outage: a new cache may need a second election.
         let has_started = new.phase == "Down" && old.phase != "Starting";
         let start = self.memory.ready_at.unwrap_or_else(Timestamp::now);
         old.down_since

@@ -41,7 +41,7 @@ pub(crate) struct Stores {
     pub pods: Store<Pod>,
     pub claims: Store<PersistentVolumeClaim>,
     pub secrets: Store<Secret>,
-    /// The kinds that the operator only compares with what it wants.
+    /// The objects of the kinds in [`Kind::WATCHED`], stored untyped.
     pub others: HashMap<Kind, Store<DynamicObject>>,
 }
 
@@ -82,8 +82,8 @@ pub(crate) async fn start(
         others: HashMap::new(),
     };
 
-    // The caches come last: until they are listed, nothing is woken and no watch waits for the
-    // controller.
+    // The watch of the `Cache` resources is started last. Until then the other watches have no
+    // cache to wake, so they cannot block on the queue of the controller, which is not running yet.
     let machine_changed = |old: Option<&Node>, new: &Node| match old {
         Some(old) if machines::same(old, new) => Affected::None,
         _ => Affected::All,
@@ -130,7 +130,7 @@ pub(crate) async fn start(
         watch.spawn(api, &ours, (writer, resource), identity, owner);
     }
 
-    // A writer is dropped only when the runtime shuts down.
+    // These waits fail only if a store's writer is dropped, which happens only at shutdown.
     let _ = stores.machines.wait_until_ready().await;
     let _ = stores.pods.wait_until_ready().await;
     let _ = stores.claims.wait_until_ready().await;
@@ -162,7 +162,8 @@ fn untyped(client: &Client, namespace: Option<&str>, kind: &ApiResource) -> Api<
     }
 }
 
-/// Never fails, because one unreadable resource would otherwise stop the watch of all.
+/// Converts an untyped object into a `Cache`. An invalid spec is recorded in `spec.unreadable`
+/// instead of causing an error, which would stop the watch for all caches.
 fn decode(mut object: DynamicObject) -> Cache {
     let spec = serde_path_to_error::deserialize(object.data["spec"].take());
     let spec = spec.unwrap_or_else(|error| CacheSpec {
@@ -186,7 +187,8 @@ fn owner<K: Resource>(_: Option<&K>, object: &K) -> Affected {
     }
 }
 
-/// A cache, if a user has changed it.
+/// Returns the cache as affected if it is new or its spec or annotations changed. A change to its
+/// status alone is ignored.
 fn edited(old: Option<&Cache>, new: &Cache) -> Affected {
     let is_same = old.is_some_and(|old| {
         (old.uid(), old.metadata.generation) == (new.uid(), new.metadata.generation)

@@ -21,13 +21,13 @@ use pontoon_kube::names::PEER_PORT;
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::{BoxFuture, Dial, Handshake, Listen, Protocol, Stream};
 
-/// How long a connection waits for the first address of a node.
+/// How long a connection attempt waits for an address if none is known for the node yet.
 const FIRST_ADDRESS_TIMEOUT: Duration = Duration::from_millis(400);
 /// The minimum time between two lookups of one node.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
-/// Unanswered lookups of one node, each of which blocks a thread. At the limit, none is started.
+/// Maximum number of DNS lookups in progress for one node. Each lookup blocks a thread.
 const LOOKUPS_MAX: usize = 8;
-/// Nodes that are remembered. At the limit, the oldest node is forgotten.
+/// Maximum number of nodes in the address book. When it is full, the lowest node ID is evicted.
 const PEERS_MAX: usize = 64;
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ struct Peer {
     verified: Option<IpAddr>,
     /// The last answer from DNS.
     resolved: Option<IpAddr>,
-    /// The source of the last connection from the node.
+    /// The source address of the last incoming connection from the node.
     source: Option<IpAddr>,
     looked_up_at: Option<Instant>,
     lookups: usize,
@@ -88,7 +88,8 @@ impl AddressBook {
         peers.get(&id).map(Peer::candidates).unwrap_or_default()
     }
 
-    /// Starts a lookup of `addr` (host:port), unless a limit forbids it.
+    /// Starts a background DNS lookup of `addr` (host:port), unless the node was looked up recently
+    /// or has too many lookups in progress.
     fn look_up(&self, id: NodeId, addr: &str) {
         let mut is_due = false;
         self.update(id, |peer| {
@@ -117,7 +118,8 @@ impl AddressBook {
         });
     }
 
-    /// Tries all candidates at once, because the address of a deleted pod does not answer at all.
+    /// Connects to node `id`. All of its known addresses are tried concurrently, because an attempt
+    /// to reach a deleted pod's address hangs instead of failing.
     async fn connect(
         &self,
         dial: &dyn Dial,
@@ -155,7 +157,8 @@ impl AddressBook {
     }
 }
 
-/// A transport that reads addresses from the book, or writes them to it.
+/// Wraps a dialer so that it takes addresses from the address book, or a listener so that it
+/// records the addresses of connecting nodes there.
 pub(crate) struct WithBook<T>(pub T, pub AddressBook);
 
 impl Dial for WithBook<Arc<dyn Dial>> {
@@ -196,7 +199,7 @@ mod tests {
 
     const OLD: [u8; 4] = [127, 0, 0, 2];
     const NEW: [u8; 4] = [127, 0, 0, 3];
-    /// Its lookup fails at once, without a query, because it has no port.
+    /// An address whose lookup fails at once, without a DNS query, because it has no port.
     const UNRESOLVABLE: &str = "nowhere";
 
     /// A network in which node 2 has one address and no other address answers.

@@ -16,12 +16,13 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that kube-proxy gets to act on a changed EndpointSlice.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause after a switchover, so that writes proceed if another one follows.
+/// The pause after a switchover attempt. It lets writes proceed between consecutive attempts.
 const SWITCHOVER_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
-    // The other pods may be terminating too, and then could not commit what this one acknowledged.
+    // Stop acknowledging asynchronous writes before they commit. The other pods may be terminating
+    // too, and could then never commit those writes.
     pontoon_engine::durability::stop_early_replies(&group.engine);
 
     let members = group.members();
@@ -31,7 +32,8 @@ pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
     }
 
     let start = Instant::now();
-    // The fallback Service lists every ready pod until its deletion, which has only just happened.
+    // When a Service last routed to this pod. The fallback Service did so until the pod's deletion,
+    // which has only just happened.
     let mut listed_at = start;
     while start.elapsed() < DRAIN_TIMEOUT {
         // Leadership is checked in every round, because this node can be elected again.
@@ -56,7 +58,8 @@ pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
     tracing::warn!("stopping although a Service may still route clients to this pod");
 }
 
-/// Prefers a ready standby: Raft does not know which pods are terminating or still loading.
+/// Chooses the node to switch over to. A ready standby is preferred to Raft's choice, because Raft
+/// does not know which pods are terminating or still loading.
 fn successor(shared: &Shared, group: &Group) -> Option<u64> {
     let mut ready = shared.slices.replicas();
     ready.retain(|id| *id != group.id);

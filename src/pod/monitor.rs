@@ -19,14 +19,15 @@ use crate::probes::{self, Ready};
 use crate::slices::Backend;
 use crate::{Shared, volume};
 
-/// The interval of all periodic checks. A promotion does not wait for it.
+/// How often the role, readiness and standbys are checked. A promotion is noticed immediately.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a standby that does not answer its probes stays in the replica Service.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs for as long as the node does.
+/// Keeps the readiness probe, the EndpointSlices and the peer connections up to date. Never
+/// returns.
 pub(crate) async fn run(shared: &Shared, group: &Arc<Group>, restored: Option<Restored>) {
     let keep_connections = async {
         loop {
@@ -61,7 +62,8 @@ async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>)
     let mut next_check = async || drop(timeout(CHECK_INTERVAL, role.changed()).await);
     let mut is_marked = false;
     loop {
-        // Write the marker before the first claim, and thus before any write through the Service.
+        // Record that this node has data before it publishes itself as the primary, and thus before
+        // any client writes through the Service.
         if !is_marked && (group.log.last().is_some() || group.log.vote().is_some()) {
             is_marked = true;
             if let Err(error) = volume::mark_as_run(&shared.pod) {
@@ -150,7 +152,7 @@ async fn probe(shared: &Shared, id: u64) -> Probed {
         return Probed::NoAnswer;
     };
 
-    // The address may have passed to another pod.
+    // Check which node answered: Kubernetes may have given the IP address to another pod.
     let is_expected = |ready: &Ready| ready.id == id && ready.cluster == shared.pod.launch.cluster;
     let probe = probes::probe(SocketAddr::new(ip, PROBE_PORT));
     match timeout(PROBE_TIMEOUT, probe).await {

@@ -32,7 +32,7 @@ use crate::volume::{self, Preparation};
 use crate::{Shared, drain, monitor, restore};
 
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the node may take to close its log and store. Its data is safe without that.
+/// How long the node may take to close its log and store. Exceeding this loses no data.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the node that the environment describes until the pod is terminated.
@@ -70,7 +70,7 @@ pub fn run() -> anyhow::Result<()> {
 
     let runtime = pontoon_term::runtime(config.raft_threads())?;
     let result = runtime.block_on(supervise(&shared, config));
-    // A restore or a DNS lookup may still block a thread.
+    // Do not wait for the runtimes' threads: a restore or a DNS lookup may still be blocking one.
     runtime.shutdown_background();
     control.shutdown_background();
     result
@@ -108,7 +108,7 @@ async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> 
         reason = reason_to_stop => reason,
     };
 
-    // Restoring and loading can be interrupted at any point.
+    // Only a serving node needs an orderly stop. A restore or load is safe to interrupt anywhere.
     if env.group.initialized() {
         let _ = stop.send(());
         let timed_out = |_| anyhow!("the node did not stop within {} s", STOP_TIMEOUT.as_secs());
@@ -139,7 +139,8 @@ async fn prepare_and_serve(
 
     let restored = volume::restored(pod)?;
     let has_run = volume::has_run(pod);
-    // Without other members, the join guard has nobody to ask.
+    // A node with an empty log normally asks the other members whether it has lost its data. A node
+    // without other members cannot, so an empty log is checked for here.
     let is_alone = pod.launch.members.iter().all(|m| m.id == pod.launch.id);
     let expects_log = has_run || (pod.launch.origin == Origin::Existing && is_alone);
 
@@ -161,8 +162,9 @@ async fn prepare_and_serve(
     }
 }
 
-/// The node is alive while its runtime runs tasks and its engine's lock is not stuck. A long script
-/// or a load may hold that lock for any time.
+/// Periodically records that the node is alive, which means that its runtime runs tasks and the
+/// engine's lock can be taken. The lock is not tested during a long script or a load, which may
+/// hold it indefinitely.
 async fn check_liveness(health: Arc<Health>, group: Arc<SetOnce<Arc<Group>>>) {
     loop {
         let is_alive = match group.get().map(|group| &group.engine) {
@@ -178,7 +180,7 @@ async fn check_liveness(health: Arc<Health>, group: Arc<SetOnce<Arc<Group>>>) {
     }
 }
 
-/// The real machine, except that peers are found through the address book.
+/// The node's environment in a pod: like [`SystemEnv`], but it finds peers in the address book.
 struct PodEnv {
     system: SystemEnv,
     addresses: AddressBook,

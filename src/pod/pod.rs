@@ -37,7 +37,7 @@ pub(crate) fn launch<T: DeserializeOwned>() -> anyhow::Result<T> {
     serde_json::from_str(&text).with_context(|| format!("{} is invalid", env::LAUNCH))
 }
 
-/// A pod that was copied into another namespace would join the original's nodes.
+/// Fails if this pod was copied from another namespace, as it would join the original's cluster.
 fn refuse_copy(launch: &NodeLaunch) -> anyhow::Result<()> {
     let actual = std::fs::read_to_string("/var/run/secrets/kubernetes.io/serviceaccount/namespace");
     anyhow::ensure!(
@@ -116,19 +116,21 @@ impl Pod {
             "members": members.collect::<Vec<_>>(),
             "bootstrap": bootstrap,
             "memory_mib": launch.memory_mib,
-            // The default would be half of the smallest volume.
+            // Scale the low-space threshold to the volume: the default is half of a 1 GiB volume.
             "disk_low_mib": (launch.disk_mib / 8).min(LOG_SPACE_LOW >> 20),
         });
 
         if launch.witness {
-            // A witness keeps its log for as long as a standby lacks it, so it has no quota.
+            // A witness gets no disk quota, because it must retain all entries that a standby
+            // lacks.
             keys["role"] = json!(config::Role::Witness);
         } else {
             keys["tls_cert"] = json!(self.file(path::SERVER, "tls.crt"));
             keys["tls_key"] = json!(self.file(path::SERVER, "tls.key"));
             keys["password_file"] = json!(self.file(path::SERVER, "password"));
             keys["disk_mib"] = json!(launch.disk_mib);
-            // The store needs room beside the log, and as much again during a compaction.
+            // Limit the log to a quarter of the volume. The store shares the volume, and needs
+            // twice its size during a compaction.
             keys["log_disk_cap_bytes"] = json!((launch.disk_mib / 4) << 20);
         }
 

@@ -22,9 +22,9 @@ use crate::pod::Pod;
 const READY_GRACE: Duration = Duration::from_secs(5);
 /// How long the node may be unresponsive before the liveness probe fails.
 const HUNG_AFTER: Duration = Duration::from_secs(300);
-/// Concurrent connections to the probe port. Further connections wait in the listen backlog.
+/// Maximum number of concurrent connections to the probe port. Others wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;
-/// Bytes that are read of a standby's response.
+/// Maximum number of bytes that are read from a standby's response to a readiness probe.
 const RESPONSE_LEN_MAX: u64 = 4096;
 
 /// The body of a successful readiness probe.
@@ -122,7 +122,8 @@ pub(crate) async fn serve(listener: TcpListener, health: Arc<Health>) {
     pontoon_net::http::serve(listener, routes.with_state(health), CONNECTIONS_MAX).await;
 }
 
-/// Probes the readiness of another pod; `None` if it is not ready. The caller bounds the time.
+/// Requests `/readyz` from another pod, and returns `None` if that pod is not ready. The caller
+/// must apply a timeout.
 pub(crate) async fn probe(addr: SocketAddr) -> std::io::Result<Option<Ready>> {
     let mut tcp = TcpStream::connect(addr).await?;
     tcp.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await?;

@@ -36,8 +36,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a restore is retried after the object store first failed.
 const STORE_RETRY_TIME: Duration = Duration::from_secs(120);
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The responder closes its port asynchronously. The port is checked this many times until it is
-/// free.
+/// Maximum number of checks that the client port is free again after a restore. The responder that
+/// replies `LOADING` during the restore closes the port asynchronously.
 const PORT_CHECKS_MAX: u32 = 100;
 const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -82,7 +82,7 @@ pub(crate) async fn prepare(
     let publish = async {
         loop {
             let text = progress.lock().clone();
-            // Without the file, clients get the same error without the progress.
+            // Ignore a failure: clients then get the `LOADING` error without the progress text.
             let _ = fs::replace_unsynced(&progress_file, text.as_bytes(), 0o644);
             slices.claim_for_restore(text);
             sleep(PROGRESS_INTERVAL).await;
@@ -243,7 +243,8 @@ fn recover(
     );
 
     let mut survivor = Survivor::open(dir, config.node_id, config.log_segment_bytes.try_into()?)?;
-    // The log of a copied volume has the addresses of the original's namespace.
+    // Set this node's addresses. A volume that was copied from another namespace still records the
+    // addresses in that namespace.
     if let Some(own) = config
         .members
         .iter()

@@ -1,5 +1,7 @@
 //! The EndpointSlices of the primary and replica Services, as the rest of the pod sees them.
 //!
+//! A *claim* is the content that this pod wants a slice to have.
+//!
 //! Invariant: setting a claim never waits for the API server. A background task per slice does the
 //! writing, and retries for as long as the claim stands.
 
@@ -63,7 +65,8 @@ impl Slices {
         [&self.primary, &self.replica]
     }
 
-    /// The term that the primary's slice has for this cluster. Waits for the API server.
+    /// Returns the Raft term on the primary Service's EndpointSlice, or 0 if this cluster has not
+    /// had a primary. Waits until the slice has been read from the API server.
     pub(crate) async fn published_term(&self) -> u64 {
         tracing::info!("volume is empty; checking whether the cluster has had a primary");
         let mut observed = self.primary.observed.subscribe();

@@ -3,7 +3,8 @@
 use pontoon_kube::launch::exit;
 
 const MESSAGE_FILE: &str = "/dev/termination-log";
-/// The kubelet keeps only the last 4096 bytes, and the start of a message matters most.
+/// Maximum length of a termination message in bytes. The kubelet would cut off the start of a
+/// longer message, which matters most.
 const MESSAGE_LEN_MAX: usize = 4096;
 
 /// A failure that the operator acts on.

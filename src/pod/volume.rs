@@ -53,13 +53,14 @@ pub(crate) fn mark_as_run(pod: &Pod) -> io::Result<()> {
     std::fs::write(marker(pod), "")
 }
 
-/// An I/O error is not evidence that the data is gone.
+/// Whether `dir` holds a node's data. An I/O error is returned instead of false, because it does
+/// not prove that the data is gone.
 fn has_data(dir: &Path) -> io::Result<bool> {
     Ok(dir.join(data_dir::CLUSTER).try_exists()? && dir.join("log").try_exists()?)
 }
 
-/// Inspects the volume. `published_term` resolves to the term that the primary's EndpointSlice has
-/// for this cluster.
+/// Decides whether the volume needs a restore or a recovery, and fails if its data is lost or
+/// corrupt. `published_term` resolves to this cluster's term on the primary's EndpointSlice.
 pub(crate) async fn inspect(
     pod: &Pod,
     published_term: impl Future<Output = u64>,
@@ -84,8 +85,8 @@ pub(crate) async fn inspect(
     if *origin == Origin::Existing || has_run(pod) {
         return lost("this node has run before");
     }
-    // A joining node needs no such check, because the join guard refuses a member that lost its
-    // log.
+    // A joining node is expected to be empty while its cluster has a primary. If it is really a
+    // member that lost its log, it finds out when it asks the other members for admission.
     if *origin != Origin::Join && published_term.await > 0 {
         return lost("its cluster has already had a primary");
     }
@@ -197,7 +198,7 @@ mod tests {
         data_dir::mark(&pod.data_dir(), "c-1").unwrap();
     }
 
-    /// Panics if the inspection waits for the API server.
+    /// Inspects the volume with the API server unreachable. Panics if the inspection waits for it.
     fn offline(pod: &Pod) -> Result<Preparation<'_>, Option<i32>> {
         let inspected = inspect(pod, pending()).now_or_never().unwrap();
         inspected.map_err(|error| exit_code(&error))

@@ -62,10 +62,10 @@ pub fn complete(
     };
 
     let old_names = files::names(&dir.join("server.pem")).unwrap_or_default();
-    // A name can be missing because a Docker host was added, for example.
+    // The server certificate is reissued if it lacks a name, such as that of a new Docker host.
     let lacks_name = names.iter().any(|n| !old_names.contains(n));
-    // A release without gateway certificates may have changed the cluster ID and left this one as
-    // it was.
+    // The gateway certificate is reissued if it names another cluster. An older release, which does
+    // not know this certificate, may have changed the cluster ID without updating it.
     let gateway = files::names(&dir.join("gateway.pem")).unwrap_or_default();
     let is_foreign = !gateway.contains(&Identity::Gateway.dns_name(cluster));
 

@@ -100,12 +100,12 @@ impl Cluster {
         self.dir.join(spec::FILE).exists()
     }
 
-    /// Whether a supervisor has ever run the cluster. A restored cluster exists before that.
+    /// Whether a supervisor has ever run the cluster. False for a newly restored cluster directory.
     pub fn was_started(&self) -> bool {
         self.dir.join(status_file::FILE).exists()
     }
 
-    /// Whether a process holds the directory: the supervisor, or an offline operation.
+    /// Whether a process holds the directory's lock: the supervisor, or an offline operation.
     pub fn is_locked(&self) -> bool {
         cluster_dir::held(&self.dir)
     }
@@ -176,7 +176,8 @@ impl Cluster {
             }
         };
 
-        // All at once, because a primary needs its standbys to commit its asynchronous writes.
+        // Stop the processes that a killed supervisor left behind. Stop them concurrently, because
+        // a primary needs its standbys to commit its asynchronous writes.
         let mut orphans = tokio::task::JoinSet::new();
         for identity in read_processes(dir).into_values() {
             if let Some(mut orphan) = Running::find(&identity) {
@@ -186,7 +187,8 @@ impl Cluster {
         }
         orphans.join_all().await;
 
-        // Needed even after an orderly stop: a container's proxy may have exited just before.
+        // Stop the containers even after an orderly stop. The supervisor stops a container through
+        // a local proxy process, and misses it if that process had just exited.
         let left = container::stop_containers(dir)
             .await
             .unwrap_or_else(|error| {
@@ -252,7 +254,7 @@ impl Cluster {
         let before = pid(&StatusFile::read(&self.dir)?);
         blocking(&self.dir, move |dir| spec::restart_node(dir, id)).await?;
 
-        // Meanwhile the node may be removed, or find its data corrupt at startup.
+        // Also stop waiting if the node is removed, or finds its data corrupt at startup.
         let is_over = |file: &StatusFile| {
             pid(file).is_some_and(|now| Some(now) != before) || self.ensure_startable(id).is_err()
         };
@@ -303,7 +305,7 @@ impl Cluster {
         failure.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// The process that holds the directory, unless it is this one.
+    /// Returns the process that holds the directory's lock, unless it is the current process.
     fn lock_holder(&self) -> Option<Running> {
         let pid = self
             .is_locked()
@@ -334,7 +336,8 @@ impl Cluster {
             let dir = self.dir.clone();
             return Err(Error::NoSuchNode { dir, id });
         };
-        // Check the marker and not the status file, because an operator may have just deleted it.
+        // Check the corruption marker itself and not the status file, which is stale if a user has
+        // just deleted the marker.
         if cluster_dir::corrupt_marker(&self.dir, &node).exists() {
             return Err(Error::NodeCorrupt { id });
         }
@@ -349,7 +352,7 @@ impl Cluster {
             Credentials::open(&spec.cluster_id, files).map_err(anyhow::Error::from)?;
         let others: Vec<&Node> = spec.nodes.iter().filter(|n| n.id != id).collect();
         if others.is_empty() || others.len() == spec.nodes.len() {
-            // The only node, or an unknown one: the edit refuses both.
+            // This is the only node or an unknown one. `spec::remove_node` reports both as errors.
             return Ok(());
         }
 

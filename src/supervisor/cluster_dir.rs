@@ -38,7 +38,7 @@ pub struct ClusterDir {
     pub dir: PathBuf,
     /// The cluster's definition.
     pub spec: Spec,
-    /// Configuration overrides forevery node.
+    /// Configuration overrides for every node.
     pub settings: Vec<(String, String)>,
     check: Option<spec::ConfigCheck>,
     _lock: DirLock,
@@ -122,7 +122,8 @@ impl ClusterDir {
         }
 
         if self.spec.console_port != 0 {
-            // The console finds this cluster among its services.
+            // Link this cluster into the bundled console's services directory, so that the console
+            // lists it.
             let services = self.console_dir().join("services");
             std::fs::DirBuilder::new()
                 .recursive(true)
@@ -146,8 +147,8 @@ impl ClusterDir {
             let parsed = config::Node::parse(&text, &[], &self.settings)?;
             self.check.map_or(Ok(()), |check| check(&parsed))?;
             replace(&path, text.as_bytes(), false)?;
-            // Mark a new single node, which otherwise waits a second for peers before it
-            // bootstraps.
+            // Create the marker file that lets a new single node bootstrap immediately. Without it,
+            // the node first waits a second for peers.
             if !self.spec.formed && self.spec.nodes.len() == 1 && node.home.is_none() {
                 data_dir::make_new(&dir.join("data"))?;
             }
@@ -155,8 +156,9 @@ impl ClusterDir {
         Ok(())
     }
 
-    /// Records that the cluster has formed with these members. From then on, no node bootstraps the
-    /// cluster again, and none of these starts without its data.
+    /// Records that the cluster has elected a primary and has these `members`. From then on, no
+    /// node bootstraps the cluster again, and none of these members is started if its data is
+    /// missing.
     pub fn set_formed(&mut self, members: &[u64]) -> anyhow::Result<()> {
         let known = |n: &Node| n.began || !members.contains(&n.id);
         if self.spec.formed && self.spec.nodes.iter().all(known) {
@@ -183,7 +185,8 @@ impl ClusterDir {
     /// Switches to `spec` and prepares its files. After a failure, the next reload tries again.
     fn apply_spec(&mut self, mut spec: Spec) -> anyhow::Result<()> {
         if spec.replica_port != self.spec.replica_port {
-            // A command of an earlier release drops the field when it edits the file.
+            // Write `replica_port` back: an earlier release drops that field when it edits
+            // `cluster.json`.
             spec = edit(&self.dir, |spec| {
                 spec.replica_port = self.spec.replica_port;
                 Ok(spec.clone())
@@ -261,7 +264,8 @@ impl ClusterDir {
         Ok(())
     }
 
-    /// Whether a node's data is missing. For a container, its proxy detects that.
+    /// Whether a node's data is missing. For a container node, this reads a marker file that the
+    /// container's local proxy process writes.
     pub fn is_gone(&self, node: &Node) -> bool {
         is_gone(&self.dir, node)
     }
@@ -271,8 +275,8 @@ impl ClusterDir {
         corrupt_marker(&self.dir, node)
     }
 
-    /// Returns a check that gives the reason why the process `name` must not be started, if any: it
-    /// is a node whose data is missing or corrupt.
+    /// Returns a check to run before each start of the process `name`. If that process is a node
+    /// whose data is missing or corrupt, the check returns the reason not to start it.
     pub fn data_loss_check(&self, name: &str) -> impl Fn() -> Option<&'static str> + use<> {
         let node = self.spec.nodes.iter().find(|n| node_name(n.id) == name);
         let files = |n: &Node| (n.id, self.corrupt_marker(n));
@@ -313,13 +317,14 @@ impl ClusterDir {
         self.node_dir(id).join("node.toml")
     }
 
-    /// The operator's certificate of this cluster.
+    /// The paths of the cluster's admin certificate, its key and the CA certificate.
     pub fn credentials(&self) -> Files {
         credentials(&self.dir)
     }
 }
 
-/// A console and a cluster both keep a CA and a lock, in files of the same names.
+/// Fails if `dir` is a console's directory. A cluster cannot share it, because both use the same
+/// file names for their CA and lock.
 pub(crate) fn refuse_console_dir(dir: &Path) -> anyhow::Result<()> {
     ensure!(
         !dir.join("console.db").exists(),
@@ -402,10 +407,11 @@ pub(crate) fn config_text(
     table.insert("proxy_key_file".into(), path(PROXY_KEY).into());
 
     table.insert("memory_mib".into(), number(spec.memory_of(node))?);
-    // A witness keeps its log for as long as a standby lacks it.
+    // A witness gets no disk quota, because it must retain all entries that a standby lacks.
     if spec.disk_mib > 0 && !spec.is_witness(node) {
         table.insert("disk_mib".into(), number(spec.disk_mib)?);
-        // The store needs room beside the log, and as much again during a compaction.
+        // Limit the log to a quarter of the quota. The store shares the quota, and needs twice its
+        // size during a compaction.
         let log = (spec.disk_mib << 20) / 4;
         let log = log.max(limits::LOG_CAP_LEAST);
         table.insert("log_disk_cap_bytes".into(), number(log)?);
@@ -448,8 +454,8 @@ pub(crate) fn set_plan(
     })
 }
 
-/// Whether a node that has been a member lacks its data. A new container also counts if its Docker
-/// host refused it and another host can run a replacement.
+/// Whether a node that has been a member has lost its data. Also true for a new container node that
+/// was abandoned because its Docker host refused to start it.
 fn is_gone(dir: &Path, node: &Node) -> bool {
     let dir = node_dir(dir, node.id);
     match node.home {
@@ -480,11 +486,11 @@ pub fn hold(dir: &Path) -> anyhow::Result<ClusterDir> {
     })
 }
 
-/// Holds a stopped cluster, or a copy of one, for a recovery that moves it to `port`. Nothing is
-/// saved before [`ClusterDir::become_one`].
+/// Locks the directory of a stopped cluster, or a copy of one, for a recovery that moves the
+/// service to `port`. The new ports are not saved until [`ClusterDir::become_one`] is called.
 ///
 /// # Errors
-/// When it runs, has container nodes, or the port is taken.
+/// When the cluster is running or has container nodes, or the port is taken.
 pub fn hold_for_fork(dir: &Path, port: u16) -> anyhow::Result<ClusterDir> {
     let spec = spec::read_unchecked(dir)?;
     let mut spec = spec.ok_or_else(|| Error::NoCluster { dir: dir.into() })?;
@@ -494,7 +500,7 @@ pub fn hold_for_fork(dir: &Path, port: u16) -> anyhow::Result<ClusterDir> {
         lock_stopped(dir)?
     } else {
         let lock = try_lock(dir)?.ok_or_else(|| Error::NotStopped { dir: dir.into() })?;
-        // The processes that a copy lists are the original's.
+        // Clear the copied process list and status file, which describe the original's processes.
         replace(&dir.join(crate::run::PROCESSES), b"{}", false)?;
         let _ = std::fs::remove_file(dir.join(crate::status_file::FILE));
         lock
@@ -519,7 +525,7 @@ pub(crate) fn corrupt_marker(dir: &Path, node: &Node) -> PathBuf {
     holder.join(pontoon_common::data_dir::CORRUPT_MARKER)
 }
 
-/// The operator's certificate in a cluster directory.
+/// The paths of the admin certificate, its key and the CA certificate in a cluster directory.
 pub fn credentials(dir: &Path) -> Files {
     Files {
         ca: dir.join("ca.pem"),
@@ -535,7 +541,8 @@ pub fn credentials(dir: &Path) -> Files {
 pub(crate) struct DirLock(File);
 
 impl DirLock {
-    /// Records this process as the holder, which `stop` terminates.
+    /// Writes this process's pid into the lock file. `Cluster::stop` terminates the process named
+    /// there.
     fn with_pid(mut self) -> std::io::Result<DirLock> {
         writeln!(self.0, "{}", std::process::id())?;
         Ok(self)
@@ -544,7 +551,8 @@ impl DirLock {
 
 impl Drop for DirLock {
     fn drop(&mut self) {
-        // Closing is not enough: a child that is being spawned shares the file until its exec.
+        // Unlock explicitly. Closing the file would not release the lock while a forked child still
+        // shares the descriptor, which it does until its exec.
         let _ = rustix::fs::flock(&self.0, rustix::fs::FlockOperation::Unlock);
     }
 }
@@ -553,7 +561,7 @@ impl Drop for DirLock {
 pub(crate) fn lock_stopped(dir: &Path) -> anyhow::Result<DirLock> {
     spec::require(dir)?;
     let lock = try_lock(dir)?.ok_or_else(|| Error::NotStopped { dir: dir.into() })?;
-    // The nodes of a killed supervisor keep serving.
+    // A free lock does not prove that nothing runs: the nodes of a killed supervisor keep serving.
     let has_orphans = read_processes(dir).values().any(Identity::is_running);
     ensure!(!has_orphans, Error::Orphans { dir: dir.into() });
     Ok(lock)

@@ -64,7 +64,7 @@ pub(crate) const LOST_MARKER: &str = "gone";
 /// The file in a node's directory with the time since which its Docker host has been unreachable,
 /// in Unix milliseconds.
 pub(crate) const UNREACHABLE_MARKER: &str = "away";
-/// The user of the image.
+/// The user ID and group ID that the Pontoon image runs as.
 const UID: u64 = 10_001;
 /// The container's directory for the configuration and certificates.
 const ETC: &str = "/etc/pontoon";
@@ -72,7 +72,8 @@ const ETC: &str = "/etc/pontoon";
 const VOLUME: &str = "/var/lib/pontoon";
 /// The node's data directory in the container.
 const DATA: &str = "/var/lib/pontoon/data";
-/// How long a node may take to stop, in seconds. The supervisor waits longer for the proxy.
+/// How long Docker waits for a node to stop before killing it, in seconds. This is shorter than the
+/// time that the supervisor allows the container's proxy process to stop.
 const STOP_TIMEOUT_S: i32 = 15;
 /// How often the container's state and the configuration files are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,8 +99,8 @@ pub struct Placement {
     /// The label of the cluster's containers and volumes. Unlike the cluster ID, it survives a
     /// restore.
     pub label: String,
-    /// The labels from before forced recoveries. Their containers are stopped, and their volumes
-    /// kept.
+    /// Earlier values of `label`, each replaced by a forced recovery. Containers with these labels
+    /// are stopped, but their volumes are kept.
     #[serde(default)]
     pub given_up: Vec<String>,
 }
@@ -192,8 +193,8 @@ impl Container {
         node_dir(&self.dir, self.node.id)
     }
 
-    /// Starts the container, or adopts a running one that is up to date. Returns the archive of the
-    /// configuration that was copied in, which is empty after an adoption.
+    /// Starts the container, or adopts a running one that is up to date. Returns the tar archive of
+    /// the configuration files that were copied into the container, or no bytes if it was adopted.
     async fn start(&self) -> anyhow::Result<Vec<u8>> {
         if let Some(found) = optional(self.docker.inspect_container(&self.name, None).await)? {
             let running = found.state.and_then(|s| s.running).unwrap_or(false);
@@ -251,8 +252,9 @@ impl Container {
         Ok(copied_config)
     }
 
-    /// Records the result of a start. A timeout marks the Docker host as unreachable, even if it
-    /// reported its version. An error also goes to the node's log, which users can see.
+    /// Records the result of starting the container. A timeout marks the Docker host as
+    /// unreachable, even though connecting to it succeeded. Any error is also written to the node's
+    /// log, where users can see it.
     fn record_start<T>(&self, result: anyhow::Result<T>) -> anyhow::Result<T> {
         let node_path = self.node_dir();
         let marker_path = node_path.join(UNREACHABLE_MARKER);
@@ -283,7 +285,7 @@ impl Container {
         anyhow::anyhow!("volume {} is missing", self.name)
     }
 
-    /// Whether there is such a file in the node's data.
+    /// Whether `file` exists in the node's data directory inside the container.
     async fn has_file(&self, file: &str) -> anyhow::Result<bool> {
         let path = format!("{DATA}/{file}");
         let options = ContainerArchiveInfoOptions { path };
@@ -390,7 +392,7 @@ impl Container {
         };
         let mut logs = open_logs("100");
 
-        // This is the file to which a local node writes its log.
+        // Write the container's output to the same log file that a local node would use.
         let path = self.node_dir().join("log/node.log");
         let mut log_file = Rotating::open(&path, limits::LOG_FILE_LEN_MAX)?;
         let mut missed = Vec::new();
@@ -442,8 +444,8 @@ impl Container {
                 }
             }
 
-            // This can fail while files are being replaced. The node keeps its copies until the
-            // next poll.
+            // Copying can fail while certificates are being replaced. The container then keeps its
+            // previous files until the next poll.
             let result = self.copy_config(&mut copied_config).await;
             let context = "cannot copy the configuration into the container (will retry)";
             log_failure_once(&mut last_errors[0], context, result);
@@ -454,7 +456,6 @@ impl Container {
         }
     }
 
-    /// Stops the container gracefully.
     async fn stop_gracefully(&self) -> anyhow::Result<()> {
         stop_gracefully(&self.docker, &self.name).await
     }
@@ -540,8 +541,9 @@ fn body(
     };
     let files = i64::try_from(pontoon_common::rlimit::open_files_limit())?;
 
-    // A change of this hash recreates the container. It omits the CPU limit, which is changed in
-    // place, and the hosts file's image, because a change of that would stop all nodes at once.
+    // The container is recreated when the hash of this string changes. The string omits the CPU
+    // limit, which is updated in place. It also omits the default image in the Docker hosts file,
+    // because editing that file would otherwise restart all nodes at once.
     let program = spec.program_of(node);
     let config = format!("{program} {cmd:?} {memory_mib} {ports:?} {}", node.restarts);
     let labels = [
@@ -565,7 +567,8 @@ fn body(
             "PONTOON_HEALTH_ADDR=localhost:{}",
             node.client_port
         )]),
-        // The health check cannot verify an external certificate, and a witness has no client port.
+        // Disable the image's health check where it cannot pass: it cannot verify an external
+        // certificate, and a witness has no client port.
         healthcheck: (spec.given.is_some() || spec.is_witness(node)).then(|| HealthConfig {
             test: Some(vec!["NONE".into()]),
             ..HealthConfig::default()

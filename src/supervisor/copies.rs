@@ -30,7 +30,8 @@ fn holds_cluster(dir: &Path, cluster_id: &str) -> bool {
         .is_ok_and(|spec: serde_json::Value| spec["cluster_id"] == cluster_id)
 }
 
-/// Fails if `dir`, whose node `id` would listen on `peer_addr`, is a copy.
+/// Fails if `dir` is a copy of another cluster directory on this machine. The check uses the
+/// configuration of node `id`, and whether its `peer_addr` is already in use.
 pub(crate) fn refuse(
     dir: &Path,
     cluster_id: &str,

@@ -72,7 +72,8 @@ impl DockerHosts {
         found.with_context(|| format!("Docker host {name:?} is no longer in the hosts file"))
     }
 
-    /// The image for a cluster's or node's `program`: the file's default if that is empty.
+    /// Returns the image to run: `program`, or the Docker hosts file's default if `program` is
+    /// empty.
     pub(crate) fn image_of<'a>(&'a self, program: &'a str) -> &'a str {
         match program {
             "" => &self.image,
@@ -118,8 +119,8 @@ impl DockerHosts {
         Ok(self)
     }
 
-    /// Chooses the host for a new node: the one with the fewest of `placements`, and among those
-    /// the one whose zone has the fewest.
+    /// Chooses the host for a new node, given the `placements` of the existing nodes. Picks the
+    /// host with the fewest nodes, and breaks ties by the fewest nodes in the host's zone.
     ///
     /// # Errors
     /// When there is no host.

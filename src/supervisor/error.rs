@@ -71,7 +71,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Recovers the typed error from `error`. One that was given context keeps its whole text.
+    /// Extracts the typed error from `error`. Any other error, or a typed one with added context,
+    /// becomes [`Error::Other`] with the full message.
     pub(crate) fn of(error: &anyhow::Error) -> Error {
         match error.downcast_ref::<Error>() {
             Some(typed) if error.chain().count() == 1 => typed.clone(),

@@ -26,7 +26,7 @@ pub enum Endpoint {
     Default,
     /// This host, with a certificate from the cluster's own CA.
     Host(String),
-    /// The operator's certificate, and a host that it covers.
+    /// A certificate that the user supplies, and a host name that it is valid for.
     External(ExternalCert),
 }
 
@@ -39,7 +39,7 @@ impl Endpoint {
         }
     }
 
-    /// The operator's certificate, if there is one.
+    /// The user-supplied certificate, if there is one.
     pub fn cert(&self) -> Option<&ExternalCert> {
         match self {
             Endpoint::External(cert) => Some(cert),
@@ -192,7 +192,8 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
     let started = async {
         let mut lines = BufReader::new(stdout).lines();
         let mut reported = None;
-        // Other output is discarded, never logged: it contains the password.
+        // Lines other than reports are discarded and never logged, because they contain the
+        // password.
         while let Some(line) = lines.next_line().await? {
             match Report::parse(&line) {
                 Some(Report::Started) => return anyhow::Ok(()),

@@ -2,12 +2,14 @@
 
 pub(crate) use pontoon_common::limits::*;
 
-/// The smallest log cap of a plan with little disk, in bytes: room for a few segments.
+/// Minimum value of a node's `log_disk_cap_bytes`, however small its disk quota. It leaves room for
+/// a few log segments.
 pub const LOG_CAP_LEAST: u64 = 512 << 20;
-/// Connections that the gateways accept beyond maxclients, so that the node itself refuses them
-/// with Redis's error.
+/// Number of connections that the gateways accept in addition to `maxclients`, so that excess
+/// clients reach the node and get Redis's usual error.
 pub const GATEWAY_SPARE: u64 = 512;
-/// Gateway processes per cluster. A cluster that would need more does not start.
+/// Maximum number of gateway processes per cluster. A cluster that would need more does not start.
 pub const GATEWAY_PROCESSES_MAX: usize = 16;
-/// Chunks of a node's data in transit to or from a Docker host. Beyond that, the sender waits.
+/// Maximum number of chunks buffered while a node's data is copied to or from a Docker host. The
+/// sender waits while the buffer is full.
 pub const CARRIED_CHUNKS_MAX: usize = 64;

@@ -23,9 +23,9 @@ pub enum SupervisorState {
     },
     /// The supervisor was never started, or stopped the cluster cleanly.
     Stopped,
-    /// It was killed, or its machine failed.
+    /// The supervisor was killed, or its machine failed.
     Crashed,
-    /// It is starting or stopping, or an offline operation holds the directory.
+    /// The supervisor is starting or stopping, or an offline operation has locked the directory.
     Changing,
 }
 
@@ -71,7 +71,7 @@ impl Liveness {
         } else if !exited_uncleanly(dir) {
             SupervisorState::Stopped
         } else if held(dir) {
-            // A new supervisor wrote the file just now.
+            // A new supervisor took the lock and wrote the status file after the first lock check.
             SupervisorState::Changing
         } else {
             SupervisorState::Crashed
@@ -87,7 +87,8 @@ impl Liveness {
 
 /// Whether the last supervisor of `dir`, which no longer runs, did not stop cleanly.
 pub(crate) fn exited_uncleanly(dir: &Path) -> bool {
-    // The file is not synced, so a power failure may leave it truncated.
+    // An unreadable status file also counts as a crash. The file is not synced, so a power failure
+    // may leave it truncated.
     StatusFile::read(dir).map_or_else(
         |_| dir.join(status_file::FILE).exists(),
         |file| file.running,

@@ -24,11 +24,11 @@ use crate::{certs, replica_port};
 /// The problems in a cluster's files. Each names the file and the fix.
 #[derive(Debug, Default)]
 struct Findings {
-    /// No node could serve.
+    /// Problems that prevent all nodes from serving.
     errors: Vec<String>,
-    /// A part of the cluster cannot work.
+    /// Problems that break only a part of the cluster, such as one node.
     faults: Vec<String>,
-    /// Some clients may be unable to connect.
+    /// Problems that may prevent some clients from connecting.
     warnings: Vec<String>,
 }
 
@@ -55,7 +55,7 @@ pub fn check_start(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<Vec<
         let data = node_dir(dir, node.id).join("data");
         let mut keys: toml::Table = config_text(&spec, node, dir, &data)?.parse()?;
         if !has_password {
-            // A start generates the file.
+            // The password file is generated at the first start, so validate with a placeholder.
             keys.remove("password_file");
             keys.insert("password".into(), "generated".into());
         }
@@ -76,7 +76,8 @@ pub(crate) fn check_files(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<String>
     inspect(dir, spec).into_warnings(dir)
 }
 
-/// Files that are missing from the directory are skipped, because a start generates them.
+/// Checks the cluster's certificates, keys, Docker hosts file and open-file limit. Files that are
+/// missing from `dir` are skipped, because starting the cluster generates them.
 fn inspect(dir: &Path, spec: &Spec) -> Findings {
     let mut found = Findings::default();
     let ca = dir.join("ca.pem");
@@ -121,7 +122,8 @@ fn inspect(dir: &Path, spec: &Spec) -> Findings {
         record(&mut found.faults, check_docker_hosts(&placement.file));
     }
 
-    // Local nodes inherit this process's limit. Those of an existing cluster may still be running.
+    // Local nodes inherit this process's open-file limit. A limit that is too low is fatal only for
+    // a new cluster, because an existing cluster's nodes may already be running.
     if spec.engines.is_none() {
         match config::open_files::ensure(spec.memory_mib) {
             Ok(warning) => found.warnings.extend(warning),

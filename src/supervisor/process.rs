@@ -30,7 +30,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The process that has `pid` now; `None` where there is none.
+    /// Returns the identity of the process that currently has `pid`, or `None` if there is none.
     pub fn of(pid: u32) -> Option<Identity> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The name, in parentheses, may contain anything. In proc(5), state is field 3,
@@ -51,7 +51,7 @@ impl Identity {
         })
     }
 
-    /// Whether it still runs.
+    /// Whether the process is still running.
     pub fn is_running(&self) -> bool {
         Identity::of(self.pid).as_ref() == Some(self)
     }
@@ -111,7 +111,8 @@ impl Running {
         let mut command = tokio::process::Command::new(&program);
         command
             .args(&spec.args)
-            // RocksDB allocates through glibc, which would keep freed blocks of up to 32 MiB.
+            // Make glibc return freed blocks of 1 MiB or more to the kernel. RocksDB allocates
+            // through glibc, which by default retains blocks of up to 32 MiB.
             .env("MALLOC_MMAP_THRESHOLD_", "1048576")
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
@@ -119,8 +120,8 @@ impl Running {
             .process_group(0)
             .kill_on_drop(false);
 
-        // Environment overrides are for nodes that are run by hand. Supervised nodes use their
-        // files.
+        // Do not pass on configuration variables. They are meant for nodes that are started by
+        // hand, and would override a supervised node's configuration file.
         for key in config::KEYS {
             command.env_remove(key.variable());
         }

@@ -22,7 +22,8 @@ use crate::status_file::node_dir;
 pub const GRACE_DAYS: u32 = 7;
 const GRACE: Duration = Duration::from_secs(GRACE_DAYS as u64 * 24 * 3600);
 const DIR: &str = "replaced";
-/// The file that marks a cluster whose data is no longer needed.
+/// The marker file in a replaced cluster's directory which records that all of its data is
+/// archived, so its nodes' data is no longer needed.
 const ARCHIVED: &str = "archived";
 
 /// A cluster that a restore replaced.
@@ -96,7 +97,8 @@ pub fn list(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
     let mut all = Vec::new();
     for entry in entries.with_context(|| parent.display().to_string())? {
         let dir = entry?.path();
-        // The current cluster is here if a restore was interrupted before it took effect.
+        // Skip the current cluster, which has an entry if a restore was interrupted before taking
+        // effect.
         if dir.is_dir()
             && let Some(spec) = read_spec(&dir)?
             && spec.cluster_id != current
@@ -122,8 +124,8 @@ pub(crate) fn needs_volumes(dir: &Path, cluster: &str) -> anyhow::Result<bool> {
     Ok(found.is_some_and(|old| !old.unarchived_nodes().is_empty()))
 }
 
-/// Moves replaced nodes aside, and deletes those whose grace period is over. A failure is logged,
-/// and the next call tries again.
+/// Moves the directories of replaced nodes into `replaced/`, and deletes those whose grace period
+/// is over. A failure is logged, and the next call tries again.
 pub(crate) fn tidy(dir: &Path) {
     if let Err(error) = try_tidy(dir) {
         tracing::warn!("cannot move or delete the nodes that a restore replaced: {error:#}");

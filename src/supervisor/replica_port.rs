@@ -18,7 +18,8 @@ pub const SERVICE_PORTS: Range<u16> = 7_100..9_900;
 /// The distance from a service port to its preferred replica port.
 const OFFSET: u16 = 10_000;
 
-/// The replica port that belongs to a service port, unless an outgoing connection could take it.
+/// Returns the default replica port for a service port, or `None` if that would be out of range or
+/// an ephemeral port, which an outgoing connection could take.
 pub(crate) fn preferred(port: u16) -> Option<u16> {
     let port = port.checked_add(OFFSET)?;
     (!ephemeral_ports().contains(&port)).then_some(port)
@@ -30,7 +31,8 @@ pub(crate) fn is_reserved(port: u16) -> bool {
     service.is_some_and(|service| SERVICE_PORTS.contains(&service))
 }
 
-/// The replica port with which the cluster in `dir` starts.
+/// Chooses the replica port for the cluster in `dir`: the one in `overrides`, else the saved one,
+/// else a free one.
 pub(crate) fn choose(spec: &Spec, overrides: Option<u16>, dir: &Path) -> anyhow::Result<u16> {
     if let Some(port) = overrides.filter(|port| *port != spec.replica_port) {
         ensure!(
@@ -62,7 +64,8 @@ mod tests {
     use crate::spec::{FILE, read_spec};
     use crate::{ClusterDir, Plan, SpecOverrides, free_ports};
 
-    /// A new cluster whose preferred replica port is free. Each test passes its own `host`.
+    /// Returns the options for a new cluster whose preferred replica port is free. The cluster
+    /// binds 127.0.8.`host`, and each test passes a different `host` to avoid port conflicts.
     fn overrides(host: u8) -> SpecOverrides {
         let ports = std::iter::repeat_with(|| free_ports(1).unwrap()[0] - OFFSET);
         let mut ports = ports.filter(|port| *port > 1024);

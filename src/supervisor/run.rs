@@ -294,7 +294,8 @@ fn process_specs(cluster_dir: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
             format!("--ca={}", path("ca.pem")),
             format!("--cert={}", path("gateway.pem")),
             format!("--key={}", path("gateway.key")),
-            // Nodes of an earlier release do not accept a gateway certificate.
+            // Also pass the admin certificate, for older nodes that do not accept the gateway's
+            // own.
             format!("--operator-cert={}", path("admin.pem")),
             format!("--operator-key={}", path("admin.key")),
             format!("--proxy-key={}", path(cluster_dir::PROXY_KEY)),
@@ -379,7 +380,8 @@ async fn adopt_processes(
     process_specs: &[ProcessSpec],
 ) -> anyhow::Result<BTreeMap<String, Running>> {
     let mut adopted = BTreeMap::new();
-    // They stop together, because a primary needs its standbys to commit its asynchronous writes.
+    // Outdated processes are stopped concurrently, because a primary needs its standbys to commit
+    // its asynchronous writes.
     let mut outdated = JoinSet::new();
     for (name, identity) in read_processes(dir) {
         let Some(mut running) = Running::find(&identity) else {
@@ -407,8 +409,8 @@ async fn adopt_processes(
 
 pub(super) fn read_processes(dir: &Path) -> BTreeMap<String, Identity> {
     let text = std::fs::read(dir.join(PROCESSES)).unwrap_or_default();
-    // A corrupt file counts as empty. The nodes' own locks keep two processes off one data
-    // directory.
+    // Treat a corrupt file as empty. That is safe because each node locks its data directory, so a
+    // duplicate process cannot use it.
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
@@ -473,8 +475,8 @@ impl Supervisor {
                 }
             }
 
-            // Apply the definition even if `reload` saw no change, because `set_formed` also
-            // reloads it.
+            // Reconcile the processes even if `reload` saw no change, because `set_formed` may
+            // already have loaded a changed `cluster.json`.
             let reloaded = self.cluster_dir.reload();
             let followed = reloaded.map(|_| processes.reconcile(&self.cluster_dir));
             self.log_failure_once("cannot apply cluster.json", followed);
@@ -517,7 +519,7 @@ impl Supervisor {
                     Some(event) => self.handle_event(event),
                     None => bail!("all supervision tasks have exited"),
                 },
-                // Also poll, because a node's role expires without an event.
+                // Also poll: an unresponsive node's role becomes unknown without any event.
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }

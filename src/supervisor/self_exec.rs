@@ -16,11 +16,12 @@ use tokio::process::Command;
 
 use crate::Error;
 
-/// The environment variable with which a parent asks for reports. It is not passed on.
+/// The environment variable that makes a child process send [`Report`]s to its parent. A supervisor
+/// removes it from the environment of the processes that it starts.
 pub(crate) const REPORT_VARIABLE: &str = "PONTOON_REPORT_TO_PARENT";
 /// The exit code of a command that completed with a negative result.
 const NEGATIVE: i32 = 3;
-/// How many lines of standard error describe a child that exited without a report.
+/// Number of final lines of standard error that are quoted when a child exits without a report.
 const CRASH_LINES: usize = 3;
 
 /// A message from a child process to its parent.
@@ -49,8 +50,8 @@ impl Report {
     }
 }
 
-/// Reports the error with which this process exits to a parent that asked for it. `shown` is the
-/// error's text with credentials masked; nothing else leaves the process.
+/// Sends the error with which this process is exiting to its parent, if the parent asked for
+/// reports. `shown` is the error's message with credentials masked. No unmasked text is sent.
 pub fn report_failure(error: &anyhow::Error, shown: &str) {
     let error = masked(error, shown);
     Report::Failed { error }.send();
@@ -99,8 +100,9 @@ pub async fn asked(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>
     .await
 }
 
-/// Like [`ours`], without a fixed timeout. `watchdog` gets the child's process ID, and returns the
-/// reason to kill it.
+/// Like [`ours`], but with a watchdog instead of a fixed timeout. `watchdog` gets the child's
+/// process ID. If its future completes, the child is killed, and the returned text becomes the
+/// error.
 pub async fn watched<F: Future<Output = String>>(
     args: &[String],
     watchdog: fn(u32) -> F,
@@ -131,7 +133,7 @@ async fn run<F: Future<Output = anyhow::Error>>(
     accepted: &[i32],
     abort: impl FnOnce(String, u32) -> F,
 ) -> anyhow::Result<Vec<u8>> {
-    // Only the subcommand is named: flags may contain credentials.
+    // Error messages name only the subcommand, because flags may contain credentials.
     let words = args.iter().take(2).take_while(|arg| !arg.starts_with('-'));
     let words: Vec<&str> = words.map(String::as_str).collect();
     let operation = format!("`pontoon {}`", words.join(" "));

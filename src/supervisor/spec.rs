@@ -37,7 +37,8 @@ pub(crate) type ConfigCheck = fn(&pontoon_config::Node) -> anyhow::Result<()>;
 /// cluster.
 #[derive(Debug, Clone, Default)]
 pub struct SpecOverrides {
-    /// Validates what only a node's own code can, such as the names of commands.
+    /// An additional check of each node's configuration, for values that this crate cannot
+    /// validate, such as command names.
     pub check: Option<ConfigCheck>,
     pub plan: Option<Plan>,
     pub port: Option<u16>,
@@ -117,7 +118,7 @@ pub struct Spec {
     /// next start.
     #[serde(default)]
     pub replica_port: u16,
-    /// The memory of a node's plan, MiB.
+    /// The plan's memory per node, in MiB.
     pub memory_mib: u64,
     /// Whether the cluster has had a primary. From then on, no node bootstraps it again.
     pub formed: bool,
@@ -132,9 +133,11 @@ pub struct Spec {
     /// The nodes' binary or image; empty for the supervisor's binary or the hosts file's image.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub program: String,
-    /// The cluster's domain name; empty for none. So that the name can resolve to them, nodes
-    /// listen on the service port where possible: each at its own address in 127/8, or one on each
-    /// Docker host.
+    /// The cluster's domain name; empty for none.
+    ///
+    /// The name resolves directly to nodes, so they listen on the service port where possible. Each
+    /// local node does so on its own address in 127.0.0.0/8. Among container nodes, one per Docker
+    /// host does.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// The certificate to serve to clients instead of one from the cluster's own CA.
@@ -166,18 +169,19 @@ pub struct Node {
     /// The port of its metrics, on the loopback address; 0 if it has none.
     #[serde(default)]
     pub metrics_port: u16,
-    /// Whether it has been a member. If so, it must not start without the votes and log on its
-    /// disk.
+    /// Whether the node has ever been a member. If so, it must not start with an empty disk, having
+    /// forgotten its votes and log.
     #[serde(default)]
     pub began: bool,
     /// Whether it is a witness. If unset, the plan decides by the node's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) witness: Option<bool>,
-    /// The memory that it keeps until its next restart, in MiB, if that differs from the plan's.
+    /// The node's current memory in MiB, if the plan has changed to another size. A requested
+    /// restart clears this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) memory_mib: Option<u64>,
-    /// The binary or image that it keeps until its next restart, if that differs from the
-    /// cluster's.
+    /// The node's current binary or image, if the cluster's has changed since. A requested restart
+    /// clears this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) program: Option<String>,
     /// The number of requested restarts. Incrementing it makes the supervisor restart the node.
@@ -226,7 +230,8 @@ impl Spec {
         Ok(())
     }
 
-    /// The host that the operator named.
+    /// The host name that the user configured for the service, directly or with an external
+    /// certificate.
     fn named_host(&self) -> Option<&str> {
         let given = self.given.as_ref().map(|g| g.host.as_str());
         self.service_host.as_deref().or(given)
@@ -269,8 +274,8 @@ impl Spec {
         node.program.as_deref().unwrap_or(&self.program)
     }
 
-    /// Allocates the ID, host and ports of a new node. With `replaces_all`, it will replace all
-    /// other nodes.
+    /// Allocates the ID, Docker host and ports of a new node. `replaces_all` means that the node
+    /// will replace all existing nodes, so it may take over the service port from one of them.
     pub(super) fn new_node(
         &mut self,
         dir: &Path,
@@ -366,8 +371,8 @@ impl Spec {
             .to_string()
     }
 
-    /// The `host:port` that a node advertises to clients. It has the service host if the node
-    /// listens there.
+    /// The `host:port` that a node advertises to clients. A local node on the cluster's bind
+    /// address advertises the configured service host, if there is one, instead of an IP address.
     pub fn announced(&self, node: &Node) -> String {
         let shares_host = node.home.is_none() && self.own_addr(node).is_none();
         match self.named_host().filter(|_| shares_host) {
@@ -387,11 +392,12 @@ impl Spec {
         own.unwrap_or_else(|| SocketAddr::new(bind, node.client_port))
     }
 
-    /// A node's own address in 127/8, where the cluster has a name.
+    /// Returns the node's dedicated address in 127.0.0.0/8, with the service port. Only local nodes
+    /// of a cluster that has a domain name and binds 127.0.0.1 have one.
     fn own_addr(&self, node: &Node) -> Option<SocketAddr> {
         let [high, low] = self.port.to_be_bytes();
-        // The address is unique: clusters on a machine have different ports, and few nodes exist at
-        // a time.
+        // Derive the address from the service port and the node ID. It is unique because clusters
+        // on one machine have different ports, and a cluster has only a few nodes at a time.
         let last = u8::try_from(node.id % 254).unwrap_or(0) + 1;
         let ip = Ipv4Addr::new(127, high, low, last);
         let has_own =
@@ -475,7 +481,8 @@ pub(super) fn edit<T>(
     dir: &Path,
     f: impl FnOnce(&mut Spec) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    // Check this first, so that no lock file is created in an unrelated directory.
+    // Check that the cluster exists first, so that no lock file is created in an unrelated
+    // directory.
     require(dir)?;
     change(dir, |spec| {
         let mut spec = spec.ok_or_else(|| Error::NoCluster { dir: dir.into() })?;
@@ -588,7 +595,7 @@ pub(super) fn refuse_copy(dir: &Path) -> anyhow::Result<()> {
     spec.map_or(Ok(()), |spec| spec.refuse_copy(dir))
 }
 
-/// Reads `cluster.json`, also that of a copy.
+/// Like [`read_spec`], but also accepts a directory that is a copy of another cluster's.
 pub(super) fn read_unchecked(dir: &Path) -> anyhow::Result<Option<Spec>> {
     let path = dir.join(FILE);
     let text = match std::fs::read(&path) {
@@ -633,7 +640,8 @@ pub(super) fn resume(
         return Err(conflict("bind", spec.bind.to_string(), bind.to_string()));
     }
 
-    // The saved file stays in use, but an invalid one on the command line is a mistake.
+    // An existing cluster keeps its saved Docker hosts file. Validate the file given with
+    // `--engines` anyway, so that a mistake in it is reported.
     overrides
         .engines
         .as_deref()
@@ -654,8 +662,8 @@ pub(super) fn resume(
     }
 
     if let Some(port) = overrides.console.filter(|p| *p != spec.console_port) {
-        // Hold the service port, which is free while the cluster is stopped, so that the console
-        // cannot get it.
+        // Bind the service port during the check, so that a console port equal to it is refused
+        // even though the cluster is stopped.
         let _held = TcpListener::bind((spec.bind, spec.port));
         check_console(port)?;
         spec.console_port = port;

@@ -44,7 +44,7 @@ pub struct StatusFile {
     /// The cluster's domain name, if it has one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// The memory of a node's plan, MiB.
+    /// The plan's memory per node, in MiB.
     #[serde(default)]
     pub memory_mib: u64,
     /// The nodes' binary or image; empty for the default.
@@ -79,11 +79,11 @@ pub struct Engine {
 pub struct Console {
     /// Its address.
     pub url: String,
-    /// The file of an API token.
+    /// The path of the file that contains an API token for the console.
     pub token_file: PathBuf,
-    /// The file of the operator's initial password.
+    /// The path of the file that contains the initial password of the console's `operator` user.
     pub password_file: PathBuf,
-    /// The file of the CA that it is verified with.
+    /// The path of the CA certificate with which clients verify the console.
     pub ca: PathBuf,
 }
 
@@ -104,7 +104,8 @@ pub struct Node {
     /// The address that serves `/metrics` over plain HTTP; empty if there is none.
     #[serde(default)]
     pub metrics: String,
-    /// The memory of the plan that it runs with, MiB.
+    /// The memory that the node runs with, in MiB. After a plan change, it differs from the plan's
+    /// until the node is restarted.
     #[serde(default)]
     pub memory_mib: u64,
     /// The binary or image that it runs; empty for the default.

@@ -26,7 +26,8 @@ const STABLE_UPTIME: Duration = Duration::from_secs(30);
 /// The desired state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Control {
-    /// Keep it running. A change of the number restarts it.
+    /// Keep the process running. The value counts requested restarts; changing it restarts the
+    /// process.
     Run(u64),
     Stop,
 }
@@ -48,8 +49,8 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// The delay after a process that ran for `uptime`: none at first, then 100 ms, doubling up to
-    /// a limit.
+    /// Returns the delay before restarting a process that ran for `uptime`: zero at first, then 100
+    /// ms, doubling up to `RESTART_DELAY_MAX`.
     pub(crate) fn next(&mut self, uptime: Duration) -> Duration {
         if uptime >= STABLE_UPTIME {
             self.failures = 0;
@@ -63,8 +64,9 @@ impl Backoff {
     }
 }
 
-/// Keeps the process `shared` running until `control` stops it. `adopted` is an adopted process.
-/// The process is not started while `data_loss` returns a reason.
+/// Keeps the process that `shared` specifies running until `control` stops it. `adopted` is an
+/// instance left running by an earlier supervisor, if any. The process is not started while
+/// `data_loss` returns a reason.
 pub(crate) async fn supervise(
     shared: SharedSpec,
     data_loss: impl Fn() -> Option<&'static str>,

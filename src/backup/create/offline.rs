@@ -14,7 +14,7 @@ use super::{PartWriter, archive_ends};
 use crate::manifest::{Kind, LogPosition, Manifest, Part};
 use crate::{Repository, continuity, format, time_of};
 
-/// Bytes that are read at once.
+/// Number of bytes to read from a checkpoint file or from the log at a time.
 const READ_LEN: usize = 1 << 20;
 
 /// A checkpoint of a store.
@@ -86,8 +86,9 @@ fn continues(log: &Log, position: LogPosition) -> bool {
         .any(|id| position_of(id) == position)
 }
 
-/// Adds the entries of `log` that follow the archive. `None` if there are none, or if the log
-/// does not reach back to the archive. Fails if it has another history.
+/// Archives the entries of `log` that come after the end of the archive. Returns `None` if there
+/// are none, or if `log` does not reach back that far. Fails if `log` has diverged from the
+/// archive.
 pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Option<Manifest>> {
     let chain = repository.chain(0).await?;
     anyhow::ensure!(
@@ -100,7 +101,8 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
     else {
         return Ok(None);
     };
-    // Starting before the newest full backup keeps the times in between restorable.
+    // Prefer to continue at the end of the archived log, even if a full backup is newer, so that
+    // the times between the two stay restorable.
     let after = if continues(log, log_end) {
         log_end
     } else {

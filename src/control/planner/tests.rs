@@ -323,7 +323,7 @@ fn a_restore_is_automatic_only_if_no_disk_has_newer_data() {
     status.nodes.pop();
     status.nodes[1].voter = true;
 
-    // The reported log index may be stale until the service has been quiet.
+    // Until `quiet` is set, the nodes' reported log indexes may be stale, so the planner waits.
     status.quiet = false;
     assert_eq!(premium(&status), None);
     status.quiet = true;

@@ -18,7 +18,8 @@ use super::ledger::value_of;
 use super::record::Timeline;
 use crate::owned::digest;
 
-/// The lifetime of a token, which limits the duration of one job.
+/// The lifetime of a ServiceAccount token for workload identity. A backup job gets one token, so
+/// this also limits the job's duration.
 const TOKEN_LIFETIME_S: u32 = 86_400;
 
 pub(super) struct Access<'a> {
@@ -57,8 +58,9 @@ impl Access<'_> {
         Ok(credentials)
     }
 
-    /// Requests a token of `account` that only the cloud accepts, and returns its file. The file is
-    /// replaced by each job, and stays because the store's client reads it again.
+    /// Requests a token for the ServiceAccount `account`, with the cloud provider as its audience.
+    /// Writes the token to a file and returns the path. Each job replaces the file. It is never
+    /// deleted, because the store's client reads it repeatedly.
     async fn token(&self, account: &str, identity: WorkloadIdentity) -> Result<PathBuf, Error> {
         let namespace = self.secrets.namespace().unwrap_or_default();
         let accounts =
@@ -121,7 +123,8 @@ impl Access<'_> {
         };
         match deleted.await {
             Ok(()) => Ok(None),
-            // No backup was ever stored there, and the bucket may not even exist.
+            // Ignore the error: this archive never held a backup, and its bucket may not even
+            // exist.
             Err(_) if source.seen == 0 => Ok(None),
             Err(Error::MissingSecret(name)) => Ok(Some(format!(
                 "cannot delete the expired backups because the Secret {name} no longer exists; \
@@ -132,7 +135,7 @@ impl Access<'_> {
     }
 }
 
-/// A Secret's value. One that was created from a file on Windows can have a BOM or be UTF-16.
+/// Decodes a Secret's value. A value from a Windows file may have a byte order mark or be UTF-16.
 fn text_of(bytes: &[u8]) -> String {
     pontoon_common::input::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into())
 }

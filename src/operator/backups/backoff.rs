@@ -19,7 +19,7 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Notes a failure, and returns it if it should be reported.
+    /// Records a failure and schedules the retry. Returns the message if it should be reported.
     pub(super) fn fail(
         &mut self,
         message: String,

@@ -10,10 +10,11 @@ use pontoon_kube::launch::{Restore, Target};
 
 use super::record::{Record, Timeline};
 
-/// The most ranges that an error lists.
+/// Maximum number of recovery windows that an error message lists.
 const RANGES_LISTED_MAX: usize = 4;
 
-/// Refuses a time or an index if only the newest state is retained, unless a restore replaced it.
+/// Refuses a restore to a time or log index if the cache has no retention period. The exception is
+/// a point in a timeline that an earlier restore replaced, which is kept for a grace period.
 pub(super) fn check_offered(record: &Record, target: Target) -> Result<(), String> {
     let is_offered = |(timeline, window)| has_history(record, timeline) && target.is_in(window);
     if target == Target::Newest || record.retention_days > 0 || record.restorable().any(is_offered)
@@ -35,7 +36,7 @@ pub(super) fn check_offered(record: &Record, target: Target) -> Result<(), Strin
     ))
 }
 
-/// Whether earlier points in a timeline can be restored.
+/// Whether a timeline offers point-in-time restore, and not only its newest state.
 fn has_history(record: &Record, timeline: &Timeline) -> bool {
     record.retention_days > 0 || timeline.kept_until_ms > 0
 }
@@ -43,14 +44,15 @@ fn has_history(record: &Record, timeline: &Timeline) -> bool {
 /// Whether `target` may lie in the part of the current cluster's log that is not archived yet.
 pub(super) fn needs_log(record: &Record, target: Target) -> bool {
     let furthest = record.furthest(&record.cluster);
-    // The archived log may end before the newest full backup, so the end of the window is not used.
+    // Compare with `archived_ms`, not with the end of the recovery window. The window may end at a
+    // full backup that is newer than the archived log.
     furthest.is_none_or(|(timeline, _)| match target {
         Target::Newest | Target::Index(_) => true,
         Target::Time(ms) => ms > timeline.archived_ms,
     })
 }
 
-/// The restore of `target`, without a copy of the rules.
+/// Chooses the timeline from which to restore `target`. The caller fills in `rules_secret`.
 pub(super) fn choose(
     record: &Record,
     target: Target,
@@ -80,7 +82,7 @@ pub(super) fn choose(
         return Ok(restore(timeline, target, shift_expiry));
     }
 
-    // A restored cluster has no backup of its own at first. Its restore can be repeated.
+    // A newly restored cluster has no backup of its own yet, so repeat the restore that created it.
     if let Some(origin) = record.origin.as_ref().filter(|_| is_newest)
         && let Some((timeline, _)) = find(Some(&origin.cluster), origin.target)
     {

@@ -23,10 +23,11 @@ use super::ledger::{BACKUPS_OF, Stored};
 use super::record::{GRACE_MS, Record};
 use crate::context::Context;
 
-/// How often the watched Secrets are inspected. This sends no request.
+/// How often the cached Secrets are scanned for expired backups. A scan sends no API request.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
-/// How long one deletion may delay the others. The next attempt continues it.
+/// Time limit for deleting one cache's backups, so that other deletions are not blocked. The next
+/// attempt continues where this one stopped.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -46,7 +47,7 @@ pub(super) fn step(record: &Record, now: u64) -> Option<Step> {
 
 /// Watches for the backups of deleted caches, and deletes them when they expire. Never returns.
 pub(crate) async fn collect(ctx: Arc<Context>) {
-    // When each Secret, by its UID, last failed.
+    // When the cleanup last failed for each backup Secret, keyed by the Secret's UID.
     let mut failed: BTreeMap<Option<String>, Instant> = BTreeMap::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -83,8 +84,8 @@ pub(crate) async fn collect(ctx: Arc<Context>) {
     }
 }
 
-/// Whether the Secret of a cache that is gone must stay regardless: other backups use its key, or
-/// the cache's volumes were orphaned and a new `Cache` may adopt them.
+/// Whether a deleted cache's backup Secret must be kept even after the grace period: other backups
+/// use its master key, or the cache's volumes were orphaned and a new `Cache` may adopt them.
 fn is_needed(ctx: &Context, stored: &Stored, records: &[Stored]) -> bool {
     let name = stored.secret.name_any();
     let namespace = &stored.secret.metadata.namespace;

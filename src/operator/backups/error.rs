@@ -23,7 +23,7 @@ impl Error {
         })
     }
 
-    /// A node stopped or was restarted, and another one can take over.
+    /// Whether a quick retry may succeed. That is so if a node failed, as another node can be used.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Error::Archive(backup::Error::Node(_)))
     }

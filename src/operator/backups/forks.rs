@@ -20,7 +20,7 @@ const PRIMARY_TIMEOUT_MS: u64 = 30_000;
 /// A wait is dropped if its fork has not polled it for this long.
 const FORGET_AFTER_MS: u64 = 10 * 60 * 1000;
 
-/// The pending waits, by the UID of the fork.
+/// The forks that are waiting for their source cache to archive its log, keyed by the fork's UID.
 static WAITS: Mutex<BTreeMap<String, Wait>> = Mutex::new(BTreeMap::new());
 
 struct Wait {
@@ -33,7 +33,7 @@ struct Wait {
     outcome: Option<Result<(), String>>,
 }
 
-/// Asks `source` to archive its log. Returns the outcome once there is one.
+/// Asks `source` to archive its log for `fork`. Returns `None` until that succeeds or fails.
 pub(super) fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), String>> {
     let now = now_ms();
     let uid = fork.uid().unwrap_or_default();
@@ -74,14 +74,16 @@ fn for_each_waiting(source: &Cache, visit: impl FnMut(&mut Wait)) {
     own.filter(|wait| wait.outcome.is_none()).for_each(visit);
 }
 
-/// Notes that `source` has a primary, and returns whether a fork waits for its log.
+/// Records that `source` has a primary, which resets the timeout of the forks that are waiting for
+/// it to archive its log. Returns whether there are any such forks.
 pub(super) fn keep_waiting(source: &Cache, now: u64) -> bool {
     let mut is_awaited = false;
     for_each_waiting(source, |wait| (wait.served_ms, is_awaited) = (now, true));
     is_awaited
 }
 
-/// Ends the waits that began before an attempt to archive the log, which started at `started_ms`.
+/// Reports the outcome of an attempt to archive the log to the waiting forks. Only forks that asked
+/// by `started_ms`, the start of that attempt, get the outcome.
 pub(super) fn answer(source: &TaskContext, started_ms: u64, error: Option<&str>) {
     for_each_waiting(&source.cache, |wait| {
         if wait.since_ms <= started_ms {

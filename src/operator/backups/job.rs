@@ -31,12 +31,12 @@ use super::task::TaskContext;
 use crate::observe::Cluster;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most characters of a request's annotation that are compared and reported.
+/// The value of a backup or archive request annotation is truncated to this many characters.
 const REQUEST_LEN_MAX: usize = 256;
 
-/// Limits the logs that are archived at once. An upload buffers up to 16 MiB.
+/// Limits the number of caches that archive their log concurrently. Each buffers up to 16 MiB.
 static LOGS: Semaphore = Semaphore::const_new(4);
-/// Limits the full backups that are taken at once.
+/// Limits the number of concurrent full backups.
 static BASES: Semaphore = Semaphore::const_new(2);
 /// Distinguishes the files that this process writes from those of earlier operator processes.
 static RUN: LazyLock<u32> = LazyLock::new(rand::random);
@@ -45,7 +45,8 @@ pub(super) fn are_bases_busy() -> bool {
     BASES.available_permits() == 0
 }
 
-/// The values of the annotations that have not been answered.
+/// A user's pending requests for a full backup and for archiving the log. Each holds the value of
+/// the annotation that made the request.
 #[derive(Default)]
 pub(super) struct Requests {
     pub backup: Option<String>,
@@ -131,7 +132,8 @@ impl Job {
         job.run(&mut recorder, log_permit).await.map(drop)
     }
 
-    /// Starts a separate archive for this cache, and leaves the existing one to its writer.
+    /// Starts a new archive under another path, because the existing one belongs to another copy of
+    /// the cluster. The existing archive is not changed.
     async fn branch_off(&self) -> Result<OpenArchive, Error> {
         let now = now_ms();
         self.task.update(|s| s.record.branch_off(now)).await?;
@@ -147,8 +149,8 @@ impl Job {
         Ok(archive)
     }
 
-    /// Opens the archive that the spec names, and makes it the current timeline. `None` if it has
-    /// another writer or another history.
+    /// Opens the archive that the spec names, and makes it the current timeline. Returns `None` if
+    /// another cache created that archive, or if the cluster's log has diverged from it.
     async fn open(&self) -> Result<Option<OpenArchive>, Error> {
         let task = &self.task;
         let id = self.cluster.id.as_str();
@@ -172,8 +174,8 @@ impl Job {
         let key_secret = &source.master_key_secret;
         let open = |create| Repository::open_with(store, &credentials, &key, id, create);
 
-        // A timeline is recorded before its archive is created, so an unknown one is somebody
-        // else's.
+        // The operator records a timeline before creating its archive. An existing archive that is
+        // not in the record was therefore created for another cache.
         let is_unknown = stored
             .record
             .timelines
@@ -218,7 +220,7 @@ impl Job {
         if !task.shared.is_swept.swap(true, Relaxed)
             && let Err(error) = repository.remove_unfinished(source.seen).await
         {
-            // Pruning removes them once they are a day old.
+            // Only warn: pruning also removes unfinished files, once they are a day old.
             let cache = task.cache.name_any();
             let error = error.redacted();
             tracing::warn!(cache, error, "cannot remove unfinished backup files");
@@ -234,7 +236,8 @@ impl Job {
             ..
         } = &self.cluster;
 
-        // The job may have waited since the poll, so the age of a status means nothing here.
+        // Use each node's last status regardless of its age, because this job may have been queued
+        // since the nodes were polled.
         let connected = topology.nodes.iter().filter(|(_, node)| node.connected);
         let statuses = connected.filter_map(|(id, node)| Some((*id, node.status.as_ref()?)));
         let committed = statuses.clone().map(|(_, s)| s.committed).max();
@@ -270,7 +273,7 @@ impl Owner for Recorder<'_> {
         let Recorder { job, archive } = *self;
         let seen = log.map_or(archive.source.seen, |log| log.number);
         let chain = archive.repository.chain(seen).await?;
-        // If the rules cannot be read, the upkeep task reports that.
+        // Ignore a failure to read the users and settings: the `upkeep` task reports it.
         let rules = RulesCopy::read(&job.cluster).await.ok().flatten();
 
         let change = |stored: &mut Stored| {

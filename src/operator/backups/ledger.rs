@@ -24,19 +24,20 @@ use super::error::Error;
 use super::record::{Record, VERSION, canonical};
 use crate::context::Context;
 
-/// The label with the name of the cache. The label of the cache's other objects would get the
-/// Secret deleted along with them.
+/// The label that names the cache on its backup Secret. The usual `label::CACHE` is not used, so
+/// that the Secret is not deleted along with the cache's other objects.
 pub(super) const BACKUPS_OF: &str = "pontoon.dev/backups-of";
 const RECORD: &str = "record.json";
-/// How often an update starts over because the Secret has changed.
+/// Maximum number of attempts to update the Secret when concurrent changes cause conflicts.
 const UPDATE_ATTEMPTS_MAX: usize = 4;
 
-/// The name of the Secret. A cache that is created again under the same name gets another one.
+/// The name of a cache's backup Secret. It includes part of the cache's UID, so a cache that is
+/// recreated under the same name gets a new Secret.
 pub(super) fn secret_name(cache: &str, uid: &str) -> String {
     format!("{cache}-backups-{}", uid.get(..8).unwrap_or(uid))
 }
 
-/// The Secret, with its record decoded.
+/// A cache's backup Secret, together with the backup record decoded from it.
 #[derive(Clone, PartialEq)]
 pub(super) struct Stored {
     pub secret: Secret,
@@ -71,7 +72,7 @@ impl Stored {
         };
 
         let text = value_of(&secret, RECORD).unwrap_or_default();
-        // The parser's own message may quote the content.
+        // Discard the parser's error, because its message may quote the Secret's content.
         let json: serde_json::Value = serde_json::from_slice(text).unwrap_or_default();
         if json["version"].as_u64() > Some(VERSION.into()) {
             return Err(unreadable("a newer release wrote it; upgrade the operator"));
@@ -94,13 +95,14 @@ impl Stored {
         data.insert(key.into(), ByteString(value));
     }
 
-    /// Whether the Secret was copied, so that its archives may still have another writer.
+    /// Whether the Secret is a copy, in which case the original cache may still write its archives.
     pub(super) fn is_copy(&self) -> bool {
         if self.record.secret_uid.is_some() {
             return self.record.secret_uid != self.secret.metadata.uid;
         }
 
-        // Earlier releases recorded no UID. An original is older than its backups.
+        // Earlier releases recorded no UID, so compare times instead. An original Secret was
+        // created before the backups that it lists, and a copy after them.
         let created = self.secret.creation_timestamp();
         let created_ms = created.map_or(0, |at| at.0.as_millisecond().unsigned_abs());
         self.last_backup_ms() < Some(created_ms)
@@ -130,7 +132,8 @@ impl Stored {
         }
     }
 
-    /// Brings the content in line with the spec, and with the cache's cluster if it has one.
+    /// Updates the record from the cache's spec and current cluster ID, and generates a master key
+    /// if the spec needs one.
     pub(super) fn follow(&mut self, cache: &Cache, cluster: Option<&str>) {
         if cluster.is_some_and(|cluster| cluster != self.record.cluster) {
             self.record.keep_replaced(pontoon_backup::now_ms());
@@ -169,7 +172,8 @@ pub(super) fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Er
     secret.map(|s| Stored::decode((*s).clone())).transpose()
 }
 
-/// The latest record of an earlier `Cache` resource of this name whose cluster `is_own`.
+/// Finds the newest backup record left by an earlier `Cache` resource with the same name, among the
+/// records whose cluster ID satisfies `is_own`.
 pub(super) fn predecessor(
     ctx: &Context,
     cache: &Cache,
@@ -197,7 +201,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// `None` if the Secret does not exist. Sends no request.
+    /// Returns the cached backup Secret, or `None` if it does not exist. Sends no API request.
     pub(super) fn get(&self, ctx: &Context, cache: &Cache) -> Result<Option<Arc<Stored>>, Error> {
         let mut known = self.known.lock();
         if known.is_none() {

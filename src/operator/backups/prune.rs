@@ -13,7 +13,7 @@ use super::ledger::Stored;
 use super::record::Timeline;
 use super::task::TaskContext;
 
-/// Limits the caches that are pruned at once.
+/// Limits the number of caches whose backups are pruned concurrently.
 pub(super) static PERMITS: Semaphore = Semaphore::const_new(2);
 
 pub(super) async fn prune(
@@ -31,7 +31,7 @@ pub(super) async fn prune(
         task.shared.forget_manifests();
         let mut has_deleted = false;
         let mut failure = None;
-        // A store that is no longer in use must not block the others.
+        // Continue after an error: an unreachable former store must not block the other timelines.
         for timeline in stored.record.timelines.iter().rev() {
             match prune_timeline(&task, &stored, timeline, from).await {
                 Ok(deleted) => has_deleted |= deleted,
@@ -53,7 +53,8 @@ pub(super) async fn prune(
     task.update(done).await.map(drop)
 }
 
-/// Returns whether any backup was deleted.
+/// Deletes an expired timeline entirely, or else the backups in it that are not needed to restore
+/// to the time `from` or later. Returns whether any backup was deleted.
 async fn prune_timeline(
     task: &TaskContext,
     stored: &Stored,

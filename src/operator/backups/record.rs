@@ -16,11 +16,12 @@ use pontoon_kube::status::{BackupFile, RequestReport};
 
 /// The version of the record's format. Fields can be added within a version.
 pub(super) const VERSION: u32 = 1;
-/// How long the backups of a deleted cache, and what a restore has replaced, are kept.
+/// How long backups are kept after their cache is deleted, and how long a cluster's backups and
+/// unarchived volume are kept after a restore replaces it.
 pub(crate) const GRACE_MS: u64 = 7 * DAY_MS;
-/// The most files that the record and the status list.
+/// Maximum number of backup files listed in the record and in the cache's status.
 pub(super) const FILES_MAX: usize = 64;
-/// The most timelines that are retained. Beyond that, the oldest expire early.
+/// Maximum number of timelines that are retained. If there are more, the oldest expire early.
 const TIMELINES_MAX: usize = 128;
 const BRANCH_PREFIX: &str = "recovered-";
 
@@ -30,12 +31,12 @@ pub(super) struct Record {
     pub version: u32,
     pub cache: String,
     pub uid: String,
-    /// The UID of the Secret that holds this record. A copy of the Secret has another.
+    /// The UID of the Secret that this record was written to. A mismatch reveals a copied Secret.
     pub secret_uid: Option<String>,
     /// Copied from the spec, so that the backups can be deleted after the cache is gone.
     pub service_account: Option<String>,
-    /// A path below the store for the current cluster's backups, because its archive in the store
-    /// itself has another writer or another history.
+    /// A subdirectory of the store that receives the current cluster's backups. It is set when the
+    /// archive at the usual path belongs to another cache, or has diverged from the cluster's log.
     pub branch: Option<String>,
     /// Copied from the spec, for a restore after the cache has been deleted.
     pub retention_days: u32,
@@ -45,7 +46,7 @@ pub(super) struct Record {
     pub origin: Option<RestorePoint>,
     /// The last restore that was prepared to replace this cluster.
     pub prepared: Option<RestorePoint>,
-    /// Oldest first. Backups are added to the last one.
+    /// The cache's timelines, oldest first. New backups are added to the last one.
     pub timelines: Vec<Timeline>,
     pub verified_ms: u64,
     pub is_prune_due: bool,
@@ -69,25 +70,27 @@ pub(super) struct RestorePoint {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Timeline {
     pub source: ArchiveSource,
-    /// `None` without a full backup.
+    /// The range that the archive's files cover; `None` if it has no full backup.
     pub coverage: Option<Coverage>,
     /// Every write before this time has been archived.
     pub archived_ms: u64,
-    /// When the last full backup started; 0 makes one due.
+    /// When the last full backup started. Setting this to 0 makes a new full backup due.
     pub base_ms: u64,
     /// The manifest number of the last full backup.
     pub base_number: u64,
-    /// When the last full backup started, until it has been verified.
+    /// The start time of the last full backup while it awaits verification; `None` afterwards.
     pub unverified: Option<u64>,
     /// The archive is being deleted.
     pub is_expired: bool,
-    /// The cache was copied from the archive's writer, which may still exist.
+    /// The archive was written by the cache that this one was copied from. That cache may still
+    /// exist, so the archive is only read.
     #[serde(default)]
     pub is_inherited: bool,
-    /// After a restore has replaced its cluster, nothing in it is deleted before this time.
+    /// None of this timeline's backups are deleted before this time. Set when a restore replaces
+    /// the timeline's cluster, or when new backups move to a branch.
     #[serde(default)]
     pub kept_until_ms: u64,
-    /// The full backups, then the log as one range.
+    /// The files listed in the status: each full backup, then one entry for the whole archived log.
     pub files: Vec<BackupFile>,
 }
 
@@ -103,7 +106,8 @@ impl Timeline {
         self.source.store == source.store && self.source.timeline == source.timeline
     }
 
-    /// The range that can be restored. It extends beyond the last entry while nothing is written.
+    /// The recovery window. It extends past the last archived entry to `archived_ms`, because no
+    /// write happened in between.
     pub(super) fn window(&self) -> Option<Coverage> {
         self.coverage.map(|coverage| Coverage {
             to_ms: coverage.to_ms.max(self.archived_ms),
@@ -154,7 +158,7 @@ fn file(manifest: &Manifest) -> BackupFile {
 }
 
 impl Record {
-    /// Brings the record in line with the spec, and with the cache's cluster if it has one.
+    /// Updates the record from the spec and, if `cluster` is given, from the current cluster ID.
     pub(super) fn follow(&mut self, spec: &CacheSpec, cluster: Option<&str>) {
         if let (Some(backup), Ok(plan)) = (&spec.backup, spec.plan()) {
             self.retention_days = spec.retention_days(plan);
@@ -170,7 +174,8 @@ impl Record {
         let Some(cluster) = cluster.filter(|cluster| *cluster != self.cluster) else {
             return;
         };
-        // A cluster that continues with a node's volume does not come from the prepared restore.
+        // The cluster ID has changed. The prepared restore is the new cluster's origin, unless that
+        // cluster was recovered from a node's volume instead.
         let mut in_place = spec.restore_in_place.iter();
         let is_recovered = in_place.any(|r| r.node.is_some() && r.cluster_id == self.cluster);
         self.origin = self.prepared.take().filter(|_| !is_recovered);
@@ -187,7 +192,8 @@ impl Record {
         replaced.for_each(|timeline| timeline.kept_until_ms = now + GRACE_MS);
     }
 
-    /// Leaves the existing archives to their writer, and sends new backups to another path.
+    /// Marks all existing timelines as inherited (read-only), and sends new backups to a new
+    /// subdirectory of the store.
     pub(super) fn branch_off(&mut self, now: u64) {
         self.keep_replaced(now);
         for timeline in &mut self.timelines {
@@ -197,7 +203,8 @@ impl Record {
         self.branch = Some(format!("{BRANCH_PREFIX}{now}"));
     }
 
-    /// Redirects `source`, the archive that the spec names, to the branch if there is one.
+    /// Returns `source`, the archive that the spec names, with the subdirectory `self.branch`
+    /// appended to its URL if the backups of its cluster go there.
     pub(super) fn branched(&self, mut source: ArchiveSource) -> ArchiveSource {
         if let Some(branch) = self
             .branch
@@ -213,7 +220,8 @@ impl Record {
         self.timelines.iter().find(|t| t.is(source))
     }
 
-    /// Changes the timeline of `source`, and drops the oldest files beyond `FILES_MAX`.
+    /// Applies `change` to the timeline of `source`, then trims the record's file lists to the
+    /// newest `FILES_MAX` entries in total.
     pub(super) fn change(&mut self, source: &ArchiveSource, change: impl FnOnce(&mut Timeline)) {
         if let Some(timeline) = self.timelines.iter_mut().find(|t| t.is(source)) {
             change(timeline);
@@ -278,7 +286,8 @@ impl Record {
         let own = self
             .restorable()
             .filter(|(t, _)| t.source.timeline == cluster);
-        // The indexes of inherited timelines belong to other histories, so the last of them counts.
+        // Inherited timelines may have diverged, so their indexes cannot be compared. Prefer this
+        // cache's own timelines, and otherwise take the last inherited one.
         own.max_by_key(|(timeline, window)| (!timeline.is_inherited).then_some(window.to_index))
     }
 

@@ -32,7 +32,8 @@ impl Archiving {
         }
     }
 
-    /// The condition of a cache without failures, which has been running since `since_ms`.
+    /// Computes the condition for a cache whose backup tasks have not failed. `since_ms` is when
+    /// the cache started running; the time before that does not count as a delay.
     pub(super) fn of(timeline: Option<&Timeline>, since_ms: u64, now: u64) -> Archiving {
         let Some(window) = timeline.and_then(Timeline::window) else {
             return Archiving::off("FirstBackupPending", "waiting for the first full backup");

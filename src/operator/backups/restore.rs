@@ -39,7 +39,8 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long reading an archive's manifests may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The target of a restore. Asks for a retry while its time is still in the future.
+/// Parses the target of a restore. A time slightly in the future yields a `Retry` error, and a
+/// later one is refused.
 pub(super) fn target_of(point: &Point) -> Result<Target, RestoreError> {
     let target = point.target().map_err(Refused)?;
     match target {
@@ -69,7 +70,7 @@ fn no_backups(name: &str) -> RestoreError {
     ))
 }
 
-/// Prepares the replacement of `cluster`. No other job of the cache may be running.
+/// Prepares an in-place restore of `cluster`. No other backup job of the cache may be running.
 pub(super) async fn in_place(
     task: &TaskContext,
     cluster: &Cluster,
@@ -120,7 +121,8 @@ pub(super) async fn in_place(
     Ok(restore)
 }
 
-/// The backup that a new cache is created from. A source that is running archives its log first.
+/// Finds the backup that `spec.restore` selects for a new cache. If the source is a running cache,
+/// it is first asked to archive its log.
 pub(crate) async fn source_of(
     ctx: &Arc<Context>,
     cache: &Cache,
@@ -177,7 +179,7 @@ async fn fork(
         failure = forks::ask(ctx, cache, live).ok_or_else(waiting)?.err();
     }
 
-    // The watch may not have the last update yet.
+    // List the backup Secrets from the API server, because the watch may lack the latest update.
     let api: Api<Secret> = ctx.api(cache);
     let selector = kube::api::ListParams::default().labels(&format!("{BACKUPS_OF}={name}"));
     let listed = api.list(&selector).await;
@@ -216,8 +218,9 @@ fn live_cache(ctx: &Context, neighbor: &Cache, name: &str) -> Option<Arc<Cache>>
     ctx.stores.caches.get(&key)
 }
 
-/// Chooses among the caches that have had one name: the one whose backups cover a requested time,
-/// or else the one that exists, or else the last one that had backups.
+/// Chooses a fork's source among the backup records of all caches, existing or deleted, with the
+/// same name. Prefers the record that covers the requested time, then that of the existing cache.
+/// If no such cache exists, falls back on the newest record that has backups.
 pub(super) fn source_record(
     mut records: Vec<Stored>,
     live_uid: Option<&str>,
@@ -237,7 +240,8 @@ pub(super) fn source_record(
     Some(records.swap_remove(at))
 }
 
-/// The restore of `target` from the backups in `stored`, for `cache`.
+/// Chooses the timeline in `stored` from which `cache` restores `target`, and checks in the object
+/// store that the target can be reached.
 async fn from_record(
     ctx: &Context,
     cache: &Cache,
@@ -288,7 +292,7 @@ async fn from_record(
     Ok(restore)
 }
 
-/// Where a restore from `chain` stops, if it can reach that point.
+/// Returns the point at which a restore from `chain` stops. Fails if `chain` cannot reach it.
 fn resolve(
     chain: &[backup::manifest::Manifest],
     target: Target,

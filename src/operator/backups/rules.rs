@@ -14,10 +14,10 @@ use super::ledger::{Stored, value_of};
 use crate::observe::Cluster;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest copy, in bytes: half of what a Secret holds.
+/// Maximum size in bytes of the serialized users and settings: half of a Secret's size limit.
 const COPY_LEN_MAX: usize = 512 * 1024;
 
-/// The rules that were read from a primary.
+/// The rules (users, allow-list and settings) that were read from a primary.
 pub(super) struct RulesCopy {
     saved: SavedRules,
     json: Vec<u8>,
@@ -34,7 +34,8 @@ impl RulesCopy {
         Ok(RulesCopy { saved, json })
     }
 
-    /// `None` if no primary answers. Then the rules cannot change either.
+    /// Reads the rules from the primary. Returns `None` if no primary answers, which is harmless
+    /// because the rules cannot change without one.
     pub(super) async fn read(cluster: &Cluster) -> Result<Option<RulesCopy>, Error> {
         let ask = async {
             let (id, _) = cluster.topology.primary?;
@@ -58,8 +59,10 @@ impl RulesCopy {
         saved.filter(|saved| saved.cluster == self.saved.cluster)
     }
 
-    /// Stores the copy even if only its log position is new. A restore prefers the rules in data
-    /// that reaches beyond that position, and they may have been changed and changed back.
+    /// Saves the rules in the Secret, even if only their log position has changed.
+    ///
+    /// The position matters: if restored data reaches past it, the restore uses the rules in that
+    /// data. Those may contain a change that was later reverted.
     pub(super) fn store(&self, stored: &mut Stored) {
         if may_replace(self.previous(stored), &self.saved) {
             stored.set(FILE, self.json.clone());

@@ -20,7 +20,7 @@ pub(super) struct Shared {
     pub ledger: Ledger,
     /// The files that an earlier operator left unfinished have been removed.
     pub is_swept: AtomicBool,
-    /// The manifests of the archive that was used last, with its store and cluster.
+    /// The manifest cache of the most recently used archive, keyed by store URL and cluster ID.
     manifests: Mutex<((String, String), Arc<ManifestCache>)>,
 }
 
@@ -62,7 +62,7 @@ impl TaskContext {
         }
     }
 
-    /// A function that requests a pass over the cache.
+    /// Returns a callback that triggers a reconcile pass over the cache.
     pub(super) fn waker(&self) -> impl FnOnce() + Send + use<> {
         let ctx = self.ctx.clone();
         let cache = self.cache.clone();

@@ -28,7 +28,8 @@ fn time_of(index: u64) -> u64 {
     START + index * 1000
 }
 
-/// Builds a chain with a full backup for each range of one index, and a log file for each other.
+/// Builds a manifest chain from ranges of log indexes. A range `(n, n)` becomes a full backup, and
+/// any other range a log file.
 fn chain(ranges: &[(u64, u64)]) -> Vec<Manifest> {
     let position = |index| LogPosition { term: 1, index };
     let manifest = |(number, &(first, last))| Manifest {

@@ -26,18 +26,18 @@ use super::record::Record;
 use super::task::TaskContext;
 use crate::pods;
 
-/// How often the watched pod is inspected. This sends no request.
+/// How often the cached state of the verification pod is checked. This sends no API request.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a new pod may take to appear in the watch.
 const APPEAR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a pod may stay Pending.
 const START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// The slowest verification that is waited for, in bytes per second.
+/// The lowest expected verification speed in bytes per second, used to scale the pod's timeout.
 const RATE_MIN: u64 = 1 << 20;
-/// The most characters of a pod's message that are reported.
+/// Maximum number of characters of a pod's error message that are reported.
 const MESSAGE_LEN_MAX: usize = 600;
 
-/// Limits the pods that run at once.
+/// Limits the number of concurrent verification pods.
 static PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// A full backup that awaits its verification.
@@ -45,7 +45,8 @@ pub(super) struct Unverified {
     source: ArchiveSource,
     /// Its stored size in bytes.
     len: u64,
-    /// When it started, which identifies it.
+    /// When the backup started. This time also identifies the backup in its verification pod's
+    /// name.
     pub started_ms: u64,
 }
 
@@ -171,7 +172,7 @@ pub(super) fn outcome(
     let cause = cause.or_else(|| conditions.find_map(|condition| condition.message.clone()));
     let cause = cause.unwrap_or_else(|| "no reason was given".into());
 
-    // A pod exits when it stops making progress. This limit is for one whose machine is lost.
+    // A stalled verification exits by itself. This timeout is for a pod whose machine has failed.
     let age_max = VERIFY_TIMEOUT + Duration::from_secs(backup_len / RATE_MIN);
     match status.phase.as_deref() {
         Some("Failed") => Some(Err(format!("the pod failed: {cause}"))),

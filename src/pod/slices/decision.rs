@@ -83,7 +83,8 @@ pub(super) fn lists(slice: &EndpointSlice, pod: &Pod) -> bool {
     addresses.any(|address| address.parse() == Ok(pod.ip))
 }
 
-/// The slice as this pod must write it; `None` if it is up to date or not this pod's to write.
+/// Returns the updated slice that this pod must write. Returns `None` if the slice is up to date,
+/// or if this pod is not entitled to write it.
 pub(super) fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<EndpointSlice> {
     let published = term(slice, pod)?;
     let id = pod.launch.id.to_string();

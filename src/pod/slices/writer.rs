@@ -19,19 +19,21 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::decision::{self, Claim};
 use crate::pod::Pod;
 
-/// The first timeout is short, because the connection may lead to the machine that just failed. It
-/// doubles with each failure, so that a slow API server is reached too.
+/// The timeout of the first attempt at an API request. It is short, because the connection may lead
+/// to the machine that just failed. It doubles with each failure, to allow for a slow API server.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(750);
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(6);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// Shorter than the 90 seconds after which both sides close an idle connection.
+/// How often the slice is read again. This keeps the connection to the API server open: both sides
+/// close it after 90 idle seconds.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// Limits the rate of writes if something else keeps changing the slice.
+/// How long watch events are left unread after a write. This limits the rate of writes if another
+/// client keeps changing the slice.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(200);
-/// Conflicts in a row after which the writer backs off.
+/// Maximum number of immediate retries after a write conflict, before the writer backs off.
 const CONFLICTS_MAX: u32 = 3;
-/// Failures in a row after which a warning is logged.
+/// Number of consecutive failures after which a warning is logged.
 const FAILURES_TO_WARN: u32 = 3;
 
 /// The parts of a slice that the rest of the pod reads.
@@ -96,7 +98,8 @@ impl Writer {
                 }
             };
 
-            // A promotion does not wait for a request that hangs.
+            // A new claim cancels the current round, so that a promotion never waits for a hung
+            // request.
             tokio::select! {
                 () = round => {}
                 changed = claims.changed() => match changed {
@@ -110,7 +113,8 @@ impl Writer {
         }
     }
 
-    /// Returns the time of the next attempt.
+    /// Tries to make the slice match `claim`. Returns when to do so again: at the next refresh
+    /// after a success, or after a backoff.
     async fn sync_or_back_off(&mut self, claim: &Claim) -> Instant {
         let Err(error) = self.sync(claim).await else {
             if std::mem::take(&mut self.failures) >= FAILURES_TO_WARN {
@@ -203,7 +207,7 @@ mod tests {
     struct Server {
         slice: EndpointSlice,
         updates: u32,
-        /// This many updates get no response.
+        /// The number of initial update requests that get no response.
         hangs: u32,
     }
 
@@ -235,8 +239,8 @@ mod tests {
         (StatusCode::OK, Json(json!(server.slice)))
     }
 
-    /// Promotes node 1 in term 4, after `meanwhile` has changed the server unnoticed. Returns the
-    /// outcome and the number of updates.
+    /// Promotes node 1 in term 4, after `meanwhile` has changed the mock API server without the
+    /// writer's knowledge. Returns the final state of the slice and the number of update requests.
     async fn promote(meanwhile: impl FnOnce(&mut Server)) -> (Observed, u32) {
         let server = Arc::new(Mutex::new(Server {
             slice: empty("c-1"),

@@ -40,10 +40,11 @@ pub(crate) async fn stop_containers(dir: &Path) -> anyhow::Result<Vec<(u64, anyh
     Ok(left)
 }
 
-/// Removes the containers and volumes that are no longer in `cluster.json` or, with `all`, every
-/// one of the cluster in `dir`.
+/// Removes those containers and volumes of the cluster in `dir` whose nodes are no longer in
+/// `cluster.json`. With `all`, removes all of the cluster's containers and volumes.
 ///
-/// Returns the Docker hosts that can run its nodes, and the last error of any other host.
+/// Returns the Docker hosts that can run the cluster's nodes, and the error of the last host that
+/// failed.
 ///
 /// # Errors
 /// When the Docker hosts file cannot be read.
@@ -64,8 +65,8 @@ pub(crate) async fn sweep(
     for host in &hosts.all {
         let swept = async {
             let docker = host.connect().await?;
-            // Nodes that were unreachable during a forced recovery could still form a majority and
-            // serve clients.
+            // Stop the containers from before a forced recovery. Nodes that were unreachable during
+            // the recovery could otherwise form a majority and serve clients.
             for label in &placement.given_up {
                 for name in list_labelled(&docker, label).await?.into_keys() {
                     stop_gracefully(&docker, &name).await?;
@@ -76,8 +77,9 @@ pub(crate) async fn sweep(
             }
 
             for (name, labels) in list_labelled(&docker, &placement.label).await? {
-                // Read the file after the listing, because a new node is in the file before its
-                // container exists.
+                // Read `cluster.json` again after listing the containers. A node is added to that
+                // file before its container is created, so a new node is never mistaken for a
+                // leftover.
                 let spec = read_spec(dir)?.context("cluster.json was deleted")?;
                 let is_listed = |n: &Node| {
                     labels.get(NODE) == Some(&n.id.to_string())
@@ -122,8 +124,8 @@ pub(crate) async fn sweep(
     Ok((available, failed))
 }
 
-/// The labels of the containers and volumes that have `label`, by name. A node's two share one
-/// name.
+/// Lists the containers and volumes whose service label is `label`, as a map from name to labels. A
+/// node's container and volume have the same name, and so share one entry.
 async fn list_labelled(
     docker: &Docker,
     label: &str,

@@ -69,7 +69,7 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir(&partial_dir)?)
 }
 
-/// Reads a stream of chunks.
+/// A blocking reader over the chunks that arrive on a channel.
 struct ChunkReader(mpsc::Receiver<bytes::Bytes>, bytes::Bytes);
 
 impl Read for ChunkReader {

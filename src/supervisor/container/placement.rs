@@ -62,7 +62,8 @@ impl Container {
             .all
             .iter()
             .any(|e| !has_refused(&self.dir, &e.name));
-        // An initial member must wait for its host, because the other members have its address.
+        // Move a node only once the cluster has formed. An initial member must stay on its host,
+        // because the other initial members are configured with its address.
         if self.spec.formed && has_other {
             replace(&self.node_dir().join(LOST_MARKER), b"", true)?;
         }

@@ -16,8 +16,8 @@ use super::{COPY_TIMEOUT, Container, DATA, VOLUME, append_file, header, upload_t
 use crate::limits;
 
 impl Container {
-    /// Copies a node's data into its volume and syncs it, and then does the same for the `cluster`
-    /// file.
+    /// Copies the restored data in `local` into the node's volume and syncs it. The `cluster` file
+    /// is copied and synced last, because its presence marks the data as complete.
     pub(super) async fn seed_volume(&self, local: &Path) -> anyhow::Result<()> {
         self.remove(false).await?;
         self.create_as(self.sync_body()).await?;
@@ -54,8 +54,9 @@ impl Container {
         self.create().await
     }
 
-    /// Creates the data directory with the marker of a new node. No sync is needed: the node syncs
-    /// a new directory itself, and a lost marker only delays its bootstrap.
+    /// Creates the data directory in the volume, with the marker file that lets a new single node
+    /// bootstrap immediately. No sync is needed: the node syncs a new directory itself, and losing
+    /// the marker only delays the bootstrap.
     pub(super) async fn mark_new(&self) -> anyhow::Result<()> {
         let mut archive = tar::Builder::new(Vec::new());
         append_dir(&mut archive, Path::new("data"))?;
@@ -70,7 +71,7 @@ fn append_dir<W: Write>(archive: &mut tar::Builder<W>, path: &Path) -> std::io::
     archive.append_data(&mut head, path, std::io::empty())
 }
 
-/// Packs a node's data as `data/`, without the `cluster` file.
+/// Writes the data directory `from` as a tar archive below `data/`, omitting the `cluster` file.
 fn pack(from: &Path, to: ChunkWriter) -> std::io::Result<()> {
     let mut archive = tar::Builder::new(to);
     let mut pending = vec![PathBuf::new()];
@@ -92,7 +93,7 @@ fn pack(from: &Path, to: ChunkWriter) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Writes into a stream of chunks.
+/// A blocking writer that sends each write to a channel as one chunk.
 struct ChunkWriter(mpsc::Sender<Result<bytes::Bytes, std::io::Error>>);
 
 impl Write for ChunkWriter {

@@ -15,7 +15,7 @@ impl Container {
         body.entrypoint = Some(vec!["sync".into()]);
         body.cmd = Some(vec!["--file-system".into(), DATA.into()]);
         if let Some(labels) = &mut body.labels {
-            // Without this label, a later proxy does not mistake this container for the node.
+            // Remove the hash label, so that a later proxy never adopts this container as the node.
             labels.remove(CONFIG_HASH);
         }
         if let Some(host) = &mut body.host_config {

@@ -24,11 +24,12 @@ pub(super) struct FakeDocker {
     /// The request that created its container, if there is one.
     pub container: Option<Value>,
     pub is_running: bool,
-    /// The files in the volume, with their owners; `None` if there is no volume.
+    /// The name and owner's user ID of each file in the volume; `None` if there is no volume.
     pub volume: Option<BTreeMap<String, u64>>,
     /// The content of `volume` at the last sync.
     pub synced: Option<BTreeMap<String, u64>>,
-    /// The owner of the marker of a new node, if the node found one at its last start.
+    /// The user ID that owned the `NEW` marker file at the last start; `None` if there was no
+    /// marker.
     pub new_marker_owner: Option<u64>,
     /// The disk is full, so starting a container fails.
     pub is_full: bool,
@@ -188,7 +189,7 @@ pub(super) fn cluster(dir: &Path, plan: Plan) -> (ClusterDir, Arc<Mutex<FakeDock
     let overrides = SpecOverrides {
         plan: Some(plan),
         port: Some(free_ports(1).unwrap()[0]),
-        // More than the host has.
+        // Ask for eight cores, which is more than the fake host's four.
         cpu_percent: Some(800),
         engines: Some(file),
         ..SpecOverrides::default()

@@ -125,7 +125,7 @@ async fn a_timeout_marks_a_host_unreachable_and_a_refusal_does_not() {
     let since = unreachable_since(&own);
     assert!(since.is_some());
 
-    // A successful connection alone does not clear the marker.
+    // A successful connection alone does not clear the host's "unreachable" marker.
     let container = Container::open(&cluster_dir.dir, 1, &[]).await.unwrap();
     assert_eq!(unreachable_since(&own), since);
 
@@ -226,7 +226,7 @@ async fn an_abandoned_container_is_stopped_and_keeps_its_volume() {
 async fn a_restored_node_of_a_named_cluster_listens_on_the_service_port() {
     let top = tempfile::tempdir().unwrap();
     drop(cluster(top.path(), Plan::Startup));
-    // Use another host address, because the gateway listens on that port at 127.0.0.1.
+    // Give the Docker hosts another address, because the gateway has the service port on 127.0.0.1.
     let text = std::fs::read_to_string(top.path().join("engines.toml")).unwrap();
     let file = top.path().join("others.toml");
     std::fs::write(&file, text.replace("127.0.0.1", "127.0.0.2")).unwrap();

@@ -25,7 +25,7 @@ struct File {
     engine: Vec<Entry>,
 }
 
-/// A [`DockerHost`] as it is written.
+/// One `[[engine]]` table of the file, before it is validated and converted to a [`DockerHost`].
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
@@ -196,7 +196,8 @@ fn path(value: &Spanned<String>) -> PathBuf {
     input::trim_path(value.get_ref()).into()
 }
 
-/// The Docker client library opens the TLS files itself, and reads only plain PEM.
+/// Checks that a TLS file is plain PEM, without a byte order mark or indentation. The Docker client
+/// library opens the file itself, and accepts nothing else.
 fn check_encoding(path: &Path) -> anyhow::Result<()> {
     let bytes = std::fs::read(path)?;
     let mut lines = bytes.split(|&byte| byte == b'\n' || byte == b'\r');

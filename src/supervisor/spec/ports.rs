@@ -12,7 +12,7 @@ use super::{Node, read_spec};
 use crate::docker_host::NodePlacement;
 use crate::replica_port;
 
-/// How long a listener at another host may take to answer.
+/// The connect timeout when testing whether a port on a Docker host is in use.
 const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The ports of the clusters in sibling directories of `dir`, such as a console's services. The
@@ -54,7 +54,7 @@ pub(super) fn service_port_at<'a>(
     (!nodes.any(uses_port) && !is_gateways && is_free()).then_some(port)
 }
 
-/// `count` ports of the loopback address that nobody listens on.
+/// Finds `count` distinct free ports on the loopback address.
 ///
 /// # Errors
 /// When there are too few.
@@ -91,8 +91,8 @@ pub(crate) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
             if is_local || ip.is_loopback() {
                 TcpListener::bind((ip, port)).is_ok()
             } else {
-                // A remote port can only be probed by connecting, so that of a stopped container
-                // looks free.
+                // A remote port can be tested only by connecting to it. A port that is assigned to
+                // a stopped container therefore looks free.
                 TcpStream::connect_timeout(&(ip, port).into(), PORT_PROBE_TIMEOUT).is_err()
             }
         };

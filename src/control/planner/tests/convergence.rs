@@ -11,7 +11,7 @@ const SEEDS: u64 = 20_000;
 const EVENTS: usize = 60;
 const STEPS_TO_CONVERGE: usize = 100;
 
-/// Stands for the memory and the release of a node.
+/// A number that represents one combination of a node's memory size and release.
 type Revision = u8;
 /// A node of this revision never starts.
 const IMPOSSIBLE: Revision = 0;
@@ -92,7 +92,8 @@ impl World {
         });
     }
 
-    /// Makes a running node a learner, or a learner a voter. Returns whether it votes.
+    /// Advances a running node by one step: from non-member to learner, or from learner to voter.
+    /// Returns whether the node is now a voter.
     fn catch_up(&mut self, id: u64) -> bool {
         let node = self.node(id);
         if node.is_up() {
@@ -160,7 +161,7 @@ impl World {
         ));
     }
 
-    /// Destroys the disk or the machine of any node, unless that would need a restore.
+    /// Destroys the disk or the machine of a random node, unless no primary could be elected then.
     fn lose(&mut self, rng: &mut StdRng) {
         let id = self.nodes.choose(rng).unwrap().status.id;
         let Some(primary) = self.primary_without(id) else {

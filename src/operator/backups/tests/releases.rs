@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::backups::ledger::Stored;
 use crate::state::State;
 
-/// Later releases may add fields.
+/// Asserts that `actual` has every field of `expected`. It may have more, added by later releases.
 fn assert_contains(actual: &Value, expected: &Value, path: &str) {
     match expected {
         Value::Object(fields) => {
