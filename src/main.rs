@@ -1,10 +1,11 @@
-//! The binary: the allocator, the layout of keys in memory, and the command line.
+//! The binary's entry point: selects the allocator and the in-memory key layout, and runs the CLI.
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// With one arena, any thread reuses what another has freed, which matters after a promotion and
-/// for defragmentation. Cache-oblivious placement would add a page to each block from 16 KiB on.
+/// jemalloc's options. With a single arena, any thread can reuse memory that another has freed,
+/// which matters after a standby is promoted and for defragmentation. `cache_oblivious` is off
+/// because it would add a page to every allocation of 16 KiB or more.
 // SAFETY: jemalloc declares this weak symbol as a pointer to a C string, and only reads it.
 #[allow(unsafe_code)]
 #[unsafe(export_name = "_rjem_malloc_conf")]

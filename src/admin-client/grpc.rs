@@ -16,7 +16,8 @@ use pontoon_proto::admin_client::AdminClient;
 
 use crate::limits;
 
-/// How many entries a learner may lag by when it is promoted. The rest is sent within moments.
+/// Maximum number of log entries by which a node may lag and still count as caught up, such as for
+/// promoting a learner. That many entries are replicated within moments.
 pub const LAG_MAX: u64 = 1000;
 
 /// The client of a node's Admin service.
@@ -48,7 +49,8 @@ pub async fn connect(
 
 /// Creates a gRPC client on a connection from [`open_stream`].
 pub(super) async fn client(stream: TlsStream<TcpStream>, addr: &str) -> Result<Client, Error> {
-    // The connector hands out the one stream that exists; when it is gone, requests fail.
+    // The connector returns the existing stream once, so tonic cannot reconnect. After the stream
+    // closes, requests fail.
     let mut stream = Some(TokioIo::new(stream));
     let connector = tower::service_fn(move |_: tonic::transport::Uri| {
         let taken = stream
@@ -99,7 +101,7 @@ pub(super) async fn open_stream(
     .map_err(|e| fail(e.to_string()))
 }
 
-/// An error and its causes in one line.
+/// Formats an error and its causes on one line.
 #[must_use]
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();

@@ -71,7 +71,7 @@ impl AdminSession {
     }
 }
 
-/// The text of one section of INFO; none if the node refuses or does not reply.
+/// Reads one section of INFO. Returns `None` if the node refuses or does not reply.
 pub async fn info(session: &mut AdminSession, section: &str) -> Option<String> {
     let reply = session.ask(&["INFO", section]).await.ok()?;
     Some(String::from_utf8_lossy(reply.as_bytes()?).into_owned())

@@ -120,8 +120,9 @@ impl Topology {
         (reported_ms > 0).then(|| reported_ms + since.as_millis() as u64)
     }
 
-    /// The nodes whose connections must be closed because another node is the primary: those that
-    /// are unreachable, are no longer members, or still claim to be the primary of an older term.
+    /// Returns the nodes in `connected` whose client connections must be closed because another
+    /// node is the primary: those that are unreachable, are no longer members, or still claim to be
+    /// the primary of an older term.
     #[must_use]
     pub fn lost(&self, connected: impl Iterator<Item = u64>, now: Instant) -> Vec<u64> {
         let Some((primary, since)) = self.primary else {

@@ -30,8 +30,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a node that has never responded may take to start before a warning is logged.
 const SLOW_START: Duration = Duration::from_secs(5);
-/// How long there may be no primary, after the last one stepped down, before a warning is logged. A
-/// switchover takes much less.
+/// How long to wait for a new primary after the old one steps down, before logging a warning. A
+/// normal switchover is much faster.
 const SWITCHOVER_GRACE: Duration = Duration::from_secs(1);
 /// How often the nodes are checked for an overdue status.
 const TIMEOUT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -111,7 +111,7 @@ impl Drop for Watcher {
     }
 }
 
-/// The tasks by node; aborted when dropped.
+/// The task that watches each node, by node id. Dropping this aborts the tasks.
 #[derive(Default)]
 struct Tasks(HashMap<u64, (Address, JoinHandle<()>)>);
 
@@ -346,7 +346,8 @@ async fn read_statuses(
                 }
             }
             Ok(Ok(None)) => return "the node closed the status stream".to_string(),
-            // A status has a source if the transport failed, and none if the node sent it.
+            // A gRPC error has a `source` if the transport failed, but not if the node sent the
+            // error.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
                 return "connection lost".to_string();
             }

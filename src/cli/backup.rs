@@ -523,7 +523,8 @@ impl SourceArgs {
         Ok((self.open_archive(&cluster_id).await?, found))
     }
 
-    /// Opens an archive for writing. Only a cluster directory can be recognized as its writer.
+    /// Opens an archive for writing. With --dir, also claims the archive for that directory as its
+    /// only writer. With --addr, the writer is not checked.
     async fn open_archive(&self, cluster_id: &str) -> anyhow::Result<Repository> {
         let repository = self
             .place

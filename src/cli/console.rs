@@ -283,7 +283,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         .create(&args.dir)
         .with_context(|| format!("cannot create directory {}", args.dir.display()))?;
 
-    // The console reports failed Kubernetes requests itself, and without credentials.
+    // Turn off the Kubernetes client's log: the console reports failed requests itself, with
+    // credentials removed.
     let filter = "info,kube_client=off";
     telemetry::start(args.log_format.into(), filter, args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
@@ -420,7 +421,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
 
         shutdown_signal().await?;
         drop(stop);
-        // Live pages keep their connections open, so do not wait for them indefinitely.
+        // Pages with live updates keep their connections open, so limit the wait for them to close.
         let grace_period = Duration::from_secs(1);
         let _ = tokio::time::timeout(grace_period, serving).await;
         if let Some(dns) = dns {
@@ -430,7 +431,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         Ok(ExitStatus::Yes)
     });
 
-    // This fails while a verification is running; the next start then empties the directory.
+    // Removal fails if a backup verification still has files here; the next start deletes them.
     let _ = std::fs::remove_dir(&scratch);
     result
 }

@@ -142,8 +142,8 @@ fn inspect_host(dir: &Path, listens: &[SocketAddr]) -> Facts {
     };
 
     let disk = rustix::fs::statvfs(dir).ok();
-    // Compared below with TMPFS_MAGIC and RAMFS_MAGIC of linux/magic.h. These file systems sync
-    // instantly, but are not durable.
+    // The file system type, which is compared below with TMPFS_MAGIC and RAMFS_MAGIC of
+    // linux/magic.h. These file systems sync instantly, but are not durable.
     let kind = rustix::fs::statfs(dir)
         .map(|s| s.f_type as u64)
         .unwrap_or(0);

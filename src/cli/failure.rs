@@ -29,25 +29,27 @@ impl fmt::Display for CodedError {
 
 impl std::error::Error for CodedError {}
 
-/// An error with a code.
+/// Creates an error with a machine-readable code, which `--output json` reports.
 pub fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
     let code = code.into();
     let message = message.into();
     CodedError { code, message }.into()
 }
 
-/// The code of an error.
+/// Returns the code given to [`coded`], or `failed` for any other error.
 pub fn code_of(error: &anyhow::Error) -> &str {
     error
         .downcast_ref::<CodedError>()
         .map_or("failed", |e| &e.code)
 }
 
-/// The format that the arguments ask for. They are scanned, because they may not parse.
+/// Returns the format in which to report errors. Searches the raw arguments for `--output`, because
+/// clap may fail to parse them.
 pub fn format(args: impl IntoIterator<Item = OsString>) -> Output {
     let args = args.into_iter().map(|a| a.to_string_lossy().into_owned());
     let args: Vec<String> = args.take_while(|arg| arg != "--").collect();
-    // Consoles of every release show the last line of an attached import to users as it is.
+    // A console runs imports with --attached and shows the last line of standard error to users
+    // verbatim, so that line must not be JSON.
     if args.iter().any(|arg| arg == "--attached") {
         return Output::Text;
     }
@@ -82,7 +84,7 @@ pub fn report_usage(output: Output, error: &clap::Error) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// clap's message on one line, without the usage text that follows it.
+/// Returns clap's error message on one line, without the usage text that follows it.
 fn summary(text: &str) -> String {
     let is_message = |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more");
     let parts = text.trim_start_matches("error: ").split("\n\n");

@@ -82,7 +82,7 @@ pub struct Args {
     log_file: Option<PathBuf>,
 }
 
-/// The nodes of one `--node` flag, or of the variable.
+/// The nodes listed in one `--node` flag, or in PONTOON_GATEWAY_NODES.
 #[derive(Debug, Clone)]
 struct Nodes(Vec<(u64, Address)>);
 
@@ -123,7 +123,8 @@ impl Args {
 
     /// Checks the addresses and files without listening or connecting, and returns warnings.
     fn preflight(&self) -> anyhow::Result<Vec<String>> {
-        // With --shared both would bind, and the kernel would mix their clients.
+        // With --shared, both listeners could bind the same port, and the kernel would split the
+        // clients between them.
         ensure!(
             self.replica_listen
                 .is_none_or(|replica| !preflight::overlap(self.listen, replica)),
@@ -151,7 +152,8 @@ impl Args {
             check::pair(&pair).context(format!("--{prefix}key"))?;
             check::peer_issuer(&pair.cert, &self.ca).context(flag.clone())?;
 
-            // A start only warns, because the certificate is reloaded once it is renewed.
+            // An expired certificate fails --check, but is only a warning at startup, because the
+            // gateway reloads the certificate once it is renewed.
             match check::validity(&pair.cert).context(flag) {
                 Err(error) if !self.check => warnings.push(format!("{error:#}")),
                 checked => checked?,
@@ -198,8 +200,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     };
     let connections_max = options.connections_max;
 
-    // The gateway forwards data on its own threads. This runtime only accepts and watches the
-    // nodes.
+    // The gateway forwards data on its own threads. This runtime only accepts connections and
+    // watches the nodes' status.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -95,7 +95,8 @@ fn any_case(arg: Arg) -> Arg {
         return arg;
     }
 
-    // For a string, clap would return the choice as it was typed.
+    // For a `String` argument, clap keeps the letter case that was typed, so map the value to the
+    // choice's canonical spelling.
     let parser = PossibleValuesParser::new(choices.clone());
     arg.value_parser(parser.map(move |typed| {
         let choice = choices.iter().find(|choice| choice.matches(&typed, true));

@@ -32,7 +32,8 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
     let mut page = Vec::new();
     man.render(&mut page)?;
 
-    // clap_mangen files the examples under EXTRA, and lets roff join their lines.
+    // clap_mangen puts the examples in a section named EXTRA, where roff joins their lines. Rename
+    // the section, and keep the line breaks with `.nf`.
     let page = String::from_utf8(page)?
         .replace(".SH EXTRA\nExamples:\n", ".SH EXAMPLES\n.nf\n")
         .replace(".SH EXTRA\nExample:\n", ".SH EXAMPLES\n.nf\n");

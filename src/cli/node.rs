@@ -49,7 +49,8 @@ pub struct Args {
 #[derive(Debug, Default)]
 pub struct Overrides(pub Vec<(String, String)>);
 
-/// The flags' names; clap wants them to live as long as the process.
+/// Returns the flag name of each configuration key. The names are cached because clap needs
+/// `'static` strings.
 fn flags() -> &'static [String] {
     static FLAGS: OnceLock<Vec<String>> = OnceLock::new();
     FLAGS.get_or_init(|| config::KEYS.iter().map(config::Key::flag).collect())
@@ -75,7 +76,8 @@ impl clap::Args for Overrides {
                     .long_help(doc.join("\n"))
                     .help_heading("Configuration keys")
                     .hide_short_help(true)
-                    // A supervisor passes on each `--set`, of which the last one for a key applies.
+                    // A supervisor passes on every `--set`, so a flag may repeat. The last value
+                    // wins.
                     .overrides_with(key.name)
                     .allow_hyphen_values(true),
             );

@@ -96,7 +96,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         let signal = shutdown_signal();
         pontoon_operator::run(options, async { drop(signal.await) }).await
     });
-    // A backup in progress must not outlive the Lease.
+    // Exit without waiting for running tasks: a backup must not continue after this replica has
+    // given up the leader election's Lease.
     runtime.shutdown_background();
     result.map(|()| ExitStatus::Yes)
 }

@@ -1,6 +1,6 @@
 //! The wall clock, against which expiry times are compared.
 
-/// Milliseconds since 1970.
+/// Returns the current Unix time in milliseconds.
 pub(crate) fn now_ms() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)

@@ -29,12 +29,12 @@ use crate::service::Service;
 
 /// The COUNT argument of SCAN.
 const KEYS_PER_SCAN: &[u8] = b"256";
-/// How often a key is dumped while its expiry time keeps changing. After that, it is exported like
-/// a large key.
+/// Maximum number of attempts to DUMP a key whose expiry time keeps changing. After the last
+/// attempt, the key is exported like a large key.
 const DUMP_ATTEMPTS_MAX: usize = 3;
 /// The size of the file buffer, in bytes.
 const BUFFER_LEN: usize = 1024 * 1024;
-/// The most keys that a warning names. The others are only counted.
+/// Maximum number of keys that a warning lists by name. Further keys are only counted.
 const KEYS_NAMED_MAX: usize = 10;
 
 /// The source, destination and format of an export.
@@ -43,7 +43,7 @@ pub struct Options {
     pub service: Service,
     /// Replace the file if it exists.
     pub overwrite: bool,
-    /// `None` chooses the oldest format of Redis that holds all the data.
+    /// The RDB format to write. `None` chooses the oldest Redis format that can hold all the data.
     pub dialect: Option<Dialect>,
 }
 
@@ -130,12 +130,12 @@ pub struct Report {
     /// The number of function libraries.
     pub functions: u64,
     pub dialect: Dialect,
-    /// The keys that the dialect could not hold exactly, by the feature that it lacks.
+    /// The keys that the RDB format could not represent exactly, grouped by the missing feature.
     pub losses: BTreeMap<&'static str, Loss>,
 }
 
 impl Report {
-    /// Counts a key that was written, and any feature that it lost.
+    /// Counts a key that was written. `lost` names a feature of the key that the file cannot hold.
     fn add(&mut self, db: u32, key: &[u8], lost: Option<&'static str>) {
         *self.databases.entry(db).or_default() += 1;
         if let Some(what) = lost {
@@ -152,7 +152,7 @@ fn describe(db: u32, key: &[u8]) -> String {
     format!("\"{}\" in database {db}", key.escape_ascii())
 }
 
-/// The keys that were converted for lack of one feature.
+/// The keys that were exported inexactly because the RDB format lacks one particular feature.
 #[derive(Default)]
 pub struct Loss {
     pub keys: u64,
@@ -160,8 +160,9 @@ pub struct Loss {
     pub examples: Vec<String>,
 }
 
-/// Writes the file in the chosen dialect, or else in the oldest one of Redis that loses nothing.
-/// The version is in the file's first bytes, so a key that needs a newer one restarts the export.
+/// Writes the file in the `chosen` RDB format, or else in the oldest Redis format that loses no
+/// data. The version is in the file's header, so a key that needs a newer version restarts the
+/// export.
 fn write_in_dialect(
     path: &Path,
     mut service: Conn,
@@ -188,7 +189,8 @@ fn write_in_dialect(
     )
 }
 
-/// With `stops_at_loss`, the file is incomplete if a loss is returned.
+/// Writes the service's functions and keys to `path`. With `stops_at_loss`, returns early and
+/// leaves the file incomplete if `dialect` cannot represent a key exactly.
 fn write(
     path: &Path,
     service: &mut Conn,
@@ -288,7 +290,8 @@ fn write_page<'k>(
     }
 
     for _ in 0..DUMP_ATTEMPTS_MAX {
-        // A full service refuses transactions, so the expiry time is read before and after.
+        // A service that is out of memory refuses transactions. Instead, read the expiry time
+        // before and after DUMP, and retry if it changed.
         for key in &requested {
             service.queue(&[b"PEXPIRETIME", key]);
             service.queue(&[b"DUMP", key]);
@@ -316,8 +319,8 @@ fn write_page<'k>(
     Ok(too_large)
 }
 
-/// Reads the three replies for a key. Returns the result of DUMP, and the expiry time (0 for none)
-/// unless that changed meanwhile.
+/// Reads a key's replies to PEXPIRETIME, DUMP and PEXPIRETIME. Returns the reply to DUMP and the
+/// expiry time, which is 0 for a persistent key and `None` if it changed between the two reads.
 fn read_dump(service: &mut Conn) -> anyhow::Result<(Value, Option<u64>)> {
     let before = service.reply()?;
     let dump = service.reply()?;
@@ -353,7 +356,7 @@ fn count_functions(path: &Path) -> anyhow::Result<u64> {
     Ok(count)
 }
 
-/// Reads the file back and compares the counts.
+/// Reads the file back and checks that each database has the number of keys that was written.
 fn verify_file(path: &Path, report: &Report, stop: &AtomicBool) -> anyhow::Result<()> {
     let mut reader = open_reader(path)?;
     let mut found = BTreeMap::<u32, u64>::new();

@@ -66,8 +66,9 @@ fn read_endpoint(dir: &Path) -> anyhow::Result<(Uri, Option<PathBuf>)> {
     Ok((Uri::parse(&field("uri")?)?, Some(field("ca")?.into())))
 }
 
-/// Makes the connection synchronous, because an import takes a reply as proof that a write is
-/// durable, and an export must hold only committed data. Redis and earlier releases refuse this.
+/// Requests `sync` durability, because an import takes a reply as proof that a write is durable,
+/// and an export must hold only committed data. Redis and earlier Pontoon releases lack the
+/// command; their error is ignored.
 fn request_sync(conn: &mut Conn) -> anyhow::Result<()> {
     static WARNING: Once = Once::new();
 

@@ -18,7 +18,7 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
 
-/// The encoded length of a socket's number, in bytes.
+/// The length in bytes of the number that identifies a passed socket in a message.
 pub const NUMBER_LEN: usize = 8;
 
 /// The abstract address at which a node receives sockets.

@@ -19,7 +19,7 @@ use tower::Layer;
 
 use pontoon_common::limits::HTTP_IDLE_MAX;
 
-/// The pause after a connection that could not be accepted.
+/// The delay before retrying after `accept` fails.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves requests on one connection until it closes or is idle for `idle_timeout`. Once `stop`

@@ -1,7 +1,8 @@
 //! The limits of this crate, each with what happens when it is reached.
 
-/// Bytes that a peer connection encrypts before it writes. A batch of many pipelines is then one
-/// write and wakes the other node once.
+/// Maximum number of bytes that a peer connection's TLS layer buffers before writing. A large
+/// replication batch then takes one write, and wakes the other node only once.
 pub const PEER_WRITE_LEN: usize = 256 * 1024;
-/// Addresses and CIDR blocks in a service's allow-list. A longer list is rejected.
+/// Maximum number of addresses and CIDR blocks in a service's allow-list. A longer list is
+/// rejected.
 pub const ALLOWED_MAX: usize = 256;

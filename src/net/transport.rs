@@ -26,8 +26,8 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A bidirectional byte stream between two nodes.
 pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send {
-    /// Registers the socket with the calling runtime. Otherwise the accepting thread would poll
-    /// every connection, and wake another thread for each request.
+    /// Moves the socket to the calling thread's Tokio runtime. Otherwise the accepting thread would
+    /// poll every connection, and wake another thread for each request.
     fn rehome(&mut self) -> io::Result<()> {
         Ok(())
     }

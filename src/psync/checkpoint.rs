@@ -9,7 +9,7 @@ use super::ReplOffset;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     pub place: ReplOffset,
-    /// Keys and changes that could not be imported so far.
+    /// The number of keys and changes that could not be imported so far.
     pub unapplied: u64,
 }
 
@@ -57,7 +57,7 @@ impl ImportCheckpoint {
         })
     }
 
-    /// For a single server, this is the text of its [`Checkpoint`].
+    /// Serializes the positions. For a single server, the result equals [`Checkpoint::text`].
     pub fn text(&self) -> String {
         let layout = self.layout.map(|layout| format!("cluster {layout}"));
         let shards = self.shards.iter().map(Checkpoint::text);

@@ -89,8 +89,8 @@ impl Conn {
 
         let stream: Box<dyn Stream> = if uri.tls {
             let mut session = tls.session(&uri.host)?;
-            // Complete the handshake now. Within the first write, it would fail if the server took
-            // longer than a tick.
+            // Complete the handshake now. If it were left to the first write, it would fail
+            // whenever the server took longer than the short read timeout, `tick`.
             let started = Instant::now();
             while session.is_handshaking() {
                 match session.complete_io(&mut &tcp) {
@@ -112,7 +112,8 @@ impl Conn {
         let client = BlockingClient::new(stream, LINE_LEN_MAX, IO_TIMEOUT, halt);
         let mut conn = Conn { client };
         if !uri.password.is_empty() {
-            // A server that does not know AUTH quotes its arguments.
+            // A server that does not know AUTH quotes the arguments in its error. Remove them,
+            // because they include the password.
             let refused = |error| anyhow!("AUTH: {}", without_arguments(&format!("{error:#}")));
             conn.authenticate(uri).map_err(refused)?;
         }
@@ -221,7 +222,7 @@ impl Conn {
         self.client.consume(count);
     }
 
-    /// Waits at most a tick for more bytes, and returns whether any arrived.
+    /// Waits for more bytes for at most the read timeout (`tick`), and returns whether any arrived.
     ///
     /// # Errors
     /// When the connection is lost or halted.
@@ -265,7 +266,8 @@ mod tests {
             "[fd00:ec2::254]",
         ] {
             let uri = Uri::parse(&format!("redis://{host}:80")).unwrap();
-            // A stand-in for the network: even a broken check sends nothing to these addresses.
+            // `Ok` replaces the dial function, so even a broken check sends nothing to these
+            // addresses.
             let error = format!("{:#}", connect(&uri, Ok).unwrap_err());
             assert!(error.contains("cloud metadata addresses"), "{error}");
         }

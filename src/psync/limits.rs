@@ -2,8 +2,9 @@
 
 pub(crate) use pontoon_common::limits::*;
 
-/// The most arguments of a command from a replication source, whose clients may exceed `ARGS_MAX`.
-/// Each counts 32 bytes towards `QUEUED_BYTES_MAX`. A longer command makes replication fail.
+/// Maximum number of arguments in a command from a replication source, whose clients may exceed
+/// `ARGS_MAX`. Each argument counts 32 bytes towards `QUEUED_BYTES_MAX`. A longer command makes
+/// replication fail.
 pub const SOURCE_ARGS_MAX: usize = QUEUED_BYTES_MAX / 32;
 /// The longest reply from a source, in bytes. Until the source has answered PING, the limit is one
 /// line. A longer reply makes the connection fail.

@@ -117,7 +117,7 @@ impl Source {
             conn.ask(&[b"REPLCONF", b"listening-port", port.as_bytes()])?;
         }
 
-        // Other servers ignore the last capability; a Pontoon then sends every value exactly.
+        // `capa pontoon` asks a Pontoon source for a lossless snapshot. Other servers ignore it.
         let words = "REPLCONF capa eof capa psync2 capa pontoon".split(' ');
         conn.ask(&words.map(str::as_bytes).collect::<Vec<_>>())?;
 
@@ -297,7 +297,8 @@ impl Source {
         self.conn.send_bytes(&message)
     }
 
-    /// Waits at most a tick for more bytes, and returns whether any arrived.
+    /// Waits for more bytes for at most the connection's read timeout, and returns whether any
+    /// arrived.
     ///
     /// # Errors
     /// When the connection is lost.
@@ -364,7 +365,7 @@ impl Source {
     }
 }
 
-/// The bytes that have arrived and were not returned yet, such as the start of a large change.
+/// Returns the number of bytes received but not yet parsed, such as the start of a large change.
 pub fn unparsed_len(source: &Source) -> usize {
     source.conn.buffered().len()
 }

@@ -1,8 +1,8 @@
 //! The TLS client of a connection to a Redis server: which certificates it trusts and presents.
 //!
 //! Redis servers often have certificates that the Web PKI refuses and OpenSSL accepts: X.509
-//! version 1, a self-signed CA certificate that also serves, or a common name without alternative
-//! names. These are accepted from an explicitly given CA, never from the system's.
+//! version 1, a self-signed CA certificate used as the server certificate, or a common name without
+//! alternative names. These are accepted from an explicitly given CA, never from the system's CAs.
 //!
 //! Invariant: unless [`Verify`] says otherwise, a server proves that it has the key of a current
 //! certificate that is either in the CA file itself, or was issued for the server's name.
@@ -98,7 +98,7 @@ impl TlsOptions {
     }
 }
 
-/// Loads a client certificate. [`files::Pair::load`] would refuse one of version 1.
+/// Loads a client certificate and its key. Unlike [`files::Pair::load`], accepts X.509 version 1.
 fn identity(pair: &files::Pair) -> anyhow::Result<SingleCertAndKey> {
     let unusable = || format!("cannot read an unencrypted key from {}", pair.key.display());
     let text = read_text(&pair.key).with_context(unusable)?;
@@ -154,8 +154,8 @@ fn has_signed(
 }
 
 impl Verifier {
-    /// Checks a certificate that the Web PKI refuses by its form. Its issuer must be in the CA
-    /// file.
+    /// Verifies a server certificate that the Web PKI rejects because it is X.509 version 1 or a CA
+    /// certificate. Its issuer must be in the CA file.
     fn check_issuer(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
         check_dates(leaf, now)?;
         let may_serve = leaf.extended_key_usage().is_ok_and(|usage| {
@@ -197,7 +197,8 @@ impl Verifier {
         .into())
     }
 
-    /// Checks the handshake's signature where rustls cannot, because it does not parse version 1.
+    /// Verifies the handshake's signature. Handles X.509 version 1 certificates, which rustls
+    /// cannot parse, and uses `default_check` for all others.
     fn check_handshake(
         &self,
         message: &[u8],
@@ -238,7 +239,7 @@ impl ServerCertVerifier for Verifier {
 
         let leaf = parse(der)?;
         if self.given.iter().any(|given| given[..] == der[..]) {
-            // This very certificate was given, which identifies the server better than a name.
+            // The CA file pins this exact certificate, so the issuer and name need no check.
             return check_dates(&leaf, now).map(|()| ServerCertVerified::assertion());
         }
 

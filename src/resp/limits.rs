@@ -6,5 +6,5 @@ pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 /// The largest argument before authentication, in bytes. A larger one fails with "ERR Protocol
 /// error: unauthenticated bulk length".
 pub const UNAUTHENTICATED_BULK_LEN_MAX: usize = 16 * 1024;
-/// The reply parser, which tools and tests use, rejects replies that nest deeper than this.
+/// Maximum nesting depth of a parsed reply. A deeper reply fails with `ValueError::TooDeep`.
 pub const REPLY_DEPTH_MAX: usize = 128;

@@ -21,7 +21,7 @@ pub struct Text {
 }
 
 impl Text {
-    /// Room for any i64, any double and any fixed-point text of this module.
+    /// The buffer's size in bytes, enough for any integer or double that this module formats.
     pub const LEN_MAX: usize = 40;
 
     fn new() -> Self {
@@ -84,7 +84,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         return None;
     }
 
-    // Nineteen digits fit u64.
+    // This cannot overflow: any 19-digit number fits in a `u64`.
     let mut value = 0u64;
     for digit in digits {
         if !digit.is_ascii_digit() {
@@ -111,7 +111,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// An integer's decimal text.
+/// Formats an integer in decimal.
 pub fn format_i64(value: i64) -> Text {
     Text::of(itoa::Buffer::new().format(value).as_bytes())
 }

@@ -23,7 +23,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// `len` bytes from `start`. Requests are bounded well below 4 GiB; see `REQUEST_LEN_MAX`.
+    /// Creates a span of `len` bytes at `start`. Both fit in a `u32`, because `REQUEST_LEN_MAX` is
+    /// well below 4 GiB.
     fn new(start: usize, len: usize) -> Self {
         let narrow = |n: usize| u32::try_from(n).expect("a request is bounded below 4 GiB");
         Self {
@@ -142,11 +143,12 @@ impl Default for Parser {
 /// A summary of a request array that has arrived only in part.
 #[derive(Debug, Clone, Copy)]
 pub struct Partial {
-    /// The bytes up to the end of the last argument whose length was declared.
+    /// The number of bytes from the request's start to the end of the last argument whose length
+    /// has been declared.
     len: usize,
     /// The number of arguments whose length has been declared.
     declared: usize,
-    /// The number of arguments after those.
+    /// The number of remaining arguments, whose lengths are not known yet.
     undeclared: usize,
     /// The command's name, if it has arrived.
     pub name: Option<Span>,
@@ -155,7 +157,8 @@ pub struct Partial {
 impl Partial {
     /// The minimum number of arguments from which the length of the others is estimated.
     const SAMPLE_MIN: usize = 3;
-    /// Up to this many remaining arguments are assumed to be short options.
+    /// If at most this many arguments remain, they are assumed to be short options and are left out
+    /// of the length estimate.
     const OPTIONS_MAX: usize = 8;
 
     /// The request is at least this long, in bytes.
@@ -209,7 +212,8 @@ impl Parser {
             return self.parse_inline(buffer);
         }
 
-        // Tried only once per request, so that a request that arrives in pieces is not reparsed.
+        // Try the fast path only once per request, so that a request that arrives in several reads
+        // is not parsed from the start each time.
         if authenticated && self.searched == 0 {
             if let Some(consumed) = self.parse_complete_array(buffer) {
                 self.done = true;
@@ -245,7 +249,8 @@ impl Parser {
         Some(buffer.len() - rest.len())
     }
 
-    /// The incomplete array for which [`Parser::next`] has just asked for more bytes.
+    /// Describes the incomplete request after [`Parser::next`] has returned `None`. Returns `None`
+    /// unless the request is an array whose header has arrived.
     pub fn partial(&self) -> Option<Partial> {
         let missing = self.missing.filter(|_| !self.done)?;
         let in_progress = usize::from(self.bulk_len.is_some());
@@ -336,8 +341,8 @@ impl Parser {
                         return Ok(None);
                     };
 
-                    // Read from the buffer, because the line may be empty. The error then quotes
-                    // its CR.
+                    // Read the type byte from `buffer`, because `line` may be empty. The error then
+                    // quotes the CR that ends the line.
                     let kind = buffer[start];
                     if kind != b'$' {
                         return Err(ProtocolError::ExpectedBulk(kind));
@@ -409,7 +414,8 @@ impl Parser {
     }
 }
 
-/// Reads a line such as `$100` with a number from 1 to 9999. Returns it and the bytes that follow.
+/// Parses a length line such as `$100`, whose number must be from 1 to 9999. Returns the number and
+/// the bytes after the line.
 #[inline(always)]
 fn parse_short_length(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
     // A valid request has at least this many bytes from the start of such a line.

@@ -34,7 +34,8 @@ pub struct ReplyBuffer {
     buffer: BytesMut,
     proto: Proto,
     errors: u64,
-    /// A bulk string that would grow the buffer beyond this is omitted, and sets `overflowed`.
+    /// The size limit in bytes. A bulk string that would exceed it is omitted, and sets
+    /// `overflowed`.
     limit: usize,
     overflowed: bool,
     /// Whether the buffer checks the memory budget as it grows.
@@ -42,16 +43,17 @@ pub struct ReplyBuffer {
     out_of_memory: bool,
 }
 
-/// A buffer above this size, in bytes, is subject to the limits and shrinks when it is truncated.
+/// Only a buffer above this size, in bytes, is checked against the size limit and the memory
+/// budget. Such a buffer frees its spare capacity when it is truncated below this size.
 const LARGE_BUFFER_LEN: usize = 1024 * 1024;
-/// The most bytes that a bulk string's header and line ending take.
+/// Maximum combined length of a bulk string's header and line ending, in bytes.
 const BULK_FRAMING_MAX: usize = 24;
-/// The bytes reserved for the header of a deferred aggregate: `*N\r\n`, as most counts have one
-/// digit.
+/// Number of bytes reserved for the header of an array, map or set whose length is not yet known.
+/// This fits `*N\r\n`, because most counts have one digit.
 const DEFERRED_HEADER_LEN: usize = 4;
 
 impl ReplyBuffer {
-    /// An empty buffer that writes `proto`.
+    /// Creates an empty buffer that encodes replies in the protocol version `proto`.
     pub fn new(proto: Proto) -> Self {
         Self::with_capacity(proto, 0)
     }
@@ -75,8 +77,8 @@ impl ReplyBuffer {
         self
     }
 
-    /// Also omits bulk strings that exceed the memory budget. The caller must then check
-    /// [`ReplyBuffer::take_overflown`].
+    /// Makes the buffer omit bulk strings that would exceed the memory budget. The caller must then
+    /// check [`ReplyBuffer::take_overflown`].
     pub fn budgeted(mut self) -> Self {
         self.budgeted = true;
         self
@@ -134,8 +136,8 @@ impl ReplyBuffer {
         &mut self.buffer
     }
 
-    /// How many error replies were ever written here, nested ones included. The caller compares
-    /// before and after a command (error statistics, failed calls).
+    /// Returns the total number of error replies written, including nested ones. Callers compare
+    /// the count before and after a command to update the error statistics.
     pub fn error_count(&self) -> u64 {
         self.errors
     }
@@ -160,38 +162,38 @@ impl ReplyBuffer {
         self.buffer = encoded;
     }
 
-    /// `+OK`.
+    /// Writes `+OK`.
     pub fn ok(&mut self) {
         self.buffer.extend_from_slice(b"+OK\r\n");
     }
 
-    /// A status reply: `+text`.
+    /// Writes a status reply: `+text`.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
 
-    /// A status reply from bytes that need not be UTF-8.
+    /// Writes a status reply from bytes that need not be UTF-8.
     pub fn simple_bytes(&mut self, text: &[u8]) {
         self.line(b'+', text);
     }
 
-    /// An error reply. The text carries its prefix: `ERR syntax error`, `WRONGTYPE Operation …`.
+    /// Writes an error reply. `text` must start with the error code, as in `ERR syntax error`.
     pub fn error(&mut self, text: &str) {
         self.error_bytes(text.as_bytes());
     }
 
-    /// An error reply whose text quotes bytes of the client (they need not be UTF-8).
+    /// Writes an error reply that need not be UTF-8, such as one that quotes a client's argument.
     pub fn error_bytes(&mut self, text: &[u8]) {
         self.errors += 1;
         self.line(b'-', text);
     }
 
-    /// An integer reply.
+    /// Writes an integer reply.
     pub fn int(&mut self, value: i64) {
         self.write_header(b':', value);
     }
 
-    /// An integer reply for a length or a count.
+    /// Writes a length or a count as an integer reply.
     pub fn len_int(&mut self, value: usize) {
         self.write_header(b':', i64::try_from(value).unwrap_or(i64::MAX));
     }
@@ -222,8 +224,8 @@ impl ReplyBuffer {
             return true;
         }
 
-        // The first `STEP` bytes may be earlier replies, and a reply within one `STEP` is never
-        // refused.
+        // Skip the budget check below `2 * STEP` bytes: the first `STEP` bytes may be earlier
+        // replies, and a reply shorter than `STEP` must never be refused.
         let end = len + additional + BULK_FRAMING_MAX;
         if !self.budgeted || end < 2 * STEP || !memory::crosses_step(len, end) {
             return false;
@@ -238,7 +240,7 @@ impl ReplyBuffer {
         self.out_of_memory
     }
 
-    /// A bulk string.
+    /// Writes a bulk string, or sets the overflow flag if the string does not fit.
     pub fn bulk(&mut self, value: &[u8]) {
         if self.would_overflow(value.len()) {
             self.overflowed = true;
@@ -250,27 +252,27 @@ impl ReplyBuffer {
         self.buffer.put_slice(b"\r\n");
     }
 
-    /// A bulk string that holds an integer's decimal text.
+    /// Writes an integer's decimal text as a bulk string.
     pub fn bulk_int(&mut self, value: i64) {
         self.bulk(itoa::Buffer::new().format(value).as_bytes());
     }
 
-    /// A bulk string that holds an unsigned integer's decimal text.
+    /// Writes an unsigned integer's decimal text as a bulk string.
     pub fn bulk_uint(&mut self, value: u64) {
         self.bulk(itoa::Buffer::new().format(value).as_bytes());
     }
 
-    /// A bulk string that holds a double's text, in both protocols.
+    /// Writes a double as a bulk string, even in RESP3.
     pub fn bulk_double(&mut self, value: f64) {
         self.bulk(&number::format_double(value));
     }
 
-    /// A bulk string with the `Display` output of `value`.
+    /// Writes the `Display` output of `value` as a bulk string.
     pub fn bulk_display(&mut self, value: impl std::fmt::Display) {
         self.bulk(value.to_string().as_bytes());
     }
 
-    /// A bulk string, or null for `None`.
+    /// Writes a bulk string, or null for `None`.
     pub fn bulk_or_null(&mut self, value: Option<&[u8]>) {
         match value {
             Some(value) => self.bulk(value),
@@ -278,7 +280,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// The null: `$-1` in RESP2, `_` in RESP3.
+    /// Writes a null: `$-1` in RESP2, `_` in RESP3.
     pub fn null(&mut self) {
         self.buffer.extend_from_slice(match self.proto {
             Proto::Resp2 => b"$-1\r\n",
@@ -286,7 +288,7 @@ impl ReplyBuffer {
         });
     }
 
-    /// A null array: `*-1` in RESP2, `_` in RESP3.
+    /// Writes a null array: `*-1` in RESP2, `_` in RESP3.
     pub fn null_array(&mut self) {
         self.buffer.extend_from_slice(match self.proto {
             Proto::Resp2 => b"*-1\r\n",
@@ -294,7 +296,7 @@ impl ReplyBuffer {
         });
     }
 
-    /// Begins an array; `n` replies follow.
+    /// Starts an array. The caller must then write its `n` elements.
     pub fn array(&mut self, n: usize) {
         self.write_header(b'*', n as i64);
     }
@@ -307,7 +309,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// Begins a set; `n` replies follow. RESP2 sees an array.
+    /// Starts a set of `n` elements. In RESP2 it is an array.
     pub fn set(&mut self, n: usize) {
         self.write_header(self.type_byte(b'*', b'~'), n as i64);
     }
@@ -327,18 +329,18 @@ impl ReplyBuffer {
         self.is_resp3()
     }
 
-    /// A double, as ZSCORE replies: a bulk string in RESP2, `,` in RESP3; the same digits in both.
+    /// Writes a double, as ZSCORE does. In RESP2 it is a bulk string with the same digits.
     pub fn double(&mut self, value: f64) {
         self.double_text(&number::format_double(value));
     }
 
-    /// A long double without an exponent: a bulk string in RESP2, `,` in RESP3.
+    /// Writes a long double without an exponent: as a double in RESP3, or a bulk string in RESP2.
     pub fn human_double(&mut self, value: LongDouble) {
         let text = value.to_human();
         self.double_text(text.as_bytes());
     }
 
-    /// A boolean: `:1` and `:0` in RESP2, `#t` and `#f` in RESP3.
+    /// Writes a boolean: `:1` or `:0` in RESP2, `#t` or `#f` in RESP3.
     pub fn bool(&mut self, value: bool) {
         self.buffer.extend_from_slice(match (self.proto, value) {
             (Proto::Resp2, false) => b":0\r\n",
@@ -348,7 +350,7 @@ impl ReplyBuffer {
         });
     }
 
-    /// A text with its format (`txt` or `mkd`); RESP2 sees a bulk string.
+    /// Writes a verbatim string with its format (`txt` or `mkd`). In RESP2 it is a bulk string.
     pub fn verbatim(&mut self, format: [u8; 3], text: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(text),
@@ -367,7 +369,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// An integer of any size, given as its digits; RESP2 sees a bulk string.
+    /// Writes an integer of any size, given as its digits. In RESP2 it is a bulk string.
     pub fn big_number(&mut self, digits: &str) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits.as_bytes()),

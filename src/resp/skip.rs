@@ -12,9 +12,9 @@ const LENGTH_LINE_MAX: usize = 22;
 /// The part of a refused request that is still to be discarded.
 #[derive(Debug)]
 pub struct Skip {
-    /// Bytes up to the end of the current argument, including its line ending.
+    /// The number of bytes left in the current argument, including its line ending.
     bytes: usize,
-    /// Arguments after the current one.
+    /// The number of arguments after the current one.
     args: usize,
     /// The part of the next argument's length line that has arrived.
     line: Vec<u8>,
@@ -31,7 +31,8 @@ impl Skip {
         self.bytes == 0 && self.args == 0
     }
 
-    /// Returns how many bytes at the start of `input` belong to the request.
+    /// Consumes the bytes at the start of `input` that belong to the request, and returns their
+    /// number.
     pub fn feed(&mut self, input: &[u8]) -> Result<usize, ProtocolError> {
         let mut at = 0;
         while at < input.len() && !self.is_done() {

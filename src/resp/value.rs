@@ -13,7 +13,7 @@ use crate::number::{parse_f64, parse_i64};
 pub enum Value {
     /// `+`
     Simple(String),
-    /// `-` and `!`: the text with its prefix; bytes that are not UTF-8 are replaced.
+    /// `-` and `!`: the message, including its error code. Invalid UTF-8 is replaced.
     Error(String),
     /// `:`
     Int(i64),
@@ -53,7 +53,7 @@ impl Value {
         }
     }
 
-    /// The number of an integer reply.
+    /// The value of an integer reply.
     pub fn as_int(&self) -> Option<i64> {
         match self {
             Self::Int(value) => Some(*value),

@@ -41,9 +41,9 @@ impl From<LogFormat> for pontoon_common::telemetry::Format {
 /// The outcome of a command that ran to completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExitStatus {
-    /// Exit code 0.
+    /// The command succeeded: exit code 0.
     Yes,
-    /// Exit code 3.
+    /// The result is negative, such as differing digests or no primary: exit code 3.
     No,
 }
 
@@ -61,7 +61,7 @@ pub fn print(
     let _ = writeln!(std::io::stdout(), "{}", result.trim_end());
 }
 
-/// A runtime with `threads` threads.
+/// Builds a Tokio runtime with `threads` worker threads.
 pub fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)

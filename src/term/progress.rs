@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
-/// Redraws of the progress line per second, at most.
+/// Maximum number of times per second that the progress line is redrawn.
 const REDRAWS_PER_SECOND: u8 = 5;
-/// How long an operation runs before the user is told what it waits for.
+/// How long an operation may run before a "waiting" notice is printed.
 pub const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-/// A counter with its rate, on a line that is cleared when this is dropped.
+/// A progress line that shows a count and its rate. Dropping this clears the line.
 pub struct Progress(ProgressBar);
 
 impl Progress {

@@ -32,7 +32,8 @@ pub async fn command(
     };
     let mut session = cluster.open_session(&node).await?;
 
-    // After a cut-over, changes that replication failed to apply can no longer be recovered.
+    // REPLICAOF NO ONE makes the loss of any unapplied changes permanent, so read their count first
+    // in order to report it.
     let is_cut_over = matches!(
         &command.words.join(" ").to_ascii_lowercase()[..],
         "replicaof no one" | "slaveof no one"

@@ -235,8 +235,8 @@ fn yes_no(b: bool) -> &'static str {
 /// Compares the digests of all data nodes at one applied index.
 ///
 /// The first round returns each node's current index, and later rounds request the highest index
-/// seen. Under writes, a node may reply for a later index, which takes another round. The key
-/// counts are current ones, and on the primary include uncommitted keys.
+/// seen. While clients write, a node may reply for a later index, which requires another round. The
+/// key counts are from the time of the reply, and on the primary include uncommitted keys.
 pub async fn digest(
     cluster: &Cluster,
     args: &Digest,

@@ -110,7 +110,8 @@ pub struct Replace {
     timeout_s: u64,
 }
 
-/// Changes of membership wait for a majority's disks, and a transfer for an election.
+/// The timeout for a membership change, which must be committed by a majority, and for a
+/// switchover, which needs an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn print_change(output: Output, summary: &str, reply: &ChangeReply) -> ExitStatus {
@@ -265,7 +266,8 @@ pub async fn replace(
 
     let mut status_client = leader.client.clone();
     let reply_timeout = match args.timeout_s {
-        // The primary reports a stall, and keepalives detect a dead primary.
+        // No timeout is needed: the primary fails the request if the new node stalls, and
+        // keepalives detect a dead primary.
         0 => Duration::MAX,
         _ => limit.saturating_add(CHANGE_TIMEOUT),
     };

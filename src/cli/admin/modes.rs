@@ -1,6 +1,7 @@
-//! The service-wide modes that are on, and changes that were not applied, from `INFO pontoon`.
+//! Reads the active service-wide modes (such as an import or CLIENT PAUSE) and the counts of
+//! unapplied changes from `INFO pontoon`.
 //!
-//! **Invariant**: a primary that does not answer is reported as such, never as having no mode on.
+//! **Invariant**: if the primary does not reply, the modes are reported as unknown, never as off.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ impl Modes {
         Ok(Modes(text.into_owned()))
     }
 
-    /// Asks the serving primary. Without one, no mode is in effect.
+    /// Reads the modes from the primary. Returns no modes if no primary is serving.
     pub async fn of_primary(cluster: &Cluster, statuses: &ClusterStatus) -> anyhow::Result<Modes> {
         let mut nodes = statuses.nodes.values();
         let Some(primary) = nodes.find(|n| n.status.role == "primary" && n.status.serving) else {
@@ -67,7 +68,7 @@ impl Modes {
             .then(|| format!("{count} of the source's changes were not applied; the last: {last}"))
     }
 
-    /// One line for each mode that is on and for each problem.
+    /// Returns one line of text for each active mode, and for any changes that were not applied.
     pub fn notices(&self) -> Vec<String> {
         let names = self.names();
         let explain = |name: &&str| {

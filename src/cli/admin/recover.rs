@@ -54,11 +54,13 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
     if let Some((cluster_dir, id)) = &locked
         && args.port.is_none()
     {
-        // A container's data is copied out of its volume, which stays unchanged.
+        // If the node ran in a container, copy its data out of the volume. The volume stays
+        // unchanged.
         supervisor::fetch(&cluster_dir.dir, *id).await?;
     }
 
-    // Read the configuration as the node does: in a container, it may consist only of variables.
+    // Read the configuration as the node does: in a container, it may consist only of environment
+    // variables.
     let variables = match locked {
         Some(_) => Vec::new(),
         None => config::Node::variables(),
@@ -73,7 +75,8 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
     };
     let mut node = config::Source::read(path.as_deref(), &variables, &[])?.load()?;
     if let Some((cluster_dir, id)) = &locked {
-        // In a copy of a cluster directory, the file still names the original's data.
+        // In a copy of a cluster directory, the configuration file still points to the original's
+        // data directory.
         node.data_dir = cluster_dir.node_dir(*id).join("data");
     }
 
@@ -118,7 +121,7 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         .map_err(|e| anyhow!("invalid --new-cluster-id {new_id}: {e}"))?;
     warn_of_data_loss(&survivor, &new_id);
 
-    // The console's copy of the rules may be newer than this disk.
+    // The console's saved copy of the users, allow-list and settings may be newer than this disk.
     let saved = locked
         .as_ref()
         .and_then(|(cluster_dir, _)| rules::saved(cluster_dir));

@@ -81,7 +81,8 @@ impl TargetArgs {
         let mut addrs = Vec::new();
         for list in &self.addr {
             let items = input::list(list);
-            // The whole value is quoted, so that credentials in it can be masked.
+            // The error quotes the whole argument, so that `redact` can find and mask credentials
+            // in it.
             if !items.iter().all(|addr| config::is_host_port(addr)) {
                 bail!("invalid --addr {list}: expected the host:port of a node's peer listener");
             }
@@ -153,7 +154,7 @@ impl Cluster {
         })
     }
 
-    /// Awaits a request with the default timeout. A refusal keeps the node's message.
+    /// Awaits a request with the default timeout. If the node refuses, the error has its message.
     pub async fn call<T>(
         &self,
         request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,

@@ -45,7 +45,7 @@ pub async fn archive(args: &SourceArgs, cluster_id: &str) -> anyhow::Result<()> 
 }
 
 async fn open(cluster: &ReplacedCluster, id: u64) -> anyhow::Result<StoppedNode> {
-    // A container's data is copied out of its volume.
+    // If the node ran in a container, copy its data out of the volume first.
     pontoon_supervisor::fetch(&cluster.dir, id).await?;
 
     let data = cluster.node_dir(id).join("data");

@@ -28,7 +28,8 @@ use super::{ArchiveArgs, ArchiveSelection, discard, parse_time, rules};
 
 /// How often the progress is written to the cluster directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A running primary logs the time twice a second, so a longer gap means that the log is missing.
+/// A restore warns if it ends more than this long before the requested time. A running primary logs
+/// the time twice a second, so a longer gap means that part of the log is missing.
 const RESTORE_GAP_MAX_MS: u64 = 2000;
 /// The flags that describe a new cluster directory.
 const CLUSTER_FLAGS: [&str; 8] = [
@@ -207,7 +208,7 @@ fn newest_full_backup(chain: &[Manifest]) -> anyhow::Result<u64> {
     newest.context("the archive has no full backup")
 }
 
-/// Whether `dir` is missing or empty, apart from the lock of an attempt that failed.
+/// Whether `dir` is missing or empty, ignoring a lock file left by a failed restore.
 fn is_unused(dir: &Path) -> anyhow::Result<bool> {
     if !dir.exists() {
         return Ok(true);
@@ -217,7 +218,7 @@ fn is_unused(dir: &Path) -> anyhow::Result<bool> {
     Ok(entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lock")))
 }
 
-/// Removes the files of an attempt that was killed.
+/// Removes a directory left by a restore that was killed, if the directory exists.
 fn remove_leftovers(dir: &Path) -> anyhow::Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -267,7 +268,7 @@ impl Job {
             }),
         };
 
-        // The restore does not depend on this file.
+        // The progress file is only informational, so errors in writing it are ignored.
         let progress = cluster.dir.join(PROGRESS);
         let mut restore = std::pin::pin!(self.restore(&data, &node));
         loop {
@@ -293,7 +294,8 @@ impl Job {
         let mut cluster = ClusterDir::open(dir, overrides)?;
         let node = cluster.spec.nodes.first().cloned();
         let node = node.context("the cluster directory lists no node")?;
-        // An interrupted restore must leave a node whose disk is lost, not a new, empty cluster.
+        // Mark the cluster as initialized before restoring. After an interrupted restore, the node
+        // then counts as having lost its disk, instead of starting a new, empty cluster.
         cluster.set_formed(&[node.id])?;
 
         let cluster_id = &cluster.spec.cluster_id;
@@ -394,8 +396,8 @@ impl Job {
     }
 }
 
-/// Whether a restored node has the data of the nodes that it replaces, judging by the disks on this
-/// machine. Blocks.
+/// Whether a restored node has the same data as the nodes that it replaces, judging by the disks on
+/// this machine. Performs blocking I/O.
 fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
     let read = |node: u64, cluster_id: &str| {
         let disk = StoppedNode::open(&cluster.node_dir(node).join("data"), cluster_id).ok()?;
@@ -410,7 +412,8 @@ fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
     furthest.is_some_and(|(_, old)| read(node, new_id).is_some_and(|(_, new)| new == old))
 }
 
-/// Saves the rules of a restored cluster in its directory.
+/// Saves a restored cluster's users, allow-list and settings in its directory, and builds the
+/// result to print.
 fn finish_cluster(dir: &Path, cluster_id: &str, result: (Restored, Installed)) -> Outcome {
     let (restored, installed) = result;
     let saved = SavedRules::installed(cluster_id, restored.term, restored.index, &installed);

@@ -1,8 +1,8 @@
 //! Finds the current rules (users, allow-list and settings) of a stopped cluster, for a restore in
 //! place or a forced recovery.
 //!
-//! Of the nodes' disks and the saved copy, the one that reaches furthest in the log wins;
-//! a source that cannot be read is reported and skipped.
+//! The rules are read from each node's disk and from the copy saved in the cluster directory, and
+//! those with the highest log position are used. An unreadable source is reported and skipped.
 
 use std::path::Path;
 
@@ -17,15 +17,15 @@ pub(super) fn given(path: &Path) -> anyhow::Result<SavedRules> {
     SavedRules::read(path)?.with_context(|| format!("--rules: {} does not exist", path.display()))
 }
 
-/// The copy in the cluster's directory, if there is a usable one.
+/// Reads the rules saved in the cluster directory. Returns `None` if they are missing or unusable.
 pub(crate) fn saved(cluster_dir: &ClusterDir) -> Option<SavedRules> {
     let read = SavedRules::read_of(&cluster_dir.dir.join(FILE), &cluster_dir.spec.cluster_id);
     read.inspect_err(|error| eprintln!("warning: {error:#}"))
         .ok()?
 }
 
-/// Replaces the copy in the cluster's directory. The cluster works without it, so a failure is only
-/// a warning.
+/// Saves the rules in the cluster directory. The cluster works without this file, so a failure is
+/// only a warning.
 pub(crate) fn save(dir: &Path, rules: &SavedRules) {
     if let Err(error) = rules.write(&dir.join(FILE)) {
         eprintln!("warning: {error:#}");
@@ -53,7 +53,7 @@ pub(super) async fn current(cluster_dir: &ClusterDir) -> Option<SavedRules> {
 async fn read_from_disk(cluster_dir: &ClusterDir, id: u64) -> anyhow::Result<SavedRules> {
     let data = cluster_dir.node_dir(id).join("data");
     let is_local = data.exists();
-    // A container's data is copied out of its volume, and the copy is removed again.
+    // If the node ran in a container, copy its data out of the volume. The copy is removed below.
     supervisor::fetch(&cluster_dir.dir, id).await?;
     ensure!(data.exists(), "the node has no data directory");
 

@@ -25,7 +25,8 @@ pub fn record(dir: &Path, listen: SocketAddr) -> anyhow::Result<()> {
     written.with_context(|| path.display().to_string())
 }
 
-/// The recorded address; `None` for a console of a release that records none.
+/// Reads the console's recorded address. Returns `None` if the file is missing, as it is with
+/// earlier releases.
 pub fn read(dir: &Path) -> anyhow::Result<Option<SocketAddr>> {
     let path = dir.join(FILE);
     let text = match input::read_text(&path) {

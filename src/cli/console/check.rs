@@ -20,7 +20,7 @@ use pontoon_supervisor::Endpoint;
 
 use super::{Args, certificate_files};
 
-/// Everything that `--check` validates.
+/// Runs all the checks of `--check`.
 pub fn all(args: &Args) -> anyhow::Result<()> {
     required(args)?;
     directory_contents(args)?;
@@ -91,8 +91,8 @@ pub fn required(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks the prerequisites of individual services. A start only warns about these, because the
-/// console must still repair the other services.
+/// Checks the options that only some services need. At startup, a failure is only a warning,
+/// because the console must still repair the other services.
 pub fn advisable(args: &Args) -> anyhow::Result<()> {
     if let Some(ip) = args.bind {
         with_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
@@ -103,7 +103,7 @@ pub fn advisable(args: &Args) -> anyhow::Result<()> {
     if let Endpoint::External(cert) = Endpoint::from(args.endpoint.clone()) {
         check::validity(&cert.cert).context("--service-cert")?;
     }
-    // A host within the zone is validated through DNS instead.
+    // ACME validates a host in the console's zone through DNS, so that needs no HTTP listener.
     if let Some(acme) = args.acme.options(args.zone.as_ref())?
         && acme.zone.as_ref().is_none_or(|z| !acme.host.ends_with(z))
     {
@@ -112,7 +112,8 @@ pub fn advisable(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The files of earlier starts, which a start validates by opening them.
+/// Checks the existing CA, certificate and database in the console's directory. Only `--check`
+/// needs this, because a normal start opens these files anyway.
 fn directory_contents(args: &Args) -> anyhow::Result<()> {
     let dir = &args.dir;
     if dir.join(CA_CERT).exists() {
@@ -121,7 +122,7 @@ fn directory_contents(args: &Args) -> anyhow::Result<()> {
         check::pair(&Pair { cert, key })?;
         Authority::open(dir)?;
     }
-    // With --name, a start issues a new certificate.
+    // With --name, the console replaces its certificate at startup, so the old one is not checked.
     let own = certificate_files(dir);
     if own.cert.exists() && args.names.is_empty() {
         check::pair(&own)?;

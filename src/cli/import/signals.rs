@@ -53,7 +53,8 @@ pub fn listen(signals: &Signals, follow: bool) -> anyhow::Result<()> {
 pub fn exit_with_parent() {
     std::thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
-        // An import can be killed at any point: the lease and the pause run out by themselves.
+        // Exiting without cleanup is safe: the import's lease on the service and its CLIENT PAUSE
+        // on the source both expire.
         std::process::exit(1);
     });
 }

@@ -6,7 +6,8 @@ use pontoon_migrate::import::{self, AddressMapping, LiveOptions, SourceOptions};
 use pontoon_net::tls::files::Pair;
 use pontoon_psync::{TlsOptions, Verify};
 
-/// The password of the source. It is not a flag, because command lines are visible to other users.
+/// The environment variable for the source's password. There is no flag for it, because command
+/// lines are visible to other users.
 const PASSWORD_VARIABLE: &str = "PONTOON_IMPORT_PASSWORD";
 
 #[derive(Debug, clap::Args)]

@@ -83,7 +83,8 @@ fn prose(text: &Value) -> String {
     escape(text.as_str().unwrap_or_default())
 }
 
-/// An optional reference keeps its description in one of its alternatives.
+/// Returns an OpenAPI item's description. For a nullable `$ref`, the description is in one of the
+/// `oneOf` alternatives.
 fn description(item: &Value) -> String {
     let mut candidates = std::iter::once(item).chain(items(&item["oneOf"]));
     let found = candidates.find_map(|candidate| candidate.get("description"));

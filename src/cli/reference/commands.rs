@@ -71,7 +71,7 @@ fn summary(command: &Command) -> String {
     about.map(ToString::to_string).unwrap_or_default()
 }
 
-/// An alias has a row in its parent's table, but no section.
+/// Whether a subcommand is an alias. An alias gets a row in its parent's table, but no section.
 fn is_alias(command: &Command) -> bool {
     summary(command).starts_with("Alias for ")
 }

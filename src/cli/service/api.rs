@@ -61,7 +61,7 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let body = body.context("the request body is not valid JSON")?;
 
             let console = place.open()?;
-            // The OpenAPI document lists paths with their prefix.
+            // Accept the `/api/v1/` prefix, so that paths can be copied from the OpenAPI document.
             let path = path.trim_start_matches('/');
             let path = with_id(&console, path.strip_prefix("api/v1/").unwrap_or(path)).await?;
             let response = console.send(method, &path, body).await?;

@@ -153,7 +153,7 @@ struct Target {
     /// The fields of the request.
     request: Json,
     text: String,
-    /// The time zone that was assumed, and the sentence that says so.
+    /// If the time was given without a zone, the zone that was assumed and a notice for the user.
     assumed: Option<(String, String)>,
 }
 
@@ -172,7 +172,8 @@ impl Point {
             (None, Some(time)) => time,
             (None, None) => "the latest state".into(),
         };
-        // Earlier consoles refuse these fields, whatever their values.
+        // Send these fields only when needed: consoles of earlier releases reject them with any
+        // value.
         if self.full_backup {
             request["full_backup"] = json!(true);
             text = "the newest full backup".into();
@@ -191,7 +192,7 @@ impl Point {
 }
 
 impl Target {
-    /// Says which time zone was assumed. JSON output has that in its result instead.
+    /// Prints which time zone was assumed, if any. For JSON output, `annotate` reports it instead.
     fn announce(&self, console: &Client) {
         if let (Some((_, note)), Output::Text) = (&self.assumed, console.output) {
             console.progress(note);
@@ -300,8 +301,8 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
-/// The states that every plan offers, as a table with the flags that select them. `None` for JSON
-/// output, or if the console does not list them.
+/// Formats a table of the restore points that are available on every plan, with the flags that
+/// select them. Returns `None` for JSON output, or if the console lists none.
 async fn restore_options(service: &Service) -> Option<String> {
     if matches!(service.console.output, Output::Json) {
         return None;

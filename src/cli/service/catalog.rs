@@ -11,7 +11,7 @@ use super::client::{Client, ConsoleArgs, needs_upgrade};
 use super::text::{items, region_in, str_field, titled_table};
 use crate::cli::failure::coded;
 
-/// The route that says where each region's services run, and which plans it can hold.
+/// The API route that lists each region's runtime (local, Docker or Kubernetes) and its plans.
 pub const REGIONS: &str = "regions";
 
 #[derive(Debug, clap::Subcommand)]
@@ -83,7 +83,8 @@ impl Location {
     }
 }
 
-/// A plan's id as the catalog spells it. An unknown one is left for the console to reject.
+/// Returns a plan's id as the catalog spells it. An unknown id is returned unchanged, for the
+/// console to reject.
 pub async fn plan_id(console: &Client, plan: &str) -> anyhow::Result<String> {
     let catalog = console.get("catalog").await?;
     let ids = items(&catalog["plan"]).map(|plan| str_field(plan, "id"));
@@ -109,7 +110,8 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The catalog's plans by tier and size, with their limits, prices and availability in `region`.
+/// Returns the catalog's plans, sorted by tier and size, with their limits, prices and availability
+/// in `region`.
 fn plans_in(catalog: &Json, region: &Json) -> Json {
     let all = || items(&catalog["plan"]);
     let tier = |plan: &Json| str_field(plan, "id").split('-').next().map(String::from);

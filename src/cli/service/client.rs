@@ -57,7 +57,7 @@ fn parse_url(text: &str) -> Result<String, String> {
 }
 
 impl ConsoleArgs {
-    /// A client of the console. No request is sent yet.
+    /// Creates a client for the console's API, without sending a request.
     pub fn open(&self) -> anyhow::Result<Client> {
         let (token, token_file) = self.token()?;
         let roots = tls::files::roots(&self.file(self.ca.as_deref(), "ca.pem")?)?;
@@ -92,7 +92,8 @@ impl ConsoleArgs {
     fn recorded_address(&self) -> anyhow::Result<Option<SocketAddr>> {
         match (&self.url, &self.dir) {
             (None, Some(dir)) => {
-                // A copy of a console's directory has the original's address and token.
+                // Refuse a copy of a console's directory: it has the original's address and token,
+                // so the command would act on the original console.
                 pontoon_supervisor::refuse_copies(&dir.join("services"))?;
                 address::read(dir)
             }
@@ -106,7 +107,7 @@ impl ConsoleArgs {
         path.context("pass --dir, or both --ca and --token-file")
     }
 
-    /// The token, and the file that contains it.
+    /// Reads the API token, and returns it with the path of its file.
     fn token(&self) -> anyhow::Result<(String, PathBuf)> {
         let file = self.file(self.token_file.as_deref(), "token")?;
         if let (None, Some(dir), Ok(false)) = (&self.token_file, &self.dir, file.try_exists()) {
@@ -147,7 +148,7 @@ impl Client {
         self.send(Method::GET, path, None).await
     }
 
-    /// Like [`Client::get`], but `None` if the console is of a release without that route.
+    /// Like [`Client::get`], but returns `None` if the console is too old to have that route.
     pub async fn get_if_supported(&self, path: &str) -> anyhow::Result<Option<Json>> {
         match self.get(path).await {
             Err(error) if code_of(&error) == NO_ROUTE => Ok(None),

@@ -99,7 +99,7 @@ async fn connect(service: &Service, replica: bool, args: &[OsString]) -> anyhow:
     }
 
     let mut options = options(&host, port, str_field(details, "user"));
-    // Without close-on-exec, so that the client inherits it.
+    // Keep the CA in an in-memory file without close-on-exec, so that the client inherits the file.
     let ca = memfd_create("ca.pem", MemfdFlags::empty()).context("cannot pass on the CA")?;
     let mut ca = File::from(ca);
     ca.write_all(str_field(details, "ca").as_bytes())?;

@@ -106,7 +106,8 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let console = place.open()?;
             let plan = catalog::plan_id(&console, &plan).await?;
             let (cloud, region) = location.resolve(&console).await?;
-            // A console of an earlier release would ignore the field.
+            // A console of an earlier release would silently ignore `workload`, so check for
+            // support.
             if workload != Workload::default()
                 && console.get_if_supported("workloads").await?.is_none()
             {

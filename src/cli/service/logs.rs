@@ -94,7 +94,8 @@ async fn events_about(console: &Client, path: &str, wanted: &str) -> anyhow::Res
 
     let deleted = console.get_if_supported(DELETED).await?.unwrap_or_default();
     let deleted: Vec<&Json> = items(&deleted).collect();
-    // Events outlive the grace period, after which only the id finds them.
+    // A deleted service's events are kept after it leaves the list of deleted services. Its name is
+    // then unknown, so try `wanted` as an id.
     let id = choose(&deleted, wanted)?.map_or(wanted, |service| str_field(service, "id"));
     match console.get(&path_for(id)).await {
         Err(error) if code_of(&error) == NO_SERVICE => Err(not_found(&services, wanted, "list")),
@@ -155,7 +156,7 @@ async fn follow_logs(
     lines: usize,
     mut logs: Logs,
 ) -> anyhow::Result<()> {
-    // The last line printed of each node, and the last warning about it.
+    // For each node, the last log line and the last warning that were printed.
     let mut printed = BTreeMap::<u64, String>::new();
     let mut warned = BTreeMap::<u64, String>::new();
     loop {
@@ -204,7 +205,8 @@ async fn follow_logs(
     }
 }
 
-/// Whether reading the log again is pointless. A node that restarts has no log only for a moment.
+/// Whether an error should end --follow. Other errors are retried, because a restarting node's log
+/// is unavailable only briefly.
 fn ends_following(error: &anyhow::Error, only: Option<u64>) -> bool {
     match code_of(error) {
         "not-there" => only.is_some(),
@@ -212,7 +214,7 @@ fn ends_following(error: &anyhow::Error, only: Option<u64>) -> bool {
     }
 }
 
-/// The last `count` complete lines. The node may be writing the one after them.
+/// Returns the last `count` complete lines, ignoring a final line that is still being written.
 fn last_lines(log: &str, count: usize) -> Vec<&str> {
     let complete = log.rsplit_once('\n').map_or("", |(complete, _)| complete);
     let mut lines: Vec<&str> = complete.lines().rev().take(count).collect();

@@ -49,7 +49,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// The service that `service`, an object with `id` and `name`, describes.
+    /// Creates a handle from a JSON object that has the service's `id` and `name`.
     pub fn new(console: Client, service: &Json) -> Service {
         Service {
             console,
@@ -107,7 +107,7 @@ pub fn services_of(overviews: &Json) -> Vec<&Json> {
 /// Finds the service that has the id or name `wanted`, in any letter case.
 ///
 /// # Errors
-/// When several have that name.
+/// When several services have that name.
 pub fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<&'a Json>> {
     let wanted = input::trim(wanted);
     let lowercase = wanted.to_lowercase();

@@ -93,7 +93,8 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
             let service = one.find().await?;
             let console = &service.console;
             let plan = catalog::plan_id(console, &to).await?;
-            // The change reports an invalid plan itself, and older consoles have no preview.
+            // Ignore a failed preview: older consoles lack the route, and the change request below
+            // reports an invalid plan.
             let preview = format!("/plan-change?plan={}", url_encode(&plan));
             let preview = service.get(&preview).await.unwrap_or_default();
 

@@ -135,7 +135,8 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
         } => {
             let service = one.find().await?;
             let mut request = json!({ "name": name, "preset": preset });
-            // A console of an earlier release refuses this field.
+            // Send `durability` only if it was given, because consoles of earlier releases reject
+            // it.
             if let Some(durability) = durability {
                 request["durability"] = json!(durability);
             }
@@ -167,7 +168,7 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A list of objects, as a table of two of their fields.
+/// Formats a list of JSON objects as a table of two of their fields.
 fn format_fields(all: &Json, fields: [&str; 2]) -> String {
     let row = |item: &Json| {
         fields

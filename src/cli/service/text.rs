@@ -7,12 +7,12 @@ use pontoon_console::catalog::mib_text;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_term::table;
 
-/// A string field; empty if there is none.
+/// Returns a string field of a JSON object, or "" if it is missing.
 pub fn str_field<'a>(json: &'a Json, key: &str) -> &'a str {
     json[key].as_str().unwrap_or("")
 }
 
-/// The elements of an array; none for any other value.
+/// Iterates over a JSON array. Any other value yields no elements.
 pub fn items(json: &Json) -> std::slice::Iter<'_, Json> {
     json.as_array().map_or(&[][..], Vec::as_slice).iter()
 }
@@ -23,14 +23,14 @@ pub fn region_in<'a>(regions: &'a Json, cloud: &str, region: &str) -> &'a Json {
     found.unwrap_or(&Json::Null)
 }
 
-/// A table with a row of titles.
+/// Formats rows as a table with a header row.
 pub fn titled_table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut all: Vec<Vec<String>> = vec![titles.iter().map(ToString::to_string).collect()];
     all.extend(rows);
     table(&all)
 }
 
-/// All services, one per line. `regions` is null for a console that does not list them.
+/// Formats a table of services. `regions` is null if the console is too old to list its regions.
 pub fn format_services(all: &Json, regions: &Json) -> String {
     let rows = items(all).map(|overview| {
         let service = &overview["service"];
@@ -57,7 +57,8 @@ fn is_local(overview: &Json, regions: &Json) -> bool {
         str_field(service, "cloud"),
         str_field(service, "region"),
     );
-    // The nodes take precedence: a region may have gained or lost its Docker hosts since.
+    // Prefer the nodes' actual hosts to the region's runtime: the region may have gained or lost
+    // Docker hosts since the service was created.
     match (
         str_field(region, "runtime"),
         items(&overview["nodes"]).next(),
@@ -68,7 +69,7 @@ fn is_local(overview: &Json, regions: &Json) -> bool {
     }
 }
 
-/// The deleted services that can still be restored.
+/// Formats a table of the deleted services that can still be restored.
 pub fn format_deleted(all: &Json) -> String {
     let time = |ms: &Json| ms.as_u64().map_or("-".into(), to_the_second);
     let rows = items(all).map(|service| {
@@ -81,7 +82,7 @@ pub fn format_deleted(all: &Json) -> String {
     titled_table(&["id", "name", "plan", "deleted", "kept until"], rows)
 }
 
-/// The times to which a service can be restored.
+/// Formats the recovery window: the range of times to which a service can be restored.
 pub fn format_window(window: &Json) -> String {
     let (Some(from), Some(to)) = (window["from_ms"].as_u64(), window["to_ms"].as_u64()) else {
         return "none yet; it starts with the first full backup".into();
@@ -93,7 +94,7 @@ pub fn format_window(window: &Json) -> String {
         );
     }
 
-    // Both ends are rounded inwards, so that they can be pasted into --time.
+    // Round the start up and the end down to whole seconds, so that both are valid for --time.
     let from = to_the_second(from.next_multiple_of(1000).min(to));
     let text = format!("{from} to {}", to_the_second(to));
     match window["grace_until_ms"].as_u64().map(to_the_second) {
@@ -106,7 +107,8 @@ fn to_the_second(ms: u64) -> String {
     stamp(ms - ms % 1000)
 }
 
-/// One service: how to connect, its recovery `window`, its nodes, problems and current operation.
+/// Formats one service: its connection details, recovery `window`, nodes, problems and current
+/// operation.
 pub fn format_service(overview: &Json, window: Option<&str>) -> String {
     let service = &overview["service"];
     let connection = &overview["connection"];
@@ -189,7 +191,7 @@ pub fn format_service(overview: &Json, window: Option<&str>) -> String {
     )
 }
 
-/// The recovery options of a service that has lost a majority of its disks.
+/// Formats the recovery options of a service that has lost a majority of its disks.
 pub fn format_recovery_options(overview: &Json) -> String {
     let options: Vec<&Json> = items(&overview["left"]).collect();
     if options.is_empty() {
@@ -217,7 +219,7 @@ pub fn format_recovery_options(overview: &Json) -> String {
     )
 }
 
-/// A table of backups.
+/// Formats a table of backups.
 pub fn format_backups(all: &Json) -> String {
     let mut rows = vec![
         [

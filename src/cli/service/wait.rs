@@ -26,13 +26,15 @@ const EVENTS_INTERVAL: Duration = Duration::from_secs(1);
 const EVENTS_MAX: usize = 50;
 /// How often the status is repeated while it stays the same.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a problem may last without progress. The console retries a step every few seconds.
+/// The wait fails if a reported problem lasts this long without progress. This allows several of
+/// the console's retries, which come every few seconds.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a service may make no progress for an unknown reason.
+/// The wait fails if the service makes no progress for this long, even without a reported problem.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The stall timeout while nodes are changed one at a time: a restarted node loads all its data.
 const CHANGE_STALL_TIMEOUT: Duration = Duration::from_secs(900);
-/// How many states are remembered in order to tell progress from a loop.
+/// Maximum number of observed service states to remember. Returning to a remembered state, as in a
+/// crash loop, does not count as progress.
 const STATES_MAX: usize = 1024;
 
 #[derive(Debug, clap::Args)]
@@ -74,7 +76,7 @@ impl Goal {
         }
     }
 
-    /// Why the goal cannot be reached, if somebody has asked for the opposite.
+    /// Returns why the goal cannot be reached, if the service's desired state conflicts with it.
     fn obstacle(self, overview: &Json) -> Option<&'static str> {
         match (self, str_field(&overview["service"], "wanted")) {
             (Goal::Deleted, _) => None,
@@ -170,7 +172,8 @@ impl Wait {
     }
 }
 
-/// The service's overview. A console that restarts is given time to come back.
+/// Fetches the service's overview. Retries for [`PROBLEM_TIMEOUT`] while the console is
+/// unreachable, because it may be restarting.
 async fn poll(service: &Service) -> anyhow::Result<Json> {
     let mut since = None;
     loop {
@@ -197,7 +200,8 @@ async fn events(service: &Service, count: usize) -> anyhow::Result<Json> {
     service.console.get(&path).await
 }
 
-/// The last error in the log of a node that does not respond, as a clause; otherwise empty.
+/// Returns the last error in an unreachable node's log, formatted for appending to a message.
+/// Returns "" if there is none.
 async fn logged_error(service: &Service, overview: &Json) -> String {
     let mut nodes = items(&overview["nodes"]);
     let unreachable = nodes.find(|node| node["answers"] == false);
@@ -215,7 +219,8 @@ fn is_restoring(overview: &Json) -> bool {
     !str_field(&overview["service"], "restore").is_empty()
 }
 
-/// An event's classification, which a console of an earlier release does not send.
+/// Returns an event's structured fields. Consoles of earlier releases do not send them, so they are
+/// then inferred from the event's kind and text.
 fn details_of(event: &Json) -> Details {
     Details::deserialize(event).unwrap_or_else(|_| {
         Details::of_earlier_release(
@@ -226,13 +231,15 @@ fn details_of(event: &Json) -> Details {
     })
 }
 
-/// A loss of asynchronous writes is over when it is reported, so it blocks nothing.
+/// Whether an event reports a problem that could block a change. A loss of asynchronous writes does
+/// not count, because it is already over when it is reported.
 fn is_problem(event: &Json) -> bool {
     let details = details_of(event);
     details.event == PROBLEM && details.reason != Some(Reason::AsyncLoss)
 }
 
-/// Why the restore after the event `mark` failed. The service then runs with its previous data.
+/// Returns the error if the restore requested after the event with id `mark` failed. Health alone
+/// does not show this, because the service then runs with its previous data.
 fn restore_failure(events: &Json, mark: i64) -> Option<&str> {
     let is_restore = |event: &Json| str_field(event, "kind") == "restore";
     let is_request = |event: &Json| is_restore(event) && !str_field(event, "by").is_empty();
@@ -281,7 +288,7 @@ impl Watch {
     }
 
     fn observe(&mut self, overview: Json, now: Instant) {
-        // The keys of a voter change with its clients' writes, which are not progress.
+        // Only a learner's key count shows progress. A voter's count changes with clients' writes.
         let node = |n: &Json| {
             let copied = (n["voter"] == false).then(|| &n["keys"]);
             json!([n["id"], n["role"], n["answers"], copied])
@@ -303,7 +310,8 @@ impl Watch {
         last.is_none_or(|at| now - at >= EVENTS_INTERVAL)
     }
 
-    /// Returns a problem among `events` that is new and may block the change.
+    /// Records the newest problem in `events` that may block the change. Returns its text if it
+    /// differs from the problem recorded before.
     fn note_events<'a>(&mut self, events: &'a Json, now: Instant) -> Option<&'a str> {
         let mark = self.mark;
         self.mark = events[0]["id"].as_i64().unwrap_or(mark);
@@ -364,7 +372,7 @@ impl Watch {
         }
     }
 
-    /// The status, if it is time to print it.
+    /// Returns the status line if it is due to be printed, and records it as printed.
     fn status_line(&mut self, now: Instant) -> Option<String> {
         let status = self.status();
         let is_due = match &self.shown {
@@ -431,7 +439,8 @@ mod tests {
         let later = start + PROBLEM_TIMEOUT;
         watch.observe(overview_with("starting", "", voter(true)), later);
         assert!(!watch.is_stuck(later + PROBLEM_TIMEOUT));
-        // A node that keeps crashing only returns to earlier states.
+        // A node that keeps crashing returns to states seen before, which does not count as
+        // progress.
         let end = later + STALL_TIMEOUT;
         watch.observe(overview_with("starting", "", voter(false)), end);
         assert!(watch.is_stuck(end));

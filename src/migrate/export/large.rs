@@ -16,15 +16,15 @@ use pontoon_psync::{Conn, Source};
 
 use crate::read::large;
 
-/// How often a key that keeps changing is read in pages before the export fails.
+/// Maximum number of attempts to read a changing key in pages before the export fails.
 const ATTEMPTS_MAX: usize = 3;
 
-/// Databases and names of keys.
+/// A set of keys, each identified by its database number and name.
 pub(crate) type Names = BTreeSet<(u32, Vec<u8>)>;
 /// Opens another connection to the service.
 pub(crate) type Connect<'a> = &'a dyn Fn() -> anyhow::Result<Conn>;
 
-/// Passes those of the keys that still exist to `write`.
+/// Reads the keys in `names`, and passes each key that still exists to `write`.
 pub(crate) fn read(
     connect: Connect<'_>,
     mut names: Names,
@@ -87,7 +87,8 @@ fn read_unchanged(service: &mut Conn, db: u32, key: Vec<u8>) -> anyhow::Result<O
         let value = large::read(service, &key)?;
         let expire_at = service.ask(&[b"PEXPIRETIME", &key])?;
 
-        // The transaction is empty, because a full service refuses to queue commands.
+        // EXEC only checks the WATCH. The reads are outside the transaction, because a service that
+        // is out of memory refuses to queue commands.
         service.ask(&[b"MULTI"])?;
         if service.ask(&[b"EXEC"])?.as_slice().is_some() {
             return Ok(value.map(|value| Key {

@@ -27,9 +27,10 @@ use crate::service::select_database;
 /// The capacity of the service that would receive the keys.
 #[derive(Default)]
 struct Target {
-    /// 0 = unlimited; `None` if neither a service nor --maxmemory was given.
+    /// The memory limit in bytes (0 = unlimited); `None` if neither a service nor --maxmemory was
+    /// given.
     maxmemory: Option<u64>,
-    /// Bytes of the keys that --merge would keep.
+    /// The memory used by the service's existing keys, in bytes, if --merge would keep them.
     kept: u64,
     missing_databases: Vec<u32>,
 }
@@ -39,9 +40,9 @@ pub struct Preview {
     report: Report,
     /// The size of the source's files; 0 for a pipe or a server.
     source_bytes: u64,
-    /// Estimated bytes in Pontoon, by type.
+    /// The estimated memory that the keys would use in Pontoon, in bytes, by value type.
     memory: BTreeMap<&'static str, u64>,
-    /// The database, name and bytes of the largest key.
+    /// The database, name and size in bytes of the largest key.
     largest: Option<(u32, String, u64)>,
     target: Target,
     /// Reasons why the service would reject part of the data.
@@ -74,7 +75,7 @@ pub fn dry_run(options: &Options, maxmemory: Option<u64>) -> anyhow::Result<Prev
     Ok(preview)
 }
 
-/// The bytes that a key would count towards maxmemory.
+/// Returns the number of bytes that a key would count towards maxmemory.
 fn memory_of(key: Key) -> u64 {
     use pontoon_keyspace::Value as Stored;
     fn boxed<T>(data: T) -> Box<Coll<T>> {
@@ -182,7 +183,7 @@ impl Preview {
         MEMORY_BASE + self.target.kept + self.memory.values().sum::<u64>()
     }
 
-    /// The memory of the smallest plan whose default maxmemory is enough.
+    /// Returns the smallest plan size, in MiB, whose default maxmemory would hold the data.
     fn plan_mib(&self) -> u64 {
         (self.needed_memory() * 100).div_ceil(MAXMEMORY_PERCENT << 20)
     }

@@ -60,7 +60,8 @@ impl Survey {
                 Ok(())
             })?;
 
-            // Like a server, this accepts a crash during the last write, but no gap before that.
+            // Like Redis, accept a truncated end only in the last file, where a crash can leave
+            // one. In an earlier file, it would be a gap in the data.
             let is_last = index + 1 == input.parts.len();
             ensure!(
                 extent.truncated == 0 || is_last && (extent.complete > 0 || input.has_manifest),
@@ -98,7 +99,8 @@ impl Files {
         Ok(Files { inputs, notes })
     }
 
-    /// Reads once through the files that may have commands, or through `all` of them.
+    /// Makes a first pass over the sources that may contain commands, or over every source if `all`
+    /// is set, and stores the results for `read`.
     pub(crate) fn survey(&mut self, all: bool) -> anyhow::Result<()> {
         for (input, survey) in &mut self.inputs {
             if all || input.may_have_commands() {
@@ -145,12 +147,13 @@ impl Files {
         Ok(report)
     }
 
-    /// The size on disk; 0 for a pipe.
+    /// Returns the total size of the files on disk, in bytes. A pipe counts as 0.
     pub(crate) fn size(&self) -> u64 {
         self.inputs.iter().map(|(input, _)| input.size()).sum()
     }
 
-    /// Describes the progress, as a position in the file if that is meaningful.
+    /// Returns the text for the progress line. It shows the read position only if the source is a
+    /// single RDB file of known size.
     fn progress(&self) -> String {
         match &self.inputs[..] {
             [(input, _)] if input.size() > 0 && !input.may_have_commands() => {

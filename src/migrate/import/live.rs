@@ -108,7 +108,7 @@ pub(crate) fn survey(
     Ok(notes)
 }
 
-/// The checkpoint that an interrupted import left in the service, unless --flush discards it.
+/// Returns the checkpoint that an interrupted import left in the service, or `None` with --flush.
 fn checkpoint(options: &Options, service: &mut Conn) -> anyhow::Result<Option<ImportCheckpoint>> {
     if options.flushes() {
         return Ok(None);

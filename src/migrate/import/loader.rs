@@ -23,11 +23,12 @@ use super::report::Report;
 use super::verify::Samples;
 use crate::read::fetched::Fetched;
 
-/// The most bytes and requests in one batch. The replies to two batches fit in a server's output
-/// buffer.
+/// The size in bytes, and the number of requests, at which a batch is sent. The replies to two
+/// batches fit in a server's output buffer.
 const BATCH_LEN: usize = 512 * 1024;
 const BATCH_REQUESTS: usize = 2048;
-/// The most keys in one MSET, and the size limit for each name and value together.
+/// Maximum number of keys in one MSET, and the maximum combined length of a key and its value.
+/// Longer pairs are sent with SET.
 const MSET_KEYS_MAX: usize = 128;
 const MSET_PAIR_LEN_MAX: usize = 512;
 
@@ -60,20 +61,21 @@ enum Pending {
     Function,
 }
 
-/// A service that is being written to.
+/// Writes keys to the service over one pipelined connection.
 pub(crate) struct Loader {
     pub service: Conn,
     db: Option<u32>,
-    /// Whether the service has a database, for those that were needed.
+    /// For each database number used so far, whether the service has that database.
     databases: BTreeMap<u32, bool>,
-    /// In redirect mode the service refuses an MSET that spans hash slots.
+    /// Whether the service may be in redirect mode, where it refuses an MSET that spans hash slots.
     has_slots: bool,
     /// The names and values of the next MSET.
     strings: Vec<Vec<u8>>,
     /// The requests without a reply; the last `unsent` of them are still queued.
     waiting: VecDeque<Pending>,
     unsent: usize,
-    /// Large values of which a piece was refused.
+    /// Keys with an incomplete value, because the service refused one of the commands that build
+    /// it. `finish` deletes these keys.
     partial: BTreeSet<(u32, Vec<u8>)>,
     limits: Limits,
 }
@@ -235,7 +237,8 @@ impl Loader {
         let number = db.to_string();
         let words = [&b"SELECT"[..], number.as_bytes()];
         if !self.databases.contains_key(&db) {
-            // Not pipelined: if it failed, the keys behind it would go to the previous database.
+            // Do not pipeline the first SELECT of a database: if it failed, the following keys
+            // would be written to the previous database.
             self.drain(report)?;
             if self.databases.is_empty() {
                 let slots = self.service.info("cluster", "cluster_enabled");
@@ -314,7 +317,8 @@ impl Loader {
         Ok(())
     }
 
-    /// The next reply, if it is an error that concerns only its own request.
+    /// Reads the next reply, and returns its message if it is an error. Fails if the error is fatal
+    /// to the import.
     fn read_error(&mut self) -> anyhow::Result<Option<String>> {
         match self.service.reply().context(CONNECTION_LOST)? {
             resp::Value::Error(error) if is_fatal(&error) => {

@@ -1,4 +1,4 @@
-//! The options of an import, and the requests that it accepts while it runs.
+//! The options of an import, and the flags that stop it or start its cut-over.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -37,7 +37,7 @@ impl Options {
         all.map(String::as_str).collect()
     }
 
-    /// The source, if it is a running server.
+    /// Returns the source's URI if the source is a running server, or `None` for files.
     pub(crate) fn uri(&self) -> anyhow::Result<Option<Uri>> {
         if !self.names().iter().any(|name| name.contains("://")) {
             ensure!(

@@ -10,18 +10,20 @@ use pontoon_resp::number::format_double;
 
 use crate::read::plain::id_text;
 
-/// Elements or bytes of a value above which it is written in pieces.
+/// Maximum number of elements, and maximum size in bytes, of a value that is written with one
+/// command.
 const WHOLE_ELEMENTS_MAX: usize = 100_000;
 const WHOLE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Pending entries of a large stream above which they are written one by one.
+/// Maximum number of a large stream's pending entries to write with one RESTORE. If there are more,
+/// they are written individually with XCLAIM.
 const WHOLE_PENDING_MAX: usize = 50_000;
-/// Bytes of one piece.
+/// Approximate number of bytes of a large value that each command carries.
 const PIECE_LEN: usize = 512 * 1024;
 
 /// Sends one command.
 type Request<'a> = &'a mut dyn FnMut(&[&[u8]]) -> anyhow::Result<()>;
 
-/// Whether a value is written in pieces.
+/// Whether a value is too large to write with one command.
 pub(crate) fn is_large(value: &Value) -> bool {
     let (elements, bytes) = match value {
         Value::Str(v) => (1, v.len()),
@@ -41,8 +43,7 @@ pub(crate) fn write(key: &Key, send: Request<'_>) -> anyhow::Result<()> {
     send(&[b"DEL", name])?;
     match &key.value {
         Value::Str(string) => {
-            // The end comes first, so that the service allocates the string once and never moves
-            // it.
+            // Write the last chunk first, so that the service allocates the string only once.
             for (index, piece) in string.as_bytes().chunks(PIECE_LEN).enumerate().rev() {
                 let offset = (index * PIECE_LEN).to_string();
                 send(&[b"SETRANGE", name, offset.as_bytes(), piece])?;
@@ -102,9 +103,10 @@ fn write_hash(name: &[u8], hash: &Hash, send: Request<'_>) -> anyhow::Result<()>
     Ok(())
 }
 
-/// No command creates a pending entry whose stream entry was deleted, so the groups are restored
-/// first, as a stream without entries. If that would be too large, the other pending entries are
-/// claimed afterwards, which makes their consumers count as active now.
+/// Writes a large stream. Only RESTORE can create a pending entry whose stream entry was deleted,
+/// so the consumer groups are restored first, as a stream without entries. If there are too many
+/// pending entries for one RESTORE, those whose stream entries exist are added later with XCLAIM,
+/// which resets their consumers' activity times.
 fn write_stream(name: &[u8], source: &Stream, send: Request<'_>) -> anyhow::Result<()> {
     let pending: usize = source.groups().map(|(_, group)| group.pending.len()).sum();
     let mut claims = Vec::new();

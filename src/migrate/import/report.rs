@@ -13,7 +13,7 @@ use pontoon_term::progress::grouped;
 
 use crate::read::fetched::Fetched;
 
-/// The most entries in each list of a report. Further skipped keys are only counted.
+/// Maximum number of entries in each list of a report. Further skipped keys are only counted.
 const LISTED_MAX: usize = 100;
 
 /// The data that was imported or skipped, and the result of the comparison.
@@ -26,7 +26,7 @@ pub struct Report {
     pub(crate) expiring: BTreeMap<u32, u64>,
     pub(crate) types: BTreeMap<&'static str, u64>,
     pub(crate) expiring_fields: u64,
-    /// Hashes that have no expiry time but will disappear with their last field, by database.
+    /// The number of hashes that have no expiry time but whose fields all expire, by database.
     pub(crate) vanishing: BTreeMap<u32, u64>,
     /// The formats of the source's files or snapshots.
     pub(crate) formats: BTreeSet<String>,
@@ -36,15 +36,15 @@ pub struct Report {
     pub(crate) shards: Vec<String>,
     /// Remarks that do not make the import incomplete.
     pub(crate) notes: Vec<String>,
-    /// Reasons why completeness cannot be shown; each is a problem.
+    /// Reasons why the import could not be verified. Any entry makes the result incomplete.
     pub(crate) unverified: Vec<String>,
-    /// Each kind of state that was attached to imported keys and is not kept, with the first such
+    /// The kinds of key metadata that Pontoon does not keep, each with an example of an affected
     /// key.
     dropped: BTreeMap<&'static str, String>,
-    /// Keys that had expired already.
+    /// The number of keys that were skipped because they had already expired.
     pub(crate) expired: u64,
     pub(crate) functions: u64,
-    /// Changes applied after the initial copy.
+    /// The number of changes applied after the initial copy.
     pub(crate) changes: u64,
     /// The offset at which an interrupted import was resumed.
     pub(crate) resumed_at: Option<u64>,
@@ -61,13 +61,14 @@ pub struct Report {
 /// The result of comparing the source with the service.
 #[derive(Default)]
 pub(crate) struct ComparisonResult {
-    /// For each database: its number, the keys expected and found, and whether those are
-    /// consistent.
+    /// For each database: its number, the expected and actual key counts, and whether the counts
+    /// are consistent.
     pub(crate) databases: Vec<(u32, u64, u64, bool)>,
     pub(crate) samples: usize,
     /// The database and name of each sampled key that differs, and the difference.
     pub(crate) differing: Vec<(u32, Vec<u8>, String)>,
-    /// The source was written to meanwhile, so the service lacks whatever it receives next.
+    /// Whether a client wrote to the source during the comparison. The service may then lack later
+    /// writes.
     pub(crate) source_changed: bool,
 }
 
@@ -100,8 +101,8 @@ impl Report {
         }
     }
 
-    /// Returns an item if it is a key or a library to import, and records any other. Keys and
-    /// fields that expired by `now` are removed.
+    /// Returns the item if it is a key or a library to import. Records skipped items in the report.
+    /// Keys and fields that expired by `now` are removed.
     pub(crate) fn filter_item(&mut self, item: Item, now: u64) -> Option<Item> {
         match item {
             Item::Key(mut key) => {
@@ -148,7 +149,7 @@ impl Report {
         }
     }
 
-    /// A key's value was imported whole, but `what` was attached to it and has no use in Pontoon.
+    /// Records that a key was imported without the metadata `what`, which Pontoon does not use.
     pub(crate) fn dropped(&mut self, db: u32, key: &[u8], what: &'static str) {
         let name = || format!("{:.100} in database {db}", key.escape_ascii().to_string());
         self.dropped.entry(what).or_insert_with(name);
@@ -204,7 +205,7 @@ impl Report {
     /// Records a key that could not be imported exactly.
     pub(crate) fn skip(&mut self, db: u32, key: &[u8], reason: &str) {
         if self.skipped.len() < LISTED_MAX {
-            // Each command on a key of an unsupported type fails by itself.
+            // List each key once, although every command on a key of an unsupported type fails.
             if !self.skipped_keys.insert((db, key.to_vec())) {
                 return;
             }
@@ -242,7 +243,7 @@ impl Report {
         }
     }
 
-    /// Keys, changes and other things that were not imported.
+    /// Returns the total number of keys, changes and other items that were not imported.
     pub(crate) fn unapplied(&self) -> u64 {
         self.skipped_count + self.left_out.values().sum::<u64>()
     }
@@ -340,7 +341,8 @@ impl Report {
         text
     }
 
-    /// The lines on everything but the imported keys. `missing` labels what was left out.
+    /// Formats the report's lines about the source, the omissions and the notes. `missing` is the
+    /// label for data that was left out.
     pub(crate) fn details(&self, missing: &str) -> String {
         let mut text = String::new();
         for format in &self.formats {

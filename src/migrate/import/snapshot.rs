@@ -13,7 +13,7 @@ use super::loader::Loader;
 use super::report::Report;
 use super::verify::Samples;
 
-/// Keys between two updates of the progress line.
+/// Number of keys between two updates of the progress line.
 const PROGRESS_STEP: u64 = 1024;
 
 /// Receives the items of a source.
@@ -60,7 +60,7 @@ pub(crate) fn load<R: Read>(
     loader.finish(report)
 }
 
-/// The progress line.
+/// Counts loaded keys, and updates the progress line every [`PROGRESS_STEP`] keys.
 pub(crate) struct Meter {
     progress: Progress,
     keys: u64,
@@ -81,7 +81,7 @@ impl Meter {
     }
 }
 
-/// How much of a source of `len` bytes has been read; `len` is 0 if it is unknown.
+/// Formats how much of a source of `len` bytes has been read. `len` is 0 if the size is unknown.
 pub(crate) fn format_position(read: u64, len: u64) -> String {
     match (read * 100).checked_div(len) {
         Some(percent) => format!("{} of {} ({percent} %)", HumanBytes(read), HumanBytes(len)),

@@ -15,28 +15,32 @@ use crate::read::fetched::Fetched;
 use crate::read::large;
 use crate::read::reply::is_size_refusal;
 
-/// Keys that are read from a server in one round trip.
+/// Number of keys that are read from a server in one round trip.
 pub(crate) const BATCH_KEYS: usize = 100;
 /// How far the clocks of two machines may differ, in milliseconds.
 const CLOCK_SLACK_MS: u64 = 5_000;
-/// The most expiring fields of one hash that are compared. Those that expire last are chosen.
+/// Maximum number of expiring fields to compare per hash. The fields that expire last are chosen.
 const EXPIRING_FIELDS_MAX: usize = 4096;
 
 /// A summary of a key's value and expiry time, for comparison.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyState {
-    /// `None` if Pontoon lacks the type. For a hash, this covers only the fields that never expire.
+    /// A digest of the value, or `None` if the value cannot be read. For a hash, it covers only the
+    /// fields that never expire.
     pub fingerprint: Option<[u8; 32]>,
-    /// The earliest and the latest that the expiry time can be.
+    /// Lower and upper bounds on the key's expiry time; `None` for a persistent key.
     expiry: Option<(u64, u64)>,
-    /// The expiry time and a digest of each expiring field, in ascending order. They are kept apart
-    /// because a field may expire between the reading of one side and of the other.
+    /// The expiry time and a digest of each expiring hash field, in ascending order. They are not
+    /// part of `fingerprint`, because a field may expire between reading the source and the
+    /// service.
     fields: Vec<(u64, u64)>,
-    /// When a hash loses its last field.
+    /// For a hash whose fields all expire, the expiry time of the last field.
     vanishes_at: Option<u64>,
-    /// The fingerprint of a stream if its entries had been released in the order of their IDs.
+    /// For a stream with entries released by XNACK, the fingerprint that it would have if they had
+    /// been released in ID order.
     released_by_id: Option<[u8; 32]>,
-    /// The value was read in pages, which do not show the order in which entries were released.
+    /// Whether the value was read in pages instead of with DUMP. Pages do not show the order in
+    /// which XNACK released stream entries.
     is_paged: bool,
 }
 
@@ -175,7 +179,7 @@ impl Samples {
     }
 }
 
-/// The value in a DUMP payload, or why it cannot be imported.
+/// Decodes a DUMP payload. The inner error explains why the value cannot be imported.
 ///
 /// # Errors
 /// When the payload is corrupt.

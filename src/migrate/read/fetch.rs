@@ -16,10 +16,10 @@ use super::plain;
 use super::reply::{ask_optional, is_size_refusal, read_optional_reply};
 use crate::clock::now_ms;
 
-/// Keys that are requested in one round trip. The source may have to buffer all of their values.
+/// Number of keys requested in one round trip. The source may have to buffer all of their values.
 const FETCH_KEYS: usize = 256;
 
-/// A key for plain commands: its name, whether it is known to be large, and its expiry time.
+/// A key that DUMP could not read: its name, whether it is known to be large, and its expiry time.
 type Undumped<'k> = ((&'k [u8], bool), Expiry);
 
 /// Receives a key's name and the result of reading it.
@@ -30,9 +30,11 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(&[u8], Fetched) -> anyhow::Result<(
 pub(crate) struct Fetcher {
     /// The error with which DUMP is refused.
     pub dump_refusal: Option<String>,
-    /// The source has enough data for a key to be too large for DUMP.
+    /// Whether to check each key's size before DUMP. Set if the source holds enough data to have an
+    /// oversized key.
     pub checks_sizes: bool,
-    /// Servers before Redis 7 lack PEXPIRETIME.
+    /// Whether the source supports PEXPIRETIME, which Redis 7 added; `None` until it has been
+    /// tried.
     has_expiretime: Option<bool>,
     lacks_field_expiry: bool,
 }
@@ -137,7 +139,8 @@ impl Fetcher {
     }
 }
 
-/// Returns `None` if the payload's format is unknown, so that the key is read with plain commands.
+/// Decodes a DUMP payload. Returns `None` if its format is unknown, so that the caller reads the
+/// key with the commands of its type instead.
 fn decode(dump: &[u8], expiry: Expiry) -> Option<Fetched> {
     match payload::read(dump, &Limits::default()) {
         Ok(payload::Decoded { value, dropped }) => Some(Fetched::Present {

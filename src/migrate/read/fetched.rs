@@ -2,7 +2,8 @@
 
 use pontoon_keyspace::rdb::{Item, Unsupported, Value, file::Key};
 
-/// The earliest and the latest time at which a key may expire, if it does.
+/// Lower and upper bounds on a key's expiry time, in Unix milliseconds; `None` for a persistent
+/// key.
 pub(crate) type Expiry = Option<(u64, u64)>;
 
 /// The result of reading a key from a server.
@@ -19,7 +20,7 @@ pub(crate) enum Fetched {
 }
 
 impl Fetched {
-    /// The key as a snapshot would hold it.
+    /// Converts the result into an RDB item. Returns `None` if the key does not exist.
     pub(crate) fn into_item(self, db: u32, key: &[u8]) -> Option<Item> {
         let key = key.to_vec();
         match self {

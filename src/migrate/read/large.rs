@@ -9,11 +9,12 @@ use pontoon_resp::Value as Reply;
 use super::fetched::Fetched;
 use super::plain;
 
-/// The memory of a key above which DUMP is not tried. It would block the server for seconds, and
-/// its reply might exceed the size limit.
+/// Maximum memory usage, in bytes, of a key that is read with DUMP. Dumping a larger key would
+/// block the server for seconds, and the reply might exceed the size limit.
 pub(crate) const DUMP_LEN_MAX: i64 = 256 << 20;
 
-/// For each key, whether it exceeds [`DUMP_LEN_MAX`]. None does if MEMORY USAGE is refused.
+/// Returns for each key whether it exceeds [`DUMP_LEN_MAX`]. All results are false if the server
+/// refuses MEMORY USAGE.
 pub(crate) fn oversized(conn: &mut Conn, keys: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<bool>> {
     for key in keys {
         conn.queue(&[b"MEMORY", b"USAGE", key.as_ref()]);

@@ -20,14 +20,16 @@ use super::fetched::Fetched;
 use super::reply::{field, is_size_refusal, read_optional_reply, text};
 use crate::clock::now_ms;
 
-/// The most elements that are requested at once.
+/// Maximum number of elements to read with one request.
 const PAGE_MAX: usize = 1000;
 /// Pages are sized so that a reply has about this many bytes.
 const REPLY_LEN: usize = 256 * 1024;
-/// How often in a row a request may be refused for lack of memory, and the pause before the next.
+/// Maximum number of consecutive retries of a request that is refused for its reply size or for
+/// lack of memory, and the delay between retries.
 const REFUSALS_MAX: u32 = 20;
 const REFUSAL_DELAY: Duration = Duration::from_millis(250);
-/// Pipelined requests for each key: enough for the type, a small value and its details.
+/// Number of requests per key that are pipelined with those of other keys. Three cover the type, a
+/// small value, and its field expiry times or consumer groups.
 const PIPELINED_ROUNDS: usize = 3;
 
 /// The next request for a key, with the part of the value that has been read.
@@ -41,13 +43,14 @@ enum Step {
     Set(Set, Vec<u8>),
     ZSet(ZSet, Vec<u8>),
     Hash(Hash, Vec<u8>),
-    /// The expiry times of the fields that are listed, the last page first.
+    /// Read the expiry times of the listed fields, in pages from the end of the list.
     FieldExpiry(Hash, Vec<Vec<u8>>),
-    /// Entries from this ID on.
+    /// Read the stream's entries, starting at this ID.
     Entries(Stream, Id),
-    /// The header and the groups, with the given limit on pending entries per group.
+    /// Read the stream's metadata and consumer groups, with at most this many pending entries per
+    /// group.
     Groups(Stream, u64),
-    /// The pending entries of the listed groups. The last group is read first, from this ID on.
+    /// Read the pending entries of the listed groups, starting with the last group at this ID.
     Pending(Stream, Vec<Vec<u8>>, Id),
 }
 
@@ -98,7 +101,7 @@ impl ReadState {
     }
 }
 
-/// Roughly the bytes of a reply; never 0.
+/// Returns the approximate size of a reply in bytes, which is never 0.
 fn reply_len(reply: &Reply) -> usize {
     let items = reply.as_slice().unwrap_or_default();
     8 + reply.as_bytes().map_or(0, <[u8]>::len) + items.iter().map(reply_len).sum::<usize>()
@@ -110,12 +113,12 @@ enum Next {
     Done(Fetched),
 }
 
-/// A key of a type that Pontoon lacks.
+/// Builds the result for a key of a type that Pontoon does not support.
 pub(crate) fn unsupported(type_name: &str) -> Fetched {
     Fetched::Unreadable(format!("unsupported value of type {type_name}"))
 }
 
-/// Reads a key of the selected database that is known to be large, without expiry.
+/// Reads the value, but not the expiry time, of a large key in the selected database.
 pub(crate) fn read_large(conn: &mut Conn, key: &[u8]) -> anyhow::Result<Fetched> {
     let mut result = Fetched::Absent;
     read(conn, &[(key, true)], &mut false, &mut |_, fetched| {
@@ -125,8 +128,8 @@ pub(crate) fn read_large(conn: &mut Conn, key: &[u8]) -> anyhow::Result<Fetched>
     Ok(result)
 }
 
-/// Reads keys of the selected database, and passes each to `sink` with its index, without expiry.
-/// Each key is given with whether it is known to be large.
+/// Reads the values, but not the expiry times, of keys in the selected database, and passes each to
+/// `sink` with its index in `keys`. The flag beside each key is true if it is known to be large.
 pub(crate) fn read(
     conn: &mut Conn,
     keys: &[(&[u8], bool)],
@@ -249,7 +252,8 @@ impl Step {
         }
     }
 
-    /// `None` if the reply does not have the documented form.
+    /// Adds the reply to the value read so far, and returns the next step or the result. Returns
+    /// `None` if the reply is malformed.
     fn accept(
         self,
         reply: &Reply,
@@ -398,7 +402,8 @@ impl Step {
                 let entries = reply.as_slice()?;
                 let mut next = None;
                 for entry in entries {
-                    // XPENDING has the idle time, which is -1 for a released entry.
+                    // XPENDING reports the idle time instead of the delivery time, or -1 for an
+                    // entry that XNACK released.
                     let time =
                         |idle| Some(unsigned(idle).map_or(0, |ms| now_ms().saturating_sub(ms)));
                     next = add_pending(&mut stream, groups.last()?, entry, time)?.checked_add(1);
@@ -465,7 +470,7 @@ fn add_pending<'r>(
     Some(id)
 }
 
-/// An entry's names and values, as a stream stores them.
+/// Encodes a stream entry's field names and values in the stream's storage format.
 fn pack_fields(items: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
     for item in items {

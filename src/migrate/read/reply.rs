@@ -30,7 +30,8 @@ pub(crate) fn is_transient(error: &str) -> bool {
     TRANSIENT_ERRORS.contains(&error_code(error))
 }
 
-/// The reply to a command that the source may not allow. The inner error is its refusal.
+/// Reads the reply to a command that the source may not allow. The inner error is the source's
+/// refusal.
 pub(crate) fn read_optional_reply(conn: &mut Conn) -> anyhow::Result<Result<Value, String>> {
     let error = match conn.reply().context("lost the connection to the source")? {
         Value::Error(error) => error,
@@ -63,7 +64,7 @@ pub(crate) fn text(reply: &Value) -> String {
     String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned()
 }
 
-/// The value under a name, in an array of names and values.
+/// Looks up `name` in a reply that is an array of alternating names and values.
 pub(crate) fn field<'v>(pairs: &'v Value, name: &str) -> Option<&'v Value> {
     let mut pairs = pairs.as_slice()?.chunks_exact(2);
     let pair = pairs.find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?;

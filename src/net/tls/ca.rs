@@ -29,9 +29,9 @@ const CA_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 /// more than 825 days.
 pub const LEAF_VALID: Duration = Duration::from_secs(820 * 24 * 60 * 60);
 
-/// The CA's certificate within its directory; clients and peers are given this file.
+/// The file name of the CA's certificate. Clients and peers are given this file.
 pub const CA_CERT: &str = "ca.pem";
-/// The CA's key within its directory.
+/// The file name of the CA's private key.
 pub const CA_KEY: &str = "ca.key";
 
 /// A certificate authority with its files.

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
     use crate::tls::ca::Authority;
 
-    /// A CA in `dir` with a server's and a node's certificate.
+    /// Creates a CA in `dir`, and issues a server certificate and a node certificate.
     fn issue(dir: &Path) -> (Authority, Pair, Pair) {
         let authority = Authority::create(dir, "test").unwrap();
         let server = authority.issue_server(&[]).unwrap();

@@ -11,7 +11,7 @@ use rustls::server::{ClientHello, ResolvesServerCert, ServerSessionMemoryCache};
 use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 
-/// Sessions cached for TLS 1.2 clients that do not use tickets.
+/// Maximum number of sessions cached for TLS 1.2 clients that do not use session tickets.
 pub const SESSION_CACHE_LEN: usize = 256;
 
 /// The client listener's certificate, which can be replaced without closing connections.
@@ -49,8 +49,8 @@ impl Certificate {
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(Resolver(self.clone())));
 
-        // Tickets keep resumption state at the client: nothing here grows with the number of
-        // clients. They serve both versions (RFC 5077 for 1.2, RFC 8446 §4.6.1 for 1.3).
+        // Session tickets keep resumption state at the client, so the server's memory does not grow
+        // with the number of clients. They work in TLS 1.2 (RFC 5077) and 1.3 (RFC 8446 §4.6.1).
         config.ticketer = rustls::crypto::ring::Ticketer::new()?;
         config.session_storage = ServerSessionMemoryCache::new(SESSION_CACHE_LEN);
         config.max_early_data_size = 0;
@@ -71,7 +71,8 @@ impl Reload for Certificate {
             return Ok(false);
         }
 
-        // `seen` is updated only on success, so a half-replaced pair is tried again.
+        // Update `seen` only on success, so that the load is retried if only one of the two files
+        // has been replaced so far.
         let key = self.pair.load()?;
         self.current.store(Arc::new(key));
         *seen = stamps;

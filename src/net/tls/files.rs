@@ -95,8 +95,8 @@ pub fn overdue(path: &Path, now_s: i64) -> Option<i64> {
     overdue.map(|(_, end)| end).min()
 }
 
-/// Certificates are renewed with a third of their lifetime left, so one with less than a sixth left
-/// was missed. For long-lived certificates, two weeks of warning are enough.
+/// Whether a certificate has missed its renewal. Renewal is due with a third of the lifetime left,
+/// and is overdue with less than a sixth or two weeks left, whichever is shorter.
 fn is_overdue((start, end): (i64, i64), now: i64) -> bool {
     end - now < ((end - start) / 6).min(OVERDUE_MAX_S)
 }
@@ -116,7 +116,7 @@ pub(super) fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
     Some((valid.not_before.timestamp(), valid.not_after.timestamp()))
 }
 
-/// A certificate as PEM.
+/// Encodes a certificate as PEM.
 pub fn pem(der: &CertificateDer<'_>) -> String {
     let text = base64::engine::general_purpose::STANDARD.encode(der);
     let lines = text.as_bytes().chunks(64).map(String::from_utf8_lossy);
@@ -223,7 +223,7 @@ pub trait Reload: Send + Sync + 'static {
     /// Reloads if a file has changed since the last successful load, and returns whether it did.
     /// After an error the previous value stays in use.
     fn reload(&self) -> Result<bool, Error>;
-    /// The name for log lines.
+    /// Returns a description of this value for log messages.
     fn what(&self) -> String;
 }
 

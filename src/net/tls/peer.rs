@@ -21,9 +21,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 
-/// ALPN of gRPC (RFC 9113).
+/// The ALPN protocol name for gRPC, which runs over HTTP/2 (RFC 9113).
 pub const ALPN_GRPC: &[u8] = b"h2";
-/// ALPN of a client session that a standby forwards to the primary.
+/// The ALPN protocol name for RESP on the peer port: a client session that a standby forwards to
+/// the primary, or an admin session.
 pub const ALPN_RELAY: &[u8] = b"pontoon-relay/1";
 
 /// The credential files of a node, an operator or a gateway.

@@ -22,7 +22,8 @@ const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 const PROXIED: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
-/// The type of the TLV that holds the HMAC, from the range reserved for applications.
+/// The type code of the header's TLV (type-length-value) field that holds the HMAC. The code is
+/// from the range reserved for applications.
 const HMAC_TLV_TYPE: u8 = 0xE1;
 /// The length of that TLV's value: a timestamp in Unix milliseconds, then the HMAC.
 const HMAC_TLV_LEN: usize = 8 + 32;
@@ -56,7 +57,7 @@ impl Key {
         let text = pontoon_common::input::read_token(path).with_context(context)?;
         let mut bytes = [0; 32];
         hex::decode_to_slice(text, &mut bytes)
-            // The decoder's own message quotes a character of the key.
+            // Discard the decoder's error, because it quotes a character of the secret key.
             .ok()
             .context("expected 64 hexadecimal digits (openssl rand -hex 32)")
             .with_context(context)?;
@@ -68,7 +69,7 @@ impl Key {
         hex::encode(rand::random::<[u8; 32]>())
     }
 
-    /// The header for a client at `from` that is connected to `to`.
+    /// Builds a signed PROXY header for a client at `from` that is connected to `to`.
     pub fn header(&self, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         self.header_at(from, to, now_ms())
     }

@@ -180,7 +180,7 @@ async fn an_unusable_file_keeps_the_previous_certificate() {
 
     std::fs::write(&echo.pair.cert, "no certificate").unwrap();
     assert!(matches!(echo.certificate.reload(), Err(Error::Pem { .. })));
-    // As between the two writes of a renewal: a new certificate, the old key.
+    // Simulate a half-finished renewal: a new certificate with the old key.
     std::fs::write(&echo.pair.cert, &other.cert_pem).unwrap();
     assert!(matches!(
         echo.certificate.reload(),

@@ -14,7 +14,7 @@ pub struct LongDouble(X87DoubleExtended);
 
 /// Redis rejects a number whose text has more bytes than this.
 const TEXT_LEN_MAX: usize = 5 * 1024 - 1;
-/// The digits formatted after the point, before trailing zeros are removed.
+/// Number of digits formatted after the decimal point, before trailing zeros are removed.
 const FRACTION_DIGITS: u32 = 17;
 
 impl LongDouble {
@@ -76,8 +76,8 @@ impl LongDouble {
 
         let bits = self.0.to_bits();
         let significand = bits as u64;
-        // The value is `significand × 2^exponent`. Subnormal numbers have a field of 0, which
-        // counts as 1.
+        // The value is `significand × 2^exponent`. Subnormal numbers have an exponent field of 0,
+        // which counts as 1.
         let field = ((bits >> 64) & 0x7fff) as i32;
         let exponent = field.max(1) - 16383 - 63;
 
@@ -131,10 +131,10 @@ impl std::fmt::Display for LongDouble {
     }
 }
 
-/// `significand / 2^shift` rounded to 17 digits after the point, trailing zeros dropped.
+/// Formats `significand / 2^shift`, rounded to 17 decimal places and without trailing zeros.
 fn fixed_point(significand: u64, shift: u32) -> String {
     const SCALE: u128 = 10u128.pow(FRACTION_DIGITS);
-    // 64 bits times 10^17 stay below 2^121.
+    // This cannot overflow: a 64-bit number times 10^17 is below 2^121.
     let scaled = u128::from(significand) * SCALE;
     let rounded = if shift >= 128 {
         0
@@ -155,7 +155,7 @@ fn fixed_point(significand: u64, shift: u32) -> String {
     text
 }
 
-/// `significand × 2^shift` in decimal.
+/// Formats the integer `significand × 2^shift` in decimal.
 fn shifted_decimal(significand: u64, shift: u32) -> String {
     const LIMB: u64 = 1_000_000_000;
     let mut limbs = vec![

@@ -1,4 +1,4 @@
-//! Reads a file as a server does at startup: RDB data if it begins with that, then commands.
+//! Reads a file as Redis does at startup: first the RDB data, if any, and then the commands.
 //!
 //! **Invariants.** Only the end of the file counts as truncation; an I/O or gzip error fails the
 //! read. Memory grows with the bytes that arrive, not with a declared length.
@@ -16,9 +16,9 @@ use pontoon_resp::number::parse_u64;
 use super::input::Part;
 use crate::import::snapshot::next_item;
 
-/// The bytes that each argument adds to a command's size, in addition to its length.
+/// Overhead in bytes that each argument counts towards a command's size, on top of its length.
 const WORD_OVERHEAD: usize = 32;
-/// The size of the largest command whose buffers are reused for the next.
+/// Maximum size in bytes of a command whose buffers are reused for the next command.
 const REUSED_BUFFERS_LEN_MAX: usize = 1024 * 1024;
 
 pub(crate) type Words = Vec<Vec<u8>>;
@@ -26,10 +26,10 @@ pub(crate) type Words = Vec<Vec<u8>>;
 /// Parses commands in the Redis protocol, and skips annotations such as `#TS:1700000000`.
 pub(crate) struct Commands<R> {
     input: R,
-    /// Bytes consumed.
+    /// The current position in the data, in bytes.
     offset: u64,
     line: Vec<u8>,
-    /// The largest command, in bytes.
+    /// Maximum size of a command, in bytes.
     len_max: usize,
     last_len: usize,
 }
@@ -62,7 +62,7 @@ impl<R: BufRead> Commands<R> {
         Ok(self.line.ends_with(b"\n"))
     }
 
-    /// The number in a line such as `*3` or `$5`.
+    /// Parses the number in the current line, such as `*3` or `$5`, which must start with `marker`.
     fn count(&self, marker: u8) -> anyhow::Result<usize> {
         let digits = self.line.strip_prefix(&[marker]);
         let count = digits.and_then(|digits| parse_u64(digits.strip_suffix(b"\r\n")?));
@@ -140,9 +140,10 @@ pub(crate) enum Entry<'a> {
 pub(crate) struct Extent {
     /// The RDB format that the file begins with.
     pub format: Option<String>,
-    /// The length of the RDB data and the complete commands and transactions.
+    /// The length in bytes of the intact part of the file: the RDB data and all complete commands
+    /// and transactions.
     pub complete: u64,
-    /// Bytes of an incomplete command or transaction at the end.
+    /// The length in bytes of an incomplete command or transaction at the end of the file.
     pub truncated: u64,
     /// The kind and length of any data after the RDB data that was not read as commands.
     pub rest: Option<(Trailer, u64)>,
@@ -159,9 +160,10 @@ pub(crate) enum Trailer {
 #[derive(Clone, Copy)]
 pub(crate) enum Until {
     NoCommand,
-    /// Up to [`Extent::complete`] of an earlier pass. A running server may have appended more.
+    /// Read up to this byte offset, the [`Extent::complete`] of an earlier pass. A running server
+    /// may have appended more commands since that pass.
     Offset(u64),
-    /// All, including those of a transaction that turns out to be incomplete.
+    /// Read all commands, including those of a transaction that turns out to be incomplete.
     End,
 }
 

@@ -20,13 +20,14 @@ use crate::import::spool::{SPOOL_FAILED, spool};
 
 /// The size of the read buffer.
 const BUFFER_LEN: usize = 256 * 1024;
-/// Bytes by which a file is recognized.
+/// Number of bytes at the start of a file that are examined to detect its format.
 const HEAD_LEN: u64 = 4096;
 /// The size limit of a manifest, in bytes.
 const MANIFEST_LEN_MAX: u64 = 1024 * 1024;
 
 const GZIP: &[u8] = b"\x1f\x8b";
-/// Formats that must be unpacked first: the offset and bytes of the signature, the name, the fix.
+/// Archive and compression formats that the user must unpack first. Each entry has the signature's
+/// offset, the signature, a description of the format and advice for the error message.
 const PACKED_FORMATS: [(usize, &[u8], &str, &str); 6] = [
     (
         0,
@@ -65,7 +66,8 @@ impl Part {
         (&file).take(HEAD_LEN).read_to_end(&mut raw_head)?;
 
         let mut head = Vec::new();
-        // The decoder fails at the end of these bytes; a real error is reported when it is read.
+        // Ignore errors: the gzip decoder fails where `raw_head` cuts the data off. Real corruption
+        // is reported later, when the whole file is read.
         let _ = decompressed(&raw_head, io::empty())
             .take(HEAD_LEN)
             .read_to_end(&mut head);
@@ -84,7 +86,7 @@ impl Part {
         Part::new(path.display().to_string(), File::open(path)?)
     }
 
-    /// The content from its first byte, decompressed.
+    /// Returns a reader of the file's decompressed content, starting at the first byte.
     pub(crate) fn read(&self) -> io::Result<impl BufRead + '_> {
         if let Some(at) = self.rest_at {
             (&self.file).seek(SeekFrom::Start(at))?;
@@ -101,7 +103,7 @@ impl Part {
         self.raw_head.starts_with(GZIP)
     }
 
-    /// Whether the RDB data says that it is the start of an append-only file.
+    /// Whether the RDB header marks this data as the start of an append-only file.
     pub(crate) fn is_preamble(&self) -> bool {
         let has = |field: &[u8]| self.head.windows(field.len()).any(|bytes| bytes == field);
         has(b"aof-preamble\xc0\x01") || has(b"aof-base\xc0\x01")
@@ -109,7 +111,8 @@ impl Part {
 
     /// Whether commands are expected, as far as that is known without reading the whole file.
     fn may_have_commands(&self) -> bool {
-        // Operators also turn an RDB file into an append-only file by renaming it.
+        // Users sometimes rename an RDB file to make it an append-only file. Its header then has no
+        // such mark, so check whether the file still ends like an RDB file.
         let lacks_eof_marker = || {
             let mut tail = [0; 9];
             let at = self.size().saturating_sub(9);
@@ -118,7 +121,7 @@ impl Part {
         !self.is_rdb() || self.is_preamble() || !self.is_gzip() && lacks_eof_marker()
     }
 
-    /// The size on disk; 0 for a pipe.
+    /// Returns the file's size on disk in bytes, or 0 for a pipe.
     fn size(&self) -> u64 {
         let metadata = self.file.metadata().ok().filter(|meta| meta.is_file());
         metadata.map_or(0, |meta| meta.len())
@@ -175,7 +178,8 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    /// Opens a path, or standard input for `-`. Choices that the user should know of go to `notes`.
+    /// Opens a path, or standard input for `-`. Appends remarks for the user to `notes`, such as
+    /// which file of a directory was chosen.
     pub(crate) fn open(source: &str, notes: &mut Vec<String>) -> anyhow::Result<Input> {
         // A name that is not a file may be a mistyped URI, so mask any password in it.
         let shown = || match source.rsplit_once('@') {
@@ -265,7 +269,7 @@ impl Input {
         Ok(())
     }
 
-    /// The size on disk; 0 for a pipe.
+    /// Returns the total size of the files on disk in bytes, or 0 for a pipe.
     pub(crate) fn size(&self) -> u64 {
         self.parts.iter().map(Part::size).sum()
     }

@@ -10,8 +10,8 @@ use anyhow::{Context, bail, ensure};
 use pontoon_common::input;
 use pontoon_resp::number::parse_u64;
 
-/// The names in a manifest in the order of loading: the base, then the increments. History files,
-/// which a rewrite has replaced, are left out.
+/// Returns the file names in a manifest in load order: the base file, then the incremental files.
+/// History files, which an AOF rewrite has replaced, are left out.
 pub(crate) fn parse(text: &str) -> anyhow::Result<Vec<String>> {
     let mut files = Vec::new();
     for (index, line) in text.lines().map(input::trim).enumerate() {
@@ -34,8 +34,8 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<Vec<String>> {
     Ok(files.into_iter().map(|(_, name)| name).collect())
 }
 
-/// The position and name of a file: no number for the base, and its sequence number for an
-/// increment. `None` for a history file.
+/// Parses a manifest line into a sort key and a file name. The sort key is `None` for the base
+/// file, and the sequence number for an incremental file. Returns `Ok(None)` for a history file.
 fn entry(line: &str) -> anyhow::Result<Option<(Option<u64>, String)>> {
     let form = "expected \"file NAME seq NUMBER type b|i|h\"";
     let words = pontoon_resp::words(line.as_bytes()).filter(|words| words.len() % 2 == 0);
@@ -75,14 +75,14 @@ fn entries(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Whether a file's name ends like this, in any letter case and with or without `.gz`.
+/// Whether a file's name ends with `suffix`, ignoring letter case and a trailing `.gz`.
 pub(crate) fn is_named(path: &Path, suffix: &str) -> bool {
     let name = path.to_string_lossy().to_ascii_lowercase();
     name.trim_end_matches(".gz").ends_with(suffix)
 }
 
-/// The manifest, append-only file or RDB file to load from a directory. Like a server that has
-/// `appendonly` on, this prefers the append-only file.
+/// Chooses the manifest, append-only file or RDB file to load from a directory. Like a server that
+/// has `appendonly` on, this prefers the append-only file.
 pub(crate) fn choose(directory: &Path, notes: &mut Vec<String>) -> anyhow::Result<PathBuf> {
     let children = entries(directory)?;
     let named = |paths: &[PathBuf], suffix: &str| -> Vec<PathBuf> {

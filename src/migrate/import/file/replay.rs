@@ -4,10 +4,11 @@
 //! values: a FLUSHALL in the file does not reach data kept by --merge, a dry run can count the
 //! keys, and the result is verified like that of an RDB file.
 //!
-//! To keep memory flat, a first pass makes a [`Plan`]. Keys that no command names go straight
-//! through. The others are split by name into partitions in temporary files, and each partition is
-//! replayed alone. Keys that one command names together all go to the first partition. A script or
-//! a SORT with patterns can reach any key, so such a file is replayed as a whole.
+//! To limit memory use, a first pass makes a [`Plan`]. Keys that no command affects are passed on
+//! unchanged. The other keys are split by name into partitions in temporary files, and each
+//! partition is replayed separately. Keys that one command uses together all go to the first
+//! partition. A script or a SORT with patterns can access any key, so a file that contains one is
+//! replayed as a single partition.
 //!
 //! **Invariant**: each key sees the commands that affect it in the order of the file.
 
@@ -32,15 +33,16 @@ use super::scratch::{Scratch, resolve};
 use crate::import::snapshot::Visit;
 use crate::import::spool::{SPOOL_FAILED, spool};
 
-/// Bytes of the source for each partition.
+/// Target size of a partition (a subset of the keys that is replayed separately), in source bytes.
 const PARTITION_LEN: u64 = 16 * 1024 * 1024;
-/// The most partitions, each of which is an open file. A larger source gets larger partitions.
+/// Maximum number of partitions, which limits the open temporary files. A larger source gets larger
+/// partitions.
 const PARTITIONS_MAX: u64 = 256;
 const PARTITION_BUFFER_LEN: usize = 32 * 1024;
 /// The size of a [`NameFilter`] in bits: 8 MiB.
 const FILTER_BITS: u64 = 1 << 26;
 
-/// A set of key names of fixed size, which may also contain names that were not added.
+/// A fixed-size Bloom filter of key names, with one hash function. It can report false positives.
 #[derive(Default)]
 struct NameFilter {
     bits: Vec<u64>,
@@ -71,12 +73,12 @@ impl NameFilter {
 enum KeyScope {
     Nothing,
     Libraries,
-    /// Every key, but each by itself: FLUSHALL, FLUSHDB, SWAPDB.
+    /// Potentially every key, each independently of the others: FLUSHALL, FLUSHDB, SWAPDB.
     Databases,
-    /// Keys with this many arguments each, which are independent of each other: DEL, MSET.
+    /// A list of independent keys, with this number of arguments per key: 1 for DEL, 2 for MSET.
     Each(usize),
     Together(Keys),
-    /// Any key, depending on any other.
+    /// Keys that the arguments do not reveal: a script, or SORT with patterns.
     Anything,
     /// SCRIPT LOAD, which matters only if a script runs.
     Scripts,
@@ -115,7 +117,7 @@ pub(crate) struct Plan {
     pub bytes: u64,
     /// Keys that a command affects.
     touched: NameFilter,
-    /// Keys that depend on another key, or that another depends on.
+    /// Keys that a command such as RENAME uses together, and that must therefore share a partition.
     linked: NameFilter,
 }
 
@@ -153,13 +155,15 @@ impl Plan {
     }
 }
 
-/// The second pass. The first partition is replayed at once, and the others at the end.
+/// The second pass over the files, which executes the commands. The first partition of the keys is
+/// replayed while reading; the other partitions are saved in files and replayed by `finish`.
 pub(crate) struct Replay<'a> {
     plan: &'a Plan,
     now: u64,
     first: Scratch,
-    /// Records in the Redis protocol: the database and a command, or for a key of the RDB data the
-    /// database, an empty word, the name, the expiry time and the DUMP payload.
+    /// A temporary file for each partition after the first. Each record is a RESP array that starts
+    /// with the database number. The rest is either a command or, for a key of the RDB data, an
+    /// empty string, the key's name, its expiry time and its DUMP payload.
     others: Vec<BufWriter<File>>,
     record: Vec<u8>,
     libraries: Libraries,
@@ -190,7 +194,7 @@ impl<'a> Replay<'a> {
         hash as u32 as usize % (self.others.len() + 1)
     }
 
-    /// Accepts an item of the RDB data that the commands start from.
+    /// Processes an item of the RDB data that precedes the commands.
     pub(crate) fn item(&mut self, item: Item) -> anyhow::Result<()> {
         match item {
             Item::Function(code) => self.libraries.load(code),
@@ -213,7 +217,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Accepts the next command.
+    /// Routes the file's next command to the partitions whose keys it affects.
     pub(crate) fn command(&mut self, db: u32, words: &mut Words) -> anyhow::Result<()> {
         if let Some(what) = dropped(words) {
             let key = words.get(1).cloned().unwrap_or_default();
@@ -327,7 +331,7 @@ fn run(scratch: &mut Scratch, db: u32, args: Args<'_>, visit: Visit<'_>) -> anyh
     }
 }
 
-/// A command that could not be replayed, under the name of its key.
+/// Builds the item that reports a command that could not be replayed, naming the command's key.
 fn failed_command(db: u32, args: Args<'_>, reason: String) -> Item {
     // The key of an unknown command, such as a module's, is nearly always its first argument.
     let at = match resolve(args) {
@@ -354,8 +358,8 @@ mod tests {
 
     const NOW: u64 = 1_000_000;
 
-    /// Replays lines of `DB COMMAND...` over the keys `base0` to `base9`, as if the file had that
-    /// many partitions. Returns each string with its expiry time, and each failure.
+    /// Replays lines of `DB COMMAND...` over the keys `base0` to `base9`, using the given number of
+    /// partitions. Returns, by key, the resulting string and its expiry time, or the error.
     fn replayed(log: &[&str], partitions: u64) -> BTreeMap<String, String> {
         let commands = log.iter().map(|line| {
             let words = pontoon_resp::words(line.as_bytes()).unwrap();

@@ -35,7 +35,7 @@ use super::aof;
 
 /// How long a script may run before it is stopped and reported.
 const SCRIPT_RUN_MAX: Duration = Duration::from_secs(600);
-/// The most compiled scripts to cache. The cache is cleared when it is full.
+/// Maximum number of compiled scripts in the cache. The cache is cleared when it is full.
 const COMPILED_MAX: usize = 1000;
 
 /// The keyspace, and the other state that the engine's commands need.
@@ -78,7 +78,7 @@ impl Engine {
             client: 0,
             no_touch: true,
             user: None,
-            // As for a replication source's commands, expired keys and fields stay visible.
+            // Keep expired keys and fields visible, as for commands from a replication source.
             source: true,
             script: false,
             expires: false,
@@ -120,7 +120,8 @@ impl Host for Engine {
     }
 }
 
-/// The command that `args` call, or why Pontoon cannot run it. The reason quotes no argument.
+/// Looks up the command that `args` invoke. The error explains why Pontoon cannot run the command,
+/// without quoting its arguments.
 pub(crate) fn resolve(args: Args<'_>) -> Result<&'static Spec, String> {
     match table::resolve(args) {
         Ok(spec) if spec.accepts(args.len()) => Ok(spec),
@@ -136,7 +137,8 @@ pub(crate) struct Scratch {
     engine: Engine,
     out: ReplyBuffer,
     vm: Option<Vm>,
-    /// The code of every script by its SHA-1, which the source also held in memory.
+    /// The code of every script, by SHA-1. The map has no size limit: the source server also held
+    /// these scripts in memory.
     scripts: HashMap<String, Vec<u8>>,
     compiled: HashMap<String, Script>,
 }
@@ -175,7 +177,7 @@ impl Scratch {
         })
     }
 
-    /// Adds a key of the RDB data that the commands start from.
+    /// Adds a key from the RDB data that precedes the commands.
     pub(crate) fn insert(&mut self, key: &Key) -> Result<(), String> {
         let keyspace = &mut self.engine.keyspace;
         if keyspace.entry(key.db, &key.key).is_some() {
@@ -188,7 +190,7 @@ impl Scratch {
         generic::build((key.db, &key.key), &key.value, key.expire_at, &mut apply)
     }
 
-    /// Runs a command, and returns its error.
+    /// Runs a command and discards its reply. Returns the error message if the command fails.
     pub(crate) fn run(&mut self, db: u32, args: Args<'_>) -> Result<(), String> {
         self.engine.db = db;
         self.out.clear();

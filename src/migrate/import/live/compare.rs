@@ -3,7 +3,8 @@
 //! The source's writers may be paused meanwhile, so the scan compares values only until it has
 //! both `--samples` of them and used up [`VALUES_BUDGET`]. A small data set is compared whole.
 //!
-//! **Invariant**: unless the counts prove that no key is missing, every key is looked for.
+//! **Invariant**: unless the key counts prove that no key is missing, every key of the source is
+//! looked up in the service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,11 +17,12 @@ use super::session::{Follow, Session};
 use crate::import::report::ComparisonResult;
 use crate::import::verify::{self, BATCH_KEYS, KeyState};
 
-/// How long values are compared beyond the requested number.
+/// Time budget for comparing values. Until it is used up, the comparison continues even if it
+/// already has the number of values that `--samples` requests.
 const VALUES_BUDGET: Duration = Duration::from_secs(2);
 /// How often the source's changes are applied during a comparison.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Differences after which the comparison of a shard stops.
+/// Number of differing keys after which the comparison of a shard stops.
 const DIFFERENCES_MAX: usize = 1000;
 
 /// The key counts of a server's databases, without the key that holds the checkpoint.
@@ -53,7 +55,7 @@ fn check_counts(expected: Counts, found: Counts, merged: bool) -> (bool, bool) {
     (is_consistent, merged || is_fewer)
 }
 
-/// Compares both sides once.
+/// Runs one comparison of the service with all shards of the source.
 pub(crate) fn run<'a, F: Follow<'a>>(
     session: &Session<'a>,
     followers: &mut [F],
@@ -100,7 +102,8 @@ pub(crate) fn run<'a, F: Follow<'a>>(
         for &(db, ..) in &result.databases {
             let keys = shard_counts.get(&db).map_or(0, |counts| counts.keys) as f64;
             let values = (options.samples as f64 * keys / total(&source) as f64).ceil() as usize;
-            // The shards are compared at the same time, so each has the whole budget.
+            // Divide the time budget among this shard's databases by their key counts. The shards
+            // are compared in parallel, so each shard has the whole budget.
             let share = if options.samples > 0 {
                 keys / total(shard_counts) as f64
             } else {
@@ -132,7 +135,7 @@ struct Scope {
     values: usize,
     /// Further values are compared until this much time has passed.
     budget: Duration,
-    /// Check that the remaining keys exist.
+    /// Whether the keys whose values are not compared must still be checked for existence.
     every_key: bool,
 }
 
@@ -158,7 +161,8 @@ impl<F> Comparison<'_, F> {
         let started = Instant::now();
         let before = self.result.samples;
         let mut scan = Scan::new(db, BATCH_KEYS);
-        // After a write the result is not final, whatever the rest of the scan finds.
+        // Stop once a client has written to the source: this comparison can then no longer prove
+        // that the import is complete.
         while self.result.differing.len() < DIFFERENCES_MAX && !self.follower.shard().written {
             let by_value =
                 self.result.samples - before < scope.values || started.elapsed() < scope.budget;

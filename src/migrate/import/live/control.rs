@@ -15,7 +15,7 @@ use crate::read::fetch::{Fetcher, Sink};
 use crate::read::large::DUMP_LEN_MAX;
 use crate::read::reply::{ask_optional, error_code, field, text};
 
-/// Databases that are tried one by one at a server whose INFO does not list them.
+/// Maximum number of databases to probe with SELECT on a server whose INFO does not list them.
 const PROBED_DATABASES_MAX: u32 = 16 * 1024;
 
 /// A reply to INFO.
@@ -26,7 +26,7 @@ impl Info {
         Info(text(reply))
     }
 
-    /// One section; empty if the server refuses INFO.
+    /// Reads one section of INFO. The result is empty if the server refuses the command.
     fn read(conn: &mut Conn, section: &str) -> anyhow::Result<Info> {
         let reply = ask_optional(conn, &[b"INFO", section.as_bytes()])?;
         Ok(Info::new(&reply.unwrap_or(Value::Null)))
@@ -42,12 +42,13 @@ impl Info {
             .map(|field| field.1)
     }
 
-    /// A number in a field of the form `name:a=1,b=2`.
+    /// Returns a numeric attribute of an INFO field of the form `name:a=1,b=2`.
     pub(crate) fn attribute(&self, name: &str, attribute: &str) -> Option<u64> {
         number_in(self.get(name)?, attribute)
     }
 
-    /// The end of the replication stream with this id.
+    /// Returns the server's replication offset. Fails if its replication ID is not
+    /// `replication_id`.
     pub(crate) fn offset(&self, replication_id: &str) -> anyhow::Result<u64> {
         ensure!(
             self.get("master_replid") == Some(replication_id),
@@ -76,17 +77,18 @@ fn number_in(attributes: &str, name: &str) -> Option<u64> {
         .ok()
 }
 
-/// The size of a database.
+/// The key counts of a database.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub keys: u64,
-    /// Keys with an expiry time.
+    /// The number of keys with an expiry time.
     pub expiring: u64,
-    /// An upper bound on the other keys that may expire, such as hashes with expiring fields.
+    /// An upper bound on the number of other keys that may expire, such as hashes with expiring
+    /// fields.
     pub uncertain: u64,
 }
 
-/// The databases of a server that hold keys.
+/// Returns the key counts of each non-empty database of a server.
 pub(crate) fn databases(server: &mut Conn) -> anyhow::Result<BTreeMap<u32, Counts>> {
     let info = Info::read(server, "keyspace")?;
     let database = |(name, attributes): (&str, &str)| {
@@ -146,7 +148,7 @@ impl Scan {
         }
     }
 
-    /// The next keys, or `None` after the last. Leaves the database selected.
+    /// Returns the next page of keys, or `None` after the last page. Leaves the database selected.
     pub(crate) fn page(&mut self, server: &mut Conn) -> anyhow::Result<Option<Vec<Vec<u8>>>> {
         let Some(cursor) = self.cursor.take() else {
             return Ok(None);
@@ -167,7 +169,7 @@ impl Scan {
     }
 }
 
-/// A connection to the source.
+/// An ordinary client connection to the source, as opposed to the replication connection.
 pub(crate) struct Control {
     pub conn: Conn,
     pub fetcher: Fetcher,
@@ -175,14 +177,15 @@ pub(crate) struct Control {
     pub is_sentinel: bool,
     /// The source is a node of a cluster and holds one shard.
     pub is_shard: bool,
-    /// INFO's offsets count bytes of the stream. Early releases of Pontoon report a log index.
+    /// Whether the offsets in INFO count bytes of the replication stream. Early releases of Pontoon
+    /// report a log index instead.
     pub has_byte_offsets: bool,
 }
 
 impl Control {
     pub(crate) fn new(mut conn: Conn) -> anyhow::Result<Control> {
         let info = Info::new(&ask_optional(&mut conn, &[b"INFO"])?.unwrap_or(Value::Null));
-        // A Pontoon in redirect mode calls itself a cluster, but has all keys.
+        // A Pontoon service in redirect mode reports that it is a cluster, but is not sharded.
         let is_pontoon = info.get("pontoon_version").is_some();
         let is_sentinel = match info.get("redis_mode").or(info.get("server_mode")) {
             Some(mode) => mode == "sentinel",
@@ -215,7 +218,7 @@ impl Control {
         })
     }
 
-    /// One section of INFO; empty if the source refuses that.
+    /// Reads one section of INFO. The result is empty if the source refuses the command.
     pub(crate) fn info(&mut self, section: &str) -> anyhow::Result<Info> {
         Info::read(&mut self.conn, section)
     }
@@ -256,7 +259,7 @@ pub(crate) struct Library {
     pub code: Vec<u8>,
 }
 
-/// The source's function libraries. The inner error says why they could not be read.
+/// Reads the source's function libraries. The inner error explains why they could not be read.
 pub(crate) fn libraries(control: &mut Control) -> anyhow::Result<Result<Vec<Library>, String>> {
     let reply = match ask_optional(&mut control.conn, &[b"FUNCTION", b"LIST", b"WITHCODE"])? {
         Ok(reply) => reply,

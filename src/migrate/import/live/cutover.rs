@@ -20,7 +20,7 @@ use crate::import::options::Signals;
 use crate::import::report::Report;
 use crate::read::fetched::Fetched;
 
-/// Comparisons that are tried while the source keeps changing.
+/// Maximum number of comparison attempts while the source keeps changing.
 const ROUNDS_MAX: usize = 3;
 
 /// With --follow, waits for the cut-over and pauses the writers. Then catches up and compares.
@@ -86,7 +86,8 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     report.unverified.sort();
     report.unverified.dedup();
 
-    // Release the lease first, so that the operator gets the whole pause.
+    // Release the import's lease before starting the final pause, so that the user has the whole
+    // pause for switching clients over.
     session.lease.release();
     if report.is_clean() && !pauses.is_empty() {
         pauses.into_iter().for_each(Pause::keep);
@@ -111,7 +112,8 @@ fn follow<'a>(
     Ok(())
 }
 
-/// Pauses the writers of all shards, in the order of the shards, or of none.
+/// Pauses the writers of every shard, and returns the pauses in shard order. If any shard refuses,
+/// no shard stays paused; this is an error if `is_required`, and otherwise a warning.
 fn pause(
     session: &Session<'_>,
     is_required: bool,
@@ -163,14 +165,15 @@ fn check_primaries<'a>(
     Ok(())
 }
 
-/// Replaces the checkpoint by the source's key of that name, if the shard has one.
+/// Deletes the checkpoint key from the service. If the source shard has its own key of that name,
+/// copies that key instead.
 fn remove_checkpoint(shard: &mut Shard<'_>, may_have_key: bool) -> anyhow::Result<()> {
     let loader = &mut shard.loader;
     let report = &mut shard.report;
     loader.delete(0, IMPORT, report)?;
     if may_have_key {
         let mut install = |key: &[u8], fetched: Fetched| match fetched {
-            // If the key exists at all, the copy has reported it.
+            // The initial copy has already reported the key if it is unreadable.
             Fetched::Absent | Fetched::Unreadable(_) => Ok(()),
             fetched => loader.install(0, key, fetched, report),
         };

@@ -27,21 +27,25 @@ use crate::import::loader::is_fatal;
 use crate::read::reply::RESHARDED;
 use crate::service::select_database;
 
-/// The most changes and bytes in one transaction, unless a transaction of the source is larger.
+/// The number of changes, and their size in bytes, at which a batch is applied to the service. A
+/// batch grows further to avoid splitting a transaction of the source.
 const BATCH_CHANGES: usize = 1000;
 const BATCH_LEN: usize = 1024 * 1024;
 /// The time between checkpoints while the source changes, and while it is idle.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// The most by which those intervals are multiplied when several shards save checkpoints.
+/// The checkpoint intervals are multiplied by the number of shards, up to this factor, because
+/// every shard saves checkpoints.
 const CHECKPOINT_SPREAD_MAX: usize = 10;
-/// How often the source is asked for its offset. This also keeps that connection from idling out.
+/// How often the source is asked for its replication offset. Polling also keeps the control
+/// connection from being closed as idle.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long catching up may make no progress.
+/// Catching up with the source fails after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A source without byte offsets counts as caught up after sending nothing for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
-/// A key or field that the source deletes this close to its expiry time has expired, in ms.
+/// If the source deletes a key or field with at most this many milliseconds left to live, the
+/// deletion counts as an expiration and not as a client's write.
 const EXPIRY_SLACK_MS: i64 = 100;
 
 /// Applies the source's changes to the service.
@@ -98,7 +102,7 @@ impl<'a> Follow<'a> for Follower<'a> {
     }
 
     fn settle(&mut self, round: usize) -> anyhow::Result<()> {
-        // Each round ends by catching up.
+        // Later rounds have already caught up, in the previous round's `was_written`.
         if round == 0 {
             self.catch_up()?;
         }
@@ -147,7 +151,7 @@ impl<'a> Follower<'a> {
         Ok(follower)
     }
 
-    /// Asks where the source's stream ends now.
+    /// Updates `source_offset` with the source's current replication offset.
     fn poll(&mut self) -> anyhow::Result<()> {
         let info = self.shard.control.replication();
         let source_offset = info.and_then(|info| info.offset(&self.source.place().id));
@@ -167,7 +171,8 @@ impl<'a> Follower<'a> {
             let is_done = if self.shard.control.has_byte_offsets {
                 self.resync.is_none() && self.applied.offset >= target_offset
             } else {
-                // This is only a guess, so the comparison covers every key of such a source.
+                // Assume that a quiet source has sent everything. This is only a guess, so the
+                // comparison covers every key of such a source.
                 last_progress.elapsed() >= QUIET_PERIOD || started.elapsed() >= STALL_TIMEOUT
             };
             if is_done {
@@ -225,7 +230,7 @@ impl<'a> Follower<'a> {
         Ok(has_work)
     }
 
-    /// Adds a change to the batch, unless a resync covers it.
+    /// Adds a change to the batch, unless a resync will copy its keys from the source instead.
     fn accept(&mut self, mut change: Change) -> anyhow::Result<()> {
         if let Some(slots) = &self.shard.node.slots {
             match requests::shard_effect(&change) {
@@ -251,7 +256,8 @@ impl<'a> Follower<'a> {
         self.check_database(change.db)?;
         self.shard.written = self.shard.written || self.is_write(&change)?;
         for name in requests::keys_of(&change) {
-            // The other shard deletes its copy, and the two streams have no common order.
+            // A key outside this shard's slots is migrating from another shard. That shard deletes
+            // its copy, and the two streams have no common order, so the key could be lost.
             ensure!(self.shard.node.holds(&name.1), RESHARDED);
             self.shard.recent.add(name);
         }
@@ -268,7 +274,7 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Deletes the keys of these slots in one or all databases, after the earlier changes.
+    /// Applies the pending batch, then deletes the keys of `slots` in one or all databases.
     fn delete_slots(&mut self, db: Option<u32>, slots: &Slots) -> anyhow::Result<()> {
         self.apply()?;
         (self.shard.written, self.dirty) = (true, true);
@@ -327,7 +333,8 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Installs the keys that a resync has read at or before `offset`, after the earlier changes.
+    /// If a resync has read keys at or before `offset`, applies the pending batch and then writes
+    /// those keys to the service.
     fn install(&mut self, offset: u64) -> anyhow::Result<()> {
         let Some(snapshot) = self.resync.as_mut().and_then(|r| r.take_due(offset)) else {
             return Ok(());
@@ -336,7 +343,7 @@ impl<'a> Follower<'a> {
         snapshot.install(&mut self.shard.loader, &mut self.shard.report)
     }
 
-    /// Applies everything that was read, unless that ends inside a transaction of the source.
+    /// Applies all changes read so far, unless the stream is in the middle of a transaction.
     fn flush(&mut self) -> anyhow::Result<()> {
         if self.source.within() {
             return Ok(());
@@ -375,8 +382,8 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Tries a transaction. If changes were refused while it was queued, nothing was applied, and
-    /// their indexes are returned.
+    /// Sends the batch as one transaction. Returns the indexes of the changes that the service
+    /// refused to queue; if there are any, nothing was applied.
     fn run_transaction(&mut self, batch: &[Change]) -> anyhow::Result<BTreeSet<usize>> {
         let service = &mut self.shard.loader.service;
         let mut change_indexes = Vec::new();
@@ -444,7 +451,7 @@ impl<'a> Follower<'a> {
         self.shard.report.skip(change.db, &name, reason);
     }
 
-    /// Confirms the lease and then saves the position.
+    /// Checks that the import still holds its lease, then saves the applied offset in the service.
     fn checkpoint(&mut self) -> anyhow::Result<()> {
         let saved = self.shard.save(Some(self.applied.clone()));
         saved.with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?;

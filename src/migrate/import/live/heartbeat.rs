@@ -1,7 +1,7 @@
-//! Repeats one request on a connection of its own, to keep a short-lived mode on at a server.
+//! Repeats one request on a dedicated connection, to renew a lease or a client pause on a server.
 //!
 //! **Invariant**: the requests stop when the heartbeat is dropped or the process dies or hangs, so
-//! the mode runs out by itself.
+//! the lease or pause then expires.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
@@ -21,7 +21,8 @@ impl Heartbeat {
         let thread = std::thread::spawn(move || {
             let words: Vec<&[u8]> = request.iter().map(String::as_bytes).collect();
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                // The owner checks for itself whether the mode has lapsed.
+                // Ignore failures: the heartbeat's owner checks separately that the lease or pause
+                // held.
                 let _ = conn.ask(&words);
             }
             conn

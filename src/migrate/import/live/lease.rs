@@ -20,7 +20,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between attempts while an earlier import's lease runs out.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A lease, or its absence at a service that grants none.
+/// An import's exclusive lease on the service. It has no effect if the service grants no leases.
 pub(crate) struct Lease {
     id: String,
     heartbeat: Mutex<Option<Heartbeat>>,
@@ -88,7 +88,8 @@ impl Lease {
         self.suspends_expiry
     }
 
-    /// Proves that the lease has been held without a gap, and reports the count that INFO shows.
+    /// Renews the lease, and fails if it has lapsed. Also sends `unapplied`, the number of keys and
+    /// changes that were not imported, which the service shows in INFO.
     pub(crate) fn confirm(&self, service: &mut Conn, unapplied: u64) -> anyhow::Result<()> {
         self.unapplied.store(unapplied, Relaxed);
         if self.is_granted() {

@@ -3,8 +3,8 @@
 //! A thread reads them all the time, because the source disconnects a subscriber that falls behind.
 //! The source's configuration is read, but never changed.
 //!
-//! **Invariant**: every key that was announced since the subscription is in the set, has been taken
-//! from it, or [`Feed::gap`] says why that is not certain.
+//! **Invariant**: every key named by a notification since subscribing is in the set of changed keys
+//! or has been taken from it. If that is not certain, [`Feed::gap`] returns the reason.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -23,9 +23,10 @@ use super::requests::KeyName;
 use super::topology::{Node, TICK, Topology};
 use crate::read::reply::{ask_optional, read_optional_reply, text};
 
-/// Memory for one set of key names. Beyond it, the whole shard is read again.
+/// Maximum memory for one set of key names, in bytes. If a set overflows, the whole shard is read
+/// again.
 const KEY_SET_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Memory of one key in a set besides its name.
+/// Estimated memory per key in a set, in bytes, excluding the key's name.
 const KEY_OVERHEAD: usize = 64;
 /// The time between PINGs, whose replies mark how far the notifications have arrived.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,10 +40,11 @@ const SILENT_COMMANDS: [&str; 5] = [
     "debug",
     "cluster|flushslot",
 ];
-/// Commands that can turn notifications off or hide the others. Redis 6.2 counts all of CONFIG.
+/// Commands that can turn notifications off, or reset the statistics that reveal `SILENT_COMMANDS`.
+/// Redis 6.2 counts all CONFIG subcommands under `config`.
 const CONFIG_COMMANDS: [&str; 3] = ["config", "config|set", "config|resetstat"];
 
-/// Key names, up to a limit.
+/// A set of key names that stops growing once it exceeds [`KEY_SET_BYTES_MAX`].
 #[derive(Default)]
 pub(crate) struct KeySet {
     names: BTreeSet<KeyName>,
@@ -56,7 +58,7 @@ impl KeySet {
         }
     }
 
-    /// Whether names may be missing.
+    /// Whether the set has exceeded its memory limit, so that names may be missing.
     pub(crate) fn has_overflowed(&self) -> bool {
         self.bytes > KEY_SET_BYTES_MAX
     }
@@ -74,7 +76,7 @@ pub(crate) enum Coverage {
     Partial,
     /// The source refuses CONFIG GET.
     Unknown,
-    /// Why there are no notifications.
+    /// Notifications are unavailable, for the given reason.
     Off(String),
 }
 
@@ -89,7 +91,8 @@ impl Coverage {
         }
     }
 
-    /// Reads the setting and, in the same round trip, the statistics that reveal a later change.
+    /// Reads `notify-keyspace-events`. The same round trip reads the command statistics, as a
+    /// baseline for detecting a later CONFIG SET or flush.
     pub(crate) fn read(control: &mut Control) -> anyhow::Result<(Coverage, Option<CallCounts>)> {
         let conn = &mut control.conn;
         conn.queue(&[b"CONFIG", b"GET", b"notify-keyspace-events"]);
@@ -122,7 +125,7 @@ impl Coverage {
     }
 }
 
-/// How often the source has run the commands that notifications do not show.
+/// The number of times that the source has run each command that causes no notification.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CallCounts {
     pub silent: [u64; SILENT_COMMANDS.len()],
@@ -133,7 +136,7 @@ impl CallCounts {
     /// `None` if the source has no command statistics.
     pub(crate) fn of(statistics: &Info) -> Option<CallCounts> {
         let calls = |name: &str| statistics.attribute(&format!("cmdstat_{name}"), "calls");
-        // The import's own calls show that the statistics are real.
+        // The import has already called INFO, so working statistics must include that command.
         calls("info")?;
         Some(CallCounts {
             silent: SILENT_COMMANDS.map(|name| calls(name).unwrap_or(0)),
@@ -144,7 +147,7 @@ impl CallCounts {
 
 struct State {
     changed: KeySet,
-    /// Notifications that a client's write has caused.
+    /// The number of notifications caused by clients' writes, as opposed to expirations.
     writes: u64,
     /// Everything that the source announced before this time has arrived.
     complete_until: Instant,
@@ -170,7 +173,7 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// Returns when the subscription is in effect. The inner error is the source's refusal.
+    /// Subscribes and waits for the confirmation. The inner error is the source's error reply.
     pub(crate) fn open(
         topology: &Topology<'_>,
         node: &Node,
@@ -206,7 +209,7 @@ impl Feed {
         }))
     }
 
-    /// Why changes may have been missed, if so.
+    /// Returns the reason why changes may have been missed, or `None` if the feed has lost none.
     pub(crate) fn gap(&self) -> Option<String> {
         let state = self.shared.lock();
         match &state.lost {
@@ -218,8 +221,8 @@ impl Feed {
         }
     }
 
-    /// Waits until everything that the source has announced by now has arrived, or is lost.
-    /// Returns the number of writes among all notifications so far.
+    /// Waits until all notifications sent so far have arrived, or the subscription is lost. Returns
+    /// the total number of notifications that writes have caused.
     pub(crate) fn synchronize(&self) -> u64 {
         let now = Instant::now();
         let is_behind = |state: &mut State| state.lost.is_none() && state.complete_until < now;
@@ -230,13 +233,13 @@ impl Feed {
         state.unwrap_or_else(PoisonError::into_inner).writes
     }
 
-    /// How many keys wait to be copied.
+    /// Returns the number of changed keys that are waiting to be copied.
     pub(crate) fn backlog(&self) -> usize {
         self.shared.lock().changed.names.len()
     }
 
-    /// Whether the changed keys should be taken even during a pass. Until then, a key that changes
-    /// many times is copied only once.
+    /// Whether the set of changed keys is so large that it should be drained even during a full
+    /// scan. Draining is delayed until then so that a key that changes many times is copied once.
     pub(crate) fn is_filling(&self) -> bool {
         self.shared.lock().changed.bytes > KEY_SET_BYTES_MAX / 4
     }
@@ -245,7 +248,8 @@ impl Feed {
         self.shared.lock().changed.has_overflowed()
     }
 
-    /// Takes the changed keys. An overflowed set stays, so that the gap is not forgotten.
+    /// Removes and returns the changed keys. An overflowed set is left in place, so that
+    /// [`Feed::gap`] keeps reporting the overflow.
     pub(crate) fn take(&self) -> Vec<KeyName> {
         let mut state = self.shared.lock();
         if state.changed.has_overflowed() {
@@ -300,7 +304,8 @@ fn listen(conn: &mut Conn, shared: &Shared) -> anyhow::Result<std::convert::Infa
     }
 }
 
-/// The database, event and key of a notification that stands for a change.
+/// Parses a notification into its database, event and key. Returns `None` unless it reports a
+/// change.
 fn parse_event<'m>(channel: &'m [u8], payload: &'m [u8]) -> Option<(u32, &'m [u8], &'m [u8])> {
     let (kind, rest) = channel.split_at_checked(b"__keyspace@".len())?;
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();

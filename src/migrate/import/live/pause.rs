@@ -13,7 +13,8 @@ use super::control::Control;
 use super::heartbeat::Heartbeat;
 use crate::read::reply::ask_optional;
 
-/// The longest that the source's writers stay paused after the importer was killed.
+/// Maximum duration of each renewed CLIENT PAUSE. If the importer is killed, the source's writers
+/// resume within this time.
 const PAUSE_SLICE: Duration = Duration::from_secs(5);
 
 /// Keeps the source's writers paused. Dropping it lets them continue.
@@ -41,7 +42,7 @@ impl Pause {
         }))
     }
 
-    /// Pauses the writers for the full time, ahead of the last check that nothing has changed.
+    /// Extends the pause to its full duration, before the final check that no client has written.
     pub(crate) fn extend(&self, control: &mut Control) -> anyhow::Result<()> {
         let words: [&[u8]; 4] = [b"CLIENT", b"PAUSE", self.full_ms.as_bytes(), b"WRITE"];
         let paused = control.conn.ask(&words);

@@ -105,7 +105,7 @@ pub(crate) fn copy(
     read_first: bool,
     report: Report,
 ) -> anyhow::Result<Report> {
-    // Slots that move from now on show in the streams.
+    // Check for resharding now. Any later slot migration appears in the replication streams.
     topology.check()?;
 
     let busy = AtomicUsize::new(sources.len());
@@ -278,7 +278,8 @@ struct KeepAlive<'a>(&'a mut Source, File);
 
 impl Read for KeepAlive<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        // The old data is gone, so the snapshot is loaded whole even if the source is lost.
+        // Ignore a failed keepalive: --flush has already deleted the service's data, so finish
+        // loading the snapshot even if the connection to the source is lost.
         let _ = self.0.alive();
         self.1.read(out)
     }

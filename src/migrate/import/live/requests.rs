@@ -12,12 +12,14 @@ use pontoon_resp::number::parse_u64;
 /// A key's database and name.
 pub(crate) type KeyName = (u32, Vec<u8>);
 
-/// Passes each request for a batch to `send`, with the index of its change if it belongs to one.
+/// Converts a batch of changes into requests, and passes each request to `send` with the index of
+/// its change. The index is `None` for added requests such as SELECT.
 pub(crate) fn for_batch(batch: &[Change], mut send: impl FnMut(&[&[u8]], Option<usize>)) {
     let mut db = None;
     for (i, change) in batch.iter().enumerate() {
         if is(&change.words[0], "swapdb") {
-            // The checkpoint must not move to another database. The next one replaces it.
+            // Delete the checkpoint key, so that SWAPDB does not move it to another database. The
+            // next checkpoint recreates the key.
             db = Some(0);
             send(&[b"SELECT", b"0"], None);
             send(&[b"DEL", IMPORT], None);
@@ -67,7 +69,8 @@ pub(crate) fn keys_of(change: &Change) -> Vec<KeyName> {
     names
 }
 
-/// A change that means something else in one shard of a cluster than in the service.
+/// A command that affects a whole shard or slot. It cannot be forwarded unchanged, because the
+/// service holds the keys of all shards.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ShardEffect {
     /// The shard's keys are deleted, in one database or in all.
@@ -90,8 +93,9 @@ pub(crate) fn shard_effect(change: &Change) -> Option<ShardEffect> {
     })
 }
 
-/// Lets a library be loaded twice: every shard of a cluster sends it, and a resumed import replays
-/// the changes since its checkpoint. The source sends only what has succeeded there.
+/// Adds REPLACE to FUNCTION LOAD and FUNCTION RESTORE, which can arrive twice: every shard of a
+/// cluster sends them, and a resumed import replays the changes since its checkpoint. This is safe
+/// because the source replicates only commands that succeeded.
 pub(crate) fn make_repeatable(words: &mut Vec<Vec<u8>>) {
     match &words[..] {
         [name, verb, _] if is(name, "function") && is(verb, "load") => {
@@ -127,8 +131,8 @@ fn pieces(words: Vec<&[u8]>, max: usize) -> Vec<Vec<&[u8]>> {
     pieces.collect()
 }
 
-/// Returns the number of leading words that every piece repeats, and the number of words per
-/// element. `None` if the command cannot be split.
+/// Describes how to split a command into several requests: the number of leading words that every
+/// request repeats, and the number of words per element. `None` if the command cannot be split.
 fn split_layout(words: &[impl AsRef<[u8]>]) -> Option<(usize, usize)> {
     match &words.first()?.as_ref().to_ascii_lowercase()[..] {
         b"del" | b"unlink" => Some((1, 1)),

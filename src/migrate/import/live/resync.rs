@@ -24,11 +24,11 @@ use crate::import::loader::Loader;
 use crate::import::report::Report;
 use crate::import::verify::decode;
 
-/// Memory for the names of stale keys.
+/// Maximum memory for the names of stale keys, in bytes. Exceeding it fails the import.
 const STALE_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Memory of one stale key besides its name.
+/// Estimated memory per stale key, in bytes, excluding the key's name.
 const STALE_KEY_OVERHEAD: usize = 64;
-/// Keys that are read from the source in one transaction.
+/// Maximum number of keys that are read from the source in one transaction.
 const COPY_KEYS_MAX: usize = 128;
 
 /// Keys as the source had them at one offset of its stream.
@@ -109,13 +109,14 @@ impl Snapshot {
     }
 }
 
-/// A resync in progress.
+/// Tracks the stale keys, which may have expired in the service and must be copied again.
 pub(crate) struct Resync {
     /// Up to this offset, any change may name a key that has expired at the service.
     gap_end: u64,
     stale: BTreeSet<KeyName>,
     stale_bytes: usize,
-    /// Stale keys that were read and wait for the stream to reach their offset.
+    /// Fresh copies of stale keys, held until the stream reaches the offset at which they were
+    /// read.
     pending: Option<Snapshot>,
 }
 
@@ -158,7 +159,7 @@ impl Resync {
         Ok(true)
     }
 
-    /// Reads the next stale keys, once the stream has passed the gap.
+    /// Reads the next batch of stale keys from the source, once `offset` has reached `gap_end`.
     pub(crate) fn read(
         &mut self,
         control: &mut Control,
@@ -178,7 +179,8 @@ impl Resync {
         self.pending.as_ref().is_some_and(|s| s.offset <= offset)
     }
 
-    /// The keys to install now that the stream has reached `offset`. They are no longer stale.
+    /// Returns the pending copies if they were read at or before `offset`, and marks their keys as
+    /// no longer stale.
     pub(crate) fn take_due(&mut self, offset: u64) -> Option<Snapshot> {
         let snapshot = self.pending.take_if(|snapshot| snapshot.offset <= offset)?;
         for (name, ..) in &snapshot.keys {

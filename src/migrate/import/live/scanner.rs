@@ -31,9 +31,10 @@ use crate::import::verify::Samples;
 use crate::read::fetched::Fetched;
 use crate::read::reply::read_optional_reply;
 
-/// Keys that one SCAN asks for.
+/// The COUNT argument of SCAN, and the number of changed keys that are copied per batch.
 const SCAN_KEYS: usize = 1024;
-/// Changed keys that are copied for each key of a pass, at most, so that the pass always ends.
+/// Maximum number of changed keys to copy per key scanned, so that the scan finishes even under
+/// constant writes.
 const CHANGES_PER_KEY_MAX: usize = 4;
 /// How often the source is checked for flushes, and the lease confirmed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -159,12 +160,14 @@ fn walk(control: &mut Control, visit: Visit<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Two equal marks mean that no write was seen between them.
+/// A reading of the source's write activity. If two readings are equal, no write was detected
+/// between them.
 #[derive(Clone, PartialEq, Eq)]
 enum WriteMark {
     /// The source's write counter, which shows every write.
     Counter(String),
-    /// The pass and its count of notifications, which show only some writes.
+    /// The number of the current scan pass and its count of write notifications, which reveal only
+    /// some writes.
     Notifications(u32, u64),
 }
 
@@ -181,13 +184,13 @@ struct Scanner<'a> {
     /// Why the libraries could not be read the last time.
     missing_libraries: Option<String>,
     passes: u32,
-    /// Keys that the pass must read before changed keys get another turn.
+    /// The number of keys to scan before `drain_feed` may copy changed keys again.
     keys_until_drain: usize,
-    /// The mark from before the service was last brought up to date.
+    /// The source's write activity as read just before the service was last brought up to date.
     synced: Option<WriteMark>,
     /// The value of `synced` when the current comparison started.
     settled: Option<WriteMark>,
-    /// The service was last brought up to date from notifications, not by a pass.
+    /// Whether the service was last brought up to date from notifications instead of a full scan.
     relies_on_feed: bool,
     last_poll: Instant,
 }
@@ -212,7 +215,8 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// Takes a mark. Afterwards, the feed has the notifications of all writes that the mark covers.
+    /// Reads the source's write activity, and waits for the notifications of those writes to
+    /// arrive.
     fn mark(&mut self) -> anyhow::Result<WriteMark> {
         let counter = self.shard.control.write_counter()?;
         let notified_writes = self.feed.as_ref().map_or(0, Feed::synchronize);
@@ -241,7 +245,7 @@ impl<'a> Scanner<'a> {
         self.passes += 1;
         let mark = self.mark()?;
 
-        // The report counts what the last pass found.
+        // Reset the report, so that it counts only the keys found by the latest pass.
         let changes = self.shard.report.changes;
         self.shard.report = Report::new(String::new());
         self.shard.report.changes = changes;
@@ -287,7 +291,8 @@ impl<'a> Scanner<'a> {
 
             shard.report.note_fetched(db, key, &fetched);
             match fetched.into_item(db, key) {
-                // The cut-over copies the source's key of this name.
+                // Do not overwrite the checkpoint key. The source's key of this name is copied at
+                // the cut-over.
                 _ if (db, key) == (0, IMPORT) => Ok(()),
                 Some(item) => shard.loader.item(item, now, &mut unused, &mut shard.report),
                 None => Ok(()),
@@ -295,8 +300,9 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// Copies changed keys between two pages. Reads and writes keep their order, so the service
-    /// ends up with a key's later value whether the pass or the feed has named it.
+    /// Copies the changed keys between two pages of a scan, if many have accumulated. Values are
+    /// written in the order in which they were read, so the service ends up with the newer value of
+    /// a key that is both scanned and changed.
     fn drain_feed(&mut self) -> anyhow::Result<()> {
         self.keys_until_drain = self.keys_until_drain.saturating_sub(SCAN_KEYS);
         if let Some(feed) = &self.feed
@@ -340,7 +346,8 @@ impl<'a> Scanner<'a> {
         shard.loader.finish(&mut shard.report)
     }
 
-    /// Copies or deletes keys, which are ordered by database.
+    /// Copies the named keys from the source, and deletes those that it no longer has. `names` must
+    /// be ordered by database.
     fn copy(&mut self, mut names: Vec<KeyName>) -> anyhow::Result<()> {
         names.retain(|(db, key)| (*db, &key[..]) != (0, IMPORT));
         let shard = &mut self.shard;
@@ -402,7 +409,8 @@ impl<'a> Scanner<'a> {
         Ok(CallCounts::of(&self.shard.control.info("commandstats")?))
     }
 
-    /// Whether the feed and the silent keys cover every change since the last pass started.
+    /// Whether every key that changed since the last full scan started was either named by a
+    /// notification or is in `self.silent`.
     fn is_feed_complete(&mut self) -> anyhow::Result<bool> {
         Ok(self.coverage == Coverage::All
             && self.feed.as_ref().is_some_and(|feed| feed.gap().is_none())
@@ -411,7 +419,8 @@ impl<'a> Scanner<'a> {
             && self.current_calls()? == self.calls)
     }
 
-    /// Starts another pass if the feed has missed changes. Returns whether it did.
+    /// Scans the whole shard again if notifications have missed changes, and returns whether it
+    /// did.
     fn repair(&mut self, poll: bool) -> anyhow::Result<bool> {
         let mut gap = self.feed.as_ref().and_then(Feed::gap);
         if poll {
@@ -434,7 +443,8 @@ impl<'a> Scanner<'a> {
         let had_overflowed = self.feed.as_ref().is_some_and(Feed::has_overflowed);
         self.pass(None)?;
 
-        // One overflow may be a burst. After two in a row, more passes would only load the source.
+        // One overflow of the set of changed keys may be a burst of writes. After two in a row,
+        // stop following: further scans would only add load to the source.
         if had_overflowed && self.feed.take_if(|feed| feed.has_overflowed()).is_some() {
             self.coverage = Coverage::Off("keys change faster than they can be copied".into());
             eprintln!("warning: {}", self.coverage.explanation());
@@ -456,7 +466,8 @@ fn changes_silently(fetched: &Fetched) -> bool {
 }
 
 impl<'a> Follow<'a> for Scanner<'a> {
-    // Managed services refuse CLIENT PAUSE too, and a failed cut-over could not be resumed.
+    // Managed services that refuse PSYNC also refuse CLIENT PAUSE, and an import by SCAN cannot
+    // resume after a failed cut-over.
     const NEEDS_PAUSE: bool = false;
 
     fn shard(&mut self) -> &mut Shard<'a> {

@@ -22,14 +22,15 @@ use crate::import::loader::Loader;
 use crate::import::report::Report;
 use crate::service::check_databases;
 
-/// Replaces the checkpoint while the import cannot be resumed.
+/// The value of the checkpoint key while there is no position from which the import could resume.
 pub(crate) const COPYING: &[u8] = b"copying";
 /// How long the checkpoint of an abandoned import stays in the service, in milliseconds.
 const CHECKPOINT_TTL_MS: &[u8] = b"86400000";
-/// Recently changed keys that are remembered for the comparison, and the longest such name.
+/// Maximum number of recently changed keys that are remembered for the comparison, and the maximum
+/// length in bytes of their names.
 const RECENT_KEYS_MAX: usize = 1000;
 const RECENT_KEY_LEN_MAX: usize = 4096;
-/// Keys of the service that are examined for deletion at once.
+/// Number of keys per SCAN page when [`sweep`] searches the service for keys to delete.
 const SWEEP_KEYS: usize = 1000;
 
 /// A method of keeping the service up to date with one shard.
@@ -39,8 +40,8 @@ pub(crate) trait Follow<'a>: Send {
 
     fn shard(&mut self) -> &mut Shard<'a>;
 
-    /// Applies the changes that have arrived, waiting at most a tick. Returns whether there were
-    /// any.
+    /// Applies the changes that have arrived, waiting briefly for more. Returns whether there were
+    /// any changes.
     fn step(&mut self) -> anyhow::Result<bool>;
 
     /// Fails if the import has been asked to stop.
@@ -49,7 +50,7 @@ pub(crate) trait Follow<'a>: Send {
     /// Describes how far the service is behind, for the progress line.
     fn backlog(&self) -> String;
 
-    /// Does the work that paused writers should not have to wait for.
+    /// Catches up before the source's writers are paused, to keep the pause short.
     fn prepare(&mut self) -> anyhow::Result<()>;
 
     /// Brings the service up to date, ahead of comparison number `round` (from 0).
@@ -62,7 +63,7 @@ pub(crate) trait Follow<'a>: Send {
     /// could repair it.
     fn request_repair(&mut self) -> bool;
 
-    /// Saves the position, and notes the method's guarantees in the shard's report.
+    /// Saves the shard's position. May add notes to its report on how completeness was checked.
     fn finish(&mut self) -> anyhow::Result<()>;
 }
 
@@ -107,7 +108,8 @@ impl<'a> Session<'a> {
         Ok(session)
     }
 
-    /// The time before which a key of the source counts as expired; 0 if the source decides.
+    /// Returns the time up to which the source's keys are skipped as expired. Returns 0 (skip none)
+    /// if the service has suspended expiry, because then only the source expires keys.
     pub(crate) fn expired_before(&self) -> u64 {
         if self.lease.suspends_expiry() {
             0
@@ -185,8 +187,8 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Keeps following until all shards are done. If another shard fails, the import is stopped, so the
-/// next step fails too.
+/// Marks this shard as done, and keeps applying its changes until all shards are done. If another
+/// shard fails, the import is stopped, so `step` fails and ends the wait.
 fn wait_for_others<'a>(busy: &AtomicUsize, follower: &mut impl Follow<'a>) -> anyhow::Result<()> {
     busy.fetch_sub(1, Relaxed);
     while busy.load(Relaxed) > 0 {
@@ -226,7 +228,8 @@ pub(crate) struct Shard<'a> {
     pub recent: RecentKeys,
     /// A client is known to have written since the last [`Follow::settle`]. Expiry does not count.
     pub written: bool,
-    /// Nothing but a comparison of every value can show that the service is complete.
+    /// Whether every value must be compared, because the replication offset cannot prove that the
+    /// service matches the source.
     pub compares_all: bool,
 }
 
@@ -251,7 +254,8 @@ impl<'a> Shard<'a> {
         })
     }
 
-    /// Confirms the lease, and saves `place` if the import can resume from there.
+    /// Checks that the import still holds its lease, and saves `place` as the position to resume
+    /// from. `place` is `None` for an import by SCAN, which cannot resume.
     pub(crate) fn save(&mut self, place: Option<ReplOffset>) -> anyhow::Result<()> {
         let position = (place, self.report.unapplied());
         self.session

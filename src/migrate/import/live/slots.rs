@@ -32,7 +32,8 @@ impl Slots {
     }
 }
 
-/// A checksum of how the slots are divided, whichever nodes serve the parts.
+/// Returns a checksum of how the slots are divided into shards, regardless of which nodes serve
+/// them.
 pub(crate) fn layout<'a>(shards: impl Iterator<Item = &'a Slots>) -> u64 {
     let mut bytes = Vec::new();
     for slots in shards {
@@ -58,7 +59,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// All nodes, ordered by their slots.
+    /// Parses a reply to CLUSTER NODES, and returns the nodes ordered by their slots.
     pub(crate) fn parse_all(text: &str) -> anyhow::Result<Vec<Member>> {
         let mut members = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {

@@ -19,9 +19,9 @@ use super::slots::{self, Member, Slots};
 use crate::import::options::Options;
 use crate::read::reply::{RESHARDED, ask_optional, field, text};
 
-/// How long a read of the source waits.
+/// The read timeout of connections to the source, and the interval of polling loops.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
-/// The most shards of a source cluster. Each needs a few threads and connections.
+/// Maximum number of shards in a source cluster. Each shard needs a few threads and connections.
 const SHARDS_MAX: usize = 256;
 
 pub(crate) const HOW_TO_RESUME: &str = "to resume, run the same command again without --flush";
@@ -137,7 +137,8 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// The URI of an announced address, with the credentials of `seed`.
+    /// Builds the URI for an address that a cluster or Sentinel announced. Applies
+    /// --source-address-map, and uses the credentials of `seed`.
     fn resolve(&self, seed: &Uri, host: &str, port: u16) -> Uri {
         let mut mappings = self.options.live.source_address_map.iter();
         let mapped =
@@ -245,7 +246,8 @@ impl<'a> Topology<'a> {
         Ok(())
     }
 
-    /// Asks every node, because only a node itself knows that it is moving a slot.
+    /// Fails if a shard has failed over or slots have moved. Queries every node, because only the
+    /// node itself reports that it is migrating a slot.
     fn check_shards(&self, after_failover: &str) -> anyhow::Result<()> {
         for node in &self.nodes {
             let shown = node.uri.shown();
@@ -274,7 +276,8 @@ impl<'a> Topology<'a> {
         Ok(())
     }
 
-    /// A connection that keeps working after a stop request, for cleaning up.
+    /// Opens a connection that keeps working after a stop request, so that it can be used to clean
+    /// up.
     pub(crate) fn connect(&self, uri: &Uri) -> anyhow::Result<Conn> {
         self.options.connect_source(uri, TICK, Arc::default())
     }
