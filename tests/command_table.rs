@@ -13,11 +13,11 @@ use pontoon_testkit::{ADDITIONS, EXTENSIONS};
 /// The replies of Redis 7.2.6 to COMMAND and COMMAND DOCS.
 const REFERENCE: &str = include_str!("compat/redis-7.2-commands.json");
 
-/// The replies of Valkey 9.1 and Redis 8.8: whole entries for the commands that Redis 7.2 lacks,
-/// and for the others only the fields that have grown since.
+/// The replies of Valkey 9.1 and Redis 8.8 to COMMAND and COMMAND DOCS. The file has whole entries
+/// for the commands that Redis 7.2 lacks, and otherwise only the fields extended since 7.2.
 const LATER: &str = include_str!("compat/later-commands.json");
 
-/// Every command and subcommand of the reference by its full name.
+/// Returns every command and subcommand in a reference file, each with its full name.
 fn entries(reference: &Value) -> Vec<(&String, &Value)> {
     ["commands", "subcommands"]
         .iter()
@@ -68,8 +68,8 @@ fn key_spec(spec: &KeySpec) -> Value {
     value
 }
 
-/// Compares everything but the names, because Redis displays some arguments under another name and
-/// never displays the names of groups.
+/// Compares a command's documented arguments with the reference. Argument names are ignored,
+/// because Redis displays some arguments under another name and never displays the names of groups.
 fn check_arguments(name: &str, arguments: &[Argument], expected: &Value) {
     let expected = expected.as_array().map(Vec::as_slice).unwrap_or_default();
     assert_eq!(arguments.len(), expected.len(), "{name}: arguments");
@@ -196,7 +196,8 @@ fn the_table_matches_the_reference_servers() {
     }
 }
 
-/// An older node cannot parse an ACL rule that names an addition.
+/// The commands that were added after Redis 7.2 need a later cluster version, because an older node
+/// cannot parse an ACL rule that names one of them.
 #[test]
 fn only_additions_need_a_later_cluster_version() {
     for spec in &SPECS {
@@ -206,7 +207,7 @@ fn only_additions_need_a_later_cluster_version() {
     }
 }
 
-/// The comparison must be able to fail.
+/// Verifies that `check` detects a mismatch, so that the table comparison cannot pass vacuously.
 #[test]
 #[should_panic(expected = "arity")]
 fn a_wrong_entry_is_noticed() {

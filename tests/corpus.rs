@@ -14,8 +14,9 @@ use rand::{Rng, SeedableRng};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The total bytes that a target may allocate for an input of this length, freed or not. That
-/// allows several copies of the input at LZF's highest expansion, 88 to 1.
+/// Returns the total number of bytes that a fuzz target may allocate for an input of this length,
+/// including memory that it frees again. The limit allows several copies of the input at LZF's
+/// maximum decompression ratio, 88 to 1.
 fn allocation_limit(len: usize) -> u64 {
     (4 << 20) + 2048 * len as u64
 }

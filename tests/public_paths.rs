@@ -1,7 +1,7 @@
 //! Programs written against a release still compile, and `pontoon::` exports nothing new.
 //!
-//! This test does not build if a released item has gone or changed its type, if an enum or a struct
-//! with only public fields has grown, or if a trait requires more.
+//! This test does not build if a released item was removed or changed its type, if an enum gained a
+//! variant, if a struct with only public fields gained a field, or if a trait gained a requirement.
 //! `tests/e2e/upgrade/record_rust_api.py` writes the programs.
 
 use std::collections::BTreeSet;
@@ -16,7 +16,8 @@ fn release_382cf59() {
     include!("e2e/releases/382cf59/rust_api.in");
 }
 
-/// Never called, so the compiler checks it without generating code.
+/// Uses the public API of release 6c20397. This function is never called, so the compiler
+/// type-checks it without generating code.
 #[allow(warnings, unused, clippy::all)]
 fn release_6c20397() {
     include!("e2e/releases/6c20397/rust_api.in");

@@ -1,7 +1,7 @@
 //! Compares this binary with another build of Pontoon, to find regressions.
 //!
-//! Each runs one node with the same keys. Restarts come first, because they check values that the
-//! write workloads replace.
+//! Each binary runs one node with the same keys. Restarts are measured first, because their check
+//! reads the loaded values, which the write workloads overwrite.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -109,7 +109,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
-/// The seconds that each restart of each side took.
+/// Restarts both servers in alternation. Returns each server's restart times, in seconds.
 async fn measure_restarts(args: &Args, sides: [&Pontoon; 2]) -> anyhow::Result<[Vec<f64>; 2]> {
     let mut seconds = [Vec::new(), Vec::new()];
     for pair in 0..args.schedule.pairs {

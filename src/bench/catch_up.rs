@@ -45,7 +45,7 @@ pub(crate) struct Args {
     output: Output,
 }
 
-/// A standby has caught up when it has applied what was committed this long before.
+/// Maximum replication lag at which a standby counts as caught up.
 const LAG_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {

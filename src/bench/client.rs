@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Target {
     /// An address on this machine.
     pub addr: SocketAddr,
-    /// Trusts the server's CA.
+    /// A TLS client configuration that trusts the server's CA.
     pub tls: Arc<ClientConfig>,
     /// The password of the default user; empty if none is required.
     pub password: String,
@@ -69,7 +69,7 @@ impl Client {
     /// Connects and authenticates.
     ///
     /// # Errors
-    /// When either fails or takes too long.
+    /// When connecting or authenticating fails or times out.
     pub(crate) async fn connect(target: &Target) -> anyhow::Result<Client> {
         let connect = async {
             let tcp = TcpStream::connect(target.addr).await?;
@@ -155,7 +155,7 @@ impl Client {
         reply.map(drop).with_context(|| words.join(" "))
     }
 
-    /// A numeric field of INFO that the server must have.
+    /// Reads a numeric field of INFO. Fails if the server does not report the field.
     pub(crate) async fn info_number(&mut self, field: &str) -> anyhow::Result<u64> {
         let number = self.info(field).await?.and_then(|text| text.parse().ok());
         number.with_context(|| format!("INFO does not report {field}"))

@@ -1,4 +1,4 @@
-//! Compares Pontoon with Valkey as a cache is deployed in a cloud.
+//! Compares Pontoon with Valkey, both set up like a typical cache deployment in a cloud.
 //!
 //! - Pontoon has three nodes with delayed links and slow log syncs. The benchmark fails unless each
 //!   node's own statistics show the slow syncs.
@@ -104,8 +104,8 @@ impl CloudLoad {
         )
     }
 
-    /// The figure by which this load is judged: its name, its ratio, and its target in `async`
-    /// mode.
+    /// Returns the metric by which this load is judged: the metric's name, the ratio of Pontoon's
+    /// result to Valkey's, and the target for that ratio with `async` durability.
     fn headline(self, row: &Row) -> (&'static str, Spread, Goal) {
         match self {
             Self::Lone => ("p50", row.p50_ratio, Goal::AtMost(1.25)),
@@ -144,7 +144,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let set = |number| fill_request(number, args.data.value_size as usize);
     fill::fill_with(valkey.target(), "valkey", 2 * args.data.keys, &set).await?;
     fill::fill_with(nodes.primary(), "pontoon", 2 * args.data.keys, &set).await?;
-    // An election during the fill does no harm.
+    // The primary may have changed while the keys were loaded, which does not affect the results.
     nodes.find_primary().await?;
 
     let mut rows = Vec::new();
@@ -175,7 +175,8 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
-/// Alternates between the keys of the SET loads and those of the GET load.
+/// Builds the SET request that preloads one key. Even numbers create the keys of the SET loads, and
+/// odd numbers create the keys of the GET load.
 fn fill_request(number: u64, value_size: usize) -> Vec<u8> {
     let key: &[u8] = if number.is_multiple_of(2) {
         &long_key(number / 2)
@@ -200,7 +201,7 @@ fn check_sync_delay(median: Duration, delay: Duration) -> anyhow::Result<()> {
 }
 
 struct Report {
-    /// One for each of `Args::load`.
+    /// One row of results for each load in `Args::load`, in the same order.
     rows: Vec<Row>,
     valkey_version: String,
     /// The median sync time of the fastest node.

@@ -45,7 +45,7 @@ pub(crate) struct LogStats {
     pub leader_syncs: u64,
     /// The number of log syncs at all nodes.
     pub all_syncs: u64,
-    /// The largest store backlog of any node.
+    /// The largest number of bytes that any node has not yet written to its store.
     pub backlog_bytes: u64,
 }
 
@@ -109,7 +109,7 @@ impl Pontoon {
         StatusFile::read(&self.dir)
     }
 
-    /// The service endpoint.
+    /// Returns the address and credentials for connecting through the gateway.
     pub(crate) fn gateway(&self) -> anyhow::Result<Target> {
         let status = self.status()?;
         self.target(SocketAddr::from(([127, 0, 0, 1], status.port)), &status)
@@ -131,7 +131,7 @@ impl Pontoon {
         })
     }
 
-    /// The process IDs of the nodes, and optionally of the gateways.
+    /// Returns the process IDs of the nodes, plus those of the gateways if `gateways` is true.
     pub(crate) fn pids(&self, gateways: bool) -> anyhow::Result<Vec<u32>> {
         let status = self.status()?;
         let nodes = status.nodes.iter().filter_map(|n| n.pid);
@@ -190,7 +190,8 @@ pub(crate) async fn log_status(
     }
 }
 
-/// Waits until the backlog of the stores is that of an idle cluster.
+/// Waits until `backlog_bytes`, the amount of data not yet written to the stores, has dropped to
+/// the level of an idle cluster.
 pub(crate) async fn wait_settled(
     backlog_bytes: impl AsyncFn() -> anyhow::Result<u64>,
 ) -> anyhow::Result<()> {

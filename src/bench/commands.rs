@@ -1,9 +1,9 @@
 //! Runs every data command on a large value in Pontoon and in Valkey, and compares the cost.
 //!
-//! Each round builds the value in an empty server and sends the calls as one pipeline. Its time
-//! ends with the last reply, so it includes the sync. Its peak memory and its bytes written end
-//! when Pontoon's store has been flushed. The median of the rounds is reported, which hides most of
-//! the compactions and log preallocations that fall into a round.
+//! Each round builds the value in an empty server and sends the calls as one pipeline. Time is
+//! measured until the last reply, so it includes the log sync. Peak memory and bytes written are
+//! measured until Pontoon's store has been flushed. The median of the rounds is reported, which
+//! hides most of the compactions and log preallocations that fall into a round.
 
 mod cases;
 mod fixtures;
@@ -29,7 +29,7 @@ use cases::Case;
 
 /// A case is listed as slow if it takes more than this many times Valkey's time.
 const RATIO_MAX: f64 = 3.0;
-/// The requests of a setup that are sent before their replies are read.
+/// Number of requests per pipeline while the values of a case are being built.
 const SETUP_PIPELINE: usize = 2000;
 
 /// Compare the cost of every data command on a large value with Valkey
@@ -321,7 +321,8 @@ impl Server<'_> {
             put_request(&mut requests, &words);
         }
 
-        // Unused pages that the allocator keeps would hide the growth.
+        // Release the allocator's unused pages first. Otherwise the commands could reuse them, and
+        // resident memory would not show the growth.
         self.flush_store().await?;
         self.send(&["MEMORY PURGE"]).await?;
         let resident = reset_peak(self.pid)?;
@@ -359,7 +360,8 @@ fn written_bytes(pid: u32) -> anyhow::Result<u64> {
     bytes.with_context(|| format!("{path} has no write_bytes"))
 }
 
-/// The CPU time of a process's running threads. The process's own total counts only whole ticks.
+/// Returns the total CPU time of a process's live threads, in nanoseconds. The threads are summed
+/// because the kernel reports the process's total only in whole clock ticks.
 fn cpu_ns(pid: u32) -> anyhow::Result<u64> {
     let path = format!("/proc/{pid}/task");
     let threads = std::fs::read_dir(&path).context(path)?;

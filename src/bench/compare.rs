@@ -94,10 +94,10 @@ enum Via {
     Gateway,
 }
 
-/// The target of a run.
+/// The server that a run measures.
 #[derive(Clone, Copy)]
 enum Side {
-    /// An index into `Sides::peers`.
+    /// Redis or Valkey, given as an index into `Sides::peers`.
     Peer(usize),
     Pontoon(Via),
 }
@@ -111,7 +111,7 @@ struct Run {
     p99: f64,
     p999: f64,
     kernel_syncs: Result<u64, String>,
-    /// The syncs that Pontoon counted at the primary, and at all nodes.
+    /// Number of log syncs during the run by Pontoon's own count: at the primary, and at all nodes.
     log_syncs: Option<(u64, u64)>,
     /// The store backlog at the start and at the end of the run, in bytes.
     backlog: Option<(u64, u64)>,
@@ -240,7 +240,8 @@ fn peer_text(peer: Peer) -> &'static str {
     }
 }
 
-/// The target for a row's rate, as a ratio to the better peer's, if the row has one.
+/// Returns the target for Pontoon's throughput, as a ratio to the faster of Redis and Valkey.
+/// Returns `None` if this setup and load have no target.
 fn goal(args: &CompareArgs, shape: Shape) -> Option<Goal> {
     let ratio = match (args.plan, args.peer, shape.mix, shape.pipeline) {
         (Plan::Hobbyist, Peer::Redis, Workload::Set, 1) => 1.1,
@@ -412,7 +413,7 @@ async fn measure_row(
     Ok((lines, doc, problems.is_empty()))
 }
 
-/// The peer with the highest median rate, and its runs.
+/// Returns the name and the runs of the peer (Redis or Valkey) with the highest median rate.
 fn better_peer(series: &[(Side, Vec<Run>)]) -> (&'static str, &[Run]) {
     let median = |runs: &[Run]| Spread::of(runs.iter().map(|r| r.rate)).map_or(0.0, |s| s.median);
     let peers = series

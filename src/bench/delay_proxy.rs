@@ -21,10 +21,11 @@ use tokio::task::JoinSet;
 
 /// The size of one read, in bytes.
 const CHUNK_LEN: usize = 256 * 1024;
-/// The most chunks in transit in one direction. At the limit, the proxy stops reading.
+/// Maximum number of chunks in transit in one direction. At the limit, the proxy stops reading.
 const CHUNKS_MAX: usize = 256;
 
-/// Stops accepting when dropped. A connection lasts until its ends close.
+/// A running proxy. Dropping it closes the listener, but established connections stay open until
+/// the client and the server close them.
 pub(crate) struct DelayProxy {
     pub addr: SocketAddr,
     _accepting: JoinSet<()>,
@@ -107,7 +108,8 @@ impl Timer {
             it_value: left.try_into().map_err(io::Error::other)?,
         };
         timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
-        // A short read shows tokio that nothing is left, which saves it a system call.
+        // The buffer is larger than the timer's 8-byte value. From the short read, tokio knows that
+        // no data is left, which saves a system call.
         self.0.read(&mut [0; 16]).await.map(drop)
     }
 }

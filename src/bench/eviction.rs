@@ -19,7 +19,7 @@ use super::redis::Redis;
 use super::valkey_args::ValkeyArgs;
 use super::workload::Workload;
 
-/// So many keys to choose from that a write practically never finds its key.
+/// Number of keys to choose from. It is so large that practically every write creates a new key.
 const KEYS: u64 = 1_000_000_000_000;
 const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) const POLICIES: [&str; 9] = [

@@ -102,7 +102,7 @@ async fn count_keys(server: &Target) -> anyhow::Result<i64> {
     reply.as_int().context("unexpected reply to DBSIZE")
 }
 
-/// Makes the server a replica, and returns how long it took to catch up.
+/// Makes `replica` replicate from `primary`, and returns how long it took to catch up.
 async fn sync(
     half_load: &HalfLoad,
     primary: &Target,

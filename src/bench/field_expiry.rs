@@ -27,7 +27,7 @@ use super::workload::{key, value_of};
 const BATCH: u64 = 1000;
 /// The expiry time of the fields while memory is measured, in the year 2100.
 const DISTANT_MS: u64 = 4_102_444_800_000;
-/// How long waits are measured before the first field expires.
+/// Duration of the baseline latency measurement, which runs before the first field expires.
 const BASELINE: Duration = Duration::from_secs(5);
 /// The pause between two requests of a measuring client.
 const PROBE_INTERVAL: Duration = Duration::from_millis(1);
@@ -78,7 +78,7 @@ pub(crate) struct Args {
     output: Output,
 }
 
-/// The longest waits of a reading and a writing client, in milliseconds.
+/// The maximum latencies of a GET client and a SET client, in milliseconds.
 struct Waits {
     get_ms: f64,
     set_ms: f64,
@@ -203,10 +203,10 @@ async fn load(args: &Args, target: &Target) -> anyhow::Result<()> {
     args.for_each_field(target, hsetex).await
 }
 
-/// Makes the fields expire from `start_ms` on.
+/// Sets the fields' expiry times, spread over `--spread` seconds from the Unix time `start_ms`.
 async fn schedule_expiry(args: &Args, target: &Target, start_ms: u64) -> anyhow::Result<()> {
     let hpexpireat = |n: u64| {
-        // The factor is prime, so the times of one hash's fields are far apart.
+        // Multiplying by a large prime scatters the expiry times of the fields within one hash.
         let delay_ms = (n * 7919).checked_rem(args.spread * 1000).unwrap_or(0);
         let hash = args.hash_of(n);
         let at = (start_ms + delay_ms).to_string();
@@ -226,7 +226,7 @@ async fn schedule_expiry(args: &Args, target: &Target, start_ms: u64) -> anyhow:
 async fn wait_all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
     let mut client = Client::connect(target).await?;
     let started = Instant::now();
-    // Redis has another name for the counter.
+    // Valkey and Pontoon call the counter `expired_fields`; Redis calls it `expired_subkeys`.
     let counter = match client.info("expired_fields").await? {
         Some(_) => "expired_fields",
         None => "expired_subkeys",
@@ -246,7 +246,7 @@ async fn wait_all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
     }
 }
 
-/// Measures a reading and a writing client until `end` completes.
+/// Measures the maximum latency of a GET client and a SET client until `end` completes.
 async fn measure_waits(
     target: &Target,
     end: impl Future<Output = anyhow::Result<()>>,

@@ -4,7 +4,8 @@
 
 use serde_json::{Value, json};
 
-/// A result may miss its target by this fraction, which is less than machines vary.
+/// A result that misses its target by at most this fraction still counts as meeting it. Results
+/// vary by more than this from one machine to another.
 const TOLERANCE: f64 = 0.05;
 
 /// The target for the median of a ratio of rates or times.

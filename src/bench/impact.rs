@@ -1,8 +1,8 @@
 //! Measures the impact of an operation on write latency at half of the cluster's peak rate,
 //! compared with the same load just before.
 //!
-//! The two are measured in alternation and the median of the pairs is reported, because a single
-//! stall of a disk or host sets the 99th percentile of whichever run it falls in.
+//! Runs with and without the operation alternate, and the median ratio of the pairs is reported,
+//! because a single stall of a disk or host sets the 99th percentile of whichever run it falls in.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -72,7 +72,8 @@ impl Measurement {
     }
 }
 
-/// A histogram for up to a minute in microseconds, with three significant digits.
+/// Creates a histogram for latencies in microseconds, up to one minute, with three significant
+/// digits.
 pub(crate) fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 60_000_000, 3).expect("sound bounds")
 }
@@ -175,7 +176,8 @@ struct Totals {
     until: Instant,
     replies: u64,
     latency: Histogram<u64>,
-    /// Recorded only at a fixed rate.
+    /// Latencies from the actual send time instead of the scheduled one. They are recorded only if
+    /// the load has a fixed rate.
     from_send: Histogram<u64>,
 }
 
@@ -286,7 +288,7 @@ async fn run_load(
     })
 }
 
-/// The time that this thread has run.
+/// Returns the CPU time that the calling thread has used.
 fn thread_cpu() -> Duration {
     let t = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(
@@ -439,7 +441,8 @@ mod tests {
         let measured = load.wait().await.unwrap();
 
         assert!(measured.seconds < 60.0, "{}", measured.seconds);
-        // A slow machine may fall behind, and never goes faster.
+        // Check only the upper bound of the rate, because a slow machine may not reach the set
+        // rate.
         assert!(
             measured.replies > 0 && measured.rate() < 1100.0,
             "{}",

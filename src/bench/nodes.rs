@@ -22,14 +22,15 @@ use super::process::{Process, unused_addr};
 
 const CLUSTER_ID: &str = "bench";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a new cluster may refuse a setting, until its members have agreed on their version.
+/// How long CONFIG SET is retried. A new cluster may refuse a setting until its members have agreed
+/// on the cluster version.
 const SETTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The size, simulated delays and settings of a cluster.
 pub(crate) struct Layout {
     pub nodes: u64,
     pub memory_mib: u64,
-    /// The time added between the nodes; `None` connects them directly.
+    /// The round-trip delay added to the links between the nodes; `None` connects them directly.
     pub round_trip: Option<Duration>,
     /// The time added to each sync of a log.
     pub sync_delay: Duration,
@@ -108,7 +109,7 @@ impl Member {
 
     async fn is_primary(&self) -> anyhow::Result<bool> {
         let mut client = Client::connect(&self.target).await?;
-        // Otherwise a standby would forward INFO to the primary.
+        // Without READONLY, a standby would forward INFO to the primary.
         client.ask(&[b"READONLY"]).await?;
         Ok(client.info("role").await?.as_deref() == Some("master"))
     }
@@ -194,7 +195,8 @@ impl Nodes {
         }
     }
 
-    /// Fails if the primary has changed, because requests were then forwarded.
+    /// Fails if the primary has changed. The old primary would have forwarded the benchmark's
+    /// requests, which distorts the results.
     pub(crate) async fn check_primary(&mut self) -> anyhow::Result<()> {
         let before = self.primary().addr;
         self.find_primary().await?;
@@ -233,7 +235,7 @@ impl Nodes {
         try_join_all(requests).await
     }
 
-    /// The most bytes that any node has not yet written to its store.
+    /// Returns the largest number of bytes that any node has not yet written to its store.
     pub(crate) async fn backlog_bytes(&self) -> anyhow::Result<u64> {
         let logs = self.logs().await?;
         Ok(logs

@@ -111,7 +111,7 @@ async fn serve_client(tcp: TcpStream, acceptor: TlsAcceptor, reply: &[u8]) -> an
     }
 }
 
-/// How long the generator is measured for each shape.
+/// Warm-up time before the load generator's maximum rate is measured.
 const WARM_UP: Duration = Duration::from_millis(500);
 const DURATION: Duration = Duration::from_secs(2);
 

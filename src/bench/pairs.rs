@@ -93,9 +93,9 @@ struct Run {
 /// The results of one load.
 pub(crate) struct Row {
     pub load: String,
-    /// The median figures of this binary, and of the other server.
+    /// The median results of this Pontoon binary (first) and of the other server (second).
     medians: [Run; 2],
-    /// The ratio of the rates.
+    /// This binary's throughput divided by the other server's.
     pub ratio: Spread,
     pub p50_ratio: Spread,
 }
@@ -120,7 +120,8 @@ impl Row {
     }
 }
 
-/// The order of the two sides in a pair.
+/// Returns the indexes of the two servers in the order in which they run. The order alternates from
+/// one pair of runs to the next.
 pub(crate) fn order(pair: u32) -> [usize; 2] {
     if pair.is_multiple_of(2) {
         [0, 1]
@@ -129,7 +130,7 @@ pub(crate) fn order(pair: u32) -> [usize; 2] {
     }
 }
 
-/// Compares the first server with the second.
+/// Runs the load `pairs` times on each server, and compares the first server with the second.
 pub(crate) async fn measure(
     load: String,
     servers: &mut [Server<'_>; 2],

@@ -102,7 +102,7 @@ impl KeyShape {
     }
 }
 
-/// Bytes of memory, as the kernel and as the server count them.
+/// A server's memory use in bytes, as reported by the kernel and by the server's INFO.
 struct Usage {
     resident: f64,
     used_memory: f64,
@@ -181,7 +181,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
-/// Loads an empty server, and returns its growth per key.
+/// Loads the keys into an empty server, and returns the growth of its memory use per key.
 async fn measure(
     args: &Args,
     shape: KeyShape,

@@ -36,7 +36,8 @@ impl Process {
         Process::spawn(name, Command::new(program).args(args), output_path)
     }
 
-    /// Like [`Process::start`], for a command that needs more than arguments.
+    /// Like [`Process::start`], but takes a prepared `Command`, such as one with environment
+    /// variables.
     pub(crate) fn spawn(
         name: &str,
         command: &mut Command,
@@ -139,8 +140,8 @@ pub(crate) fn resident(pid: u32) -> anyhow::Result<(u64, u64)> {
     Ok((status_bytes(pid, "VmRSS")?, status_bytes(pid, "VmHWM")?))
 }
 
-/// Resident bytes without mapped files, such as the binary, which the kernel shares and can
-/// reclaim.
+/// Returns a process's resident memory in bytes, excluding mapped files such as the binary, which
+/// the kernel shares and can reclaim.
 pub(crate) fn private(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "RssAnon")
 }

@@ -88,7 +88,7 @@ impl Redis {
         Ok(())
     }
 
-    /// The processes of the server and its replicas.
+    /// Returns the process IDs of the server and its replicas.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.replicas.iter().chain([self]).map(Redis::pid).collect()
     }
@@ -141,7 +141,8 @@ impl Redis {
         }
     }
 
-    /// Waits until every field of INFO for which `expected` has a value has that value.
+    /// Waits until the fields of INFO have their expected values. `expected` maps a field's name to
+    /// its value, or to `None` to ignore the field.
     async fn wait_for_info(
         &mut self,
         what: &str,

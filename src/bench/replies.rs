@@ -14,7 +14,7 @@ pub(crate) struct NotResp(String);
 /// An incremental parser that counts complete replies.
 #[derive(Debug)]
 pub(crate) struct Counter {
-    /// The remaining bytes of the current bulk string, including its CRLF.
+    /// Number of bytes that remain of the current bulk string, including its CRLF.
     skip: u64,
     /// The number of values that the current reply still needs.
     values_left: u64,

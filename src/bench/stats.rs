@@ -33,8 +33,8 @@ impl Spread {
         })
     }
 
-    /// The spread of the ratios within each pair. Comparing only adjacent runs cancels drift in the
-    /// machine's speed.
+    /// Divides the first value of each pair by the second, and returns the median and range of
+    /// these ratios. Comparing only adjacent runs cancels drift in the machine's speed.
     pub(crate) fn of_ratios(pairs: impl IntoIterator<Item = (f64, f64)>) -> Option<Spread> {
         Spread::of(pairs.into_iter().map(|(ours, theirs)| ours / theirs))
     }

@@ -1,4 +1,5 @@
-//! Counts the syncs of processes in the kernel, in the same way for both sides.
+//! Uses the kernel to count a server's fsync and fdatasync calls, in the same way for Pontoon and
+//! Redis.
 //!
 //! Redis does not count its fdatasync calls (INFO reports only delayed ones), and strace would slow
 //! each of them down. `perf stat` counts system calls at the cost of an increment. It needs root or

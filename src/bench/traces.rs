@@ -32,7 +32,7 @@ use super::nodes::{Layout, Nodes};
 use super::redis::Redis;
 use super::valkey_args::ValkeyArgs;
 
-/// The fewest keys for which a cache can be sized accurately.
+/// Minimum cache capacity, in keys. A smaller cache cannot be sized accurately.
 const CAPACITY_MIN: u64 = 200;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -86,7 +86,7 @@ pub(crate) struct Args {
     common: ValkeyArgs,
 }
 
-/// The caches of one repetition.
+/// The cache configurations against which each repetition replays the trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Side {
     ValkeyLru,
@@ -121,7 +121,7 @@ impl Side {
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    // A bad file is reported before the first replay takes minutes.
+    // Read all files first, so that a bad file is reported now and not after minutes of replaying.
     let mut traces = Vec::new();
     for path in &args.files {
         let context = || format!("cannot replay {}", path.display());
@@ -183,7 +183,7 @@ async fn measure<'a>(args: &Args, trace: &'a Trace, sizes: Sizes) -> anyhow::Res
     let name = &trace.name;
     let scratch = args.common.work_dir.scratch()?;
 
-    // The calibration has its own node, so that the measured ones start without any history.
+    // Calibrate on a separate node, so that the measured nodes start without any access history.
     progress!("{name}: finding the memory for {} keys", sizes.capacity);
     let maxmemory = {
         let node = start_pontoon(args, &scratch.create_dir("calibration")?, 1, sizes).await?;
@@ -274,7 +274,8 @@ async fn start_valkey(args: &Args, dir: &Path, policy: &str) -> anyhow::Result<C
     let valkey = Redis::start_without_log(&args.common.valkey_server, dir).await?;
     let mut client = Client::connect(valkey.target()).await?;
     client.config_set("maxmemory-policy", policy).await?;
-    // The first use of a command allocates its statistics, which would displace keys later.
+    // Run INFO once now. Valkey allocates a command's statistics on first use, which would evict
+    // keys if it happened during the replay.
     client.info_number("used_memory").await?;
     Ok(Cache::Valkey(valkey))
 }

@@ -31,7 +31,8 @@ impl Random {
 
     /// Overwrites `bytes` with random data.
     pub(crate) fn fill(&mut self, bytes: &mut [u8]) {
-        // A copy of a variable length would call memcpy for every word.
+        // Fill fixed-size words, because copying slices of variable length would call memcpy for
+        // every word.
         let (words, rest) = bytes.as_chunks_mut::<8>();
         for word in words {
             *word = self.next().to_le_bytes();
@@ -173,7 +174,8 @@ pub(crate) const TTL_SECONDS: &[u8] = b"86400";
 pub(crate) const KEY_LEN: usize = 16;
 const LONG_KEY_LEN: usize = 36;
 
-/// Overwrites the twelve digits of the key at the start of `bytes` (`key:` and the number).
+/// Writes `number` into the key at the start of `bytes`. A key is a four-byte prefix, such as
+/// `key:`, followed by twelve digits.
 fn number_key(bytes: &mut [u8], mut number: u64) {
     for digit in bytes[KEY_LEN - 12..KEY_LEN].iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
@@ -188,7 +190,7 @@ pub(crate) fn key(number: u64) -> [u8; KEY_LEN] {
     key
 }
 
-/// The key with this number in [`Workload::SetTtl`].
+/// Returns the name of the 36-byte key with this number, as used by [`Workload::SetTtl`].
 pub(crate) fn long_key(number: u64) -> [u8; LONG_KEY_LEN] {
     let mut key = [b'k'; LONG_KEY_LEN];
     number_key(&mut key[LONG_KEY_LEN - KEY_LEN..], number);

@@ -1,6 +1,7 @@
 //! Measures write latency on three nodes whose links are delayed, as between availability zones.
 //!
-//! Each load is compared with a lone client just before it, whose writes take one round trip.
+//! Each load is compared with a preceding run of a single client, whose writes take one round trip
+//! between the nodes.
 
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ pub(crate) struct Args {
 }
 
 const CONNECTIONS: usize = 50;
-/// The target of each load, for its p50 as a ratio to the lone client's.
+/// The latency target for each load in `run`, as the ratio of its p50 to a single client's p50.
 const GOALS: [Option<Goal>; 3] = [None, Some(Goal::AtMost(1.2)), Some(Goal::AtMost(2.0))];
 
 pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
@@ -57,7 +58,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     };
     let mut nodes = Nodes::start(&scratch.path, &layout).await?;
     fill::fill(nodes.primary(), "pontoon", args.data).await?;
-    // An election during the fill does no harm.
+    // The primary may have changed while the keys were loaded, which does not affect the results.
     nodes.find_primary().await?;
 
     let shape = |connections, pipeline, rate| Shape {

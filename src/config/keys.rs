@@ -32,12 +32,13 @@ macro_rules! keys {
             }
         }
 
-        /// The part of a node's configuration that [`Node`] cannot hold.
+        /// Configuration keys that are kept outside [`Node`], because adding fields to that struct
+        /// would break users of the released API.
         #[derive(Debug, Clone, Serialize)]
         pub struct Extras {
             $( $(#[doc = $x_doc])+ pub $x_name: $x_type, )+
-            /// The value of `maxmemory_policy` if it is an S3-FIFO policy. [`Node`] then has the
-            /// LFU policy for the same keys.
+            /// The value of `maxmemory_policy` if it is an S3-FIFO policy, for which [`Eviction`]
+            /// has no variant. [`Node`] then holds the corresponding LFU policy.
             #[serde(skip)]
             pub s3fifo_policy: Option<&'static str>,
         }
@@ -49,7 +50,8 @@ macro_rules! keys {
         }
 
         impl Extras {
-            /// Like [`Node::take_from`], which must be called afterwards.
+            /// Removes the extra keys from `table` and parses them. Call this before
+            /// [`Node::take_from`], which would reject an S3-FIFO policy.
             pub(super) fn take_from(table: &mut toml::Table, problems: &mut Vec<Problem>) -> Extras {
                 let mut extras = Extras { s3fifo_policy: take_s3fifo(table), ..Extras::default() };
                 $( take_key(table, stringify!($x_name), Kind::$x_kind, &mut extras.$x_name, problems); )+
@@ -289,8 +291,8 @@ impl Node {
         (self.threads() / 2).clamp(1, 2)
     }
 
-    /// Threads that serve connections: `io_threads`, or half the cores. The default is at most
-    /// eight, because they all execute under one lock.
+    /// The number of threads that serve connections: `io_threads`, or half the cores. The default
+    /// is at most eight, because all threads execute commands under one lock.
     #[must_use]
     pub fn client_threads(&self) -> usize {
         match self.io_threads {

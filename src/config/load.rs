@@ -16,7 +16,8 @@ use super::source::Source;
 use super::types::{Eviction, Kind, Role, Secret};
 
 const POLICY_KEY: &str = "maxmemory_policy";
-/// The policies that [`Eviction`] lacks, each with the closest one that it has.
+/// The names of the S3-FIFO policies, for which [`Eviction`] has no variants, each with the most
+/// similar variant.
 const S3FIFO_POLICIES: [(&str, Eviction); 2] = [
     ("allkeys-s3fifo", Eviction::AllkeysLfu),
     ("volatile-s3fifo", Eviction::VolatileLfu),
@@ -25,7 +26,7 @@ const S3FIFO_POLICIES: [(&str, Eviction); 2] = [
 /// One error in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The key, or the place in the file.
+    /// The name of the invalid key, or the location of the error, such as `line 11`.
     pub key: String,
     /// A description of the error.
     pub wrong: String,
@@ -58,7 +59,7 @@ impl std::fmt::Display for Problem {
 pub struct Error {
     /// Where the configuration came from, for the first line of the message.
     pub source: String,
-    /// Never empty.
+    /// The problems that were found. There is always at least one.
     pub problems: Vec<Problem>,
 }
 
@@ -153,7 +154,8 @@ impl Node {
     }
 }
 
-/// Returns the S3-FIFO policy that `table` selects, and leaves the closest [`Eviction`] there.
+/// If `table` sets an S3-FIFO eviction policy, returns its name and replaces it in `table` by the
+/// most similar policy that [`Eviction`] can represent.
 pub(super) fn take_s3fifo(table: &mut toml::Table) -> Option<&'static str> {
     let value = table.get_mut(POLICY_KEY)?;
     let text = value.as_str()?;

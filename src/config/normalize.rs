@@ -11,7 +11,7 @@ use super::keys::KEYS;
 use super::load::Problem;
 use super::types::Kind;
 
-/// The keys whose value is one of a few names.
+/// The keys whose values are enumerations.
 const CHOICES: [&str; 4] = ["role", "durability", "maxmemory_policy", "standby_reads"];
 
 /// Renames keys such as `Memory-MiB` to `memory_mib`.
@@ -78,7 +78,8 @@ fn string(name: &str, kind: Kind, text: &str) -> Option<Value> {
 
 type Parser = fn(&str) -> Result<u64, String>;
 
-/// The parser of a number that may have a unit, and an example for error messages.
+/// Returns the parser for a numeric key whose name ends in a unit, such as `_mib` or `_ms`, and
+/// example values for error messages. Returns `None` for a key without a unit.
 fn quantity(name: &str) -> Option<(Parser, &'static str)> {
     const SIZE: &str = ", or a size such as \"512MB\" or \"1.5GB\"";
     let found: (Parser, _) = match name.rsplit_once('_')?.1 {

@@ -7,19 +7,21 @@ use pontoon_common::rlimit::{ensure_open_files, open_files_limit};
 
 use crate::keys::maxclients;
 
-/// The files that a node needs besides one for each ordinary client.
+/// Number of file descriptors that a node needs in addition to one for each ordinary client.
 pub const OWN_FILES: u64 = CLIENTS_RESERVED + FILES_RESERVED;
 
-/// The plan's number of clients, or as many as the limit allows.
+/// Returns the client limit for a node with this much memory, reduced to fit the open file limit,
+/// but never below the client limit of the smallest plan.
 pub fn clients(memory_mib: u64) -> u64 {
     let allowed = open_files_limit().saturating_sub(OWN_FILES);
     allowed.clamp(maxclients(0), maxclients(memory_mib))
 }
 
-/// Raises the limit for the plan's clients. Returns a warning if it suffices only for fewer.
+/// Raises the open file limit to fit the client limit of a node with this much memory. Returns a
+/// warning if the client limit has to be reduced instead.
 ///
 /// # Errors
-/// When it is too low for any plan.
+/// When the open file limit is too low even for the smallest plan.
 pub fn ensure(memory_mib: u64) -> Result<Option<String>, String> {
     let ensure_for = |clients: u64| {
         let purpose = format!("{clients} clients and the node's own files");

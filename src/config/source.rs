@@ -57,7 +57,7 @@ impl Source {
         load_with_extras(self).map(|(node, _)| node)
     }
 
-    /// Like [`load_with_extras`], but each problem names only its key.
+    /// Like [`load_with_extras`], but problems do not say which flag, variable or line set the key.
     pub(super) fn parse(&self) -> Result<(Node, Extras), Error> {
         Node::parse_with_extras(&self.text, &self.variables, &self.flags).map_err(|error| Error {
             source: self.name(),
@@ -110,7 +110,7 @@ impl Source {
     }
 }
 
-/// Like [`Source::load`], with the keys that [`Node`] cannot hold.
+/// Like [`Source::load`], but also returns the keys in [`Extras`].
 ///
 /// # Errors
 /// See [`Source::load`].

@@ -22,7 +22,7 @@ fn load(extra: &str, flags: &[(&str, &str)]) -> Result<Node, super::Error> {
         .map(|(k, v)| (k.to_string(), v.to_string()))
         .collect();
 
-    // A key of `extra` replaces the one of GOOD.
+    // If `extra` sets a key that `GOOD` also sets, drop that line from `GOOD`.
     let extra_keys: Vec<&str> = extra
         .lines()
         .filter_map(|l| l.split_once('='))

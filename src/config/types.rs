@@ -11,7 +11,7 @@ pub struct Key {
     pub name: &'static str,
     /// The lines of its documentation.
     pub doc: &'static [&'static str],
-    /// How its value is written.
+    /// The type of the key's value.
     pub kind: Kind,
     /// An example value in TOML, printed for a key that has no default.
     pub example: &'static str,
@@ -31,7 +31,7 @@ impl Key {
     }
 }
 
-/// How the value of a key is written.
+/// The type of a configuration key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A string.
@@ -70,9 +70,9 @@ impl Kind {
 pub struct Member {
     /// The node ID, which is never reused.
     pub id: u64,
-    /// `host:port` where the other nodes and operators reach it.
+    /// The `host:port` at which other nodes and admin clients reach this member.
     pub peer_addr: String,
-    /// `host:port` of its TLS listener for clients, as the gateway reaches it.
+    /// The `host:port` at which the gateway reaches this member's TLS listener for clients.
     pub client_addr: String,
     /// The `host:port` in `-MOVED` replies. Defaults to `client_addr`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -153,9 +153,9 @@ impl Eviction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Durability {
-    /// After it is committed.
+    /// A write is acknowledged after it is committed.
     Sync,
-    /// After it is executed.
+    /// A write is acknowledged after it is executed, without waiting for the commit.
     Async,
 }
 

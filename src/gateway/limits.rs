@@ -2,15 +2,17 @@
 
 pub(crate) use pontoon_common::limits::*;
 
-/// Connections to the `LOADING` responder during a restore. Further connections wait in the listen
-/// backlog.
+/// Maximum number of connections that are answered with `LOADING` errors during a restore. Further
+/// connections wait in the listen backlog.
 pub const LOADING_CONNECTIONS_MAX: usize = 256;
-/// The size of each thread's read buffer, and the most that is buffered per direction for a peer
-/// that does not read, in bytes.
+/// The size of each thread's read buffer, in bytes. It is also the maximum amount of data that a
+/// connection buffers in each direction when the receiver does not read.
 pub const GATEWAY_CHUNK: usize = 64 * 1024;
-/// Accepted connections that are queued for one worker thread.
+/// Maximum number of accepted connections that are queued for one worker thread. When a queue is
+/// full, the listener waits before it accepts more.
 pub const GATEWAY_HANDOVER: usize = 1024;
 /// The listen backlog. The kernel caps it at `net.core.somaxconn`.
 pub const ACCEPT_BACKLOG: i32 = 16_384;
-/// How long the gateway waits for the primary to accept a connection before it retries.
+/// Timeout for connecting to a node, and for handing a socket off to it. After a timeout, the
+/// gateway retries.
 pub const GATEWAY_CONNECT_MAX: std::time::Duration = std::time::Duration::from_secs(1);

@@ -71,7 +71,7 @@ pub struct Gateway {
     tasks: JoinSet<()>,
 }
 
-/// A connection on its way to a worker.
+/// An accepted connection and the endpoint at which it arrived, as sent to a worker thread.
 type Accepted = (std::net::TcpStream, Endpoint);
 
 struct State {
@@ -79,11 +79,12 @@ struct State {
     options: Options,
     /// The number of open connections, including those that wait for a node.
     connections: AtomicUsize,
-    /// Counts replica connections, to spread them over the standbys.
+    /// A round-robin counter that spreads connections to the replica endpoint over the standbys.
     turn: AtomicUsize,
     table: Mutex<Table>,
     handoff: Option<Handoff>,
-    /// Set when the gateway is dropped. Connections that were handed off then stay open.
+    /// Set when the gateway is dropped, so that connections whose sockets were handed off to a node
+    /// are left open.
     stopping: AtomicBool,
 }
 
@@ -159,13 +160,15 @@ impl Gateway {
         })
     }
 
-    /// The address of the replica endpoint, if there is one, with its port resolved.
+    /// Returns the bound address of the replica endpoint, if there is one. If port 0 was requested,
+    /// the address has the port that the kernel chose.
     #[must_use]
     pub fn replica_addr(&self) -> Option<SocketAddr> {
         self.replica_addr
     }
 
-    /// The address that is listened on, with its port resolved.
+    /// Returns the bound address of the service endpoint. If port 0 was requested, the address has
+    /// the port that the kernel chose.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
@@ -306,7 +309,8 @@ async fn serve(
 
     let (handle, registration) = AbortHandle::new_pair();
     let _entry = TableEntry::new(state, (node, endpoint), handle);
-    // The node may have been lost before the connection was entered in the table.
+    // If the node was lost (see `Topology::lost`) before this connection was entered in the table,
+    // `close_lost_connections` has missed the connection. Check for that here.
     let is_lost = {
         let topology = state.topology.borrow();
         !topology
@@ -317,7 +321,8 @@ async fn serve(
 
     match route {
         Route::HandedOff(closed) => {
-            // Deregisters the socket, so that the client's requests do not wake this thread.
+            // Deregister the socket from tokio, so that the client's requests do not wake this
+            // thread.
             let client = client.into_std()?;
             if !is_lost && Abortable::new(closed, registration).await.is_ok()
                 || state.stopping.load(Ordering::Relaxed)
@@ -355,7 +360,8 @@ async fn serve(
     }
 }
 
-/// Connects a client to a node of its endpoint. Waits and retries until the caller gives up.
+/// Connects a client to a node that can serve `endpoint`, and returns the node's ID and the route.
+/// Retries indefinitely, so the caller must apply a timeout.
 async fn route_client(state: &State, endpoint: Endpoint, client: &TcpStream) -> (u64, Route) {
     let mut topology = state.topology.clone();
     let turn = match endpoint {
@@ -403,7 +409,8 @@ async fn wait_for_disconnect(client: &TcpStream) {
     loop {
         match client.peek(&mut byte).await {
             Ok(0) | Err(_) => return,
-            // Unread data hides a disconnect. The proxy or the node detects it later.
+            // `peek` cannot see a disconnect behind unread data. The proxy or the node detects the
+            // disconnect later.
             Ok(_) => std::future::pending().await,
         }
     }
@@ -438,8 +445,11 @@ impl Drop for TableEntry<'_> {
     }
 }
 
-/// Closes the connections to lost nodes, and the replica connections to nodes that are cut off from
-/// the primary. Runs whenever the topology changes, and when a grace period may have passed.
+/// Closes all connections to lost nodes: those that are unreachable, are no longer members, or
+/// still act as the primary of an older term. Also closes the replica endpoint's connections to
+/// nodes that are cut off from the primary.
+///
+/// The check runs whenever the topology changes, and when a grace period may have passed.
 async fn close_lost_connections(state: Arc<State>) {
     let mut topology = state.topology.clone();
     let mut cut_off = CutOff::default();
@@ -472,7 +482,8 @@ async fn close_lost_connections(state: Arc<State>) {
                 false
             });
 
-            // Any node other than the primary can become lost merely because time passes.
+            // A node other than the primary can time out without any change of the topology, so
+            // check again soon if such a node has connections.
             let primary = topology.primary.map(|(id, _)| id);
             table.by_node.keys().any(|(id, _)| Some(*id) != primary)
         };

@@ -37,7 +37,7 @@ async fn loading_reply(progress: &Path) -> String {
     )
 }
 
-/// One or more running listeners.
+/// The listeners that answer every request with `LOADING`. Dropping this value closes them.
 pub struct LoadingResponder(Vec<tokio::task::JoinHandle<()>>);
 
 impl Drop for LoadingResponder {

@@ -27,7 +27,7 @@ struct Direction {
     sent: usize,
     /// Whether the source has reached end of file.
     eof: bool,
-    /// Whether the destination has been shut down after that end of file.
+    /// Whether the end of file has been passed on, by shutting down writes to the destination.
     done: bool,
 }
 

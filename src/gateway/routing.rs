@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use pontoon_admin_client::grpc::LAG_MAX;
 use pontoon_admin_client::{ObservedNode, Topology};
 
-/// How long a node may be cut off from the primary before its replica connections are closed. That
-/// is longer than an election and the status reports that follow it.
+/// How long a node may be cut off from the primary before the replica endpoint's connections to it
+/// are closed. It is longer than an election plus the status reports that follow it.
 const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One of the gateway's listeners.
@@ -20,8 +20,8 @@ pub(crate) enum Endpoint {
     Replica,
 }
 
-/// The ids and client addresses of the nodes to try, in order. Consecutive values of `turn` spread
-/// replica connections over the standbys.
+/// Returns the IDs and client addresses of the nodes to try, in order. `turn` is a round-robin
+/// counter that selects the first standby for the replica endpoint.
 pub(crate) fn targets(
     topology: &Topology,
     endpoint: Endpoint,
@@ -47,15 +47,17 @@ fn serves_reads(topology: &Topology, id: u64, node: &ObservedNode, now: Instant)
         return false;
     };
 
-    // Reports arrive up to a second apart, so each lag is taken from within one report.
+    // The nodes' status reports arrive up to a second apart, so a lag is only computed from log
+    // indexes that come from the same report.
     let unapplied = node_status.committed.saturating_sub(node_status.applied);
     node.role(now) == "standby"
         && matches!(node_status.state.as_str(), "running" | "disk low")
         && unreplicated(topology, id).is_some_and(|entries| entries.max(unapplied) <= LAG_MAX)
 }
 
-/// How many committed entries the primary has yet to replicate to a node; `None` if the two are not
-/// in contact. Without a primary no node is behind, and each enforces its own staleness limit.
+/// Returns the number of committed entries that the primary has yet to replicate to node `id`, or
+/// `None` if the two are not in contact. Returns 0 if there is no primary; each standby still
+/// enforces its own staleness limit.
 fn unreplicated(topology: &Topology, id: u64) -> Option<u64> {
     let Some((primary, _)) = topology.primary.filter(|(primary, _)| *primary != id) else {
         return Some(0);
@@ -72,8 +74,9 @@ fn unreplicated(topology: &Topology, id: u64) -> Option<u64> {
         .then_some(primary_status.committed.saturating_sub(member.matched))
 }
 
-/// Since when each node with replica connections has been cut off from the primary. Such a node
-/// refuses reads, and a connection pool would keep using it.
+/// Tracks the nodes that have connections from the replica endpoint but are cut off from the
+/// primary, each with the time at which that was first seen. Such a node refuses reads, and a
+/// client's connection pool would keep using it unless the connections are closed.
 #[derive(Default)]
 pub(crate) struct CutOff(BTreeMap<u64, Instant>);
 

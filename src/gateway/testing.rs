@@ -35,7 +35,7 @@ pub(crate) fn topology(nodes: impl IntoIterator<Item = (u64, ObservedNode)>) -> 
     topology
 }
 
-/// Node 1 is the primary, and the others are standbys that are caught up.
+/// Builds a topology in which node 1 is the primary and the others are caught-up standbys.
 pub(crate) fn replicating<const N: usize>(addrs: [&str; N]) -> Topology {
     const INDEX: u64 = 50_000;
     let member = |id| Member {

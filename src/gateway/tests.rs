@@ -14,7 +14,8 @@ use pontoon_net::tls::proxy::Key;
 use super::testing::{node, replicating, topology};
 use super::{Gateway, Options, proxy};
 
-/// An upstream that answers each connection with `name` (one byte) and echoes what follows.
+/// Starts a mock node and returns its address. The node sends each client the byte `name`, and then
+/// echoes the client's data.
 async fn upstream(name: u8) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -370,7 +371,8 @@ fn a_node_is_lost_only_while_there_is_a_primary() {
     );
 }
 
-/// A mock node that accepts handoffs. It sends each client the client's port and then echoes.
+/// Starts a mock node that accepts sockets from the gateway. The node sends each client the
+/// client's own port number, and then echoes the client's data.
 fn handoff_node(cluster: &str, id: u64) -> tokio::task::JoinHandle<()> {
     let listener = fd_passing::listen(cluster, id).unwrap();
     tokio::spawn(async move {

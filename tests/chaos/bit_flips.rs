@@ -1,7 +1,8 @@
 //! Flips a bit in the files of a suspended node.
 //!
-//! Invariant: in the log, the bit is in data that recovery must verify, including the last record.
-//! In an SST file it may never be read, in which case it is restored.
+//! Invariant: a bit that is flipped in the log is always in data that recovery must verify, which
+//! includes the last record. A bit in an SST file may never be read; if the node does not detect
+//! it, the test flips it back.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -15,7 +16,8 @@ use rand::seq::IndexedRandom;
 /// The offset of a segment's first record, which contains the vote.
 const FIRST_RECORD_OFFSET: usize = 4096;
 const VOTE_LEN: usize = 64;
-/// This many bytes before the trailing zeros certainly belong to the last record.
+/// Number of bytes just before a segment's trailing zeros that are certain to belong to its last
+/// record.
 const LAST_RECORD_TAIL: usize = 24;
 
 /// A flipped bit: its location, and the byte before and after.
@@ -28,7 +30,7 @@ pub(crate) struct BitFlip {
 }
 
 impl BitFlip {
-    /// Where a bit may flip.
+    /// The names of the locations in which a bit can be flipped. "A table" is an SST file.
     pub(crate) const KINDS: [&str; 5] = [
         "a closed segment",
         "a vote",

@@ -21,7 +21,7 @@ use crate::order;
 /// The results and statistics of the checks.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// Empty if the run passed.
+    /// A description of each violation that was found. It is empty if the run passed.
     pub violations: Vec<String>,
     pub keys: usize,
     /// The number of keys that were used by at least [`CONTENDED_CLIENTS_MIN`] clients.
@@ -33,9 +33,9 @@ pub(crate) struct Findings {
     pub slowest: Duration,
 }
 
-/// The number of clients from which a key counts as contended.
+/// Minimum number of clients that must use a key for the key to count as contended.
 const CONTENDED_CLIENTS_MIN: usize = 4;
-/// Requests in one pipeline.
+/// Number of requests in one pipeline.
 const PIPELINE: usize = 100;
 /// The time limit for checking all histories, which grows by `CHECK_TIME_PER_OPERATION` for each
 /// operation.
@@ -175,7 +175,7 @@ fn check_data(
         .violations
         .extend(load.check_queue_and_stream(&mut client, when)?);
 
-    // The command fails while a node is lagging or unreachable.
+    // Retry, because `pontoon admin digest` fails while a node is lagging or unreachable.
     let digests = wait_for("digests", Duration::from_secs(60), || {
         cluster.admin(&["digest"]).ok()
     })?;
@@ -187,7 +187,8 @@ fn check_data(
     Ok(())
 }
 
-/// Sends `gets` in pipelines. Returns each reply with its call and end times.
+/// Sends `gets` in pipelines. Returns each reply with the times at which its pipeline was sent and
+/// completed.
 fn read_pipelined(
     client: &mut Client,
     load: &Shared,

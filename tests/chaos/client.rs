@@ -51,7 +51,7 @@ impl Client {
     /// Connects and authenticates.
     ///
     /// # Errors
-    /// When either step fails. No other command has been sent.
+    /// When connecting or authenticating fails. No command other than AUTH has been sent.
     pub(crate) fn connect(target: &Target, timeout: Duration) -> anyhow::Result<Client> {
         let tcp = TcpStream::connect_timeout(&target.addr, CONNECT_TIMEOUT)?;
         tcp.set_nodelay(true)?;
@@ -144,7 +144,7 @@ pub(crate) enum ErrorOutcome {
     NotExecuted,
     /// The command may have taken effect, or may still do so.
     Unknown,
-    /// A correct server does not return this error to the load.
+    /// An error that a correct server never returns for the test's commands.
     Unexpected,
 }
 

@@ -60,7 +60,8 @@ impl Service {
         self.target_at(addr.context("an address of the service")?)
     }
 
-    /// The service's credentials with another address, such as a node's.
+    /// Returns a connection target with the service's credentials at `addr`, such as a node's
+    /// address.
     pub(crate) fn target_at(&self, addr: SocketAddr) -> anyhow::Result<Target> {
         Ok(Target {
             addr,
@@ -79,7 +80,7 @@ pub(crate) struct Setup {
     pub settings: Vec<String>,
     /// Another binary with which to start the nodes.
     pub program: Option<PathBuf>,
-    /// The bug to inject. Like the failpoint, it needs the feature `planted-bugs`.
+    /// The name of the bug to inject. Both this and `failpoint` need the feature `planted-bugs`.
     pub bug: Option<&'static str>,
     pub failpoint: Option<&'static str>,
 }

@@ -25,14 +25,15 @@ use crate::net::Net;
 use crate::pace::{self, quota};
 use crate::testbed::{Testbed, print_findings};
 
-/// From this length on, a run must inject every variant of every kind of fault.
+/// A run of at least this many minutes must inject every variant of every kind of fault.
 const LONG_RUN_MINUTES: usize = 10;
 /// The minimum number of operations per minute whose histories are checked.
 const CHECKED_OPS_PER_MINUTE: usize = 10_000;
-/// The number of clients for those operations. Many are needed, because each waits for its reply
-/// and the cluster is often unavailable.
+/// The number of clients whose operations are checked for linearizability. Many are needed to reach
+/// `CHECKED_OPS_PER_MINUTE`, because each waits for its reply and the cluster is often unavailable.
 const CLIENTS: usize = 36;
-/// On a slow machine, a run is extended until it has met its quotas, by at most this factor.
+/// On a slow machine, a run continues until it has reached the required numbers of faults and
+/// operations, for at most this many times its planned length.
 const EXTENSION_FACTOR: u32 = 3;
 /// How long the cluster may take to recover after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +55,7 @@ impl Plan {
     }
 }
 
-/// The number of effective faults, by kind and variant.
+/// The number of injected faults that had their intended effect, by kind and variant.
 type FaultCounts = BTreeMap<&'static str, BTreeMap<&'static str, usize>>;
 
 /// The state that all fault threads share.
@@ -65,7 +66,7 @@ pub(crate) struct Nemesis<'a> {
     pub plan: Plan,
     started: Instant,
     planned_end: Instant,
-    /// The time at which the run stops even if it has not met its quotas.
+    /// The time at which the run stops even if it has had too few faults or operations.
     deadline: Instant,
     /// Held by a fault that changes the membership.
     pub members: Mutex<()>,
@@ -231,13 +232,14 @@ fn run_faults(
     Ok(())
 }
 
-/// The number of effective faults of one kind.
+/// Returns the number of faults of this kind that had their intended effect.
 fn total_injected(fault_counts: &FaultCounts, kind: &str) -> usize {
     let counts = fault_counts.get(kind).into_iter();
     counts.flat_map(BTreeMap::values).sum()
 }
 
-/// Describes each fault quota that has not been met.
+/// Returns a message for each kind of fault that took effect too rarely. In a long run, it also
+/// reports a variant that never took effect.
 fn unmet_quotas(fault_counts: &FaultCounts, plan: Plan) -> Vec<String> {
     let minutes = plan.minutes as usize;
     let mut unmet_quotas = Vec::new();
@@ -268,7 +270,7 @@ impl<'a> Nemesis<'a> {
         now >= self.deadline || now >= self.planned_end && self.quotas_met()
     }
 
-    /// Whether the quotas of operations and faults are met.
+    /// Whether the run has checked enough operations and injected enough faults.
     fn quotas_met(&self) -> bool {
         self.recorded_operations() >= CHECKED_OPS_PER_MINUTE * self.plan.minutes as usize
             && unmet_quotas(&self.fault_counts.lock(), self.plan).is_empty()
@@ -312,7 +314,7 @@ impl<'a> Nemesis<'a> {
                 *entry = (entry.0 + 1, why);
             }
 
-            // Retry a variant at the end of the round until it has taken effect once.
+            // If this variant has never taken effect, queue it again at the end of the round.
             let fault_counts = self.fault_counts.lock();
             if !fault_counts
                 .get(kind)

@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The most chunks in transit in one direction of a connection.
+/// Maximum number of chunks in transit in one direction of a connection.
 const CHUNKS_MAX: usize = 256;
 const CHUNK_LEN: usize = 16 * 1024;
 

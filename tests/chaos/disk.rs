@@ -30,7 +30,7 @@ const UNSYNCED: &str = "unsynced";
 /// How long a killed node may keep its file system busy.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether this process may mount.
+/// Whether this process may mount file systems, which requires root.
 pub(crate) fn can_mount() -> bool {
     rustix::process::geteuid().is_root()
 }
@@ -86,7 +86,8 @@ impl Disks {
         })?;
         mount_at(image, mount)?;
 
-        // The journal may have preserved the file itself, so check its contents.
+        // The ext4 journal may have preserved the marker file's directory entry, so check whether
+        // the file's contents were lost.
         let unsynced = mount.join(UNSYNCED);
         let kept = std::fs::read(&unsynced).unwrap_or_default();
         let _ = std::fs::remove_file(unsynced);
@@ -102,7 +103,8 @@ impl Disks {
             .open(path)?;
         let mut offset = file.metadata()?.len();
         let mut step = 256 << 20;
-        // Takes only what is free now, and not the ballast that the node may release meanwhile.
+        // Allocate only the space that is free now, and not the space that the node may free
+        // meanwhile by deleting its ballast file.
         let disk = rustix::fs::fstatvfs(&file)?;
         let end = offset + disk.f_bfree * disk.f_frsize;
 

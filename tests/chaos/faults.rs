@@ -18,7 +18,7 @@ use crate::model::{Op, Reply};
 
 /// How long the service may take to recover from a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of direct connections to a leader that is about to be paused.
+/// Number of connections on which reads are sent to a paused leader, to detect stale replies.
 const PROBES: usize = 4;
 
 /// The kinds of single fault.
@@ -94,7 +94,7 @@ pub(crate) struct FaultReport {
     pub victims: usize,
     /// The number of writes that were in flight at the time of the fault.
     pub in_flight: usize,
-    /// Whether another node led afterwards.
+    /// Whether a different node was the leader after the fault.
     pub leader_changed: bool,
     /// The nanoseconds from the fault until a write that was sent after it was acknowledged. `None`
     /// for faults that do not measure this.
@@ -248,7 +248,8 @@ impl FaultInjector<'_> {
             was_superseded = self.load.wait_ack_after(now, RECOVERY_TIMEOUT).is_ok();
             let rest =
                 length.saturating_sub(Duration::from_nanos(self.load.clock.now() - injected_at));
-            // More keys are overwritten at the successor: each is one more chance for a stale read.
+            // Give the clients time to overwrite more keys at the new leader. Each overwritten key
+            // is another chance to detect a stale read.
             std::thread::sleep(rest.max(Duration::from_millis(300)));
         }
 
@@ -284,8 +285,8 @@ impl FaultInjector<'_> {
         })
     }
 
-    /// Sends a read of every live key on each connection. Returns each connection's index, the keys
-    /// and the call time.
+    /// Sends a read of every key that is currently under load on each connection, without waiting
+    /// for replies. Returns each connection's index, the keys and the send time.
     fn send_probes(
         &self,
         probes: &mut [Client],
@@ -302,7 +303,8 @@ impl FaultInjector<'_> {
         sent_probes
     }
 
-    /// Records the probes' replies in the histories, and returns their number.
+    /// Receives the replies to the reads of `send_probes` and records them in the keys' histories.
+    /// Returns the number of reads that succeeded.
     fn receive_probes(
         &self,
         mut probes: Vec<Client>,
@@ -324,8 +326,8 @@ impl FaultInjector<'_> {
         answered
     }
 
-    /// Pauses both standbys until the leader has uncommitted writes. The leader is then killed, or
-    /// else paused until the standbys have elected a successor.
+    /// Pauses both standbys until the leader has uncommitted writes. Then kills the leader if
+    /// `kill` is true, and otherwise pauses it until the standbys have elected a successor.
     pub(crate) fn hold_uncommitted(&mut self, kill: bool) -> anyhow::Result<FaultReport> {
         let (leader, standbys) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;

@@ -14,24 +14,25 @@ use crate::client::{Request, request};
 use crate::model::{NEVER, Op, Operation, Reply};
 use crate::order::StandbyRead;
 
-/// The most clients of the load that use one key.
+/// Maximum number of load clients that share one key.
 pub(crate) const CLIENTS_PER_KEY_MAX: usize = 8;
-/// The most operations of the load on one key. With the reads of faults and checks, a history stays
-/// within 500 operations.
+/// Maximum number of operations that the load clients perform on one key. Together with the reads
+/// by fault injectors and final checks, a key's history stays within 500 operations.
 pub(crate) const OPS_MAX: usize = 440;
-/// Unknown outcomes after which a key is retired.
+/// Number of operations with an unknown outcome after which a key is replaced by a new one.
 pub(crate) const UNKNOWN_MAX: usize = 10;
 
 /// The type of a key, which determines the operations on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// SET, GET, exchange.
+    /// A string that is used with SET, GET and compare-and-swap (WATCH and EXEC).
     Register,
-    /// INCRBY, GET.
+    /// An integer that is used with INCRBY and GET.
     Counter,
-    /// APPEND, GET.
+    /// A string that is used with APPEND and GET.
     Text,
-    /// RPUSH, LRANGE. A push is replicated as a relative change, so applying it twice is visible.
+    /// A list that is used with RPUSH and LRANGE. A push is replicated as a relative change, so
+    /// applying it twice is visible.
     List,
 }
 
@@ -93,7 +94,8 @@ impl TrackedKey {
         self.standby_reads.lock().clone()
     }
 
-    /// Counts one more operation of the load. Returns false if the key must be retired instead.
+    /// Reserves room for one more operation in this key's history. Returns false if the key has
+    /// reached `OPS_MAX` or `UNKNOWN_MAX` and must be replaced.
     fn try_reserve(&self) -> bool {
         self.unknown.load(SeqCst) < UNKNOWN_MAX && self.issued.fetch_add(1, SeqCst) < OPS_MAX
     }
@@ -114,7 +116,8 @@ impl Clock {
     }
 }
 
-/// All keys: some under load, the others retired.
+/// The keys whose histories are checked: the live ones, which clients currently use, and the
+/// retired ones, which were replaced when their histories reached a limit.
 pub(crate) struct Keys {
     live: Vec<Mutex<Arc<TrackedKey>>>,
     all: Mutex<Vec<Arc<TrackedKey>>>,
@@ -173,7 +176,7 @@ impl Keys {
         live.clone()
     }
 
-    /// The keys under load now.
+    /// Returns the keys that the clients currently use.
     pub(crate) fn live(&self) -> Vec<Arc<TrackedKey>> {
         self.live.iter().map(|t| t.lock().clone()).collect()
     }

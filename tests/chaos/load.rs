@@ -29,8 +29,8 @@ use crate::multi_key::MultiKeyHistory;
 
 /// The number of clients whose histories are checked, in a round of single faults.
 pub(crate) const CLIENTS: usize = 12;
-/// One in this many of those clients connects directly to a node. The others use the service
-/// endpoint.
+/// One in this many of the clients whose histories are checked connects directly to a node. The
+/// others use the service endpoint.
 const DIRECT_ONE_IN: usize = 3;
 const KINDS: [Kind; 4] = [Kind::Register, Kind::Counter, Kind::Text, Kind::List];
 const JOURNAL_WRITERS: usize = 3;
@@ -44,16 +44,17 @@ pub(crate) const STANDBY_READERS: usize = 2;
 /// The number of accounts, whose balances add up to `SUM`.
 const ACCOUNTS: usize = 8;
 const SUM: i64 = 8000;
-/// The TTL of a journal entry. It outlasts a round but is less than the injected clock skew, so a
-/// node that used a skewed clock would expire the entry.
+/// The TTL of the keys that journal writers set. It outlasts a test round but is less than the
+/// injected clock skew, so a node that used a skewed clock would expire the keys.
 const JOURNAL_TTL_SECONDS: &[u8] = b"3000";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between requests of a client whose history is checked. It leaves CPU time for the
 /// nodes, which run on the same machine.
 const THINK_TIME: Duration = Duration::from_micros(500);
-/// The pause between requests of any other client.
+/// The pause between requests of a client whose history is not checked for linearizability.
 const LONG_THINK_TIME: Duration = Duration::from_millis(10);
-/// The pause between attempts to connect. It is scaled up if there are more than [`CLIENTS`].
+/// The pause between attempts to connect. It is scaled up if the load has more than [`CLIENTS`]
+/// clients.
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
 /// The result of sending a pipeline.
@@ -70,13 +71,14 @@ pub(crate) struct Outcome {
 enum Route {
     /// The service endpoint.
     Endpoint,
-    /// The data node with this index, modulo their current number.
+    /// The data node with this index, modulo the current number of data nodes.
     Node(usize),
-    /// The standby with this index, modulo their current number.
+    /// The standby with this index, modulo the current number of standbys.
     Standby(usize),
 }
 
-/// The journal of one writer.
+/// The outcomes of one journal writer's SETs. A journal is a sequence of numbered keys, called
+/// entries, which are each written once so that a lost write can be detected.
 #[derive(Default)]
 pub(crate) struct Journal {
     /// The number of each acknowledged entry, and the time of its acknowledgement.
@@ -89,15 +91,15 @@ pub(crate) struct Journal {
 pub(crate) struct Shared {
     pub clock: Clock,
     pub keys: Keys,
-    /// The number of clients that use `keys`, and also of live keys. These clients have the lowest
-    /// IDs.
+    /// The number of clients that use `keys`, which is also the number of keys in use at one time.
+    /// These clients have the lowest client IDs.
     pub clients: usize,
     pub prefix: String,
     /// The staleness limit for reads at standbys, in nanoseconds.
     pub staleness_limit: u64,
     pub multi_key: MultiKeyHistory,
     stop: AtomicBool,
-    /// Writes that were sent and not answered.
+    /// Number of writes that were sent and are waiting for a reply.
     in_flight: AtomicUsize,
     /// Every acknowledged write: when it was sent, and when it was acknowledged.
     acks: Mutex<Vec<(u64, u64)>>,
@@ -108,7 +110,7 @@ pub(crate) struct Shared {
     audits: AtomicUsize,
     /// The number of requests and pipelines that were sent.
     sent: AtomicUsize,
-    /// The number of them that were answered without an error.
+    /// The number of requests and pipelines that were answered without an error.
     answered: AtomicUsize,
 }
 
@@ -257,7 +259,7 @@ impl Shared {
         self.in_flight.load(SeqCst)
     }
 
-    /// Acknowledged writes so far.
+    /// The number of writes that have been acknowledged so far.
     pub(crate) fn acknowledged(&self) -> usize {
         self.acks.lock().len()
     }
@@ -268,7 +270,8 @@ impl Shared {
     }
 
     /// Chooses a journal entry to read at a standby, and returns its key and acknowledgement time.
-    /// It is usually the newest entry that the standby must have, and otherwise a random one.
+    /// It is usually the newest entry that is older than the staleness limit `bound`, which the
+    /// standby must therefore have. Otherwise it is a random entry.
     pub(crate) fn choose_journal_entry(
         &self,
         now: u64,
@@ -287,7 +290,7 @@ impl Shared {
         Some((self.entry(journal, *number), *end))
     }
 
-    /// The numbers of successful exchanges and audits.
+    /// Returns the numbers of successful compare-and-swap transactions and of account audits.
     pub(crate) fn transactions(&self) -> (usize, usize) {
         (self.exchanges.load(SeqCst), self.audits.load(SeqCst))
     }
@@ -299,7 +302,8 @@ impl Shared {
         after.map(|(_, acked)| *acked).min()
     }
 
-    /// The longest interval without an acknowledged write, between `time` and the latest one.
+    /// Returns the longest interval without an acknowledged write between `time` and the latest
+    /// acknowledgement, in nanoseconds.
     pub(crate) fn longest_outage(&self, time: u64) -> u64 {
         let acks = self.acks.lock();
         let ends = acks.iter().map(|(_, acked)| *acked).filter(|t| *t >= time);
@@ -309,7 +313,8 @@ impl Shared {
         gaps.max().unwrap_or(0)
     }
 
-    /// Waits until a write that was sent after `time` is acknowledged, and returns when it was.
+    /// Waits until a write that was sent after `time` is acknowledged, and returns the time of that
+    /// acknowledgement.
     pub(crate) fn wait_ack_after(&self, time: u64, timeout: Duration) -> anyhow::Result<u64> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -342,7 +347,8 @@ impl Shared {
         format!("{}:account:{i}", self.prefix).into_bytes()
     }
 
-    /// The key of a journal's entry; its value is the key's name.
+    /// Returns the key for entry `number` of a journal writer. The value that is stored at this key
+    /// is the key's own name.
     fn entry(&self, journal: usize, number: u64) -> Vec<u8> {
         format!("{}:journal:{journal}:{number}", self.prefix).into_bytes()
     }
@@ -360,7 +366,7 @@ impl Shared {
         entries
     }
 
-    /// The requests of an audit.
+    /// Returns the requests of an audit: a transaction that reads the balances of all accounts.
     pub(crate) fn audit(&self) -> Vec<Request> {
         let gets = (0..ACCOUNTS).map(|i| request([b"GET", &self.account(i)]));
         std::iter::once(request([b"MULTI"]))
@@ -404,7 +410,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Resolves the client's route again, because nodes and their roles change.
+    /// Looks up the address to connect to. This is repeated for every connection, because nodes and
+    /// their roles change.
     fn target(&self) -> Option<Target> {
         let service = Service::read(&self.dir).ok()?;
         let (i, standbys) = match self.route {
@@ -506,8 +513,8 @@ impl Worker {
                 (request([b"SET", &name, &value]), Op::Set(value))
             }
             Kind::Counter => {
-                // With a wide range, a total usually identifies which increments with an unknown
-                // outcome took effect.
+                // Use a wide range of increments, so that the counter's value usually reveals which
+                // increments with an unknown outcome took effect.
                 let by = self.rng.random_range(-1_000_000..=1_000_000i64);
                 let text = by.to_string();
                 (request([b"INCRBY", &name, text.as_bytes()]), Op::Add(by))

@@ -23,7 +23,7 @@ const PAGE: usize = 1000;
 /// The default of `standby_staleness_ms`.
 pub(crate) const STALENESS_LIMIT: Duration = Duration::from_secs(1);
 
-/// The histories and counters of these workloads.
+/// The histories and counters of the queue, stream, script and standby read workloads.
 #[derive(Default)]
 pub(crate) struct MultiKeyHistory {
     queue: Mutex<Queue>,
@@ -38,9 +38,9 @@ pub(crate) struct MultiKeyHistory {
 pub(crate) struct Counts {
     pub popped: usize,
     pub entries: usize,
-    /// Reads of journal entries at standbys.
+    /// Number of journal entries (write-once keys) that were read at standbys.
     pub looks: usize,
-    /// Reads at standbys of the keys whose histories are checked.
+    /// Number of reads at standbys of the keys whose histories are checked.
     pub values: usize,
     pub scripts: usize,
 }
@@ -226,7 +226,7 @@ impl Worker {
             .push(Timed { item, call, end });
     }
 
-    /// A transfer between two accounts by a script.
+    /// Transfers a random amount between two accounts with a Lua script.
     pub(crate) fn transfer_by_script(&mut self) {
         let (from, to, amount) = self.choose_transfer();
         let script =
@@ -254,7 +254,8 @@ impl Worker {
     fn read_key_at_standby(&mut self) {
         let keys = &self.shared.keys;
         let answered = if self.shared.staleness_limit == 0 {
-            // For the assignment of keys, these readers are numbered after the regular clients.
+            // `Keys::pick` assigns keys by client number. Standby readers take the numbers after
+            // those of the regular clients.
             let client_number = self.shared.clients + self.id % STANDBY_READERS;
             let key = keys.pick(client_number, &mut self.rng);
             self.read(&key).is_some()

@@ -27,8 +27,8 @@ use crate::syscalls::SyscallFault;
 /// The offset of a skewed wall clock.
 const CLOCK_SKEW_SECONDS: i64 = 3600;
 const FLOOD_CONNECTIONS: usize = 200;
-/// During a flood, one client requests a value of this size `UNREAD_REPLIES` times without reading.
-/// That is more than all socket buffers on the way can hold.
+/// During a connection flood, one client requests a value of this many bytes `UNREAD_REPLIES` times
+/// without reading the replies. The total exceeds all socket buffers on the way.
 const LARGE_VALUE_LEN: usize = 256 * 1024;
 const UNREAD_REPLIES: usize = 160;
 /// How long a node may take to shut down. `pontoon dev` kills it after 20 s.
@@ -37,11 +37,13 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const REPAIR_RETRY_MS: u64 = 300;
 /// How long a node may take to restart with another build.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long it may then take until all running nodes have that build.
+/// How long to wait after a rolling restart until all running nodes use the new build.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that stays reachable for this long has not detected a flipped bit.
+/// If a node stays reachable for this long after a bit was flipped in its files, the corruption
+/// counts as undetected.
 const DETECTION_TIME: Duration = Duration::from_secs(20);
-/// The overall limit for that detection, since other faults can interrupt the node's start.
+/// Maximum total wait for a node to detect a flipped bit. It is longer than `DETECTION_TIME`,
+/// because other faults can interrupt the node's startup.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long repairing the membership may take before the next change.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -154,7 +156,8 @@ impl Nemesis<'_> {
         Ok((node.clone(), node.pid.context("its process")?))
     }
 
-    /// The process ID of the `"primary"`, the `"witness"` or `"another"` node.
+    /// Returns the process ID of a node with the role `which`: `"primary"`, `"witness"`, or
+    /// `"another"` for any other role.
     fn pid_with_role(&self, which: &str, rng: &mut StdRng) -> anyhow::Result<u32> {
         let fits = |role: &str| match which {
             "another" => !["primary", "witness"].contains(&role),
@@ -376,7 +379,7 @@ impl Nemesis<'_> {
             })?;
         }
 
-        // Retry, because other faults can have nodes down at any moment.
+        // Retry, because concurrent faults can take nodes down at any moment.
         let all = wait_for("all nodes of another build", UPGRADE_TIMEOUT, || {
             let pids: Vec<u32> = self.nodes().ok()?.iter().filter_map(|n| n.pid).collect();
             let all = pids.len() > 1 && pids.into_iter().all(runs);
@@ -446,7 +449,8 @@ impl Nemesis<'_> {
         };
         self.net.set_clock(node.id, skew)?;
 
-        // Poll until the node reports the skew, because another fault may have it down.
+        // Poll until the node reports the skewed time, because another fault may have taken the
+        // node down for a while.
         let started = Instant::now();
         let duration = Duration::from_millis(rng.random_range(3000..9000));
         let mut confirmed = false;
@@ -478,7 +482,8 @@ impl Nemesis<'_> {
             else {
                 break;
             };
-            // The first bytes of a ClientHello of 512 bytes.
+            // Every second connection stalls its TLS handshake by sending only the first bytes of a
+            // 512-byte ClientHello.
             let hello = i % 2 == 0;
             if !hello || tcp.write_all(&[22, 3, 1, 2, 0, 1, 0]).is_ok() {
                 open.push(tcp);
@@ -495,7 +500,8 @@ impl Nemesis<'_> {
         greedy.send(&vec![request([b"GET", &key]); UNREAD_REPLIES])?;
         self.sleep_ms(rng.random_range(500..2000));
 
-        // Other clients must still be served. One of them reads the size of the reply backlog.
+        // Other clients must still be served. Use one to look up how many bytes of replies are
+        // queued for the client that does not read.
         let list = request([b"CLIENT", b"LIST", b"ID", id.to_string().as_bytes()]);
         let info = self.client()?.call(&[list])?;
         let info = String::from_utf8_lossy(info[0].as_bytes().unwrap_or_default()).into_owned();

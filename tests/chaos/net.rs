@@ -19,7 +19,7 @@ use anyhow::{Context, ensure};
 use crate::cluster::Node;
 use crate::delay_proxy::DelayProxy;
 
-/// A node's group ID is this plus its node ID.
+/// Each node runs under the Unix group ID `GID_BASE` plus its node ID.
 const GID_BASE: u64 = 5000;
 /// The highest node ID in a run. Each replacement uses a new ID.
 const NODES_MAX: u64 = 500;
@@ -97,8 +97,9 @@ impl Net {
             )
         };
         let marks: String = (1..=NODES_MAX).map(mark).collect();
-        // Only nodes' packets go through the long chain. Clients reconnect constantly during an
-        // outage, which would be slow.
+        // Send only the nodes' packets through the ORIGIN chain, which has a rule for every node
+        // ID. Clients reconnect constantly during an outage, and the long chain would slow them
+        // down.
         let nodes = format!(
             "-m owner --gid-owner {}-{}",
             GID_BASE + 1,
@@ -219,7 +220,7 @@ fn rules_for(cut: &Cut, nodes: &[Node], action: &str) -> anyhow::Result<String> 
     Ok(rules)
 }
 
-/// Replaces one table of the namespace's rules.
+/// Replaces one iptables table in this network namespace. `table` is input for `iptables-restore`.
 fn replace_table(table: &str) -> anyhow::Result<()> {
     let mut child = Command::new("iptables-restore")
         .stdin(Stdio::piped())

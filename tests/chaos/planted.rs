@@ -18,7 +18,7 @@ struct Case {
     bug: &'static str,
     failpoint: Option<&'static str>,
     faults: &'static [Fault],
-    /// A violation must contain one of these texts.
+    /// The bug counts as caught only if a violation's message contains one of these texts.
     findings: &'static [&'static str],
     /// The number of rounds within which the bug must be caught.
     rounds: usize,
@@ -50,10 +50,11 @@ const CASES: [Case; 6] = [
         bug: "apply-over-gap",
         failpoint: Some("refused-proposal"),
         faults: &[Fault::KillLeader, Fault::KillLeader],
-        // Only the second of two dependent writes takes effect: transfers that share an account, or
-        // appends to one string.
+        // With this bug, only the second of two dependent writes takes effect. That shows in
+        // transfers that share an account, or in appends to one string.
         findings: &["together instead of", "is not linearizable"],
-        // A round refuses few batches, and the bug shows only if the next batch depends on one.
+        // Many rounds are needed: the failpoint refuses few batches per round, and the bug shows
+        // only if the next batch depends on a refused one.
         rounds: 15,
     },
     Case {
@@ -131,7 +132,8 @@ pub(crate) fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Resu
     Ok(())
 }
 
-/// Runs rounds until a violation is found. Returns whether one was, and the number of rounds.
+/// Runs rounds until a violation is found, up to `rounds_max`. Returns whether a violation was
+/// found, and the number of rounds that ran.
 fn run_rounds(
     bin: &Path,
     case: &Case,

@@ -1,17 +1,19 @@
 //! Keeps Pontoon nearly full during a run with `--nearly-full`.
 //!
-//! The filler is in a database that no sequence selects, so the other server does not need it.
+//! The filler keys, which only occupy memory, are in a database that no test sequence selects, so
+//! the other server does not need them.
 
 use anyhow::{Context, ensure};
 
 use crate::wire::{Conn, Request};
 
-/// The plan's memory.
+/// The memory of the Pontoon service, in MiB.
 pub(crate) const MEMORY_MIB: &str = "256";
 const DATABASE: &str = "13";
-/// The share of `maxmemory` that is filled. The rest is for the sequences.
+/// The fraction of `maxmemory` to fill. The rest is left for the keys of the test sequences.
 const FILLED: f64 = 0.97;
-/// The share that must be left at the end. Defragmentation may lower it a little.
+/// The minimum fraction of `maxmemory` that must still be in use at the end of the run. It is below
+/// `FILLED`, because defragmentation may lower memory use a little.
 const FILLED_MIN: f64 = 0.95;
 
 /// Writes 500 expiring strings of many lengths.
@@ -43,7 +45,7 @@ pub(crate) fn fill(pontoon: &mut Conn) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replaces FLUSHALL, which would delete the filler.
+/// Replaces each FLUSHALL in `sequence` by FLUSHDB, because FLUSHALL would delete the filler keys.
 pub(crate) fn protect(sequence: &mut [Request]) {
     for word in sequence.iter_mut().flatten() {
         if word.eq_ignore_ascii_case(b"FLUSHALL") {

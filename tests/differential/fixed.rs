@@ -1,7 +1,7 @@
 //! Fixed sequences: behavior at `maxmemory`, WAIT, and errors that quote an argument.
 //!
-//! Invariant: each sequence restores the settings that it changes. If a difference stops it early,
-//! they are reset before the next sequence.
+//! Invariant: each sequence restores the settings that it changes. If a sequence stops early
+//! because the replies differ, the settings are reset before the next sequence.
 
 use pontoon_engine::command::table::{self, Flags};
 
@@ -13,8 +13,8 @@ SET t v EX 1000
 RPUSH l a b
 XADD x 1-1 f v
 CONFIG SET maxmemory 1";
-/// Reads and commands that free memory succeed, but a transaction queues nothing. Then each
-/// eviction policy evicts the keys that it is allowed to.
+/// Commands that run while memory is full. Reads and commands that free memory succeed, but a
+/// transaction queues nothing. Then each eviction policy evicts the keys that it is allowed to.
 const WHILE_FULL: &str = "GET s
 LPOP l
 DEL x
@@ -42,7 +42,8 @@ WAIT 1 x
 MULTI
 WAIT 1 0
 EXEC";
-/// An argument that an error quotes is truncated at its first zero byte.
+/// Commands whose error messages quote an argument. The quote must be truncated at the argument's
+/// first zero byte.
 const QUOTED_ARGUMENTS: &str = "FUNCTION LOAD a\0b x
 FUNCTION LIST a\0b
 CONFIG SET a\0b 1
@@ -72,7 +73,8 @@ fn lines(text: &str) -> impl Iterator<Item = Request> {
 
 /// Returns the fixed sequences.
 pub(crate) fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
-    // A command that may allocate is refused before its arguments are parsed, so any will do.
+    // At `maxmemory`, a command that may allocate is refused before its arguments are parsed, so
+    // placeholder arguments suffice.
     let allocating = table::SPECS.iter().filter(|spec| spec.has(Flags::DENYOOM));
     let allocating = allocating.filter(|spec| grammar.names().any(|name| name == spec.full_name));
     let allocating = allocating.map(|spec| {

@@ -34,18 +34,19 @@ use super::peer::Peer;
 use super::wire::Request;
 use redis_7_2::{FAMILIES, SETUP};
 
-/// Commands in one sequence, between two flushes.
+/// Minimum number of requests in one generated sequence. The servers are flushed between sequences.
 const SEQUENCE_LEN: usize = 400;
 
 const REDIS: &[Peer] = &[Peer::Redis88];
 const VALKEY: &[Peer] = &[Peer::Valkey91];
 const BOTH: &[Peer] = &[Peer::Redis88, Peer::Valkey91];
 
-/// Shapes of commands or options that Redis 7.2 lacks.
+/// Request patterns (shapes) for commands or options that Redis 7.2 lacks.
 pub(crate) struct Addition {
     /// The servers against which these shapes are used.
     peers: &'static [Peer],
-    /// The family's key.
+    /// The key that these commands use most often. Each data type has its own, such as `d` for
+    /// hashes.
     family_key: &'static str,
     /// Requests that run at the start of most sequences, to give the commands data to work on.
     setup: &'static [&'static str],
@@ -59,7 +60,8 @@ fn additions() -> impl Iterator<Item = &'static Addition> {
         .chain(string_additions::ADDITIONS)
 }
 
-/// Commands that occur only as a later step of a scenario.
+/// Commands that are never generated alone, but only as a later step of a scenario (a multi-step
+/// pattern that starts with `@`).
 const SCENARIO_ONLY: &[&str] = &["quit", "reset", "sync"];
 
 /// DUMP payloads in Redis 7.0's format, which 7.2 also reads.
@@ -110,7 +112,8 @@ const SCORES: &[&str] = &[
 const BOUNDS: &[&str] = &["-inf", "+inf", "(1", "1", "2", "(3.1", "0", "x"];
 const LEX: &[&str] = &["-", "+", "[x", "(y", "[1", "z"];
 
-/// A command with its shapes, each with its family's key.
+/// A command's name and its request patterns. Each pattern is paired with the key that it uses most
+/// often.
 struct Shapes {
     name: &'static str,
     shapes: Vec<(&'static str, &'static str)>,
@@ -128,8 +131,8 @@ pub(crate) fn is_new(command: &str) -> bool {
     table::SPECS.iter().any(new) && !ADDITIONS.contains(&command)
 }
 
-/// The command that a shape belongs to. For a scenario, that is its step in [`SCENARIO_ONLY`] if it
-/// has one, and otherwise its first step.
+/// Returns the name of the command that a request pattern tests. For a scenario with several steps,
+/// that is the command in [`SCENARIO_ONLY`] if one occurs, and otherwise the first command.
 fn owner(shape: &str) -> &'static str {
     let first = |piece: &str| {
         let words = piece
@@ -156,7 +159,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     all.filter(|name| !EXTENSIONS.contains(name) && !ADDITIONS.contains(name))
 }
 
-/// The commands in the command table that no shape covers.
+/// Returns the commands in the command table for which there is no request pattern.
 pub(crate) fn uncovered_commands() -> Vec<&'static str> {
     let shapes = FAMILIES.iter().flat_map(|(_, shapes)| shapes.iter());
     let shapes = shapes.chain(additions().flat_map(|addition| addition.shapes));
@@ -165,7 +168,7 @@ pub(crate) fn uncovered_commands() -> Vec<&'static str> {
     all.filter(|name| !drawn.contains(name)).collect()
 }
 
-/// A family's key and its shapes.
+/// A group of related commands: the key that they use most often, and their request patterns.
 type Family = (&'static str, &'static [&'static str]);
 
 fn by_command<'a>(families: impl Iterator<Item = &'a Family>) -> Vec<Shapes> {
@@ -188,14 +191,16 @@ fn by_command<'a>(families: impl Iterator<Item = &'a Family>) -> Vec<Shapes> {
 /// The generator of requests for a comparison with one server.
 pub(crate) struct Grammar {
     commands: Vec<Shapes>,
-    /// For each family with additions since Redis 7.2, its new and old shapes. Half of the requests
-    /// to a later server come from here, because the rest is compared with 7.2.
+    /// The old and new request patterns of each command family that was extended after Redis 7.2.
+    /// Against a later server, half of the requests come from here, because the other commands are
+    /// already covered by the comparison with 7.2.
     additions: Vec<Vec<Shapes>>,
     setups: Vec<Family>,
 }
 
 impl Grammar {
-    /// The commands that Pontoon and `peer` both have, optionally of one family only.
+    /// Builds a generator for the commands that Pontoon and `peer` both have. If `family` is given,
+    /// it generates only the command families that use that key.
     pub(crate) fn new(peer: Peer, family: Option<&str>) -> anyhow::Result<Grammar> {
         let is_wanted = |family_key: &str| family.is_none_or(|family| family == family_key);
         let added = || additions().filter(|a| a.peers.contains(&peer));
@@ -228,10 +233,11 @@ impl Grammar {
         self.commands.iter().map(|command| command.name)
     }
 
-    /// Generates one sequence.
+    /// Generates one sequence: requests that create some data, followed by random requests.
     pub(crate) fn sequence(&self, rng: &mut StdRng) -> Vec<Request> {
         let mut sequence = self.setup(rng);
-        // One family for the whole sequence, so that its commands build on each other.
+        // Focus on one command family for the whole sequence, so that its commands build on each
+        // other.
         let focus = self.additions.choose(rng);
         while sequence.len() < SEQUENCE_LEN {
             let from = focus.filter(|_| rng.random_ratio(1, 2));
@@ -240,7 +246,8 @@ impl Grammar {
         sequence
     }
 
-    /// Generates requests that populate about two thirds of the families' keys.
+    /// Generates the requests that create the initial data. Each command family's setup is skipped
+    /// with a probability of one third.
     fn setup(&self, rng: &mut StdRng) -> Vec<Request> {
         let mut requests = Vec::new();
         for (family_key, shapes) in &self.setups {
@@ -276,7 +283,8 @@ impl Grammar {
             // Redis 7.0 would abort the transaction on a command that 7.2 added or relaxed.
             let name = command(&inner);
             let newer = is_new(name) || name.starts_with("command|getkeys");
-            // Redis 7.2 leaves the error of an AUTH out of EXEC's reply, which then never ends.
+            // Redis 7.2 omits the error of a failed AUTH from EXEC's reply, so the client would
+            // wait forever for the missing element.
             let is_excluded = inner[0] == b"@" || ["multi", "auth"].contains(&name);
             if !is_excluded && !newer {
                 group.extend(with_expiry_barrier(inner));
@@ -327,7 +335,8 @@ fn generate_request(command: &Shapes, rng: &mut StdRng) -> Request {
     if rng.random_ratio(1, 80) && request.len() > 1 {
         request.pop();
     } else if rng.random_ratio(1, 80) && !shape.contains("RANK k f") {
-        // Redis 7.0 rejects a third argument of ZRANK when it is queued, and 7.2 only later.
+        // ZRANK and ZREVRANK are exempt: in a transaction, Redis 7.0 rejects a third argument when
+        // the command is queued, but 7.2 only when it is executed.
         request.push(b"x".to_vec());
     }
     request
@@ -401,7 +410,8 @@ fn terminal<'a>(word: &'a str, family_key: &'a str, rng: &mut StdRng) -> &'a str
         other => return other,
     };
 
-    // Favor the first choices, which gives few errors and many collisions.
+    // Take the smaller of two random indexes to favor the first choices. These are mostly valid, so
+    // few requests fail and many use the same keys and fields.
     let at = rng
         .random_range(0..from.len())
         .min(rng.random_range(0..from.len()));

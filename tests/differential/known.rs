@@ -11,13 +11,13 @@ use super::{grammar, same};
 const BELOW_DELETED: &[u8] =
     b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
 
-/// The consumers that have read or claimed in this sequence. Redis 7.2 always creates such a
-/// consumer, and 7.0 only if it receives an entry.
+/// The names of the stream consumers that have read or claimed entries in the current sequence.
+/// Redis 7.2 always creates such a consumer, but 7.0 only if the consumer receives an entry.
 #[derive(Default)]
 pub(crate) struct Readers(BTreeSet<Vec<u8>>);
 
 impl Readers {
-    /// Records the consumers that a request or a scenario names.
+    /// Records the consumer of each XREADGROUP, XCLAIM and XAUTOCLAIM in `request`.
     pub(crate) fn record(&mut self, request: &[Vec<u8>]) {
         for words in request.windows(4) {
             if matches!(&words[0][..], b"XREADGROUP" | b"XCLAIM" | b"XAUTOCLAIM") {
@@ -27,7 +27,7 @@ impl Readers {
     }
 }
 
-/// Whether 7.2 changed this reply.
+/// Whether a change in Redis 7.2 explains why Pontoon's reply differs from that of Redis 7.0.
 pub(crate) fn changed_since_7_0(
     request: &[Vec<u8>],
     pontoon: &Reply,
@@ -76,23 +76,25 @@ pub(crate) fn changed_since_7_0(
     // "Significant memory optimization of small list type keys" (#11303), "for small set type keys"
     // (#11290).
     (is(0, "OBJECT") && ours == b"listpack" && [&b"quicklist"[..], b"hashtable"].contains(&theirs))
-        // "LPOS with RANK set to LONG_MIN returning wrong result" (#12167): it is refused.
+        // "LPOS with RANK set to LONG_MIN returning wrong result" (#12167): 7.2 refuses that rank.
         || (is(0, "LPOS") && ours.starts_with(b"ERR value is out of range, value must between"))
         // "Minor fixes to command metadata" (#11201): the errors for missing arguments differ.
         || (command.starts_with("command|getkeys") && refused(pontoon) && refused(redis))
-        // "Significant memory optimization for small set type keys" (#11290):
+        // "Significant memory optimization for small set type keys" (#11290): 7.0 lacks the setting
         // set-max-listpack-entries.
         || (command == "config|set" && ours == b"OK" && theirs.starts_with(b"ERR Unknown option"))
-        // "Unify ACL failure error message text and error codes" (#11160), here and in the next
-        // line.
+        // "Unify ACL failure error message text and error codes" (#11160) explains the next two
+        // conditions.
         || (command == "acl|dryrun" && ours.starts_with(b"User ") && theirs.starts_with(b"This user "))
         || [pontoon, redis].iter().all(|r| refused(r) && message(r).starts_with(b"NOPERM "))
-        // "Fix misleading error message in XREADGROUP" (#11799): it names the command.
+        // "Fix misleading error message in XREADGROUP" (#11799): in 7.2, the error names the
+        // command that was sent.
         || (ours.starts_with(b"ERR Unbalanced '") && theirs.starts_with(b"ERR Unbalanced XREAD"))
-        // "Fix XSETID with max_deleted_entry_id issue" (#11444). Only the ID 1-1 can be below a
-        // deleted one.
+        // "Fix XSETID with max_deleted_entry_id issue" (#11444). Of the IDs that the generator
+        // passes to XSETID, only 1-1 can be below the ID of a deleted entry.
         || (command == "xsetid" && is(2, "1-1") && ours == BELOW_DELETED && (theirs == b"OK" || theirs.starts_with(b"ERR The ID specified")))
-        // Consumers are created eagerly (#11099), here and in the next line.
+        // Redis 7.2 creates a consumer even if it receives no entry (#11099), which explains the
+        // next two conditions.
         || (command == "xgroup|createconsumer" && request.get(4).is_some_and(|c| readers.0.contains(c)) && ours == b"0" && theirs == b"1")
         || (command == "xinfo|stream" && same::same(request, &without_idle_consumers(pontoon), &without_idle_consumers(redis)))
         // "Significant speed optimization in double replies" (#10587): doubles use the shortest

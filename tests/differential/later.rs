@@ -1,8 +1,8 @@
 //! The accepted differences from Redis 8.8 and Valkey 9.1, which docs/compatibility.md lists too.
 //!
 //! Pontoon keeps Redis 7.2's behavior for 7.2's commands, and follows Valkey where the two later
-//! servers disagree about an addition. A rule applies only to the servers that it names, so each
-//! reply is still compared exactly with its reference.
+//! servers disagree about a newer feature. A rule applies only to the servers that it names, so
+//! each reply is still compared exactly with that of the server which Pontoon follows.
 
 use pontoon_testkit::ADDITIONS;
 
@@ -20,12 +20,12 @@ pub(crate) struct Rule {
     /// A description of the difference, for the summary of a run.
     pub name: &'static str,
     peers: &'static [Peer],
-    /// The commands concerned; empty for any.
+    /// The commands to which the rule applies. If empty, it applies to all commands.
     commands: &'static [&'static str],
     applies: fn(&Exchange<'_>) -> bool,
 }
 
-/// A request and its two replies.
+/// A request, with Pontoon's reply and the other server's reply.
 struct Exchange<'a> {
     request: &'a [Vec<u8>],
     ours: &'a Reply,
@@ -38,12 +38,13 @@ impl Exchange<'_> {
         is_error(self.theirs, text)
     }
 
-    /// Whether both replied with errors that contain these texts.
+    /// Whether Pontoon replied with an error that contains `ours`, and the other server with an
+    /// error that contains `theirs`.
     fn errors(&self, ours: &str, theirs: &str) -> bool {
         is_error(self.ours, ours) && self.they_refuse(theirs)
     }
 
-    /// Whether the replies agree once both are transformed.
+    /// Whether the two replies are equivalent after `change` is applied to each.
     fn agree_after(&self, change: impl Fn(&Reply) -> Reply) -> bool {
         same::same(self.request, &change(self.ours), &change(self.theirs))
     }
@@ -62,7 +63,7 @@ fn is_error(reply: &Reply, part: &str) -> bool {
     reply.kind == b'-' && text(reply).contains(part)
 }
 
-/// The reply with each text changed, at any depth.
+/// Returns a copy of `reply` with `change` applied to its text and to that of all nested items.
 fn map_text(reply: &Reply, change: &impl Fn(String) -> String) -> Reply {
     Reply {
         kind: reply.kind,
@@ -71,7 +72,7 @@ fn map_text(reply: &Reply, change: &impl Fn(String) -> String) -> Reply {
     }
 }
 
-/// The reply without these fields and their values, at any depth.
+/// Returns a copy of `reply` without the named fields and their values, at any nesting depth.
 fn without_fields(reply: &Reply, names: &[&str]) -> Reply {
     let mut items = Vec::new();
     let mut rest = reply.items.iter();
@@ -102,7 +103,8 @@ fn is_in_7_2(command: &str) -> bool {
 
 /// Rounds a coordinate to 14 decimals.
 fn coordinate(text: String) -> String {
-    // A distance has four decimals and a geohash none. Both must match as text.
+    // Only numbers with more than four decimals are coordinates. A distance has four decimals and a
+    // geohash has none, and those must match exactly.
     let decimals = text.split_once('.').map_or(0, |(_, digits)| digits.len());
     let number = text.parse::<f64>().ok().filter(|_| decimals > 4);
     number.map_or(text, |number| format!("{number:.14}"))
@@ -114,7 +116,8 @@ fn without_exponent(text: String) -> String {
     number.map_or(text, |number| number.to_string())
 }
 
-/// Whether Valkey refused a command inside MULTI, which fails the EXEC, where Redis 7.2 goes on.
+/// Whether Valkey refused a command inside MULTI and thereby aborted the transaction, while
+/// Pontoon, like Redis 7.2, lets the transaction continue.
 fn aborts_only_theirs(ours: &Reply, theirs: &Reply) -> bool {
     let goes_on = ours.text == b"QUEUED"
         || is_error(ours, "inside MULTI is not allowed")

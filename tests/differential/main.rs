@@ -1,8 +1,8 @@
 //! The differential test: sends one seeded sequence of commands to Pontoon and to Redis or Valkey,
 //! and compares every reply and the final data. `tests/differential/run` builds and starts it.
 //!
-//! The same seed and server draw the same commands. A failing sequence is shortened before it is
-//! shown.
+//! For a given seed and server, the generated commands are always the same. A failing sequence is
+//! shortened before it is shown.
 
 mod filler;
 mod fixed;
@@ -130,7 +130,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut stats = Stats::default();
     let mut differences = 0;
-    // The fixed sequences change maxmemory.
+    // Skip the fixed sequences with `--nearly-full`, because they change `maxmemory`.
     if args.nodes == 1 && !args.nearly_full {
         for sequence in fixed::all(&grammar) {
             let mut pair = servers.try_connect(args.resp.unwrap_or(3))?;
@@ -240,10 +240,11 @@ fn main() -> anyhow::Result<ExitCode> {
     )))
 }
 
-/// The number of sequences within which an injected difference must be found. Some need three
-/// particular commands on one key.
+/// The number of sequences within which an injected difference must be found. It is large because
+/// some differences show only after three particular commands on the same key.
 const PLANTED_SEQUENCES: usize = 200;
-/// The most sequences that are generated in order to find that many relevant ones.
+/// Maximum number of sequences to generate while looking for `PLANTED_SEQUENCES` sequences that an
+/// injected difference can affect.
 const PLANTED_DRAWS: usize = 50 * PLANTED_SEQUENCES;
 
 /// Checks that each injected difference is found.

@@ -71,13 +71,15 @@ const RESET_STATE: &[&str] = &[
     // Redis 7.0 lacks this setting, and would reject any others in the same command.
     "CONFIG SET set-max-listpack-entries 128",
 ];
-/// Deletes the data, and lifts the limit that a fixed sequence may have set.
+/// Commands that delete all data, and remove the memory limit that a sequence in `fixed.rs` may
+/// have set.
 const FLUSH_ALL: &[&str] = &[
     "FLUSHALL",
     "SELECT 0",
     "CONFIG SET maxmemory 0 maxmemory-policy noeviction",
 ];
-/// Deletes only the data of sequences, and keeps the filler and the limit.
+/// Commands that flush only the databases that test sequences use. With `--nearly-full`, the filler
+/// keys and the memory limit must be kept.
 const FLUSH_USED: &[&str] = &["SELECT 1", "FLUSHDB", "SELECT 0", "FLUSHDB"];
 
 impl Pair<'_> {
@@ -85,7 +87,8 @@ impl Pair<'_> {
         Ok((self.pontoon.words(words)?, self.redis.words(words)?))
     }
 
-    /// Runs the sequence on flushed servers up to the first difference, the final data included.
+    /// Flushes both servers, runs the sequence on them, and then compares their data. Returns the
+    /// first difference in a reply or in the data.
     pub(crate) fn run(
         &mut self,
         sequence: &[Request],
@@ -295,7 +298,8 @@ impl Pair<'_> {
                 reads.push(words.into_iter().chain(names.map(Into::into)).collect());
             }
             if kind == b"stream" {
-                // Its groups, their consumers and all that is pending.
+                // Also compare the stream's consumer groups, their consumers and their pending
+                // entries.
                 let words = ["XINFO", "STREAM", &key, "FULL", "COUNT", "0"];
                 reads.push(words.map(str::to_owned).into());
             }
@@ -385,7 +389,7 @@ impl Pair<'_> {
     }
 }
 
-/// The command's name.
+/// Returns the name of a request's command, in upper case.
 fn name(request: &[Vec<u8>]) -> String {
     String::from_utf8_lossy(&request[0]).to_uppercase()
 }

@@ -5,20 +5,22 @@ use anyhow::bail;
 /// A release line of Redis or Valkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Peer {
-    /// As Debian ships it. `known.rs` lists what 7.2 changed.
+    /// Redis 7.0, which Debian ships. `known.rs` lists how it differs from 7.2.
     Redis70,
-    /// The reference for every command that it has.
+    /// Redis 7.2, whose behavior Pontoon follows for all commands of that version.
     Redis72,
-    /// The reference for the additions that Valkey lacks. `later.rs` lists its differences.
+    /// Redis 8.8, which Pontoon follows for newer features that Valkey lacks. `later.rs` lists the
+    /// accepted differences.
     Redis88,
-    /// The reference for the additions that it has. `later.rs` lists its differences.
+    /// Valkey 9.1, which Pontoon follows for features added after Redis 7.2. `later.rs` lists the
+    /// accepted differences.
     Valkey91,
 }
 
 impl Peer {
     /// Recognizes a server by its reply to `INFO server`.
     pub(crate) fn from_info(info: &str) -> anyhow::Result<Peer> {
-        // Valkey also reports a `redis_version`, so it comes first.
+        // Test for Valkey first, because it also reports a `redis_version`.
         let versions = [
             ("valkey_version:9.1.", Peer::Valkey91),
             ("redis_version:8.8.", Peer::Redis88),
@@ -33,7 +35,7 @@ impl Peer {
         bail!("unsupported server: pass Redis 7.0, 7.2 or 8.8, or Valkey 9.1, as --redis-server")
     }
 
-    /// Whether it has commands that Redis 7.2 lacks.
+    /// Whether this server has commands that Redis 7.2 lacks.
     pub(crate) fn is_later(self) -> bool {
         matches!(self, Peer::Redis88 | Peer::Valkey91)
     }

@@ -15,7 +15,8 @@ pub(crate) struct Injection {
 }
 
 impl Injection {
-    /// Whether this injection can affect the sequence. Most sequences lack a given rare request.
+    /// Whether this injection can affect the sequence. This lets the caller skip the many sequences
+    /// that lack the request which the injection changes.
     pub(crate) fn affects(&self, sequence: &[Request]) -> bool {
         // These words separate the steps of a scenario.
         let is_mark = |word: &Vec<u8>| [&b"@"[..], b";", b"~", b">", b"!"].contains(&&word[..]);

@@ -108,8 +108,8 @@ fn number(reply: &Reply) -> Option<i64> {
     String::from_utf8_lossy(&reply.text).parse().ok()
 }
 
-/// Redis's reply with each negative lag replaced by Pontoon's, provided that one is not negative.
-/// See XINFO in docs/compatibility.md.
+/// Returns Redis's XINFO reply with each negative consumer group `lag` replaced by Pontoon's value,
+/// unless Pontoon's is negative too. See XINFO in docs/compatibility.md.
 fn without_negative_lag(pontoon: &Reply, redis: &Reply) -> Reply {
     let mut reply = redis.clone();
     let mut is_lag = false;
@@ -187,7 +187,8 @@ fn normalized(command: &str, reply: &Reply) -> Reply {
     reply
 }
 
-/// With CLAIM, an entry of XREADGROUP is an ID, fields, an idle time and a delivery count.
+/// Clears the idle times in a reply to XREADGROUP with CLAIM. Each entry of such a reply has an ID,
+/// fields, an idle time and a delivery count.
 fn clear_idle_times(reply: &mut Reply) {
     match &mut reply.items[..] {
         [_, _, idle, count] if idle.kind == b':' && count.kind == b':' => idle.text.clear(),
@@ -258,9 +259,10 @@ pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool 
             let mut fields = pontoon.items.iter().zip(&redis.items);
             pontoon.items.len() == redis.items.len() && fields.all(|(a, b)| same(&as_key, a, b))
         }
-        // The notes of key specifications are worded differently.
+        // Mask the `notes` of key specifications, which Pontoon words differently.
         "command|info" => sorted(&masked(pontoon)) == sorted(&masked(redis)),
-        // SORT leaves a sorted set a skiplist in Redis, whose scores ZSCAN writes with 17 digits.
+        // In Redis, SORT converts a sorted set to a skiplist, and ZSCAN then formats its scores
+        // with 17 digits.
         "zscan" if sorted(&with_skiplist_scores(pontoon)) == sorted(redis) => true,
         _ if UNORDERED.contains(&command) => sorted(pontoon) == sorted(redis),
         "xinfo|consumers" => masked(pontoon) == masked(redis),
@@ -268,13 +270,14 @@ pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool 
         "xinfo|stream" => masked(pontoon) == masked(&without_negative_lag(pontoon, redis)),
         // A string's encoding depends on how it was modified. See docs/compatibility.md.
         "object|encoding" if is_string_encoding(pontoon) => is_string_encoding(redis),
-        // SORT, even SORT_RO, leaves a sorted set a skiplist in Redis.
+        // In Redis, SORT and even SORT_RO convert a sorted set to a skiplist.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"skiplist" => true,
         // Redis chooses a set's encoding by the number of arguments, including duplicates.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"hashtable" => true,
-        // Whether Redis converts a quicklist back also depends on its number of nodes.
+        // Whether Redis converts a quicklist back to a listpack also depends on the quicklist's
+        // number of nodes.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"quicklist" => true,
-        // Redis's count depends on which objects it shares.
+        // Redis's reference count depends on which objects it shares, so accept any number.
         "object|refcount" if number(pontoon).is_some() => number(redis).is_some(),
         _ => pontoon == redis,
     }

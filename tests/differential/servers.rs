@@ -32,9 +32,9 @@ pub(crate) struct Servers {
     dir: tempfile::TempDir,
     port: u16,
     redis_port: u16,
-    /// Sessions go through a standby.
+    /// Whether the test connects to a standby, which forwards each session to the primary.
     forwarded: bool,
-    /// Pontoon holds the keys of `filler.rs`.
+    /// Whether Pontoon's memory is kept nearly full with the keys of `filler.rs`.
     pub nearly_full: bool,
     /// How often each rule of `later.rs` accepted a difference.
     pub accepted: RefCell<BTreeMap<&'static str, u64>>,
@@ -145,7 +145,8 @@ impl Servers {
         Ok(servers)
     }
 
-    /// Like `try_connect`, but waits out a start or an election.
+    /// Like `try_connect`, but retries while the servers are starting or an election is in
+    /// progress.
     pub(crate) fn connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
@@ -189,7 +190,8 @@ impl Servers {
         }
 
         if self.forwarded {
-            // The primary has no socket of a client that is forwarded to it.
+            // CLIENT INFO shows `fd=-1` for a forwarded session, because the primary does not hold
+            // the client's socket.
             let info = pontoon.words(&["CLIENT", "INFO"])?;
             let is_forwarded = String::from_utf8_lossy(&info.text).contains(" fd=-1 ");
             ensure!(is_forwarded, "the session is not forwarded: {info:?}");
@@ -219,7 +221,8 @@ impl Servers {
         loop {
             let output = admin.output()?;
             print!("  {}", String::from_utf8_lossy(&output.stdout));
-            // Other exit codes mean that a node is lagging or unreachable, so retry.
+            // Exit code 0 means that the digests match, and 3 that they differ. Any other code
+            // means that a node is lagging or unreachable, so retry.
             if matches!(output.status.code(), Some(0 | 3)) || Instant::now() >= deadline {
                 return Ok(output.status.success());
             }

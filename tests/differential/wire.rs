@@ -48,7 +48,7 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// A connection: one request at a time.
+/// A blocking connection to one server.
 pub(crate) struct Conn {
     /// The server's name, for error messages.
     server: &'static str,
@@ -91,7 +91,8 @@ impl Conn {
     /// Sends a request and reads all of its replies, however many there are.
     pub(crate) fn call_all(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Vec<Reply>> {
         self.send(request)?;
-        // After CLIENT REPLY SKIP or OFF, the marker PING would get no reply either.
+        // `drain_replies` detects the last reply by sending a PING. After CLIENT REPLY SKIP or OFF,
+        // that PING would never be answered.
         let has_word = |word: &[u8]| request.iter().any(|w| w.eq_ignore_ascii_case(word));
         if request[0] == b"CLIENT" && (has_word(b"SKIP") || has_word(b"OFF")) && has_word(b"REPLY")
         {

@@ -113,7 +113,8 @@ pub fn lua(data: &[u8]) {
         keep(pcall(string.gsub, data, format, function(s) collectgarbage() return s end, 3))
         return all";
 
-    /// A host that returns a command's name as the encoded reply, so that replies are fuzzed too.
+    /// A script host that answers `redis.call` with the call's first argument as the raw RESP
+    /// reply, so that the parsing of replies is fuzzed too.
     struct Mirror;
 
     impl Host for Mirror {

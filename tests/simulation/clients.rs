@@ -29,7 +29,8 @@ use crate::multi_key::{self, MultiKeyHistory};
 use crate::net::{Net, Socket};
 use crate::trace::Trace;
 
-/// The number of single-key clients. The checker handles histories of up to eight.
+/// The number of single-key clients. The linearizability checker handles up to eight clients per
+/// key.
 const CLIENTS: usize = 6;
 /// The number of keys in use at a time.
 const KEYS: usize = 6;
@@ -49,9 +50,9 @@ enum Kind {
     Register,
     Counter,
     List,
-    /// A register with a TTL that outlasts the simulation.
+    /// A string that is used with SET and GET, with a TTL that outlasts the simulation.
     Expiring,
-    /// Such a register in a hash field.
+    /// A hash field that is used with HSETEX and HGET, with a TTL that outlasts the simulation.
     ExpiringField,
 }
 
@@ -79,8 +80,9 @@ pub(crate) struct Observations {
     /// The numbers of operations that were acknowledged, and of writes with an unknown outcome.
     pub acknowledged: u64,
     pub unknown: u64,
-    /// The marks that clients received since the last round, each with a description of the reply.
-    /// All of them must already be committed.
+    /// The marks (unique numbers in written values) that replies and messages have confirmed since
+    /// the last round, each with a description of the reply. The writes of all these marks must
+    /// already be committed.
     pub received_marks: Vec<(u64, &'static str)>,
     /// The number of messages that the subscriber received.
     pub messages: u64,
@@ -201,8 +203,8 @@ pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Whether an error reports that the cluster version is too old. The version is not raised until a
-/// poll reaches all members.
+/// Whether an error reports that the cluster version is too old for the command. That is expected
+/// in a new cluster, whose version is not raised until all members have reported their own.
 pub(crate) fn needs_newer_version(error: &str) -> bool {
     CommandError::text(error.to_owned()).is_vocabulary()
 }

@@ -3,7 +3,7 @@
 /// How often each event occurred in a run. A seed only tests the events that occurred in it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Coverage {
-    /// Changes of leader.
+    /// Number of times that a different node became the leader.
     pub leaders: u64,
     pub truncations: u64,
     pub snapshots: u64,
@@ -14,43 +14,45 @@ pub(crate) struct Coverage {
     pub pauses: u64,
     pub partitions: u64,
     pub resets: u64,
-    /// Disks that were slowed down.
+    /// Number of times that a disk was slowed down.
     pub disks: u64,
     pub failed_syncs: u64,
     pub clock_jumps: u64,
     pub transfers: u64,
-    /// Members that were removed in order to be added again.
+    /// Number of members that were removed in order to be added again.
     pub changes: u64,
-    /// Nodes that were lost and replaced under a new ID.
+    /// Number of nodes that were lost and replaced under a new ID.
     pub replaced: u64,
-    /// Bit flips in a log.
+    /// Number of bits that were flipped in a node's log.
     pub corrupt_logs: u64,
-    /// Bit flips in a store.
+    /// Number of bits that were flipped in a node's store.
     pub corrupt_stores: u64,
-    /// Duplicate appends and votes that were answered.
+    /// Number of duplicated Raft append requests that were answered. The next field counts votes.
     pub duplicate_appends: u64,
     pub duplicate_votes: u64,
-    /// Terms in which a witness was the leader.
+    /// Number of terms in which a witness was the leader.
     pub witness: u64,
     pub acknowledged: u64,
     pub unknown: u64,
-    /// Acknowledged transfers by EXEC and by script.
+    /// Number of acknowledged transfers between accounts by EXEC. The next field counts those by
+    /// script.
     pub execs: u64,
     pub scripts: u64,
-    /// READONLY reads that were answered.
+    /// Number of READONLY reads that were answered.
     pub standby_reads: u64,
-    /// Messages that the subscriber received.
+    /// Number of Pub/Sub messages that the subscriber received.
     pub messages: u64,
-    /// Hash fields that were seen with an expiry time, and that were seen to have expired.
+    /// Number of times that a hash field was seen with an expiry time. The next field counts the
+    /// fields that were seen to have expired.
     pub expiring: u64,
     pub expired: u64,
-    /// Asynchronous writes that were acknowledged before they were committed.
+    /// Number of asynchronous writes that were acknowledged before they were committed.
     pub early_replies: u64,
-    /// Acknowledged asynchronous writes that were lost.
+    /// Number of acknowledged asynchronous writes that were lost.
     pub lost_writes: u64,
-    /// Idle connections that a running node closed after they had seen a lost write.
+    /// Number of idle connections that a running node closed after they had seen a lost write.
     pub idle_closed: u64,
-    /// Asynchronous writes that WAIT, WAITAOF or CLIENT DURABILITY SYNC confirmed.
+    /// Number of asynchronous writes that WAIT, WAITAOF or CLIENT DURABILITY SYNC confirmed.
     pub barriers: u64,
 }
 

@@ -117,7 +117,8 @@ impl SimDisk {
             let mut lost_sectors = Vec::new();
             for (sector, bytes) in sectors {
                 if inner.rng.random_range(0..100) >= kept_percent {
-                    // The loss of a sector that holds only padding tests nothing.
+                    // Count the sector as lost only if reverting it changes its contents. Losing a
+                    // sector that holds only padding tests nothing.
                     let mut written = vec![0; bytes.len()];
                     let _ = file.read_exact_at(&mut written, sector * SECTOR);
                     inner.lost_sectors += u64::from(written != bytes);

@@ -121,7 +121,8 @@ impl Net {
     }
 }
 
-/// Parses HTTP/2 frames into gRPC messages, and counts those in each of two groups of kinds.
+/// Parses HTTP/2 frames into gRPC messages. Returns the number of messages whose kind is in
+/// `kinds[0]`, and the number whose kind is in `kinds[1]`.
 fn count_messages(bytes: &[u8], kinds: [&[Kind]; 2]) -> [u64; 2] {
     let mut streams: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
     let mut rest = bytes;

@@ -74,8 +74,8 @@ impl Durable {
         }
     }
 
-    /// Handles a power cut that lost these sectors of a file. The records before the first affected
-    /// one become durable.
+    /// Handles a power cut that lost these sectors of a file. The unsynced records that precede the
+    /// first record in a lost sector have survived, so they become durable.
     pub(crate) fn lose_sectors(&mut self, path: &Path, sectors: &[u64]) {
         let lost = |range: &Range<u64>| {
             let occupied = range.start / SECTOR..range.end.div_ceil(SECTOR);

@@ -24,22 +24,26 @@ use crate::ledger::leading_epoch;
 use crate::node::NodeHandles;
 use crate::world::World;
 
-/// How long a planned isolation waits for the leader to have unreplicated writes.
+/// Maximum time to wait for the leader to have unreplicated writes before it is cut off from the
+/// other nodes anyway.
 const ISOLATION_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The longest time that a node is kept down while the others purge the entries that it needs.
 const LAGGING_DOWN_MAX: Duration = Duration::from_secs(16);
 /// The offset of a skewed wall clock: one hour.
 pub(crate) const CLOCK_SKEW_US: i64 = 3_600_000_000;
-/// Fault numbers. Each is the start of its kind's range in [`Faults::inject`].
+/// [`Faults::inject`] selects a fault by a number from 0 to 99, and each kind of fault has a range
+/// of these numbers. Each of the following constants is the first number of such a range.
 const KILL: u32 = 0;
 const POWER_CUT: u32 = 18;
 const TRANSFER: u32 = 73;
 const CHANGE_MEMBERS: u32 = 79;
 const LOSE_DISK: u32 = 82;
 const DEPOSE: u32 = 85;
-/// Switchovers at the start of each seed. Among the later, overlapping faults, few succeed.
+/// Number of switchovers at the start of each run. They come first because few switchovers succeed
+/// among the later, overlapping faults.
 const INITIAL_TRANSFERS: usize = 4;
-/// The maximum number of initial faults that are retried because they missed their coverage goal.
+/// Maximum number of faults that are added after the initial ones because a required event, such as
+/// a log truncation, has not occurred yet.
 const RETRIES_MAX: u32 = 4;
 /// The interval between two replays of duplicate requests.
 const REPLAY_INTERVAL_MS: std::ops::Range<u64> = 50..1500;
@@ -55,11 +59,12 @@ pub(crate) struct Faults {
     repaired_at: Instant,
     /// When duplicate requests are next replayed.
     replay_at: Instant,
-    /// An isolated leader whose successor is to be isolated as well, once it is elected.
+    /// The ID of a leader that was isolated, if the next elected leader is to be isolated too.
     deposed: Option<u64>,
     heal_at: Option<Instant>,
     disks_recover_at: Option<Instant>,
-    /// A leader to isolate once it has unreplicated writes, and the deadline for doing so anyway.
+    /// The ID of a leader to isolate as soon as it has unreplicated writes, and the time at which
+    /// it is isolated even without them.
     pending_isolation: Option<(u64, Instant)>,
     /// A node that is kept down until it needs a snapshot: its ID, its last log index, and the
     /// deadline for restarting it anyway.
@@ -308,7 +313,8 @@ impl Faults {
         }
     }
 
-    /// Schedules a node's restart: usually soon, but sometimes after the others have purged.
+    /// Schedules a node's restart. It is usually soon, but sometimes so late that the other nodes
+    /// have purged log entries that the node needs.
     fn schedule_restart(&mut self, world: &mut World, index: usize) {
         let ms = match self.rng.random_range(0..4) {
             0 => self.rng.random_range(6500..12_000),
@@ -389,7 +395,8 @@ impl Faults {
         }
     }
 
-    /// Plans to isolate the current leader. [`Faults::isolate_leader`] does so at the right moment.
+    /// Schedules the isolation of the current leader. [`Faults::isolate_leader`] carries it out
+    /// once the leader has unreplicated writes.
     fn plan_isolation(&mut self, world: &mut World) {
         if let Some((index, _)) = self.leader(world) {
             let id = world.nodes[index].id;
@@ -397,8 +404,9 @@ impl Faults {
         }
     }
 
-    /// Isolates the chosen leader once it has an entry that no other node has, and an acknowledged
-    /// write that it has not proposed. Both are then lost.
+    /// Carries out a pending isolation once the leader has a log entry that no other node has, and
+    /// has acknowledged a write that it has not yet proposed to Raft. The entry and the write are
+    /// then lost. After the deadline, the leader is isolated regardless.
     fn isolate_leader(&mut self, world: &mut World) {
         let Some((leader_id, until)) = self.pending_isolation else {
             return;

@@ -20,11 +20,12 @@ pub(crate) const CLIENTS: usize = 2;
 /// The longest TTL of a field, which is long enough to span a failover.
 pub(crate) const TTL_MS_MAX: u64 = 3000;
 const FIELDS: usize = 4;
-/// The length of the values of each hash. The second is too long for the compact encoding.
+/// The value length for each of the two hashes. The second is too long for the compact encoding.
 const VALUE_LENS: [usize; 2] = [8, 80];
 
-/// Takes the hash and the twin as keys, and the action, field, value and TTL as arguments. Returns
-/// the value and expiry time of the field and of the twin from before the action.
+/// Applies one action to a hash field and to its twin, the string key that mirrors the field. KEYS
+/// are the hash and the twin; ARGV are the action, field, value and TTL. Returns the value and
+/// expiry time of the field and of the twin from before the action.
 const SCRIPT: &[u8] = b"
 local hash, twin, action, field, value, life = KEYS[1], KEYS[2], unpack(ARGV)
 local function time() return redis.call('HPEXPIRETIME', hash, 'FIELDS', 1, field)[1] end
@@ -55,14 +56,15 @@ const ACTIONS: [&str; 7] = [
     "read",
 ];
 
-/// The observations of these clients.
+/// What the clients that test hash field expiry have observed.
 #[derive(Default)]
 pub(crate) struct Observed {
-    /// Comparisons in which the field had an expiry time.
+    /// Number of times that a field was read and had an expiry time.
     pub expiring: u64,
-    /// Fields that were found gone. No action deletes one, so they had expired.
+    /// Number of fields that disappeared. No action deletes a field, so they must have expired.
     pub expired: u64,
-    /// The twins of the fields that existed when they were last seen.
+    /// The fields that existed when they were last read, each identified by the name of the string
+    /// key that mirrors it.
     present: BTreeSet<String>,
 }
 

@@ -21,10 +21,11 @@ use crate::clients::{Client, REPLY_TIMEOUT, request};
 const READERS: usize = 3;
 const KEYS: usize = 32;
 const INTERVAL: Duration = Duration::from_millis(40);
-/// Shorter than an election, so that the writer finds a new leader soon.
+/// How long the writer waits for a reply before it reconnects. It is shorter than an election, so
+/// that the writer finds a new leader soon.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// The number of the key that was last acknowledged, and its count.
+/// The most recently acknowledged INCR: the number of its key, and the value that it returned.
 type Latest = Rc<Cell<Option<(usize, i64)>>>;
 
 pub(crate) fn start(tasks: &LocalSet, client: impl Fn() -> Client) {
@@ -59,7 +60,8 @@ async fn write(mut client: Client, latest: Latest) {
     }
 }
 
-/// Reads at the node with index `node_index` in the clients' list of nodes.
+/// Repeatedly reads the most recently incremented key at one node, and reports stale values.
+/// `node_index` is that node's position in the clients' list of nodes.
 async fn read(mut client: Client, node_index: usize, latest: Latest) {
     while !client.observed.lock().stop {
         sleep(INTERVAL).await;

@@ -13,21 +13,23 @@ use pontoon_keyspace::Keys;
 use crate::invariants::marks;
 use crate::model::Operation;
 
-/// A pending batch has fewer of these clients' writes than this.
+/// Number of recent writes that `has_unproposed_reply` examines. The primary's pending batch always
+/// has fewer writes than this from the clients in `mixed.rs`.
 const RECENT_WRITES: usize = 32;
 
-/// A write that atomically appends one mark to each of its keys.
+/// A write that atomically appends the same mark, a unique number, to each of its keys.
 pub(crate) struct Write {
     pub keys: Vec<String>,
     pub acknowledged: bool,
-    /// `None` if the write ran after its client had given up, or was undone within the same turn.
+    /// When the primary executed the write. It is `None` if that was not observed, as when the
+    /// write ran after its client had given up, or was undone within the same turn of the node.
     pub execution: Option<Execution>,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct Execution {
     pub epoch: u64,
-    /// The write is in this batch or an earlier one.
+    /// An upper bound on the number of the batch that contains the write.
     pub batch: u64,
     pub at: Instant,
 }
@@ -37,14 +39,14 @@ pub(crate) struct Access {
     pub connection: u64,
     pub key: String,
     pub sent_at: Instant,
-    /// The mark that it wrote, or the newest that it read.
+    /// The mark that the operation wrote, or the newest mark in the value that it read.
     pub mark: Option<u64>,
     pub operation: Operation,
-    /// A read with READONLY, which may be stale.
+    /// Whether this is a read on a READONLY connection, which may return stale data.
     pub readonly: bool,
 }
 
-/// A node after its last turn.
+/// A node's state as observed after its most recent turn in the simulation.
 #[derive(Default, Clone, Copy)]
 pub(crate) struct NodeState {
     pub turns: u64,
@@ -56,34 +58,37 @@ pub(crate) struct NodeState {
 pub(crate) struct Ledger {
     /// The service's `async-lag-ms`, once it has been set.
     pub lag_limit: Option<Duration>,
-    /// Clients that have not stopped yet.
+    /// Number of clients in `mixed.rs` that have not stopped yet.
     pub running: usize,
 
     /// All writes, by their mark.
     pub writes: BTreeMap<u64, Write>,
-    /// Writes that a client waits for and that were not seen to execute yet.
+    /// The marks of the writes that a client is waiting for and whose execution has not been
+    /// observed.
     pub pending: BTreeSet<u64>,
-    /// Writes that were acknowledged to asynchronous connections since the last step.
+    /// The marks of the writes that were acknowledged to asynchronous connections since the
+    /// invariants were last checked.
     pub just_acknowledged: Vec<u64>,
     /// All reads and writes, in the order of their completion.
     pub accesses: Vec<Access>,
-    /// Replies of WAIT, WAITAOF and CLIENT DURABILITY SYNC that followed a write.
+    /// Number of successful replies to WAIT, WAITAOF and CLIENT DURABILITY SYNC after a write.
     pub barriers: u64,
-    /// The last marks of idle connections that a running node closed.
+    /// For each idle connection that a running node closed, the last mark that it wrote or read.
     pub closed: Vec<u64>,
-    /// The last marks of idle connections that stayed open long into a later epoch.
+    /// For each idle connection that stayed open long after a new epoch began, the last mark that
+    /// it wrote or read.
     pub left_open: Vec<u64>,
     /// The value of every key after all clients have stopped.
     pub final_values: BTreeMap<String, Vec<u8>>,
 
     pub nodes: BTreeMap<u64, NodeState>,
-    /// The newest epoch that has had a primary, and that node.
+    /// The newest epoch that has had a primary, and that primary's node ID.
     pub primary: Option<(u64, u64)>,
     /// For each epoch that is over, the time at which its primary was seen to have stepped down.
     pub ended: BTreeMap<u64, Instant>,
     /// Epochs that ended with a successful switchover.
     pub switchovers: BTreeSet<u64>,
-    /// By epoch, the last batch that any node has applied.
+    /// For each epoch, the number of the last batch that any node has applied.
     applied: BTreeMap<u64, u64>,
 }
 
@@ -132,7 +137,8 @@ impl Ledger {
         });
     }
 
-    /// Whether a client has the reply to a write in this primary's pending batch.
+    /// Whether a client has received the reply to a write that this primary has not yet proposed to
+    /// Raft.
     pub(crate) fn has_unproposed_reply(&self, engine: &EngineState) -> bool {
         let pending = leading_epoch(engine).map(|epoch| (epoch, engine.batch()));
         let recent = self.writes.values().rev().take(RECENT_WRITES);

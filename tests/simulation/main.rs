@@ -99,8 +99,8 @@ fn main() -> ExitCode {
 /// Runs one seed in this process, and exits with code 3 if an invariant was violated.
 fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
     if let Ok(filter) = std::env::var("RUST_LOG") {
-        // An `EnvFilter` creates hash maps, which would change the seeds of all later hash maps and
-        // thus the course of the run.
+        // Use `Targets` instead of `EnvFilter`. An `EnvFilter` creates hash maps, which would
+        // change the seeds of all later hash maps and thus the course of the run.
         let targets: Targets = filter.parse().context("RUST_LOG")?;
         let lines = tracing_subscriber::fmt::layer().with_ansi(false);
         tracing_subscriber::registry()

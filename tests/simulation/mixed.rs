@@ -23,16 +23,19 @@ use crate::model::{NEVER, Op, Operation, Reply};
 /// The values of `async-lag-ms`, of which each seed uses one. All are shorter than the lease, whose
 /// expiry would otherwise hide that a node ignores the limit.
 const LAG_LIMITS_MS: [u64; 3] = [20, 50, 100];
-/// Writes after which the clients move to new keys, so that histories stay short.
+/// Number of writes after which the clients move to a new pair of keys, so that histories stay
+/// short.
 const WRITES_PER_KEY_PAIR: usize = 60;
-/// Longer than a failover, so that a connection can outlive its primary.
+/// How long a client waits for a reply. It is longer than a failover, so that a connection can
+/// outlive its primary.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1200);
-/// Turns in a later epoch within which a node must close a connection that saw a lost write. They
-/// take about 1.5 s, which is more than the network's longest delay.
+/// Maximum number of turns that a node may take, once it has applied a later epoch, to close a
+/// connection that saw a lost write. This is about 1.5 s, more than the network's longest delay.
 const CLOSE_TURNS_MAX: u64 = 750;
 
-/// Commands whose reply means that the connection's earlier writes are committed. The first
-/// blocks, which stops the leader from delaying a follower, so half of the seeds leave it out.
+/// Commands whose reply means that the connection's earlier writes are committed. Half of the seeds
+/// leave out the first command: it blocks, which stops the leader from delaying replication to a
+/// follower.
 const BARRIERS: [&str; 5] = [
     "WAIT 2 1",
     "WAIT 1 0",
@@ -44,12 +47,14 @@ const BARRIERS: [&str; 5] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Sync,
-    /// Reads with READONLY.
+    /// A client that only reads, on a READONLY connection.
     Readonly,
     Async,
-    /// Follows the primary, because only direct connections get replies from one that is cut off.
+    /// An asynchronous client that always connects to the current primary. Only direct connections
+    /// get replies from a primary that is cut off from the other nodes.
     AsyncAtPrimary,
-    /// These two stay idle after each request, as a client with a local cache does.
+    /// An asynchronous client that stays idle after each write, as a client with a local cache
+    /// does. `IdleReader` does the same after each read.
     IdleWriter,
     IdleReader,
 }
@@ -241,7 +246,8 @@ impl MixedClient {
         }
     }
 
-    /// Appends a new mark to the keys, and returns it. Several keys make a transaction.
+    /// Appends a new mark (a unique number) to each key, and returns the mark. With several keys,
+    /// the appends run in one transaction.
     async fn append(&mut self, keys: &[String]) -> io::Result<u64> {
         let number = {
             let observed = &mut *self.client.observed.lock();
@@ -280,7 +286,7 @@ impl MixedClient {
         Ok(number)
     }
 
-    /// Returns the new length of each key.
+    /// Appends the mark `number` to each key, and returns the new length of each value.
     async fn send_appends(&mut self, keys: &[String], number: u64) -> io::Result<Vec<i64>> {
         let append = |key: &String| format!("APPEND {key} {}", mark(number));
         let replies = if let [key] = keys {
@@ -303,7 +309,7 @@ impl MixedClient {
         replies[..keys.len()].iter().map(length).collect()
     }
 
-    /// Returns the newest mark in the key.
+    /// Reads a key, records the read, and returns the last mark in the value.
     async fn read(&mut self, key: &str) -> io::Result<Option<u64>> {
         let sent_at = Instant::now();
         let value = match self.call(&format!("GET {key}")).await? {
@@ -412,7 +418,8 @@ impl MixedClient {
     }
 }
 
-/// The subscriber in `messages.rs` must not receive a mark before its write is committed.
+/// Returns the command that publishes the mark `number`. The subscriber in `messages.rs` must not
+/// receive the mark before its write is committed.
 fn publish(number: u64) -> String {
     format!("PUBLISH {CHANNEL} {}", mark(number))
 }

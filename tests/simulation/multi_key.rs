@@ -20,7 +20,7 @@ pub(crate) const STALENESS_LIMIT: Duration = Duration::from_secs(1);
 const TRANSFER: &[u8] =
     b"redis.call('DECRBY', KEYS[1], ARGV[1]) return redis.call('INCRBY', KEYS[2], ARGV[1])";
 
-/// The observations of these clients.
+/// The results that the multi-key clients have received, for the atomicity and staleness checks.
 #[derive(Default)]
 pub(crate) struct MultiKeyHistory {
     /// Sums of all accounts, each with a description of how it was read.
@@ -179,7 +179,8 @@ async fn perform(
 }
 
 impl Client {
-    /// Sends a request and returns its reply, after [`Client::check_reply`].
+    /// Sends a request and returns its reply. [`Client::check_reply`] turns an error reply into
+    /// `Err`.
     pub(crate) async fn call(&mut self, words: &[u8]) -> io::Result<Value> {
         let reply = self.exchange(words).await?;
         self.check_reply(words, reply)

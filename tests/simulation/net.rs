@@ -29,7 +29,7 @@ use crate::trace::Trace;
 
 /// The ID of the host on which the clients run.
 pub(crate) const CLIENTS: u64 = 0;
-/// The most bytes in flight in one direction of a connection.
+/// Maximum number of bytes in flight in one direction of a connection.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -71,7 +71,8 @@ struct Pipe {
     writer_powered_off: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
-    /// Everything written so far, if this pipe may be replayed.
+    /// Everything written to this pipe so far, for `duplicates.rs` to replay. It is `None` if the
+    /// pipe does not carry gRPC requests, or has carried too much data.
     recording: Option<Recording>,
 }
 

@@ -27,7 +27,8 @@ use crate::rows::FileBackend;
 
 /// The size of a log segment, in bytes.
 const SEGMENT_BYTES: u64 = 64 * 1024;
-/// How often a turn yields to the scheduler, which polls up to 61 tasks each time.
+/// Number of times that a host yields to tokio's scheduler in one turn of the simulation. The
+/// scheduler polls up to 61 tasks each time.
 const YIELDS_PER_TURN: usize = 12;
 
 /// The parts of a running node that faults and invariants access.
@@ -82,13 +83,14 @@ pub(crate) struct Node {
     pub witness: bool,
     /// The number of times that the node has been started.
     pub starts: u64,
-    /// The node gets no turns before this time.
+    /// If set, the node is paused: its tasks are not polled before this time.
     pub paused_until: Option<Instant>,
     /// The time at which the node is restarted.
     pub restart_at: Option<Instant>,
     /// Whether the node's disk was lost or corrupted, so that it must be replaced.
     pub is_lost: bool,
-    /// When the node started on a corrupt disk, until it detects the corruption.
+    /// The time at which the node was started on a corrupt disk. It is cleared when the node
+    /// detects the corruption.
     pub corrupt_since: Option<Instant>,
 }
 
@@ -222,7 +224,8 @@ impl Node {
         self.starts += 1;
         self.disk.start();
         self.net.host_up(self.id);
-        // Objects leaked by a crashed incarnation may still hold the lock on this file.
+        // Remove the log's lock file, because objects that leaked in the node's previous simulated
+        // crash may still hold the lock.
         let _ = std::fs::remove_file(self.dir.join("log/lock"));
 
         let runtime = tokio::runtime::Builder::new_current_thread()

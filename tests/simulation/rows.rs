@@ -1,5 +1,5 @@
-//! A deterministic replacement for RocksDB. Each store directory has one file of rows, which is
-//! rewritten on every flush.
+//! A deterministic replacement for RocksDB. Each store directory has one file with all key-value
+//! pairs (rows), which is rewritten on every flush.
 //!
 //! It keeps the guarantees that the store relies on: a write buffer and its position are stored
 //! atomically and are durable when `write` returns, and corruption is detected.
@@ -15,7 +15,7 @@ use pontoon_common::write_batch::RowOp;
 use pontoon_store::backend::{Backend, Directory, OnRow};
 use pontoon_store::{Error, Position, WriteBuffer};
 
-/// The name of the file of rows in each directory.
+/// The name of the file that holds all key-value pairs of a store directory.
 pub(crate) const FILE: &str = "rows";
 
 /// The store backend of simulated nodes.

@@ -7,7 +7,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// The trace of a world. Clones share it.
+/// The event trace of one simulation run. Clones share the same trace.
 #[derive(Clone)]
 pub(crate) struct Trace(Arc<Mutex<Inner>>);
 
@@ -19,7 +19,7 @@ struct Inner {
 }
 
 impl Trace {
-    /// An empty trace; `print` shows every event.
+    /// Creates an empty trace. If `print` is true, events are also printed as they are recorded.
     pub(crate) fn new(print: bool) -> Trace {
         Trace(Arc::new(Mutex::new(Inner {
             hash: Xxh3Default::new(),

@@ -110,7 +110,8 @@ impl World {
         self.collect_coverage(&faults);
     }
 
-    /// Adds the counters that the clients, the network, the disks and `faults` keep themselves.
+    /// Copies the event counts of the clients, the network, the disks and `faults` into
+    /// `self.coverage`.
     fn collect_coverage(&mut self, faults: &Faults) {
         let observed = self.clients.observed.lock();
         self.coverage.acknowledged = observed.acknowledged;

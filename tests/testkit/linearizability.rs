@@ -27,12 +27,13 @@ pub enum Verdict {
     Undecided,
 }
 
-/// The point at which the longest valid partial order could not be extended.
+/// Describes where the search failed: at the end of the longest valid ordering of operations that
+/// it found.
 #[derive(Debug)]
 pub struct Violation {
-    /// The number of completed operations in that order.
+    /// The number of completed operations in the longest valid ordering.
     pub explained: usize,
-    /// The key's value at the end of that order.
+    /// The key's value after the longest valid ordering.
     pub held: Value,
     /// The operation that could not be placed, those concurrent with it, and later operations that
     /// must observe the value.
@@ -76,8 +77,8 @@ fn observed_values(history: &[Operation]) -> Option<HashSet<&[u8]>> {
         }
     }
 
-    // An exchange with an unknown outcome took effect if its new value was observed, and then it
-    // observed its old value.
+    // If the new value of a compare-and-swap with an unknown outcome was observed, the swap took
+    // effect, so its expected old value counts as observed too. Repeat until nothing is added.
     loop {
         let before = observed.len();
         for operation in history {
@@ -93,7 +94,7 @@ fn observed_values(history: &[Operation]) -> Option<HashSet<&[u8]>> {
     }
 }
 
-/// A set of operations.
+/// A set of operation indexes.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct BitSet(Box<[u64]>);
 
@@ -133,7 +134,8 @@ impl Interner {
     }
 }
 
-/// For each value, the number of reads and exchanges that observe it and are not yet ordered.
+/// For each value, the number of reads and compare-and-swaps that observe it and are not yet
+/// ordered.
 ///
 /// This is only tracked if all written values are distinct and there are no increments or appends.
 /// An overwritten value then never returns, so it must not be overwritten while it is needed.
@@ -149,7 +151,7 @@ impl Needs {
                 (Op::Get, Some(Reply::Read(value))) => (Some(value), None),
                 (Op::Get, _) => (None, None),
                 (Op::Set(to), _) => (None, Some(to)),
-                // An exchange with an unknown outcome is in `ops` only if it must have taken
+                // A compare-and-swap with an unknown outcome is in `ops` only if it must have taken
                 // effect.
                 (Op::Exchange { from, to }, _) => (Some(from), Some(to)),
             };
@@ -272,7 +274,8 @@ impl<'a> Search<'a> {
         self.prev[n] = at;
     }
 
-    /// Takes an operation out of the list. [`Search::restore`] must follow in reverse order.
+    /// Removes an operation's call and return from the list of unordered events. Backtracking must
+    /// undo these removals with [`Search::restore`], in reverse order.
     fn lift(&mut self, op: usize) {
         self.unlink(self.call_at[op]);
         if let Some(end) = self.end_at[op] {
@@ -297,13 +300,15 @@ impl<'a> Search<'a> {
     fn is_safe_choice(&self, op: usize, before: u32, after: u32) -> bool {
         match (&self.ops[op].op, &self.needs) {
             (Op::Get, _) => before == after,
-            // Neither `before` nor this value is needed, so the next operation is also a write.
+            // If no remaining operation observes the old or the new value, the next operation must
+            // be another write, so ordering this one first changes no reply.
             (Op::Set(to), Some(needs)) => needs.count(&Some(to.clone())) == 0,
             _ => false,
         }
     }
 
-    /// The event to try first in `state`: a safe choice if there is one, or else the earliest.
+    /// Returns the index of the event to try first in `state`: a call that passes `is_safe_choice`
+    /// if there is one, and otherwise the earliest unordered event.
     fn first_candidate(&mut self, state: u32) -> usize {
         let mut at = self.next[self.head()];
         while at != self.head() && self.events[at].call {

@@ -179,7 +179,8 @@ pub fn check_stream(stream: &Stream) -> Vec<String> {
         violations.push(format!("{item} was never added"));
     }
 
-    // Walking backwards: no later entry may have been acknowledged before this one was sent.
+    // Walk from the highest ID to the lowest. No entry may have been acknowledged before an entry
+    // with a lower ID was sent.
     entries.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
     let mut earliest: Option<(u64, &str)> = None;
     for (_, added) in entries {
@@ -211,8 +212,8 @@ pub fn check_visibility(probe: &VisibilityProbe, bound: u64) -> Option<String> {
     })
 }
 
-/// The key's value after a write, if it can be derived. After an append, it is the prefix of
-/// `longest`, the longest value that was read, whose length the reply gives.
+/// Returns the key's value after a write, if it can be derived. An append replies with the new
+/// length, so the value is the prefix of that length of `longest`, the longest value that was read.
 fn value_after(operation: &Operation, longest: &[u8]) -> Option<Vec<u8>> {
     let number = match &operation.reply {
         Some(Reply::Number(number)) => Some(*number),

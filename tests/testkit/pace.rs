@@ -1,16 +1,18 @@
-//! Paces the faults of a combined-fault run, so that each kind reaches its quota.
+//! Paces the faults of a chaos run with combined faults, so that each kind of fault reaches its
+//! quota, the minimum number of injections.
 //!
 //! A kind that is behind schedule, as on a busy machine, pauses less between injections.
 
 use std::time::Duration;
 
-/// The quota for each kind of fault, per minute.
+/// Minimum number of injections of each kind of fault per minute.
 const FAULTS_PER_MINUTE: usize = 2;
 /// A run that is shorter than this needs only one fault of each kind.
 const SHORT_RUN_MINUTES: usize = 5;
-/// The schedule assumes minutes of this many seconds, so that the quota is met before the end.
+/// Number of seconds in which one minute's faults are due. It is less than 60, so that the quota is
+/// met before the run ends.
 const MINUTE_S: usize = 48;
-/// The factor by which pauses are shortened for a kind that is behind schedule.
+/// Pauses are divided by this factor for a kind of fault that is behind schedule.
 const CATCH_UP_FACTOR: u64 = 4;
 
 /// The number of faults of each kind that a run of this length must inject.

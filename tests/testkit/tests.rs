@@ -124,14 +124,14 @@ fn known_violations() {
     assert_violation("set 1-2 x, set 3-4 y, get 5-6 x");
     // A value disappears after it was read.
     assert_violation("set 1-9 x, get 2-3 x, get 4-5 -");
-    // Two readers that saw two orders.
+    // Two reads disagree about which of two concurrent writes came last.
     assert_violation("set 1-9 x, set 1-9 y, get 10-11 x, get 12-13 y");
     // A lost increment, and one that counted twice.
     assert_violation("add 1-2 1, add 3-4 1");
     assert_violation("add 1-2 1, add 3-4 3");
     // A lost append.
     assert_violation("append 1-2 ab:2, append 3-4 c:1");
-    // Two exchanges of the same value.
+    // Two compare-and-swaps both replace the same old value.
     assert_violation("set 1-2 a, swap 3-9 a>x, swap 4-8 a>y");
     // A value that nobody wrote.
     assert_violation("set 1-2 x, get 3-4 z");
@@ -150,7 +150,7 @@ fn unknown_outcomes_take_effect_late_or_never() {
     assert_violation("get 1-2 x, set 3-? x");
     assert_violation("add 1-? 0, add 2-3 1, get 4-5 2, add 6-7 4");
     assert_violation("set 1-? x, get 2-3 x, set 4-5 y, get 6-7 x");
-    // An exchange takes effect only if the key holds the expected value.
+    // A compare-and-swap takes effect only if the key holds the expected value.
     assert_violation("swap 1-? a>b, set 2-3 c, get 4-5 b");
     // A read without a reply constrains nothing.
     let mut ops = history("set 1-2 x, get 3-4 x");
@@ -202,7 +202,7 @@ fn generate_with_final_value(
                     0..4 => Op::Get,
                     _ if kind == 0 => Op::Add(rng.random_range(-1_000_000..1_000_000)),
                     _ if kind == 1 => Op::Append(fresh),
-                    // A list's element ends in a space.
+                    // The model requires each list element to end in a space.
                     _ if kind == 2 => Op::Push([&fresh[..], b" "].concat()),
                     4..7 => Op::Set(fresh),
                     _ => Op::Exchange {
@@ -262,8 +262,9 @@ fn generate_with_final_value(
     (ops, state)
 }
 
-/// The seed is fixed by default, because the search is exponential in the worst case and one
-/// history in thousands would time out. `PONTOON_SEED=random` chooses a random seed.
+/// Returns the seed for generated histories. It is fixed by default, because the search is
+/// exponential in the worst case and one history in thousands would time out. `PONTOON_SEED=random`
+/// chooses a random seed.
 fn seed() -> u64 {
     let seed = match std::env::var("PONTOON_SEED").as_deref() {
         Err(_) => 1,
@@ -562,7 +563,7 @@ fn a_standbys_value_may_be_as_old_as_the_bound() {
     assert!(violations("", 121).contains("nothing, which was overwritten"));
     assert_eq!(violations("b", 160), "");
     assert!(violations("b", 161).contains("was overwritten"));
-    // Either may be the final value, because the outcome of writing `d` is unknown.
+    // Either `c` or `d` may be the final value, because the outcome of writing `d` is unknown.
     assert_eq!(violations("c", 9999), "");
     assert_eq!(violations("d", 9999), "");
     // A value that was not yet written, and one that never was.
@@ -614,7 +615,8 @@ fn staleness_is_checked_for_counters_strings_and_lists() {
 
 #[test]
 fn a_slow_fault_reaches_its_quota() {
-    // Without catching up, faults of 20 s and pauses of 14 s would give only 18 in ten minutes.
+    // Without shortened pauses, a fault that takes 20 s and pauses for 14 s would be injected only
+    // 18 times in ten minutes.
     let mut now = Duration::ZERO;
     let mut injected = 0;
     while now <= Duration::from_secs(580) {

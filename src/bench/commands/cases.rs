@@ -48,7 +48,8 @@ impl Case {
         Ok(requests)
     }
 
-    /// The arguments of one call. `dump` is the value's DUMP payload.
+    /// Returns the arguments of call number `call`, with the placeholders filled in. `dump` is the
+    /// DUMP payload of the value under test.
     pub(super) fn arguments(&self, call: usize, elements: usize, dump: &[u8]) -> Vec<Vec<u8>> {
         let number = (2 * call + 1) * elements / (2 * self.calls);
         let line = self

@@ -1,4 +1,4 @@
-//! The large values on which the commands run, as the requests that build them.
+//! Generates the requests that build the large values on which the commands are measured.
 
 use std::ops::Range;
 
@@ -6,22 +6,23 @@ use anyhow::bail;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::{SeedableRng, rngs::StdRng};
 
-/// The elements that one request adds.
+/// Maximum number of elements that one request adds to a collection.
 const REQUEST_ELEMENTS: usize = 1000;
-/// The bytes of a large string for each element of a collection.
+/// The length of the large string, in bytes, is `--elements` times this factor.
 const STRING_BYTES_PER_ELEMENT: usize = 100;
 
-/// The name of an element. Names sort like their numbers.
+/// Returns the name of the element with this number. Names sort in the order of their numbers.
 pub(super) fn member(number: usize) -> String {
     format!("member:{number:013}")
 }
 
-/// Text that does not compress well.
+/// Generates `len` bytes of random text, which does not compress well.
 pub(super) fn text(seed: usize, len: usize) -> String {
     Alphanumeric.sample_string(&mut StdRng::seed_from_u64(seed as u64), len)
 }
 
-/// The requests that give `key` a value with these elements. Spaces separate their arguments.
+/// Returns the requests that build the fixture `name` at `key`, with the elements numbered in
+/// `elements`. Each request is a line of space-separated arguments.
 pub(super) fn requests(
     name: &str,
     key: &str,

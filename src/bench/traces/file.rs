@@ -12,14 +12,15 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail, ensure};
 use flate2::read::MultiGzDecoder;
 
-/// The bytes from which the format is detected.
+/// Number of bytes at the start of a trace that are examined to detect its format.
 const HEAD_LEN: u64 = 4096;
 const LINE_LEN_MAX: u64 = 64 * 1024;
 
 const GZIP: &[u8] = b"\x1f\x8b\x08";
 const XZ: &[u8] = b"\xfd7zXZ\0";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-/// The offsets and signatures of files that would otherwise pass for binary keys.
+/// Unsupported file types that would otherwise be mistaken for a binary trace. Each entry has the
+/// offset of the magic number, the magic number, and advice for the error message.
 const UNSUPPORTED: [(usize, &[u8], &str); 8] = [
     (0, b"\x28\xb5\x2f\xfd", "zstd data; decompress it"),
     (0, b"BZh", "bzip2 data; decompress it"),

@@ -21,7 +21,8 @@ use crate::workload::{TTL_SECONDS, key};
 
 const BATCH_LEN_MAX: u64 = 64;
 const VALUE_LEN_MIN: u64 = 224;
-/// Batches that one run may repeat, after unplanned elections on a busy machine.
+/// Maximum number of retries of failed batches in one run. A batch can fail when a busy machine
+/// causes an unplanned election.
 const RETRIES_MAX: u32 = 5;
 /// How many times the calibration fills the cache.
 const CALIBRATION_TURNOVERS: u32 = 4;
@@ -39,13 +40,14 @@ impl Sizes {
     pub(super) fn for_capacity(capacity: u64) -> Sizes {
         Sizes {
             capacity,
-            // An empty node counts 512 KiB, and half of `maxmemory` must still hold some keys.
+            // An empty node already counts 512 KiB toward `maxmemory`. Make the values total about
+            // 1 MiB or more, so that the run with half the memory still has room for keys.
             value_len: VALUE_LEN_MIN.max(MIB / capacity),
             batch_len: (capacity / 50).clamp(1, BATCH_LEN_MAX) as usize,
         }
     }
 
-    /// Roughly the memory of one key in either server.
+    /// Returns the approximate memory use of one key and its value, in Pontoon or Valkey.
     pub(super) fn bytes_per_key(self) -> u64 {
         self.value_len + 64
     }
@@ -74,7 +76,7 @@ pub(super) struct Estimate {
 }
 
 impl Estimate {
-    /// The growth of the counters since `earlier`.
+    /// Reads the counters from INFO, and returns how much they have grown since `earlier`.
     async fn since(earlier: Estimate, client: &mut Client) -> anyhow::Result<Estimate> {
         let mut read = async |field| client.info_number(field).await.map(|count| count as f64);
         Ok(Estimate {
@@ -85,12 +87,13 @@ impl Estimate {
     }
 }
 
-/// The result of one cache.
+/// The result of replaying a trace against one cache.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub side: Side,
     pub batches: Vec<Batch>,
-    /// The counters' growth over the second half of the trace. Only set for `Side::Pontoon`.
+    /// The growth of the hit ratio estimator's counters over the second half of the trace. Only set
+    /// for `Side::Pontoon`.
     pub estimate: Estimate,
     pub seconds: f64,
     pub retries: u32,
@@ -106,8 +109,8 @@ pub(super) struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Replays the trace against one cache. The failover and the estimate start at the middle
-    /// batch.
+    /// Replays the trace against one cache. Halfway through, `Side::Failover` kills its primary and
+    /// `Side::Pontoon` starts measuring its hit ratio estimates.
     pub(super) async fn run(
         &self,
         cache: &mut Cache,
@@ -218,7 +221,8 @@ impl Session {
         }
     }
 
-    /// Usually takes two round trips: the first use of each key, then the SETs and the repeats.
+    /// Replays one batch of requests. This usually takes two round trips: one with the first GET of
+    /// each key, and one with the SETs for the misses and the GETs of repeated keys.
     async fn send(&mut self, keys: &[u32]) -> anyhow::Result<Batch> {
         let (mut gets, mut repeats) = split_repeats(keys);
         let mut sets = Vec::new();
@@ -230,7 +234,7 @@ impl Session {
 
         while !(gets.is_empty() && sets.is_empty()) {
             let (missed, held) = self.exchange(&sets, &gets).await?;
-            // A key that was evicted before its repeats misses only once.
+            // If several GETs of the same key missed in this pipeline, count only one miss.
             sets = split_repeats(&missed).0;
             gets = std::mem::take(&mut repeats);
             batch.misses += sets.len() as u32;

@@ -1,9 +1,10 @@
 //! Turns the replays of one trace into figures. Runs are compared within their repetition.
 //!
 //! - Misses count over the whole trace, including the first use of each key.
-//! - An estimate is compared with the real run over the second half, when the caches are warm.
-//! - The loss after a failover counts until the cache without one has inserted as many keys as it
-//!   holds. A longer window would hide the loss in a long trace.
+//! - An estimated hit ratio is compared with the measured one over the second half of the trace,
+//!   when the caches are warm.
+//! - The loss of hit ratio after a failover is measured until the cache that had no failover has
+//!   inserted as many keys as it holds. A longer window would hide the loss in a long trace.
 
 use serde_json::{Value, json};
 
@@ -17,7 +18,8 @@ use crate::stats::{Spread, rate, rounded};
 /// By how much the numbers of keys in the compared caches may differ.
 const HELD_TOLERANCE_PERCENT: f64 = 2.0;
 const MISS_RATIO_TARGET: f64 = 0.95;
-/// The target for errors and losses of the hit ratio, in percentage points.
+/// Maximum acceptable error of a hit ratio estimate, and maximum acceptable loss of hit ratio after
+/// a failover, in percentage points.
 const POINTS_TARGET: f64 = 3.0;
 
 pub(super) struct Report<'a> {
@@ -29,7 +31,7 @@ pub(super) struct Report<'a> {
     pub outcomes: Vec<Outcome>,
 }
 
-/// A result that has a target.
+/// A reported metric and the limit that it should not exceed.
 struct Figure {
     field: &'static str,
     title: String,
@@ -57,7 +59,8 @@ impl Outcome {
         100.0 - miss_percent(self.second_half())
     }
 
-    /// The mean number of keys since the first eviction, or the final number without one.
+    /// Returns the mean number of keys in the cache since the first eviction, or the final number
+    /// of keys if nothing was evicted.
     fn keys_held(&self) -> f64 {
         let mut inserted = 0;
         let first_eviction = self.batches.iter().position(|batch| {
@@ -81,7 +84,8 @@ impl Estimate {
     }
 }
 
-/// The points of hit ratio that a failover cost, within one turnover of the cache.
+/// Returns the hit ratio that a failover cost, in percentage points. The runs `with` and `without`
+/// a failover are compared until the latter has inserted `capacity` keys.
 fn failover_loss(without: &[Batch], with: &[Batch], capacity: u64) -> f64 {
     let mut inserted = 0;
     let last = without.iter().position(|batch| {
@@ -256,7 +260,7 @@ impl Report<'_> {
 mod tests {
     use super::*;
 
-    /// Batches of 1,000 requests to a cache that is not yet full after the first.
+    /// Builds a result with four batches of 1,000 requests. Eviction starts in the second batch.
     fn outcome(side: Side, misses: [u32; 4]) -> Outcome {
         let mut batches = misses.map(|misses| Batch {
             requests: 1000,

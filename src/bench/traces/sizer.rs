@@ -1,7 +1,8 @@
 //! Adjusts a server's `maxmemory` until it holds a given number of keys.
 //!
 //! Valkey is adjusted throughout its run, because its buffers count toward `maxmemory` and change
-//! with the load. Pontoon is calibrated beforehand, because its estimates refer to a fixed size.
+//! with the load. Pontoon is calibrated beforehand, because its hit ratio estimates assume a fixed
+//! `maxmemory`.
 
 use super::replay::{Batch, Sizes};
 use crate::client::Client;
@@ -14,7 +15,8 @@ pub(super) struct Sizer {
     sizes: Sizes,
     /// `None` until the cache first holds enough keys.
     pub maxmemory: Option<u64>,
-    /// Totals since the last adjustment.
+    /// Number of batches since the last adjustment. The next two fields are sums over these
+    /// batches.
     batches: i64,
     inserted: u64,
     missing_keys: i64,
@@ -50,8 +52,8 @@ impl Sizer {
         Ok(())
     }
 
-    /// The bytes to add: half of those that seem to be missing, so that the size does not
-    /// oscillate.
+    /// Records `batch` and returns the number of bytes to add to `maxmemory`, or 0 if no adjustment
+    /// is due. Only half of the estimated error is corrected, so that the size does not oscillate.
     fn correction(&mut self, batch: Batch) -> i64 {
         self.batches += 1;
         self.inserted += u64::from(batch.misses);

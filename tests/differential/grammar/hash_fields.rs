@@ -44,7 +44,8 @@ pub(super) const ADDITIONS: &[Addition] = &[
             "SCAN 0 NOVALUES",
         ],
     },
-    // Redis refuses most of these forms, and accepts options after the fields.
+    // These forms are compared with Valkey only. Redis refuses most of them, and unlike Valkey
+    // accepts options after the fields.
     Addition {
         peers: VALKEY,
         family_key: "d",

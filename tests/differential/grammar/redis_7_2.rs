@@ -1,8 +1,9 @@
 //! Request shapes for the commands of Redis 7.2.
 
-/// The shapes by family, each with the key that the family uses half of the time. Most commands
-/// thus find the right type, but some do not. Lexicographic ranges use only the key `lex`, whose
-/// scores are all equal, because their result is otherwise undefined.
+/// The request patterns, grouped into families of related commands. Each family has a key that its
+/// commands use at least half of the time, so most commands find a value of the right type, but
+/// some do not. Lexicographic ranges use only the key `lex`, whose scores are all equal, because
+/// their result is otherwise undefined.
 pub(super) const FAMILIES: &[(&str, &[&str])] = &[
     // Strings.
     (

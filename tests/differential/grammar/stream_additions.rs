@@ -1,11 +1,12 @@
-//! Request shapes for the additions to streams, bitmaps, sorted sets and geo.
+//! Request patterns for the stream, bitmap, sorted set and geo features added after Redis 7.2.
 //!
 //! Invariant: no reply depends on timing. Minimum idle times are 0 or longer than any run.
 
 use super::{Addition, BOTH, REDIS, VALKEY};
 
 pub(super) const ADDITIONS: &[Addition] = &[
-    // Redis differs if a stream's last entry was deleted.
+    // XREAD with the ID `+` is compared with Valkey only, because Redis replies differently if a
+    // stream's last entry was deleted.
     Addition {
         peers: VALKEY,
         family_key: "g",

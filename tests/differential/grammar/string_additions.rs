@@ -1,8 +1,9 @@
-//! Request shapes for the additions to strings, connections and the server.
+//! Request patterns for the string, connection and server features added after Redis 7.2.
 
 use super::{Addition, BOTH, REDIS, VALKEY};
 
-/// `d0698444ed39c832` is the digest of `10`. No shape of CLIENT KILL matches a client.
+/// In these patterns, `d0698444ed39c832` is what DIGEST returns for the value `10`. The CLIENT KILL
+/// patterns deliberately match no client.
 pub(super) const ADDITIONS: &[Addition] = &[
     Addition {
         peers: BOTH,
@@ -18,7 +19,8 @@ pub(super) const ADDITIONS: &[Addition] = &[
             "COMMAND GETKEYSANDFLAGS MSETEX (0|1|2|3) k v k v [NX]",
         ],
     },
-    // Redis lacks these, or words their errors differently, or accepts a second condition.
+    // These forms are compared with Valkey only. Redis lacks them, words their errors differently,
+    // or accepts a second condition in SET.
     Addition {
         peers: VALKEY,
         family_key: "a",

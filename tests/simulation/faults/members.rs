@@ -105,7 +105,8 @@ impl Faults {
             return;
         }
 
-        // Another member may be leaving too, which would leave a single voter.
+        // Another member may be leaving too, which would leave a single voter. Stop skewing clocks,
+        // because a single voter has no other clock to compare its own with.
         if voters(&handles).len() < 3 || !self.is_membership_stable() {
             self.may_have_single_voter = true;
             world.reset_clocks();

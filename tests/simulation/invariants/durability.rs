@@ -1,5 +1,5 @@
-//! Limits on the loss of asynchronous writes. A write is lost if its mark is not in its key at the
-//! end.
+//! Limits on the loss of asynchronous writes. Each write appends a unique number, its mark, to a
+//! key. The write is lost if the key's final value lacks that mark.
 //!
 //! - `durable`: nothing is lost that a synchronous client, a subscriber or WAIT has confirmed.
 //! - `suffix`: an epoch loses only its last writes, in whole transactions and log entries.
@@ -19,7 +19,7 @@ use crate::coverage::Coverage;
 use crate::ledger::{Access, Ledger};
 use crate::model::{NEVER, Op, Operation, Reply};
 
-/// The most violations that each check reports, because one fault usually affects many writes.
+/// Maximum number of violations that each check reports. One fault usually affects many writes.
 const FINDINGS_MAX: usize = 3;
 
 struct Losses<'a> {
@@ -149,7 +149,9 @@ impl Losses<'_> {
         findings
     }
 
-    /// Whether an access that was sent after a lost write cannot have run in that write's epoch.
+    /// Whether `access` must have run after the write with the mark `lost` was undone. That is so
+    /// if the access was sent after that write's epoch ended, read the write's key without seeing
+    /// the write, or is itself a write that survived.
     fn follows_undo(&self, access: &Access, lost: u64) -> bool {
         let write = &self.ledger.writes[&lost];
         let epoch = write.execution.map(|execution| execution.epoch);
@@ -184,8 +186,8 @@ impl Losses<'_> {
         for access in accesses.filter(|access| self.lost_mark(access).is_none()) {
             let mut operation = access.operation.clone();
             if access.readonly {
-                // A READONLY read may return any earlier state. `staleness.rs` checks its
-                // staleness.
+                // A READONLY read may return any earlier state, so treat it as if it was sent at
+                // time 0. `staleness.rs` checks how stale such reads are.
                 operation.call = 0;
             }
             let history = histories.entry(access.key.clone()).or_default();

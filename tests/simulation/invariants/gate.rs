@@ -11,19 +11,22 @@ use openraft::rt::WatchReceiver as _;
 use super::RunningNode;
 use crate::node::Node;
 
-/// How many entries are reread when the end of a log was replaced.
+/// Number of entries that are read again when the end of a node's log was truncated or overwritten.
 const REREAD_ENTRIES: u64 = 64;
-/// An uncommitted entry this far behind the commit index was overwritten, and is no longer tracked.
+/// An uncommitted entry that is more than this many entries behind the commit index must have been
+/// overwritten, so it is no longer tracked.
 const TRACKED_ENTRIES: u64 = 500;
 
 /// The voter sets of a membership: one, or two during a joint consensus.
 type Voters = Vec<BTreeSet<u64>>;
 
-/// The marks that are committed, and those in log entries that may still commit.
+/// Tracks which writes are committed and which are in log entries that may still commit. A write is
+/// identified by its mark, the unique number in its value.
 #[derive(Default)]
 pub(super) struct Gate {
     pub committed: BTreeSet<u64>,
-    /// The marks that a client was entitled to take as committed, each with the first reason.
+    /// The marks that a client may assume to be committed, each with a description of the first
+    /// reply or message that implied it.
     pub confirmed: BTreeMap<u64, &'static str>,
     /// The marks of every entry that was ever in a log, by its index and term.
     pub entries: BTreeMap<(u64, u64), Vec<u64>>,
@@ -36,7 +39,7 @@ pub(super) struct Gate {
     voters: [BTreeSet<Voters>; 2],
 }
 
-/// Formats a mark for embedding in a value.
+/// Formats a mark, the unique number that identifies a write, for embedding in the written value.
 pub(crate) fn mark(number: u64) -> String {
     format!("<{number}>")
 }

@@ -9,7 +9,8 @@ use crate::model::Operation;
 
 pub(super) fn check(histories: &BTreeMap<String, Vec<Operation>>, violations: &mut Vec<String>) {
     for (key, history) in histories {
-        // Simulated time does not advance here, so only the cache size limits the search.
+        // The deadline never passes, because simulated time does not advance here. Only the size of
+        // the checker's state cache limits the search.
         match linearizability::check(history, Instant::now() + Duration::from_secs(60)) {
             Verdict::Linearizable => {}
             Verdict::Undecided => {

@@ -15,8 +15,8 @@ const TAIL_LEN: u64 = 40;
 #[derive(Default)]
 pub(super) struct Matching {
     checksums: BTreeMap<(u64, u64), u64>,
-    /// The last index and term of each log, by node and incarnation, so that entries lost in a
-    /// power cut do not count as a truncation.
+    /// The last index and term of each log, by node ID and number of starts. Each start is tracked
+    /// separately, so that entries lost in a power cut do not count as a truncation.
     last: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
@@ -74,7 +74,8 @@ impl Matching {
             for (b, other) in &tails[i + 1..] {
                 let same = |(index, term): (&u64, &u64)| other.get(index).map(|t| t == term);
                 let matches: Vec<_> = one.iter().filter_map(same).collect();
-                // A match must not follow a mismatch.
+                // If the two logs agree on the term at an index, they must agree at all earlier
+                // indexes.
                 if matches.windows(2).any(|pair| !pair[0] && pair[1]) {
                     violations.push(format!(
                         "log matching: nodes {a} and {b} agree at an entry and differ before it"
