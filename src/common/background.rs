@@ -15,25 +15,29 @@ use tokio::task::JoinError;
 /// The nice value of threads whose work is not urgent.
 pub const NICENESS: i32 = 10;
 
-/// The limits on a turn, which is how long background work runs between two yields.
+/// Minimum and maximum length of a turn, which is the time that background work runs before it
+/// yields the CPU again.
 const TURN_MIN: Duration = Duration::from_micros(150);
 const TURN_MAX: Duration = Duration::from_millis(10);
-/// Within those limits, a turn lasts as long as the preceding yield divided by this.
+/// A turn lasts as long as the preceding yield divided by this ratio, clamped to `TURN_MIN` and
+/// `TURN_MAX`.
 const YIELD_RATIO: u32 = 4;
-/// Calls of [`step`] between two readings of the clock.
+/// Number of calls of [`step`] between two readings of the clock.
 const STEPS_PER_CLOCK_READ: u32 = 32;
 
 /// Permanently lowers the priority of this thread, and of the threads that it starts later.
 pub fn lower_priority(niceness: i32) {
-    // A failure only costs clients some latency.
+    // Ignore a failure: the thread keeps its priority, which only costs clients some latency.
     let _ = rustix::process::nice(niceness);
 }
 
-/// Marks a small step, such as one row, of long work that is not urgent.
+/// Yields the CPU periodically. Long background work calls this after each small step, such as one
+/// row.
 ///
-/// A low priority only reduces a thread's share of the CPU. Once it runs, it keeps the core for a
-/// time slice of several milliseconds (Linux's `sched-eevdf.rst`). A write wakes ten threads in
-/// sequence, and each of them could have to wait that long.
+/// A low priority is not enough, because it only reduces a thread's share of the CPU. Once the
+/// thread runs, it keeps the core for a time slice of several milliseconds (Linux's
+/// `sched-eevdf.rst`). A client's write wakes ten threads in sequence, and each of them could have
+/// to wait that long.
 pub fn step() {
     thread_local!(static COUNT: Cell<u32> = const { Cell::new(0) });
     let count = COUNT.get().wrapping_add(1);
@@ -43,7 +47,8 @@ pub fn step() {
     }
 }
 
-/// Like [`step`], for a step of tens of microseconds or more.
+/// Yields the CPU if this thread has run long enough since its last yield. Unlike [`step`], it
+/// reads the clock at every call, so use it for steps of tens of microseconds or more.
 pub fn maybe_yield() {
     thread_local!(static TURN_END: Cell<Instant> = Cell::new(Instant::now() + TURN_MIN));
     let yielded = Instant::now();
@@ -58,8 +63,9 @@ pub fn maybe_yield() {
     }
 }
 
-/// How long to run after a yield that lasted for `waited`. A CPU-bound neighbor takes whole time
-/// slices at every yield, so fixed turns would leave the store 2% of a core.
+/// Returns how long to run after a yield that lasted for `waited`. A competing CPU-bound thread
+/// takes whole time slices at every yield, so a fixed run time would leave the store's background
+/// work only 2% of a core.
 fn turn_after(waited: Duration) -> Duration {
     (waited / YIELD_RATIO).clamp(TURN_MIN, TURN_MAX)
 }

@@ -21,7 +21,7 @@ pub trait Source: Send + Sync + 'static {
 pub struct Clock(Arc<dyn Source>);
 
 impl Clock {
-    /// The machine's clocks.
+    /// Returns a clock that reads the operating system's boot time and wall time.
     pub fn system() -> Self {
         Self(Arc::new(System))
     }
@@ -73,7 +73,7 @@ impl Source for System {
     }
 
     fn wall_us(&self) -> u64 {
-        // A time before 1970 means that the clock was never set, so 0 is no worse.
+        // A time before 1970 means that the clock was never set. Return 0, which is no more wrong.
         SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |d| d.as_micros() as u64)
@@ -95,7 +95,7 @@ impl Manual {
         })
     }
 
-    /// Moves both clocks forward.
+    /// Advances both the boot time and the wall time by `ms` milliseconds.
     pub fn advance(&self, ms: u64) {
         self.boot.fetch_add(ms, Ordering::SeqCst);
         self.wall.fetch_add(ms, Ordering::SeqCst);

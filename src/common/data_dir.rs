@@ -12,12 +12,13 @@ use super::fs;
 
 /// The file that names the cluster.
 pub const CLUSTER: &str = "cluster";
-/// Present until the first start of a node that is known never to have been a member.
+/// The marker file of a node that is known never to have been a cluster member. The node removes it
+/// at its first start.
 pub const NEW: &str = "new";
-/// Present once the node has found its data corrupt. Only an operator removes it.
+/// The marker file that a node creates when it finds its data corrupt. Only an operator removes it.
 pub const CORRUPT_MARKER: &str = "damaged";
 
-/// Checks that the directory belongs to `cluster`, and marks it so if it belongs to none yet.
+/// Checks that the directory belongs to `cluster`. An unclaimed directory is assigned to `cluster`.
 ///
 /// # Errors
 /// When it belongs to another cluster, or cannot be read or written.
@@ -29,7 +30,7 @@ pub fn claim(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Whether the directory belongs to `cluster` rather than to none.
+/// Returns true if the directory belongs to `cluster`, and false if no cluster has claimed it.
 ///
 /// # Errors
 /// When it belongs to another cluster, or cannot be read.
@@ -59,7 +60,8 @@ pub fn mark(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
 /// # Errors
 /// When it cannot be created.
 pub fn make_folder(data_dir: &Path) -> std::io::Result<()> {
-    // An unclaimed directory may have been created by a process that did not sync it.
+    // Skip the syncs only if a cluster has claimed the directory. An unclaimed one may have been
+    // created by a process that did not sync it.
     if data_dir.join(CLUSTER).exists() {
         return Ok(());
     }
@@ -71,7 +73,8 @@ pub fn make_folder(data_dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Creates the directory of a new node, whose first start need not check for a lost disk.
+/// Creates the directory of a new node with the [`NEW`] marker, so that the node's first start does
+/// not mistake the missing data for a lost disk.
 ///
 /// # Errors
 /// When it cannot be written.

@@ -20,7 +20,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::limits;
 
-/// The bytes that one truncation frees.
+/// Number of bytes by which each step truncates a file.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// The pause after each step, which limits the rate to 200 MiB/s.
 const STEP_DELAY: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ pub fn is_nameless(file: &File) -> bool {
     file.metadata().is_ok_and(|meta| meta.nlink() == 0)
 }
 
-/// Removes the file `path`.
+/// Unlinks the file `path` immediately. The disk space of a large file is freed gradually.
 pub fn remove_file(path: &Path) -> io::Result<()> {
     let held = hold(path);
     fs::remove_file(path)?;
@@ -51,8 +51,8 @@ pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
     let held: Vec<File> = match fs::read_dir(dir) {
         Ok(entries) => entries
             .flatten()
-            // Most files of a checkpoint are still linked in the store, and must not use up the
-            // limit.
+            // Skip files with another hard link, so that they do not count toward `REMAINS_MAX`.
+            // Most files of a checkpoint are still linked in the store.
             .filter(|entry| entry.metadata().is_ok_and(|meta| meta.nlink() == 1))
             .filter_map(|entry| hold(&entry.path()))
             .take(limits::REMAINS_MAX)

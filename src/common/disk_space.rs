@@ -10,7 +10,8 @@ pub enum Space {
     /// Commands that add data are refused. Deletes, votes and compaction can continue, if necessary
     /// in the space reserved by the ballast file.
     Low,
-    /// The reserve is nearly used up too. Every write that can be refused must be.
+    /// The space reserved by the ballast file is nearly used up too. All writes that can be refused
+    /// are refused, including deletes.
     Full,
 }
 
@@ -28,7 +29,7 @@ impl From<u8> for Space {
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     local: AtomicU8,
-    /// On a leader, the state of the followers' disks that a majority depends on.
+    /// On a leader, the [`Space`] state of the followers that it needs for a majority.
     followers: AtomicU8,
     room: AtomicU64,
 }
@@ -39,8 +40,8 @@ impl DiskSpace {
         self.local.load(Ordering::Relaxed).into()
     }
 
-    /// The state that decides whether a command may write. It includes the followers, because a
-    /// write must fit on a majority of disks.
+    /// Returns the state that decides whether a command may write: the worse of this node's and its
+    /// followers', because a write must fit on a majority of disks.
     pub fn for_commands(&self) -> Space {
         let followers = self.followers.load(Ordering::Relaxed).into();
         self.get().max(followers)
@@ -65,7 +66,7 @@ impl DiskSpace {
         self.local.store(space as u8, Ordering::Relaxed);
     }
 
-    /// Records the state of the followers' disks that a majority depends on.
+    /// On a leader, records the disk state of the followers that it needs for a majority.
     pub fn set_others(&self, space: Space) {
         self.followers.store(space as u8, Ordering::Relaxed);
     }

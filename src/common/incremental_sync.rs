@@ -23,8 +23,8 @@ impl IncrementalSyncWriter {
         }
     }
 
-    /// Counts bytes written to the file, also through another handle, and syncs if that is due.
-    /// Returns whether it synced.
+    /// Records that `bytes` more bytes were written to the file, possibly through another handle,
+    /// and syncs once `interval_bytes` are unsynced. Returns whether it synced.
     ///
     /// # Errors
     /// If the sync fails.

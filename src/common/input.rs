@@ -1,8 +1,9 @@
 //! Reads input as people type and save it: in any letter case, with units, with stray spaces, and
 //! in the encodings that editors on Windows write.
 //!
-//! - A bare number means what it would mean without this module.
-//! - Ambiguous input is refused. An error names the value and the fix, and never quotes a file.
+//! - A number without a unit is taken to be in the setting's own unit.
+//! - Ambiguous input is refused. An error names the value and the fix, and never quotes the
+//!   contents of a file.
 //! - Redis commands do not use this module; their syntax and errors are Redis's.
 
 mod quantity;

@@ -17,11 +17,12 @@ pub const BATCH_LEN_MAX: usize = 1024 * 1024 * 1024;
 pub const TURN_LEN_MAX: usize = 64 * 1024 * 1024;
 /// The highest value of `databases`, in the configuration or as a setting.
 pub const DATABASES_MAX: u32 = 16384;
-/// Bytes that an empty node counts as used: its tables and the first client's buffers.
+/// The memory usage that an empty node reports, in bytes. It stands for the node's tables and the
+/// first client's buffers.
 pub const MEMORY_BASE: u64 = 512 << 10;
-/// The maximum bytes of one reply, or of all replies of an EXEC, except for a single string. MGET,
-/// for example, can repeat a key a million times. A command that exceeds it fails and changes
-/// nothing.
+/// The maximum bytes of one reply, or of all replies of an EXEC. A reply that is a single string is
+/// exempt. The limit is needed because MGET, for example, can repeat a key a million times. A
+/// command that exceeds it fails and changes nothing.
 pub const REPLY_LEN_MAX: usize = 256 * 1024 * 1024;
 /// The maximum bytes of commands queued in one MULTI. A larger transaction is discarded with an
 /// error.
@@ -34,11 +35,11 @@ pub const PEER_SILENCE_SECONDS: u64 = 60;
 /// An HTTP connection is closed if it is idle this long, or takes this long to send a request's
 /// headers.
 pub const HTTP_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(75);
-/// Connections reserved for administrators beyond maxclients, so that a full service can be
-/// inspected.
+/// Number of connections reserved for administrators in addition to maxclients, so that a service
+/// at its connection limit can still be inspected.
 pub const CLIENTS_RESERVED: u64 = 32;
-/// File descriptors reserved for the log, the store, peers and certificates. Clients that would
-/// need them, authenticated or not, wait in the listen backlog.
+/// Number of file descriptors reserved for the log, the store, peers and certificates. When only
+/// these are left, new clients wait in the listen backlog.
 pub const FILES_RESERVED: u64 = 1024;
 /// The longest inline command or protocol header line, in bytes. A longer one fails with "ERR
 /// Protocol error: too big inline request", "… mbulk count string" or "… bulk count string".
@@ -52,19 +53,22 @@ pub const LOG_SEGMENT_LEN: u32 = 32 * 1024 * 1024;
 pub const LOG_READ_LEN: u32 = 1024 * 1024;
 /// With fewer free bytes on disk than this, commands that add data are refused.
 pub const LOG_SPACE_LOW: u64 = 512 * 1024 * 1024;
-/// The default limit of the log in bytes, unless a quarter of the disk is more. Above it, entries
-/// are no longer retained for the archive, and then no longer for lagging nodes.
+/// The default maximum size of the log, in bytes. A quarter of the disk applies instead if that is
+/// more. Above the limit, the node stops retaining entries, first for the archive and then for
+/// lagging nodes.
 pub const LOG_CAP: u64 = 8 << 30;
-/// Bytes reserved so that deletes and the log can continue on a full disk. With less than a quarter
-/// left, all writes are refused and a standby accepts no entries.
+/// The size of the ballast file in bytes. It reserves space so that deletes and the log can
+/// continue on a full disk. With less than a quarter of this space left, all writes are refused and
+/// a standby accepts no entries.
 pub const LOG_BALLAST_LEN: u64 = 64 * 1024 * 1024;
-/// Bytes of buffered rows at which the store writes a sorted run.
+/// Once this many bytes of rows are buffered, the store writes them to disk as a sorted run.
 pub const STORE_WINDOW_BYTES: usize = 16 * 1024 * 1024;
-/// Bytes of unwritten rows above which the proposer waits (`Store::over_limit`).
+/// Maximum bytes of rows that wait to be written to the store. Above this, the primary waits before
+/// it proposes more batches (`Store::over_limit`).
 pub const STORE_BACKLOG_BYTES: usize = 48 * 1024 * 1024;
-/// The maximum number of large files that await gradual deletion (`delete_scheduler`), and of large
-/// store files watched for it. Both count toward `FILES_RESERVED`. Further deleted files are freed
-/// in one step.
+/// The maximum number of large files queued for gradual deletion (`delete_scheduler`). The store
+/// also keeps up to this many files open, to delete them gradually once RocksDB unlinks them. Both
+/// count toward `FILES_RESERVED`. Any further deleted file is freed in one step.
 pub const REMAINS_MAX: usize = 160;
 
 // A segment must hold several entries of the largest size, so that little space is wasted at its
@@ -77,7 +81,7 @@ const _: () = assert!(ENTRY_LEN_MAX * 4 <= LOG_SEGMENT_LEN as usize);
 pub const RELAYS_MAX: usize = 1024 * 1024;
 /// A snapshot with more files than this is refused.
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;
-/// Members that a cluster may have, learners included.
+/// The maximum number of members of a cluster, including learners.
 pub const MEMBERS_MAX: usize = 64;
 /// The maximum number of connections of a gateway process, unless its open file limit allows fewer.
 /// Further ones are closed immediately.
@@ -86,11 +90,11 @@ pub const GATEWAY_CONNECTIONS_MAX: usize = 65_536;
 pub const LOG_FILE_LEN_MAX: u64 = 16 * 1024 * 1024;
 /// File descriptors that a gateway needs in addition to two per connection.
 pub const GATEWAY_FILES_RESERVED: u64 = 128;
-/// Bytes of a replication source's changes that are applied in one step, unless one transaction is
-/// larger.
+/// Maximum bytes of changes from a replication source (REPLICAOF) that are applied in one step. A
+/// single larger transaction is still applied whole.
 pub const FOLLOW_BATCH_LEN: usize = 1024 * 1024;
-/// The stack size of a client thread in bytes, allocated as it is used. JSON and script replies
-/// nest up to `SCRIPT_REPLY_DEPTH_MAX`.
+/// The stack size of a client thread in bytes, allocated as it is used. It is large because JSON
+/// and script replies are processed recursively, up to `SCRIPT_REPLY_DEPTH_MAX` levels deep.
 pub const THREAD_STACK_LEN: usize = 16 * 1024 * 1024;
 /// The memory limit of the Lua VM, in bytes. A script that exceeds it fails with "not enough
 /// memory".
@@ -98,8 +102,8 @@ pub const SCRIPT_MEMORY_MAX: usize = 256 * 1024 * 1024;
 /// The longest script or library, in bytes. A longer one fails with "not enough memory".
 pub const SCRIPT_CODE_MAX: usize = 16 * 1024 * 1024;
 /// How long library code may run in one FUNCTION LOAD or RESTORE before it fails with "FUNCTION
-/// LOAD timeout" (500 ms in Redis). The engine is locked meanwhile, so this plus a heartbeat must
-/// be below any election timeout.
+/// LOAD timeout" (500 ms in Redis). The engine is locked while the code runs, so this limit plus
+/// the heartbeat interval must be below any election timeout.
 pub const LIBRARY_LOAD_MAX: std::time::Duration = std::time::Duration::from_millis(150);
 
 /// The longest reply that an admin client reads, in bytes. A longer one fails in the client.

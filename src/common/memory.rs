@@ -5,9 +5,10 @@
 //! Lua. The budget is global because that measurement and the allocator are. It is unlimited until
 //! [`set_plan`] is called, so unit tests and the simulation never depend on a measurement.
 //!
-//! Invariant: a reservation is granted only if resident memory plus all reservations stays
-//! `MARGIN` below the ceiling. Small requests never ask; the margin is for them, and [`pressure`]
-//! watches it. Commands that free memory may exceed the plan ([`Freeing`]).
+//! Invariant: a reservation is granted only if resident memory plus all reservations stays `MARGIN`
+//! below the process's memory limit (the *ceiling*). Small allocations do not check the budget: the
+//! margin absorbs them, and [`pressure`] monitors it. Commands that free memory may exceed the plan
+//! ([`Freeing`]).
 
 mod cgroup;
 pub mod pressure;
@@ -30,13 +31,15 @@ const MIB: usize = 1 << 20;
 pub const OVERHEAD_MIB: u64 = 128;
 /// A request, transaction or reply may grow by this many bytes between two checks of the budget.
 pub const STEP: usize = MIB;
-/// Bytes below the ceiling that are never granted. They absorb allocations that skip the budget.
+/// The safety margin below the process's memory limit, in bytes. It is never granted to a
+/// reservation, so that it can absorb small allocations that do not check the budget.
 const MARGIN: usize = 32 * MIB;
-/// Bytes that concurrent reservations leave free for transactions and replies, which cannot wait.
+/// Extra bytes that must stay free when a reservation is granted while others exist. They are kept
+/// for transactions and replies, which cannot wait for memory.
 const UNRESERVED: usize = 32 * MIB;
 /// With fewer free bytes than this, [`relieve`] returns the allocator's unused pages to the system.
 const PURGE_THRESHOLD: usize = 64 * MIB;
-/// The smallest plan-dependent limit of a batch, in bytes.
+/// The lower bound of [`turn_len_max`] on small plans, in bytes.
 const TURN_LEN_MIN: usize = 4 * MIB;
 /// jemalloc serves allocations of this size and above from an arena of their own.
 const HUGE_ALLOCATION: usize = 8 * MIB;
@@ -48,9 +51,11 @@ struct Plan {
 }
 
 static PLAN: OnceLock<Plan> = OnceLock::new();
-/// Set while `maxmemory` is 0 or above the plan's memory: the operator has lifted the limit.
+/// Whether the budget is disabled, because the operator has set `maxmemory` to 0 or to more than
+/// the plan's memory.
 static LIFTED: AtomicBool = AtomicBool::new(false);
-/// The resident bytes at which the kernel would kill a process of this cgroup.
+/// The resident size of this process, in bytes, at which its cgroup would reach its memory limit
+/// and the kernel would kill a process.
 static CGROUP_CEILING: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// The sum of all reservations.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
@@ -91,7 +96,7 @@ pub fn set_plan(memory_mib: u64) {
     release_huge_allocations_at_once();
 }
 
-/// Lifts the budget while `maxmemory` allows more data than the plan has memory.
+/// Disables the budget if `maxmemory` is 0 or exceeds the plan's memory, and enables it otherwise.
 pub fn follow_maxmemory(maxmemory: u64) {
     if let Some(plan) = PLAN.get() {
         LIFTED.store(maxmemory == 0 || maxmemory > plan.bytes as u64, Relaxed);
@@ -108,24 +113,27 @@ fn plan() -> Option<&'static Plan> {
     PLAN.get().filter(|_| !LIFTED.load(Relaxed))
 }
 
-/// A quarter of the plan's memory: the limit of one request, and of all subscriptions and watches.
+/// Returns a quarter of the plan's memory in bytes, or `None` if no budget applies. It limits the
+/// size of one request, and the total size of all subscriptions and watched keys.
 pub fn quarter_of_plan() -> Option<usize> {
     share_of_plan(4)
 }
 
-/// The plan's memory divided by `divisor`, unless the budget is lifted.
+/// Returns the plan's memory in bytes divided by `divisor`, or `None` if no budget applies.
 pub fn share_of_plan(divisor: usize) -> Option<usize> {
     plan().map(|plan| plan.bytes / divisor)
 }
 
-/// Bytes of executed changes above which requests wait for the log: 1/32 of the plan's memory.
+/// Returns the maximum bytes of changes that may be executed but not yet proposed to the log. Above
+/// it, requests wait. It is 1/32 of the plan's memory, within fixed bounds.
 pub fn turn_len_max() -> usize {
     let limit_for = |plan: &Plan| (plan.bytes / 32).clamp(TURN_LEN_MIN, TURN_LEN_MAX);
     PLAN.get().map_or(TURN_LEN_MAX, limit_for)
 }
 
 impl Plan {
-    /// Resident bytes that the kernel cannot reclaim: all but mapped files.
+    /// Measures the resident bytes of this process, excluding mapped files, which the kernel can
+    /// reclaim.
     fn resident(&self) -> usize {
         let mut text = [0; 128];
         let len = self.statm.read_at(&mut text, 0).unwrap_or(0);
@@ -134,12 +142,14 @@ impl Plan {
         bytes
     }
 
-    /// The lower of the plan's limit and what the cgroup leaves this process.
+    /// Returns this process's memory limit in bytes: the lower of the plan's limit and the memory
+    /// available to the process in its cgroup.
     fn ceiling(&self) -> usize {
         self.ceiling.min(CGROUP_CEILING.load(Relaxed))
     }
 
-    /// Bytes that can still be granted, if `own` bytes of the reservations are the caller's.
+    /// Returns the number of bytes that can still be granted. The caller's own reservation of `own`
+    /// bytes counts as free.
     fn free(&self, own: usize) -> usize {
         self.free_below(self.ceiling().saturating_sub(MARGIN), own)
     }
@@ -151,7 +161,9 @@ impl Plan {
 
     fn fits(&self, bytes: usize, own: usize) -> bool {
         let limit = if FREEING.get() {
-            // The second bound stops a script that sets expiry times in an endless loop.
+            // A command that frees memory may use nearly all of the cgroup's memory, but at most
+            // four times the plan's limit. That cap stops a script that sets expiry times in an
+            // endless loop.
             let survivable = CGROUP_CEILING
                 .load(Relaxed)
                 .saturating_sub(pressure::CRITICAL);
@@ -179,8 +191,9 @@ pub fn fits(bytes: usize) -> bool {
     plan().is_none_or(|plan| plan.fits(bytes, CREDIT.get()))
 }
 
-/// Takes `bytes` from the running request's reservation, if that still covers them. A request that
-/// has waited for its memory is not refused because something else has grown since.
+/// Deducts `bytes` from the running request's reservation, and returns whether the reservation
+/// covered them. This keeps a request that has already waited for its memory from being refused
+/// because other memory has grown since.
 pub fn draw(bytes: usize) -> bool {
     let undrawn = UNDRAWN.get();
     UNDRAWN.set(undrawn.saturating_sub(bytes));
@@ -192,13 +205,14 @@ pub fn fits_scratch(bytes: usize) -> bool {
     bytes < STEP || fits(bytes)
 }
 
-/// Whether something that has grown from `before` to `after` bytes must ask the budget again.
+/// Returns whether growth from `before` to `after` bytes crosses a multiple of [`STEP`], in which
+/// case the caller must check the budget again.
 pub fn crosses_step(before: usize, after: usize) -> bool {
     before / STEP != after / STEP
 }
 
-/// Returns unused pages to the system if memory is low. The result is the number of bytes by which
-/// the process has still grown into the upper half of its margin.
+/// Releases the allocator's unused pages if memory is low. Returns the number of bytes that must
+/// still be freed to bring the process [`pressure::CRITICAL`] bytes below its memory limit.
 pub fn relieve() -> usize {
     let Some(plan) = plan() else {
         LAST_FREE.store(usize::MAX, Relaxed);
@@ -245,7 +259,7 @@ impl Drop for Freeing {
 pub struct Reservation(usize);
 
 impl Reservation {
-    /// Makes this a reservation of `bytes`, if they fit. Otherwise it stays as it is.
+    /// Resizes the reservation to `bytes` if the budget allows it. Returns whether it did.
     pub fn try_resize(&mut self, bytes: usize) -> bool {
         // Two requests must not both be granted the last free bytes.
         static GRANTING: Mutex<()> = Mutex::new(());
@@ -258,12 +272,13 @@ impl Reservation {
         fits
     }
 
-    /// Notes that `bytes` of the reservation are now allocated, and therefore measured.
+    /// Shrinks the reservation by `bytes` that have now been allocated, and therefore count as
+    /// resident memory instead.
     pub fn spend(&mut self, bytes: usize) {
         self.resize(self.0.saturating_sub(bytes));
     }
 
-    /// Makes this a reservation of `bytes`, whether or not they fit.
+    /// Resizes the reservation to `bytes` without checking the budget.
     pub fn resize(&mut self, bytes: usize) {
         if bytes != self.0 {
             // When the reservation shrinks, the difference wraps around and the addition subtracts
@@ -277,12 +292,13 @@ impl Reservation {
         self.0 == 0
     }
 
-    /// Whether any other request holds a reservation.
+    /// Whether another request or the store also holds a reservation.
     pub fn has_rivals(&self) -> bool {
         RESERVED.load(Relaxed) > self.0
     }
 
-    /// Lets [`fits`] on this thread use the reserved bytes, for as long as the result lives.
+    /// Lets [`fits`] and [`draw`] on this thread use the reserved bytes, until the returned guard
+    /// is dropped.
     pub fn credit(&self) -> Credit {
         CREDIT.set(self.0);
         UNDRAWN.set(self.0);
@@ -315,7 +331,8 @@ impl Drop for StoreReservation {
     }
 }
 
-/// Whether the store holds much memory that it will release without any client's help.
+/// Whether the store has a large reservation, which it will release by itself when it finishes
+/// writing or merging.
 pub fn store_is_busy() -> bool {
     STORE_RESERVED.load(Relaxed) >= MARGIN / 2
 }
@@ -354,10 +371,12 @@ fn decay_setting(arena: u32) -> String {
     format!("arena.{arena}.dirty_decay_ms\0")
 }
 
-/// With background threads jemalloc also keeps huge freed blocks for ten seconds, so every copy of
-/// a large value would stay resident long after its use.
+/// Configures jemalloc to return freed huge blocks to the system immediately. With background
+/// threads it would keep them for ten seconds, so every copy of a large value would stay resident
+/// long after its use.
 fn release_huge_allocations_at_once() {
-    // The arena is created on first use, and its index follows those of the ordinary arenas.
+    // Allocate one huge block, because jemalloc creates the arena for such blocks on first use.
+    // That arena's index follows those of the ordinary arenas.
     drop(std::hint::black_box(Vec::<u8>::with_capacity(
         HUGE_ALLOCATION,
     )));

@@ -25,8 +25,9 @@ pub fn prefetch<T: ?Sized>(value: &T) {
     }
 }
 
-/// Prefetches the space for later appends to a buffer of small records. A store to uncached memory
-/// delays all stores behind it, and the processor does not prefetch across pages by itself.
+/// Prefetches the spare capacity that upcoming small appends to `buffer` will write to. A CPU write
+/// to uncached memory delays all later writes, and the processor does not prefetch across pages by
+/// itself.
 #[inline]
 pub fn prefetch_spare(buffer: &mut Vec<u8>) {
     const DISTANCE: usize = 4 * CACHE_LINE;

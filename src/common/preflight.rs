@@ -66,7 +66,8 @@ pub fn is_in_use(addr: SocketAddr) -> bool {
     bind(addr).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
-/// Whether two listeners would compete for the same clients.
+/// Whether two listen addresses conflict: they have the same nonzero port, and either the same IP
+/// address or a wildcard address.
 pub fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     let same_host = a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified();
     same_host && a.port() == b.port() && a.port() != 0

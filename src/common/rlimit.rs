@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn an_insufficient_limit_is_reported_with_the_fix() {
         assert_eq!(ensure_open_files(1, "one client"), Ok(()));
-        // No kernel allows that many.
+        // No kernel allows 2^40 open files.
         let needed = 1 << 40;
         let message = ensure_open_files(needed, "its clients").unwrap_err();
         assert!(

@@ -96,7 +96,7 @@ pub fn redact(message: &str) -> String {
     message.split_inclusive(ends_word).map(word).collect()
 }
 
-/// A server's error without the arguments that Redis quotes for an unknown command.
+/// Strips the arguments that Redis quotes in an "unknown command" error, which may include secrets.
 pub fn without_arguments(error: &str) -> &str {
     error.split(", with args beginning").next().unwrap_or(error)
 }

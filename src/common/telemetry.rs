@@ -48,7 +48,7 @@ fn build_filter(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::Par
     EnvFilter::try_new(text)
 }
 
-/// Set when logging starts.
+/// The handle for changing the log level. [`start`] sets it.
 static LEVEL: OnceLock<LevelControl> = OnceLock::new();
 
 /// Changes the log filter at run time.
@@ -193,8 +193,8 @@ mod tests {
         assert_eq!(level.initial.0, "notice");
 
         tracing::subscriber::with_default(builder.finish(), || {
-            // The level, whether our warn, info and debug lines pass, and whether other crates'
-            // debug lines do.
+            // Each case is a level name, whether Pontoon's warn, info and debug lines are logged,
+            // and whether other crates' debug lines are.
             for (name, warns, informs, details, others) in [
                 ("debug", true, true, true, true),
                 ("verbose", true, true, true, false),

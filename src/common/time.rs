@@ -1,4 +1,4 @@
-//! Timestamps as users write and read them: RFC 3339 outside, Unix milliseconds inside.
+//! Converts between RFC 3339 timestamps, which users see, and Unix milliseconds, used internally.
 
 /// Parses a timestamp such as 2026-11-25T14:03:07Z into Unix milliseconds.
 ///

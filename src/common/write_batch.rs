@@ -9,7 +9,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Rows of the store itself begin with this byte; rows of callers must not.
+/// The first key byte of the store's internal rows. No key in a write batch may start with it.
 pub const RESERVED: u8 = 0;
 
 /// A record's header holds its tag, the key's length and the value's length.
@@ -18,7 +18,8 @@ const HEADER_LEN: usize = 1 + 4 + 4;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
-/// A put whose value is in `WriteBatch::shared`. The record holds its index there.
+/// The tag of a put whose value is in `WriteBatch::shared`. The record holds an index into that
+/// vector instead of the value.
 const PUT_SHARED: u8 = 4;
 
 /// One change to rows, borrowed from a batch.
@@ -45,11 +46,11 @@ pub struct WriteBatch {
 /// A row's value that refers to a part of a shared buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Shared {
-    /// The offset of its record.
+    /// The offset of the row's record in `WriteBatch::bytes`.
     offset: usize,
     buffer: Arc<Vec<u8>>,
     range: Range<usize>,
-    /// The bytes that this value and all shared values before it keep alive.
+    /// A running total of the bytes that this and all earlier shared values keep allocated.
     total: usize,
 }
 
@@ -89,7 +90,8 @@ impl WriteBatch {
         self.bytes[header_at + 5..header_at + HEADER_LEN].copy_from_slice(&len.to_le_bytes());
     }
 
-    /// Sets a row to a part of `buffer` without copying it. The row counts as `weight` bytes.
+    /// Sets a row to a part of `buffer` without copying it. The value adds `weight` bytes to
+    /// [`Self::weight`].
     pub fn put_shared(
         &mut self,
         key: &[u8],
@@ -112,7 +114,8 @@ impl WriteBatch {
         self.shared.last().map_or(0, |last| last.total)
     }
 
-    /// The bytes that the batch keeps alive: its encoded size and its shared values.
+    /// Returns the number of bytes that the batch keeps allocated: its encoded size plus its shared
+    /// values.
     pub fn weight(&self) -> usize {
         self.bytes.len() + self.shared_len()
     }
@@ -186,7 +189,8 @@ impl WriteBatch {
         crate::prefetch::prefetch(&row[..row.len().min(LEN_MAX)]);
     }
 
-    /// Like [`Self::prefetch`], but reads the memory. Kept only because it was released.
+    /// Like [`Self::prefetch`], but reads the memory. Kept only for compatibility with the public
+    /// API of earlier releases.
     pub fn first_bytes(&self, offset: usize) -> u8 {
         const CACHE_LINE: usize = 64;
         const LINES: usize = 3;

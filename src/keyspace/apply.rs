@@ -16,8 +16,9 @@ use super::{Effects, Keys, Keyspace, lazyfree};
 
 /// Values of more bytes than this are freed in the background.
 const LAZY_FREE_THRESHOLD_BYTES: u64 = 64 * 1024;
-/// A collection within these limits deletes its rows one by one. RocksDB keeps range tombstones in
-/// memory, and a cache that evicts small collections would write millions.
+/// Maximum number of elements, and maximum bytes, of a collection whose rows are deleted one by one
+/// instead of as a range. RocksDB keeps range tombstones in memory, and a cache that evicts small
+/// collections would write millions.
 const ROW_DELETES_MAX: usize = 16;
 const ROW_DELETE_BYTES_MAX: usize = 4096;
 
@@ -314,9 +315,9 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Adds an element to a collection by calling `step`, which must change nothing if it fails.
-    /// The key nearly always exists, so creating the collection only after a failure saves a
-    /// lookup.
+    /// Adds an element to a collection by calling `step`. If that fails, creates the missing
+    /// collection and calls `step` again, so `step` must change nothing when it fails. The key
+    /// nearly always exists, so this order saves a lookup.
     fn add_element(
         &mut self,
         db: u32,
@@ -488,7 +489,8 @@ impl Keyspace {
         replaced.flatten().is_some()
     }
 
-    /// Stores an entry and writes its rows. It inherits the access word of the entry it replaces.
+    /// Stores an entry, writes its rows, and returns the entry that it replaced. The new entry
+    /// inherits the old one's eviction state (`access`).
     fn replace_entry(
         &mut self,
         db: u32,
@@ -634,8 +636,9 @@ impl Keyspace {
         let slot = self.dbs[db as usize].slot;
         rows::delete_slot(slot, &mut effects.rows);
 
-        // Visiting ten million keys takes a second. Unless another database has element rows that
-        // must survive, one range deletion removes them all.
+        // Delete the rows of this database's collections. They are not keyed by database, and
+        // visiting ten million keys to find them takes a second. So if no other database has
+        // element rows, delete all element rows as one range.
         let own_generations = self.dbs[db as usize].generations;
         let others_have_rows =
             self.dbs.iter().map(|db| db.generations).sum::<usize>() > own_generations;

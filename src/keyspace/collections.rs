@@ -11,7 +11,8 @@ use super::{Effects, Keyspace, digest};
 use crate::types::{Hash, Limits};
 
 impl Coll<Hash> {
-    /// Sets or deletes a field and updates the sum. Returns its old value and expiry time.
+    /// Sets or deletes a field, and updates the hash's digest sum. Returns the field's old value
+    /// and expiry time.
     pub(super) fn set_field(
         &mut self,
         field: &[u8],
@@ -36,7 +37,7 @@ impl Coll<Hash> {
         (old, old_expiry)
     }
 
-    /// Sets a field's expiry time and updates the sum. Returns the old time.
+    /// Sets a field's expiry time, and updates the hash's digest sum. Returns the old time.
     pub(super) fn set_field_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
         let old = self.data.set_expiry(field, at)?;
         self.sum = self
@@ -83,7 +84,8 @@ impl Keyspace {
 
         if old_expiry != 0 {
             rows::put_field_expiry(generation, field, 0, &mut effects.rows);
-            // Recorded first, so that it is undone after the field is back.
+            // Record this undo step first. Steps run in reverse, and the field must be restored
+            // before its expiry time.
             Self::undo_field_expiry(db, key, field, old_expiry, effects);
         }
         match value {

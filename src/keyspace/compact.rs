@@ -1,9 +1,10 @@
-//! The compact layout of keys, which the binary uses.
+//! The compact in-memory layout of keys, which the `pontoon` binary uses.
 //!
-//! A small key is a `record` in a `slab` of equal slots, and any other is an [`Entry`] in a slab of
-//! entries. A database's `table` indexes its slabs by hash. Code that asks for an `Entry` gets an
-//! unpacked copy of a record, so commands and mutations are written once for both forms. Only the
-//! most frequent operations (`strings`, `eviction`, and reads through `KeyRef`) use records directly.
+//! A small key is packed with its value into a byte string (a `record`), and stored in an array of
+//! equally sized slots (a `slab`). Any other key is an [`Entry`] in a slab of entries. A database's
+//! `table` indexes its slabs by hash. Code that asks for an `Entry` gets an unpacked copy of a
+//! record, so commands and mutations are written once for both forms. Only the most frequent
+//! operations (`strings`, `eviction`, and reads through `KeyRef`) use records directly.
 //!
 //! Invariant: every change of a table drops the unpacked copies, so none is ever stale.
 
@@ -34,7 +35,7 @@ pub(crate) struct Compact {
     unpacked: OnceLock<Unpacked>,
     /// The other unpacked records, for a command that reads several keys at once.
     more_unpacked: OnceLock<Box<boxcar::Vec<Unpacked>>>,
-    /// The payload of the record that is being packed.
+    /// A reusable buffer for the payload of the record that is being packed.
     buffer: Vec<u8>,
     pool: eviction::Pool,
 }
@@ -74,7 +75,8 @@ impl Compact {
         }
     }
 
-    /// A key as an entry, which for a record is a copy that lives until the next change.
+    /// Returns the key at `handle` as an [`Entry`]. A packed record is unpacked into a copy, which
+    /// is kept until the next change.
     pub(crate) fn entry(&self, db: u32, handle: Handle) -> &Entry {
         let record = match self.tables[db as usize].at(handle) {
             KeyRef::Entry(entry) => return entry,
@@ -113,7 +115,8 @@ impl Compact {
         self.table_mut(db).remove(hash, handle, seed).or(unpacked)
     }
 
-    /// Changes a key, and moves it to the slab in which it then belongs.
+    /// Runs `edit` on a key's entry, and moves the key to another slab if its new size or expiry
+    /// time requires that. Returns `None` if the key does not exist.
     pub(crate) fn change<R>(
         &mut self,
         db: u32,
@@ -147,7 +150,8 @@ impl Compact {
         Some(result)
     }
 
-    /// Drops the unpacked copies, and returns one of this key if it is a record.
+    /// Clears the cache of unpacked records. Returns an unpacked copy of the key at `handle`, or
+    /// `None` if that key is not stored as a record.
     fn take_unpacked(&mut self, db: u32, handle: Handle) -> Option<Entry> {
         self.more_unpacked.take();
         match (self.unpacked.take(), self.tables[db as usize].at(handle)) {

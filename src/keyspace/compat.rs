@@ -47,12 +47,12 @@ pub fn put_item(generation: u64, position: i64, value: &[u8], rows: &mut WriteBa
     put_element(generation, &position, value, rows);
 }
 
-/// Appends the value in the form of its [`encode::kind`].
+/// Appends a value in the RDB encoding whose type byte [`encode::kind`] returns.
 pub fn encode_body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
     encode::body_as(Dialect::needed_by(value), value, limits, out);
 }
 
-/// Reads a stream.
+/// Decodes an RDB-encoded stream whose type byte is `kind`.
 pub fn decode_stream<R: Read>(
     input: &mut Input<R>,
     kind: u8,
@@ -62,7 +62,7 @@ pub fn decode_stream<R: Read>(
     input.take_fault().map_or(Ok(stream), Err)
 }
 
-/// Appends a stream in Redis 7.2's form.
+/// Appends a stream in the RDB encoding of Redis 7.2.
 pub fn encode_stream(stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
     stream::encode_as(Dialect::Redis72, stream, limits, out);
 }

@@ -1,9 +1,10 @@
 //! Delta rows: changes to a string that is stored in its key's row, without rewriting that row.
 //!
-//! A delta row is `D`, the slot, the escaped key, two zeros and an index. Indexes below 128 hold a
-//! piece of the string, and 128 holds its expiry time. They override the key's row, and a piece can
-//! extend the string. Delta rows sort like their keys' rows, so a reader merges the two in one
-//! pass. They exist from cluster version 3, and do not affect the digest.
+//! The key of a delta row is `D`, the database's slot, the escaped key name, two zeros and an index
+//! byte. A row with an index below 128 holds that 128-byte *piece* of the string, and the row with
+//! index 128 holds its expiry time. They override the key's row, and a piece can extend the string.
+//! Delta rows sort like their keys' rows, so a reader merges the two in one pass. They exist from
+//! cluster version 3, and do not affect the digest.
 //!
 //! Invariant: [`Index`] lists exactly the delta rows that exist. They are deleted whenever their
 //! key's row is written or deleted.
@@ -27,17 +28,18 @@ use crate::types::{Keyed, Small, Str, Table};
 
 /// The first byte of a delta row.
 pub const DELTA: u8 = b'D';
-/// The index of the row that holds the expiry time.
+/// The index of the delta row that holds the expiry time. Lower indexes hold pieces of the string.
 const EXPIRY: usize = STR_ROW_MAX / PIECE_LEN;
-/// A string of up to this many bytes is rewritten with its expiry time, because its entry in the
-/// index would add more than a few percent to its memory.
+/// When the expiry time of a string of up to this many bytes changes, its whole row is rewritten.
+/// Tracking a delta row in [`Index`] would add more than a few percent to the string's memory.
 const REWRITTEN_LEN_MAX: usize = 2048;
-/// A longer key gets no delta rows, because each row and the index repeat it.
+/// Maximum length in bytes of a key name that can have delta rows. Each delta row and the [`Index`]
+/// repeat the name.
 const KEY_LEN_MAX: usize = 512;
 
 type RowKey = SmallVec<[u8; 64]>;
 
-/// The indexes of one key's delta rows.
+/// A bit set of the delta rows that exist for one key, by row index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RowSet([u64; 3]);
 
@@ -66,7 +68,7 @@ impl Keyed for IndexEntry {
     }
 }
 
-/// The keys of one slot that have delta rows.
+/// An in-memory index of the keys of one database that have delta rows.
 #[derive(Default)]
 pub(crate) struct Index {
     keys: Table<IndexEntry>,
@@ -197,7 +199,7 @@ impl Keyspace {
         }
     }
 
-    /// A database's index, unless it is empty.
+    /// Returns a database's index of delta rows, or `None` if it has no delta rows.
     fn delta_index(&self, db: u32) -> Option<&Index> {
         let index = self.deltas_by_slot.get(self.dbs[db as usize].slot as usize);
         index.filter(|index| !index.keys.is_empty())
@@ -211,7 +213,7 @@ impl Keyspace {
         &mut self.deltas_by_slot[slot]
     }
 
-    /// Heap bytes of all indexes.
+    /// Returns the heap bytes of all databases' indexes of delta rows.
     pub(super) fn delta_bytes(&self) -> u64 {
         let indexes = self.deltas_by_slot.iter();
         indexes.map(|index| index.heap_bytes() as u64).sum()
@@ -231,8 +233,9 @@ impl Keyspace {
     }
 }
 
-/// Writes the delta rows of some pieces of a string. Returns false, and writes nothing, if the
-/// key's row should be rewritten instead.
+/// Writes a delta row for each 128-byte piece of `string` whose number is in `pieces`. Returns
+/// false, and writes nothing, if the key name is too long or too much of the string has changed.
+/// The caller must then rewrite the key's row.
 pub(super) fn put_pieces(
     slot: u32,
     key: &[u8],
@@ -284,7 +287,7 @@ pub struct Overlay<C> {
 }
 
 impl<C: RowCursor> Overlay<C> {
-    /// `cursor` is at the first delta row, if there is one.
+    /// Creates an overlay. `cursor` must be positioned at the first delta row, if there is one.
     pub fn new(cursor: C) -> io::Result<Self> {
         let mut overlay = Overlay { cursor, next: None };
         overlay.read_next()?;
@@ -301,7 +304,7 @@ impl<C: RowCursor> Overlay<C> {
         Ok(deltas.merge(value).ok_or_else(malformed)?.into())
     }
 
-    /// Fails if a delta row had no key.
+    /// Checks that all delta rows were consumed. Fails if one matched no key's row.
     pub fn finish(self) -> io::Result<()> {
         self.next.map_or(Ok(()), |_| Err(malformed()))
     }
@@ -331,7 +334,7 @@ fn malformed() -> io::Error {
 /// Consecutive delta rows of one key, as read from the store.
 #[derive(Debug)]
 pub(crate) struct KeyDeltas {
-    /// The key of a delta row, without its index.
+    /// The common prefix of these delta rows' keys: everything but the final index byte.
     prefix: Vec<u8>,
     key_row: Box<[u8]>,
     pieces: Vec<(usize, Box<[u8]>)>,
@@ -339,7 +342,7 @@ pub(crate) struct KeyDeltas {
 }
 
 impl KeyDeltas {
-    /// Starts with a key's first delta row. Returns `None` if the row is malformed.
+    /// Creates the set from a key's first delta row. Returns `None` if the row is malformed.
     pub(crate) fn new(row: &[u8], value: &[u8]) -> Option<KeyDeltas> {
         let (_, prefix) = row.split_last()?;
         let (slot, escaped) = prefix.strip_prefix(&[DELTA])?.split_first_chunk()?;

@@ -15,17 +15,20 @@ use super::{Keys, Keyspace, lists, rows, streams};
 use crate::types::Str;
 use crate::types::list::Label;
 
-/// Longer input is hashed in place. Shorter input is faster to copy into one buffer first.
+/// Maximum bytes of input whose parts are copied into one buffer before hashing, which is faster
+/// for short input. Longer input is hashed incrementally.
 const COPIED_LEN_MAX: usize = 2048;
 
 impl<T> Coll<T> {
-    /// Replaces one term of the sum; 0 stands for none.
+    /// Updates the sum of the elements' digests: subtracts `old` and adds `new`. Pass 0 for an
+    /// element that does not exist.
     pub(crate) fn replace_term(&mut self, old: u64, new: u64) {
         self.sum = self.sum.wrapping_sub(old).wrapping_add(new);
     }
 }
 
-/// Digest of one element of a collection: its parts, each with its length.
+/// Returns the digest of one element of a collection: a hash of its length-prefixed parts, such as
+/// a field and its value.
 pub fn element(parts: &[&[u8]]) -> u64 {
     let len: usize = parts.iter().map(|part| 4 + part.len()).sum();
     if len <= 256 {
@@ -53,8 +56,9 @@ fn copied_element(parts: &[&[u8]], buf: &mut [u8]) -> u64 {
     xxh3_64(buf)
 }
 
-/// The sum of the digests of a long string's pieces, for the bytes from offset `start` on, where a
-/// piece starts. Zeros add nothing, so extending a string costs no hashing.
+/// Hashes each 128-byte piece of `bytes`, and returns the sum. `start` is the offset of `bytes` in
+/// a long string, and must be a multiple of 128. A piece of only zeros adds nothing, so padding a
+/// string with zeros costs no hashing.
 pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
     let (whole, rest) = bytes.as_chunks::<PIECE_LEN>();
     let mut last = [0; PIECE_LEN];
@@ -63,7 +67,8 @@ pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
     let mut sum = 0u64;
     for (number, piece) in (start / PIECE_LEN..).zip(whole.iter().chain([&last])) {
         if *piece != [0; PIECE_LEN] {
-            // Small seeds would change only a few bits of the hash's key.
+            // Spread the piece number over all 64 bits. A small seed would change only a few bits
+            // of the hash function's key.
             let seed = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             sum = sum.wrapping_add(xxh3_64_with_seed(piece, seed));
         }
@@ -71,7 +76,8 @@ pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
     sum
 }
 
-/// The terms of a long string's sum that cover a range, which may extend beyond its end.
+/// Returns the sum of the digests of a long string's pieces or chunks that overlap the byte range
+/// `range`. The range may extend past the end of the string.
 pub(crate) fn string_range(string: &Str, range: Range<usize>) -> u64 {
     let bytes = string.as_bytes();
     if !string.is_digested_by_piece() {
@@ -155,7 +161,7 @@ pub fn key(entry: &Entry) -> u128 {
     hash_key(&entry.key, entry.expire_at, value)
 }
 
-/// Computes a value's element sum from scratch.
+/// Computes the sum of the digests of a value's elements from scratch.
 pub fn sum(value: &Value) -> u64 {
     match value {
         Value::Str(_) => 0,
@@ -177,7 +183,7 @@ pub fn sum(value: &Value) -> u64 {
     }
 }
 
-/// Recomputes a value's element sum and stores it in the value.
+/// Recomputes the sum of the digests of a value's elements, and stores it in the value.
 pub fn resum(value: &mut Value) {
     let fresh = sum(value);
     match value {
@@ -196,7 +202,7 @@ pub fn list_element(position: i64, value: &[u8]) -> u64 {
     element(&[&position.to_le_bytes(), value])
 }
 
-/// Digest of a list's element with its label.
+/// Returns the digest of a list element and its [`Label`], which is its sort key in the list.
 pub(crate) fn labelled(label: Label, value: &[u8]) -> u64 {
     match label as u64 {
         0 => list_element((label >> 64) as i64, value),
@@ -204,7 +210,8 @@ pub(crate) fn labelled(label: Label, value: &[u8]) -> u64 {
     }
 }
 
-/// Digest of a list's element from its row; `None` if the name is malformed.
+/// Returns the digest of a list element from its row in the store, or `None` if the row's name is
+/// malformed.
 pub fn list_row(name: &[u8], value: &[u8]) -> Option<u64> {
     Some(labelled(rows::read_label(name)?, value))
 }
@@ -214,7 +221,7 @@ pub fn list_row(name: &[u8], value: &[u8]) -> Option<u64> {
 pub fn field_expiry(field: &[u8], at: u64) -> u64 {
     match at {
         0 => 0,
-        // Three parts, so that it never equals the digest of a field and a value.
+        // Hash three parts, so that the input never equals the two parts of a field and its value.
         _ => element(&[b"", field, &at.to_le_bytes()]),
     }
 }
@@ -230,8 +237,8 @@ impl Keyspace {
         self.digest_with(self.system.digest())
     }
 
-    /// The digest without the cluster version, for clients: it is 0 for an empty service, and does
-    /// not change with an upgrade.
+    /// Returns the digest that clients see. It excludes the cluster version and the marker of
+    /// asynchronous writes, so it is 0 for an empty service and does not change with an upgrade.
     pub fn digest_without_version(&self) -> u128 {
         self.digest_with(self.system.digest_for_clients())
     }

@@ -1,9 +1,9 @@
 //! Undo steps for partial changes to a value, in addition to those of [`Undo`](super::Undo).
 //!
 //! One command can change millions of elements. Consecutive changes to one key's short elements
-//! therefore share a step, and their before-images lie end to end in an [`ElementLog`].
+//! therefore share one undo step, and their old values are concatenated in an [`ElementLog`].
 //!
-//! Invariant: undoing restores the data, the labels and the digest exactly.
+//! Invariant: undoing restores the data, the labels of list elements and the digest exactly.
 
 use super::deltas::{Index, RowSet};
 use super::undo::{Key, Step};
@@ -13,15 +13,15 @@ use crate::types::List;
 use crate::types::list::Label;
 use crate::types::stream::Trimmed;
 
-/// The longest name or value that is copied into the log, in bytes. A longer one is moved into a
-/// step of its own.
+/// Maximum bytes of an element's name or value that is copied into the [`ElementLog`]. A longer
+/// element gets a separate undo step.
 const LOGGED_LEN_MAX: usize = 128;
 /// Removed data of more bytes than this is freed in the background.
 const LAZY_FREE_THRESHOLD_BYTES: usize = 64 * 1024;
 
-/// The inverse of a change to one key.
+/// The information needed to undo a change to one key.
 pub(crate) enum Edit {
-    /// The last `count` records of the [`ElementLog`].
+    /// Elements were changed. Their old values are the last `count` records of the [`ElementLog`].
     Elements {
         count: usize,
     },
@@ -36,16 +36,17 @@ pub(crate) enum Edit {
         from: usize,
         old: Vec<Label>,
     },
-    /// These elements were at one end, and the list had this sum.
+    /// The elements in `taken` were removed from one end of a list. `sum` is the list's previous
+    /// digest sum.
     ListTrimmed {
         front: bool,
         taken: Box<List>,
         sum: u64,
     },
     StreamTrimmed(Trimmed),
-    /// The key had these delta rows.
+    /// The set of delta rows that the key had before the change.
     Deltas(RowSet),
-    /// The database had these delta rows before it was flushed.
+    /// The index of delta rows that the database had before it was flushed.
     DeltaIndex(Box<Index>),
 }
 
@@ -55,7 +56,7 @@ pub(crate) struct KeyEdit {
     pub edit: Edit,
 }
 
-/// A list element's index and label, encoded.
+/// A list element's index (8 bytes) followed by its label (16 bytes), both little-endian.
 pub(crate) type ListPlace = [u8; 24];
 
 pub(crate) fn list_place(index: usize, label: Label) -> ListPlace {
@@ -65,13 +66,14 @@ pub(crate) fn list_place(index: usize, label: Label) -> ListPlace {
     place
 }
 
-/// The before-images of elements: for each, its name, its old value and their two lengths.
+/// The old values of changed elements, kept for undo. Each record is an element's name, its old
+/// value, and one length byte for each of the two.
 ///
 /// A name is a field, a member or a [`ListPlace`]. The value of a sorted set's member is its score.
 #[derive(Default)]
 pub(crate) struct ElementLog {
     bytes: Vec<u8>,
-    /// The records that share a step with the record before them.
+    /// Number of records that share an undo step with the preceding record.
     pub shared: usize,
 }
 
@@ -85,7 +87,8 @@ impl ElementLog {
 }
 
 impl Effects {
-    /// Keeps an edit for the undo. If nothing will be undone, it is freed.
+    /// Appends an edit to the undo log. Without an undo log the edit is dropped, in the background
+    /// if it owns much memory.
     pub(super) fn record(&mut self, db: u32, key: &[u8], edit: Edit) {
         if let Some(undo) = &mut self.undo {
             let key = undo.key(key);
@@ -103,7 +106,8 @@ impl Effects {
         }
     }
 
-    /// Logs an element's old value for the undo. Returns false if it is too long for the log.
+    /// Saves an element's old value in the [`ElementLog`]. Returns false if the name or the value
+    /// is too long, in which case the caller must record a separate undo step.
     pub(super) fn log_element(
         &mut self,
         db: u32,
@@ -139,7 +143,8 @@ impl Effects {
 }
 
 impl Keyspace {
-    /// Undoes one change. Returns the rest of a step that holds more than one.
+    /// Undoes the latest change in `step`. If the step covers several changes, returns a step for
+    /// the remaining ones.
     pub(super) fn undo_edit(&mut self, step: KeyEdit, log: &mut ElementLog) -> Option<KeyEdit> {
         let db = step.db;
         let key = step.key.as_bytes();
@@ -186,7 +191,7 @@ impl Keyspace {
         None
     }
 
-    /// Undoes and removes the last record of the log.
+    /// Restores an element from the last record of the [`ElementLog`], and removes that record.
     fn undo_logged(&mut self, db: u32, key: &[u8], log: &mut ElementLog) {
         let (rest, &[name_len, value_len]) =
             log.bytes.split_last_chunk().expect("a record is left");

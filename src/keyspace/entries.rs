@@ -9,7 +9,7 @@ use crate::types::Small;
 use crate::value::Entry;
 use crate::{Db, Keyspace, digest};
 
-/// All keys of one database, and its totals.
+/// All keys of one database, with their digest and memory usage.
 pub(crate) struct Contents {
     db: Db,
     compact: CompactTable,

@@ -1,7 +1,8 @@
 //! Chooses the key to evict: by sampled LRU or LFU as in Redis, by S3-FIFO, by TTL, or at random.
 //!
-//! Access words are local to each node. A standby does not evict, but it records writes and learns
-//! of reads through `hints`. `estimator` predicts the hit ratio with another amount of memory.
+//! Each key has a 32-bit *access word*, which records how recently or how often it was used. Access
+//! words are local to each node. A standby does not evict, but it records writes and learns of
+//! reads through `hints`. `estimator` predicts the hit ratio with another amount of memory.
 //!
 //! LRU stores seconds in 24 bits. LFU stores minutes in 16 bits and a logarithmic counter in 8, as
 //! Redis's documentation of eviction describes: the counter grows with probability 1/(c·factor+1)
@@ -115,7 +116,8 @@ const EXPIRY_WALK_MAX: usize = 1024;
 /// Eviction candidates, each a database number and a key.
 pub(super) type Candidates = Vec<(u32, Small)>;
 
-/// The counter of an LFU access word after decay.
+/// Returns the LFU frequency counter in a key's access word, reduced for the time that the key has
+/// been idle.
 pub fn lfu_counter(access: u32, now_ms: u64, settings: &Settings) -> u32 {
     let counter = access & 0xff;
     let last_minute = access >> 8;
@@ -126,12 +128,12 @@ pub fn lfu_counter(access: u32, now_ms: u64, settings: &Settings) -> u32 {
     counter.saturating_sub(minutes / settings.lfu_decay_minutes)
 }
 
-/// Seconds since an LRU access word was set.
+/// Returns the number of seconds since a key was last used, from its LRU access word.
 pub fn idle_seconds(access: u32, now_ms: u64) -> u64 {
     u64::from(((now_ms / 1000) as u32).wrapping_sub(access) & 0x00ff_ffff)
 }
 
-/// The order of keys under the current policy.
+/// Ranks keys for eviction under the current policy.
 pub(crate) struct Ranking<'a> {
     pub settings: &'a Settings,
     s3fifo: Option<&'a S3Fifo>,
@@ -161,7 +163,8 @@ pub fn fresh(now_ms: u64, settings: &Settings) -> u32 {
     }
 }
 
-/// The access word of LRU for a time.
+/// Returns the LRU access word of a key that is used at `now_ms`: the time in seconds, truncated to
+/// 24 bits.
 pub fn lru_clock(now_ms: u64) -> u32 {
     (now_ms / 1000) as u32 & 0x00ff_ffff
 }
@@ -265,7 +268,8 @@ impl Keyspace {
         Some(victim)
     }
 
-    /// Returns `count` random keys, possibly with duplicates, or all keys if there are no more.
+    /// Returns `count` random keys, possibly with duplicates, or all keys if there are at most
+    /// `count`. If `volatile` is set, only keys with a TTL are eligible.
     fn sample_keys(&self, count: usize, volatile: bool, rng: &mut impl Rng) -> Candidates {
         let len = |db: &Db| if volatile { db.expires.len() } else { db.len() };
         let total: usize = self.dbs.iter().map(len).sum();

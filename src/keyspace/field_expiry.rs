@@ -1,7 +1,8 @@
 //! The index of hashes by the earliest expiry time of their fields, for active expiry.
 //!
-//! Invariant: a hash is listed once, under its earliest time, exactly while one of its fields
-//! expires. The lists are kept by store slot, so they follow their databases through a swap.
+//! Invariant: a hash is in the index once, under its earliest time, if and only if one of its
+//! fields has an expiry time. The indexes are keyed by `Db::slot`, so they follow their databases
+//! through SWAPDB.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::{Diverged, Effects, Keys, Keyspace, Value};
 /// The hashes of one database that have expiring fields, soonest first.
 pub(super) type Hashes = BTreeSet<(u64, Small)>;
 
-/// The bytes of a hash's item in the index. B-tree nodes are about half full after appends.
+/// Returns the estimated bytes of a hash's item in the index. The item counts twice, because B-tree
+/// nodes are about half full after appends.
 pub(super) fn index_entry_bytes(key: &Small) -> usize {
     2 * size_of::<(u64, Small)>() + key.heap_bytes()
 }
@@ -30,7 +32,8 @@ impl Keyspace {
         &mut self.hashes_by_slot[slot]
     }
 
-    /// Records that the earliest field time of a key has changed.
+    /// Updates the index after the earliest expiry time of a hash's fields has changed from `old`
+    /// to `at`. `None` means that no field expires.
     #[inline]
     pub(super) fn reindex_hash(&mut self, db: u32, key: &[u8], old: Option<u64>, at: Option<u64>) {
         if old == at {
@@ -50,7 +53,8 @@ impl Keyspace {
         self.indexed_hashes(db).map_or(0, Hashes::len)
     }
 
-    /// At most `max` hashes with a field that is due, soonest first in each database.
+    /// Returns the database and name of up to `max` hashes that have an expired field, earliest
+    /// first within each database.
     pub fn due_hashes(&self, now_ms: u64, max: usize) -> Vec<(u32, Vec<u8>)> {
         let due = (0..self.databases()).flat_map(|db| {
             let hashes = self.indexed_hashes(db).into_iter().flatten();
@@ -61,7 +65,7 @@ impl Keyspace {
         due.take(max).collect()
     }
 
-    /// Whether a key is a hash that still holds a field which clients must no longer see.
+    /// Whether a key is a hash with a field that has expired but is not yet deleted.
     pub fn has_due_fields(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
         let first = self.indexed_hashes(db).and_then(Hashes::first);
         first.is_some_and(|(at, _)| *at <= now_ms)
@@ -89,7 +93,8 @@ impl Keyspace {
             };
             let fields = hash.data.iter_with_expiry().filter(|(_, _, at)| *at != 0);
             let mut fields: Vec<(u64, Small)> = fields.map(|(f, _, at)| (at, f.into())).collect();
-            // Latest first: each move of a bucket's earliest field makes the index read the bucket.
+            // Shift the latest times first. Changing the earliest time in a hash bucket makes the
+            // hash's expiry index rescan that bucket.
             fields.sort_unstable_by_key(|(at, _)| std::cmp::Reverse(*at));
 
             for (at, field) in &fields {

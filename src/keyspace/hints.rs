@@ -9,21 +9,23 @@ use smallvec::SmallVec;
 use crate::Keyspace;
 use crate::compact::table::Handle;
 
-/// How many keys are best prefetched together.
+/// The recommended number of keys to prefetch together.
 pub const GROUP_LEN: usize = 16;
 
-/// The hints for a group of keys, to be used in the same order.
+/// The hashes and likely slots of a group of prefetched keys. They must be used in the order in
+/// which the keys were passed to [`Hints::prefetch`].
 #[derive(Default)]
 pub struct Hints {
     hashes: SmallVec<[u64; GROUP_LEN]>,
-    /// Empty in the classic layout.
+    /// The likely slot of each key in the compact layout. Empty in the classic layout.
     slots: SmallVec<[Option<Handle>; GROUP_LEN]>,
     db: u32,
     next: usize,
 }
 
 impl Hints {
-    /// Prefetches a group of keys, and replaces the hints by theirs.
+    /// Prefetches a group of keys, and stores their hashes and slots in place of the previous
+    /// group's.
     #[inline]
     pub fn prefetch<'k>(
         &mut self,
@@ -43,7 +45,8 @@ impl Hints {
         }
     }
 
-    /// Prepares the lookups of `key`, which must be the next key of the group: its hash is trusted.
+    /// Caches the hash and slot of `key` in its table, to speed up the lookups that follow. `key`
+    /// must be the next key of the prefetched group, because its hash is not recomputed.
     #[inline]
     pub fn use_next(&mut self, keyspace: &mut Keyspace, key: &[u8]) {
         let hash = self.hashes[self.next];

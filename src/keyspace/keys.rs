@@ -1,8 +1,9 @@
 //! Reads keys in either layout, without unpacking records.
 //!
 //! The classic layout keeps every key in the public fields [`Db::table`](crate::Db) and
-//! `Db::expires`, for programs written against a release. The binary selects the compact layout, in
-//! which those fields stay empty. Code outside this crate therefore reads through [`Keys`].
+//! `Db::expires`, for programs that use the Rust API of an earlier release. The binary selects the
+//! compact layout, in which those fields stay empty. Code outside this crate therefore reads
+//! through [`Keys`].
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -28,7 +29,7 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// The layout of [`Keyspace::new`] in this process.
+    /// Returns the layout that [`Keyspace::new`] uses in this process.
     pub fn of_process() -> Layout {
         if COMPACT_BY_DEFAULT.load(Relaxed) {
             Layout::Compact
@@ -37,7 +38,8 @@ impl Layout {
         }
     }
 
-    /// Selects this layout for the process. A binary calls it once, as it selects its allocator.
+    /// Makes this the layout of all new keyspaces in the process. A binary calls it once at
+    /// startup.
     pub fn select(self) {
         COMPACT_BY_DEFAULT.store(self == Layout::Compact, Relaxed);
     }
@@ -55,7 +57,7 @@ pub enum Position {
     Compact(Handle),
 }
 
-/// A key as it is stored.
+/// A reference to a stored key and its value: either a full entry or a packed record.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyRef<'a> {
     Entry(&'a Entry),
@@ -106,7 +108,7 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// The type as TYPE names it.
+    /// Returns the type name that the TYPE command reports.
     pub fn type_name(&self) -> &'static str {
         match self {
             KeyRef::Entry(entry) => entry.value.type_name(),
@@ -139,7 +141,8 @@ impl<'a> KeyRef<'a> {
         of_entry.into_iter().flatten().chain(of_record)
     }
 
-    /// The bytes that the key takes, with its share of the hash index.
+    /// Returns the memory usage in bytes of the key and its value, including their share of the
+    /// hash index.
     pub fn bytes(&self) -> u64 {
         const INDEX_BYTES_PER_KEY: u64 = 11;
         self.compact_bytes() + INDEX_BYTES_PER_KEY
@@ -156,7 +159,7 @@ impl<'a> KeyRef<'a> {
         (stored + expiry) as u64
     }
 
-    /// The bytes that the classic layout counts for the key.
+    /// Returns the memory usage in bytes of the key and its value in the classic layout.
     #[inline]
     pub(crate) fn classic_bytes(&self) -> u64 {
         match self {
@@ -166,7 +169,8 @@ impl<'a> KeyRef<'a> {
     }
 }
 
-/// The bytes of an entry's indexes, which [`Entry::bytes`] leaves out.
+/// Returns the bytes of memory that [`Entry::bytes`] omits: a hash's item in the field expiry
+/// index, or the overhead of a stream's B-trees.
 fn index_bytes(entry: &Entry) -> usize {
     match &entry.value {
         Value::Hash(hash) if hash.data.expiring() > 0 => {
@@ -182,13 +186,15 @@ fn index_bytes(entry: &Entry) -> usize {
 pub struct DbSize {
     pub keys: usize,
     pub expiring: usize,
-    /// All bytes, including the two parts below.
+    /// The total memory usage in bytes. In the compact layout it includes `index_bytes` and
+    /// `expiry_bytes`.
     pub bytes: u64,
     pub index_bytes: usize,
     pub expiry_bytes: usize,
 }
 
-/// The methods of [`Keyspace`] that are not part of the released API.
+/// Access to keys in either layout. These methods are in a trait to keep them out of the stable
+/// public API of [`Keyspace`].
 pub trait Keys {
     fn layout(&self) -> Layout;
 
@@ -197,16 +203,18 @@ pub trait Keys {
     /// Returns a key's hash and position, and makes the next lookups of the same key cheaper.
     fn seek(&mut self, db: u32, key: &[u8]) -> (u64, Option<Position>);
 
-    /// [`Seed::hash`] of a key that was probably just used.
+    /// Returns [`Seed::hash`] of a key, reusing the cached hash if it is the most recently used
+    /// key.
     fn hash_of(&self, db: u32, key: &[u8]) -> u64;
 
     fn key_at(&self, db: u32, position: Position) -> KeyRef<'_>;
 
-    /// A key, expired or not.
+    /// Looks up a key, even if it has expired.
     fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>>;
 
-    /// A key as an entry. The copy of a record is kept until the next change or
-    /// [`Keys::drop_unpacked`], so a loop over many keys should use [`KeyRef::to_entry`].
+    /// Returns the key at `position` as an [`Entry`]. A packed record is unpacked into a copy that
+    /// is kept until the next change or [`Keys::drop_unpacked`], so a loop over many keys should
+    /// use [`KeyRef::to_entry`] instead.
     fn unpack(&self, db: u32, position: Position) -> &Entry;
 
     fn drop_unpacked(&mut self);
@@ -226,10 +234,11 @@ pub trait Keys {
 
     fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>>;
 
-    /// About `count` of a database's expiry times, for estimates.
+    /// Returns a sample of about `count` of a database's expiry times.
     fn sample_expiries(&self, db: u32, count: usize) -> Vec<u64>;
 
-    /// The value of [`Keyspace::bytes`] in the classic layout, or slightly less.
+    /// Returns the value that [`Keyspace::bytes`] would have if the data were in the classic
+    /// layout. It can be a slight underestimate.
     fn classic_bytes(&self) -> u64;
 
     /// [`Keyspace::bytes`] computed from scratch, for tests.
@@ -364,7 +373,7 @@ impl Keys for Keyspace {
             return table.sample_expiries(count);
         }
 
-        // A B-tree has no access by rank, so its two ends represent it.
+        // A `BTreeSet` cannot be indexed by rank, so sample its earliest and its latest times.
         let times = self.classic(db).expires.iter().map(|(at, _)| *at);
         let latest = times.clone().rev().take(count / 2);
         times.take(count / 2).chain(latest).collect()

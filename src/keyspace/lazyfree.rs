@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::value::Entry;
 
-/// A value with more elements counts as lazily freed, like Redis's `LAZYFREE_THRESHOLD`.
+/// A value with more elements than this counts in INFO's lazy-free counters, as in Redis.
 const LAZYFREE_THRESHOLD: usize = 64;
 
 /// Allocations that wait to be freed in the background.

@@ -87,7 +87,8 @@ impl Effects {
         }
     }
 
-    /// Like [`Self::record_undo`], for a step that restores one element of `key`.
+    /// Like [`Self::record_undo`], for a step that restores one element of `key`. Consecutive steps
+    /// share one copy of a long key name.
     fn record_element_undo(&mut self, key: &[u8], step: impl FnOnce(undo::Key) -> Undo) {
         if let Some(undo) = &mut self.undo {
             let key = undo.key(key);
@@ -119,7 +120,7 @@ pub struct Db {
     pub digest: u128,
     /// Estimated bytes of keys and values.
     pub bytes: u64,
-    /// The number of values that have a generation, and therefore element rows.
+    /// The number of collections and long strings, which have element rows in the store.
     pub generations: usize,
     /// The number under which the store keeps this database's rows. This indirection lets SWAPDB
     /// avoid rewriting them.
@@ -155,7 +156,8 @@ const DATABASES_SETTING: &[u8] = b"databases";
 pub struct Keyspace {
     /// Hash seed: the same at all nodes, so that a SCAN cursor means the same everywhere.
     pub seed: Seed,
-    /// The thresholds of the compact encodings. They affect only the representation in memory.
+    /// The size limits of small encodings such as listpacks. They affect only the representation in
+    /// memory.
     pub limits: Limits,
     /// The system tables, which hold scripts, functions, users and settings.
     pub system: System,
@@ -251,13 +253,14 @@ impl Keyspace {
         (db as usize) < self.dbs.len()
     }
 
-    /// A database's totals and, in the classic layout, its keys. An unallocated one is empty.
+    /// Returns a database's digest and counters and, in the classic layout, its keys. An
+    /// unallocated database is returned as empty.
     #[inline]
     fn classic(&self, db: u32) -> &Db {
         self.dbs.get(db as usize).unwrap_or(&self.empty_db)
     }
 
-    /// The entry of a key, expired or not.
+    /// Returns the entry of a key, even if it has expired.
     pub fn entry(&self, db: u32, key: &[u8]) -> Option<&Entry> {
         Some(self.unpack(db, self.locate(db, key)?))
     }
@@ -299,7 +302,7 @@ impl Keyspace {
         }
     }
 
-    /// Keys in all databases.
+    /// Returns the number of keys in all databases.
     pub fn len(&self) -> usize {
         (0..self.databases()).map(|db| self.db_size(db).keys).sum()
     }
@@ -308,12 +311,13 @@ impl Keyspace {
         self.len() == 0
     }
 
-    /// The bytes of all keys, values and indexes, which `maxmemory` limits.
+    /// Returns the memory usage in bytes of all keys, values and indexes, which `maxmemory` limits.
     pub fn bytes(&self) -> u64 {
         self.dbs.iter().map(|db| db.bytes).sum::<u64>() + self.delta_bytes()
     }
 
-    /// The next generation number. Each collection's rows are stored under a unique generation.
+    /// Returns the next unused generation. A generation is the unique number that prefixes the row
+    /// keys of one collection's elements in the store.
     pub fn next_gen(&self) -> u64 {
         self.next_gen
     }

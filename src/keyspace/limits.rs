@@ -3,7 +3,9 @@
 /// The cap on `maxmemory-samples`. Sampling more keys per eviction would delay clients without
 /// improving the choice.
 pub const EVICT_SAMPLES_MAX: usize = 64;
-/// Candidates that are kept for the next eviction, as many as in Redis.
+/// Maximum number of sampled candidates that are kept for later evictions. It equals the size of
+/// Redis's eviction pool.
 pub const EVICT_REMEMBERED_MAX: usize = 16;
-/// Buckets of a hash that a bounded count of its due fields reads: about 30,000 fields.
+/// Maximum number of buckets (about 30,000 fields) that `Hash::count_due_bounded` reads to count a
+/// hash's expired fields. At the limit, it returns the count so far.
 pub const DUE_COUNT_BUCKETS_MAX: usize = 512;

@@ -1,8 +1,10 @@
 //! Applies and undoes mutations of lists.
 //!
-//! An element's row and digest carry its label. From cluster version 3, a removal in the middle
-//! leaves a hole and an insertion gets a label between its neighbours (`spacing`). Before that, and
-//! in a short list, the shorter side moves by one position and is rewritten.
+//! Each element has a *label*, its sort key in the list, which is part of its row key and its
+//! digest. From cluster version 3, a removal in the middle leaves a gap in the labels, and an
+//! insertion gets a label between those of its neighbours (`spacing`). In earlier versions, and in
+//! a short list, the elements on the shorter side move by one position and their rows are
+//! rewritten.
 //!
 //! Invariant: labels depend only on the log, never on a node's settings or memory layout.
 
@@ -20,8 +22,8 @@ use super::{Effects, Keyspace, digest};
 use crate::types::list::Label;
 use crate::types::{Limits, List};
 
-/// A list of at most this many elements and bytes keeps contiguous positions, so that it can be
-/// packed. Changing either number needs a new cluster version.
+/// A list of at most this many elements and bytes keeps contiguous positions, so that the compact
+/// layout can pack it into a record. Changing either number needs a new cluster version.
 const SHORT_LEN_MAX: usize = 16;
 const SHORT_BYTES_MAX: usize = 512;
 /// A popped element of up to this many bytes is copied for the undo. A longer one is moved.
@@ -204,14 +206,16 @@ impl Keyspace {
     }
 }
 
-/// Whether a change in the middle moves the elements on one side of it.
+/// Whether an insertion or removal in the middle of this list shifts the positions of the elements
+/// on one side, instead of leaving all other labels unchanged.
 fn shifts(list: &List, partial_writes: bool) -> bool {
     let bytes = || list.iter().map(<[u8]>::len).sum::<usize>();
     let is_short = list.len() <= SHORT_LEN_MAX && bytes() <= SHORT_BYTES_MAX;
     (is_short || !partial_writes) && list.is_contiguous()
 }
 
-/// These change the list and its sum together. Both applying and undoing use them.
+/// Operations that update a list and the sum of its elements' digests together. They are used both
+/// to apply and to undo mutations.
 impl Coll<List> {
     pub(super) fn push(&mut self, front: bool, value: &[u8], limits: &Limits) -> Label {
         let label = self.data.next_label(front);
@@ -238,7 +242,7 @@ impl Coll<List> {
         Some(value)
     }
 
-    /// Returns the element's label and old value.
+    /// Replaces the element at `index`. Returns its label and its old value.
     pub(super) fn set(
         &mut self,
         index: usize,
@@ -265,8 +269,8 @@ impl Coll<List> {
         Some((label, value))
     }
 
-    /// Inserts into a contiguous list, which then starts at `first_pos`. Returns the elements that
-    /// have new positions.
+    /// Inserts an element into a list with contiguous positions, shifting one side so that the list
+    /// starts at position `first_pos`. Returns the indexes of the new and the shifted elements.
     pub(super) fn insert_shifting(
         &mut self,
         index: usize,
@@ -317,7 +321,8 @@ impl Coll<List> {
         self.replace_term(before, range_sum(&self.data, range));
     }
 
-    /// Spreads the labels around `index`, and returns how to undo that.
+    /// Relabels the elements around `index` to make room for a new label, and rewrites their rows.
+    /// Returns the undo step.
     fn make_room(&mut self, index: usize, rows: &mut WriteBatch) -> Edit {
         let (range, labels) = spacing::spread(&self.data, index);
         let from = range.start;
@@ -354,7 +359,8 @@ pub(super) fn range_sum(list: &List, range: Range<usize>) -> u64 {
     terms.fold(0, u64::wrapping_add)
 }
 
-/// Adds the element of a row, in the order of the rows. Returns `None` if the row is malformed.
+/// Appends the element stored in a row to the list. Rows must arrive in key order. Returns `None`
+/// if the row is malformed.
 pub(super) fn load_row(list: &mut List, name: &[u8], value: &[u8], limits: &Limits) -> Option<()> {
     list.insert_labelled(list.len(), rows::read_label(name)?, value, limits);
     Some(())

@@ -48,7 +48,8 @@ pub struct Part {
     deltas: Vec<KeyDeltas>,
 }
 
-/// The short strings of one slot, which have no element rows, and their totals.
+/// The short strings of one database, with their total digest and memory usage. They have no
+/// element rows, so they are complete as soon as they are read.
 struct Strings {
     /// The entries and their hashes, partitioned by [`Table::part`].
     items: Vec<Vec<(u64, Box<Entry>)>>,
@@ -94,7 +95,7 @@ impl Strings {
     }
 }
 
-/// The element rows of one generation within one [`Part`].
+/// The element rows of one collection or long string that fall within one [`Part`].
 #[derive(Default)]
 struct Elements(Vec<Row>);
 
@@ -115,7 +116,8 @@ impl Part {
         }
     }
 
-    /// Adds a row. A key gets `access` as its access word.
+    /// Adds a row of the store. If it describes a key, `access` is that key's initial eviction
+    /// state.
     pub fn row(&mut self, key: &[u8], value: &[u8], access: u32) -> Result<(), Error> {
         match key.first() {
             Some(&rows::SLOT) => {
@@ -182,7 +184,8 @@ fn ensure_database(keyspace: &mut Keyspace, db: u32) -> Result<(), Error> {
     }
 }
 
-/// A data set with the slots and system tables of all parts, and no keys.
+/// Creates a keyspace that has the database slots and system tables found in `parts`, but no keys
+/// yet.
 fn without_keys(
     layout: Layout,
     parts: &mut [Part],
@@ -215,7 +218,8 @@ fn database_of(
 ) -> Result<u32, Error> {
     match by_slot.get(&slot) {
         Some(db) => Ok(*db),
-        // A database beyond the configured ones that was never swapped.
+        // The slot belongs to a database above the configured count that was never swapped, so the
+        // database's number equals the slot.
         None => ensure_database(keyspace, slot).map(|()| slot),
     }
 }
@@ -304,7 +308,7 @@ fn apply_deltas(
     })
 }
 
-/// The entry that a key's row describes, without its elements.
+/// Decodes a key's row into an entry. A collection starts empty, and a long string as zeros.
 fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
     let name = key.get(5..).filter(|_| key[0] == rows::KEY);
     let (name, (expire_at, kind)) = name
@@ -333,7 +337,7 @@ fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
     })
 }
 
-/// The generation and the element in the key of an element's row.
+/// Splits the key of an element row into the collection's generation and the element's name.
 fn split_element_row(key: &[u8]) -> Option<(u64, &[u8])> {
     let (generation, name) = key.strip_prefix(&[rows::ELEMENT])?.split_first_chunk()?;
     Some((u64::from_be_bytes(*generation), name))
@@ -349,7 +353,7 @@ fn add_element_row(
     limits: &Limits,
 ) -> Option<()> {
     match target {
-        // Expiry times sort after all fields.
+        // The rows of expiry times sort after those of all fields, so the field is already loaded.
         Value::Hash(c) if generation & rows::EXPIRY_BIT != 0 => {
             c.data.set_expiry(name, rows::read_field_expiry(value)?)?;
         }

@@ -209,8 +209,9 @@ pub enum Mutation<'a> {
         field: &'a [u8],
         at: u64,
     },
-    /// Marks an entry as pending without a consumer, last in its group's release order. `count` is
-    /// its delivery count. Requires cluster version 2.
+    /// Releases a stream entry (XNACK): it becomes pending without a consumer, and is queued after
+    /// the group's other released entries. `count` is its delivery count. Requires cluster version
+    /// 2.
     StreamNack {
         db: u32,
         key: &'a [u8],

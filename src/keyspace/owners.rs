@@ -1,11 +1,12 @@
-//! Sorts the keys that have element rows by their generation.
+//! Sorts the keys that have element rows by their generation, the number that prefixes those rows.
 //!
 //! Element rows are ordered by generation, and key rows by name. Visiting the keys in the order of
 //! their generations reads the elements in one sequential pass; in the order of their names, each
 //! key would cost a read in every run of the store.
 //!
-//! Invariant: memory stays within a few times the limit, however many keys there are. The rest is
-//! in sorted runs in one temporary file, which are merged as they are read.
+//! Invariant: memory usage stays within a few times `Owners::limit`, however many keys there are.
+//! Keys that do not fit are written to one temporary file as sorted runs, which are merged as they
+//! are read.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -16,9 +17,9 @@ use pontoon_common::background;
 
 use crate::rows::Kind;
 
-/// The memory that a key takes besides its row, in bytes.
+/// The estimated memory overhead of a buffered key, in bytes, in addition to its row key and value.
 const OWNER_COST: usize = 96;
-/// The least and the most bytes that are read from a run at once.
+/// Minimum and maximum size of the read buffer for each sorted run on disk, in bytes.
 const READ_LEN_MIN: usize = 512;
 const READ_LEN_MAX: usize = 64 * 1024;
 
@@ -86,14 +87,14 @@ impl Owner {
 
 /// An external merge sort of key rows by generation.
 pub struct Owners<S> {
-    /// Bytes that are sorted in memory.
+    /// Maximum bytes of keys that are sorted in memory before they are written to `file` as a run.
     limit: usize,
     newest: BTreeMap<u64, Owner>,
     newest_bytes: usize,
     /// The runs on disk.
     file: S,
     runs: Vec<Range<u64>>,
-    /// The run that stays in memory.
+    /// The final sorted run, which is not written to disk.
     last_run: Vec<u8>,
 }
 
@@ -123,7 +124,8 @@ impl<S: Spill> Owners<S> {
         Ok(())
     }
 
-    /// To be called after the last [`Owners::push`].
+    /// Turns the remaining keys into the final run. Call it after the last [`Owners::push`] and
+    /// before [`Owners::each`].
     pub fn finish(&mut self) {
         self.last_run = self.take_run();
     }

@@ -31,13 +31,14 @@ pub use dialect::Dialect;
 pub use file::{Item, Reader, Record, Unsupported, Writer, is_rdb};
 pub use value::{Value, ValueRef};
 
-/// The version of Redis 7.2, the last that Redis and Valkey have in common.
+/// The RDB version of Redis 7.2, the last that Redis and Valkey have in common.
 pub const VERSION: u16 = 11;
 
-/// Names the state with which a stream of Redis 8.6 or later detects a repeated XADD. Decoding
-/// drops it.
+/// The name, for messages, of the state with which a stream of Redis 8.6 or later detects a
+/// repeated XADD. Decoding drops that state.
 pub const PRODUCER_STATE: &str = "idempotent-producer state";
-/// Names the metadata that modules attach to a key in Redis 8.6 or later. Decoding drops it.
+/// The name, for messages, of the metadata that modules attach to a key in Redis 8.6 or later.
+/// Decoding drops that metadata.
 pub const KEY_METADATA: &str = "module key metadata";
 
 /// The type bytes of values and the opcodes of an RDB file. Redis and Valkey have assigned numbers
@@ -69,9 +70,9 @@ pub mod kind {
     pub const HASH_LISTPACK_EXPIRING_OLD: u8 = 23;
     pub const HASH_EXPIRING: u8 = 24;
     pub const HASH_LISTPACK_EXPIRING: u8 = 25;
-    /// Adds idempotent-producer state.
+    /// Like `STREAM_3`, plus idempotent-producer state.
     pub const STREAM_4: u8 = 26;
-    /// Adds pending entries without a consumer.
+    /// Like `STREAM_4`, plus pending entries without a consumer.
     pub const STREAM_5: u8 = 27;
     pub const ARRAY: u8 = 28;
     pub const VALKEY_HASH_EXPIRING: u8 = 22;
@@ -123,7 +124,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// The type of a value that is intact but that Pontoon cannot hold, as TYPE names it.
+    /// If the error is about a valid value of an unsupported type, returns that type's name as the
+    /// TYPE command reports it.
     pub fn unsupported_type(&self) -> Option<String> {
         match self {
             Error::Module(name) => Some(name.clone()),

@@ -18,7 +18,8 @@ use crate::types::stream::{Header, Id};
 use crate::value::STR_ROW_MAX;
 use crate::{Keyspace, digest, streams};
 
-/// The first bytes of the names of a stream's rows, beside those that `streams` exports.
+/// The type bytes that start the names of a stream's rows. They must match the private constants in
+/// `streams`.
 const STREAM_HEADER: u8 = 0;
 const STREAM_CONSUMER: u8 = 3;
 const STREAM_PENDING: u8 = 4;
@@ -26,15 +27,17 @@ const STREAM_PENDING: u8 = 4;
 /// The result of adding a row.
 pub enum Added {
     Done,
-    /// The row is a key that still needs the elements of this generation; see [`KeyDigest`].
+    /// The row is a key whose element rows have this generation. The caller must pass those rows to
+    /// a [`KeyDigest`], and then call [`RowDigest::add_key`].
     NeedsElements(u64),
 }
 
-/// The digest of the rows so far. Its methods return `None` for a malformed row.
+/// Accumulates the digest of a data set from its rows. Its methods return `None` for a malformed
+/// row.
 pub struct RowDigest {
     /// Holds the system tables, and no keys.
     keyspace: Keyspace,
-    /// The database of each slot that was swapped.
+    /// Maps a slot in the store to its database number, for the databases that SWAPDB has swapped.
     databases: BTreeMap<u32, u32>,
     /// The sum of the keys' digests in each slot.
     sums: BTreeMap<u32, u128>,
@@ -53,7 +56,8 @@ impl Default for RowDigest {
 }
 
 impl RowDigest {
-    /// Adds any row but an element's or a delta's. A key's row must have its deltas applied.
+    /// Adds the row of a key, a database slot or a system table entry. A key's row must already
+    /// have its delta rows applied.
     pub fn add_row(&mut self, row: &[u8], value: &[u8]) -> Option<Added> {
         match row {
             [rows::KEY, ..] => {
@@ -82,7 +86,7 @@ impl RowDigest {
         self.keys += 1;
     }
 
-    /// The digest and the number of keys.
+    /// Returns the digest of the data set and its number of keys.
     pub fn finish(mut self) -> Option<(u128, u64)> {
         for (slot, sum) in self.sums {
             let db = self.databases.get(&slot).copied().unwrap_or(slot);
@@ -98,7 +102,7 @@ fn parse_u32(bytes: &[u8]) -> Option<u32> {
     bytes.try_into().ok().map(u32::from_be_bytes)
 }
 
-/// The digest of one key. Its methods return `None` for a malformed row.
+/// Accumulates the digest of one key from its rows. Its methods return `None` for a malformed row.
 pub struct KeyDigest<'a> {
     slot: u32,
     name: &'a [u8],
@@ -106,14 +110,14 @@ pub struct KeyDigest<'a> {
     kind: Kind<'a>,
     /// The sum of the elements' digests.
     sum: u64,
-    /// The elements so far, or the bytes of a long string.
+    /// The number of elements added so far or, for a long string, the number of bytes.
     len: u64,
     stream: Header,
     string: ChunkReader,
 }
 
 impl<'a> KeyDigest<'a> {
-    /// Starts with the key's own row.
+    /// Starts a digest from the key's own row, before any element rows are added.
     pub fn new(row: &'a [u8], value: &'a [u8]) -> Option<KeyDigest<'a>> {
         let (slot, name) = row.strip_prefix(&[rows::KEY])?.split_at_checked(4)?;
         let (expire_at, kind) = rows::read_key(value)?;
@@ -142,7 +146,7 @@ impl<'a> KeyDigest<'a> {
         self.sum = self.sum.wrapping_add(term);
     }
 
-    /// Adds the next row of the key's generation. `name` follows the generation in the row's key.
+    /// Adds the key's next element row. `name` is the part of the row key after the generation.
     pub fn add_element(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let term = match self.kind {
             Kind::Str(_) => return None,
@@ -159,7 +163,7 @@ impl<'a> KeyDigest<'a> {
         Some(())
     }
 
-    /// Adds a row of the key's [`rows::expiry_generation`].
+    /// Adds the row of a hash field's expiry time; see [`rows::expiry_generation`].
     pub fn add_field_expiry(&mut self, field: &[u8], value: &[u8]) -> Option<()> {
         let at = rows::read_field_expiry(value)?;
         matches!(self.kind, Kind::Hash(_)).then(|| self.add_term(digest::field_expiry(field, at)))
@@ -224,7 +228,8 @@ impl<'a> KeyDigest<'a> {
                 let _count = get_u64(rest).ok()?;
                 let _consumer = get_bytes(rest).ok()?;
 
-                // A released entry ends with its rank, which counts as 0.
+                // The row of an entry released by XNACK ends with its rank in the release order.
+                // Hash that rank as 0, as `streams::pending_digest` does.
                 let mut counted = value[..value.len() - rest.len()].to_vec();
                 if !rest.is_empty() {
                     get_u64(rest).ok()?;
@@ -237,7 +242,7 @@ impl<'a> KeyDigest<'a> {
         Some(())
     }
 
-    /// Hashes the same bytes as [`digest::key`].
+    /// Returns the key's digest. It must hash the same bytes as [`digest::key`].
     fn finish(mut self) -> u128 {
         let mut bytes = smallvec::SmallVec::<[u8; 512]>::new();
         bytes.extend_from_slice(&(self.name.len() as u32).to_le_bytes());

@@ -1,14 +1,22 @@
 //! The data set as rows of the store.
 //!
-//! A key has one row: `K`, its database's slot, its name → type, expiry, generation and, for a
-//! string of up to `STR_ROW_MAX` bytes, the string. Elements have rows of their own under the
-//! generation: `E`, generation, element. `S` and a database number → the slot, where they differ.
-//! `X`, a table's number, a name → an entry of `keyspace::system`. A hash field's expiry time is an
-//! element row under [`expiry_generation`]. `strings` defines the rows of a long string, and
-//! `deltas` the `D` rows that override parts of a key's row.
+//! A database's *slot* is the number that identifies it in the store, so that SWAPDB rewrites no
+//! keys. A *generation* is the unique number of a collection or long string, so that RENAME
+//! rewrites no elements. The rows are, as row key → value:
 //!
-//! Formats are versioned by the store's format row. Rows that only the mutations of a later cluster
-//! version write are covered by that version, which a node checks before it loads them.
+//! - `K`, slot, key name → the type, the expiry time, and either the generation or a string of up
+//!   to `STR_ROW_MAX` bytes
+//! - `E`, generation, element name → the element's value
+//! - `S`, database number → the slot of a database that was swapped
+//! - `X`, table number, name → an entry of `keyspace::system`
+//!
+//! A hash field's expiry time is an element row whose generation is [`expiry_generation`].
+//! `strings` defines the rows of a long string, and `deltas` the `D` rows that override parts of a
+//! key's row.
+//!
+//! The store's format row records the version of these encodings. Kinds of rows that a later
+//! cluster version introduced are guarded by that cluster version instead, which a node checks
+//! before it loads them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,11 +35,11 @@ pub const ELEMENT: u8 = b'E';
 pub const SLOT: u8 = b'S';
 pub const SYSTEM: u8 = b'X';
 
-/// This many neighbouring rows are deleted as a range. Fewer are deleted one by one, because every
-/// reader of the store holds all range deletions in memory.
+/// Minimum number of adjacent rows that are deleted as a range. Fewer are deleted one by one,
+/// because every reader of the store holds all range deletions in memory.
 pub(crate) const RANGE_DELETE_MIN: usize = 32;
 
-/// The row key of a key.
+/// Returns the store's row key for a Redis key in the database with this slot.
 pub fn key_row(slot: u32, key: &[u8]) -> Box<[u8]> {
     let mut row = Vec::with_capacity(5 + key.len());
     row.push(KEY);
@@ -57,11 +65,12 @@ pub fn element_row(generation: u64, element: &[u8]) -> Box<[u8]> {
     row.into()
 }
 
-/// The bit that marks a generation of expiry times. The generation counter never reaches it.
+/// The bit that is set in a hash's generation number to form the row keys of its fields' expiry
+/// times. The generation counter never reaches it.
 pub(super) const EXPIRY_BIT: u64 = 1 << 63;
 
-/// The generation under which a hash's expiry times are stored. A field can be any bytes, so the
-/// hash's own generation has no names left for them.
+/// Returns the generation (the row key prefix) for the expiry times of a hash's fields. It differs
+/// from the hash's own, where any row name could collide with a field's name.
 pub fn expiry_generation(generation: u64) -> u64 {
     generation | EXPIRY_BIT
 }
@@ -75,23 +84,25 @@ pub fn put_field_expiry(generation: u64, field: &[u8], at: u64, rows: &mut Write
     }
 }
 
-/// Reads the value of the row of a field's expiry time; `None` if it is malformed.
+/// Decodes a hash field's expiry time from its row's value. Returns `None` if it is malformed.
 pub fn read_field_expiry(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Deletes the expiry times of the fields of all generations before `end`.
+/// Deletes the field expiry rows of all hashes whose generation is below `end`.
 pub(super) fn delete_field_expiries(end: u64, rows: &mut WriteBatch) {
     let [from, to] = [0, end].map(|generation| element_row(expiry_generation(generation), &[]));
     rows.delete_range(&from, &to);
 }
 
-/// The position in a list's row. Its sign bit is stored flipped, so that rows sort by position.
+/// Decodes a list element's position from its row name. The sign bit is stored flipped, so that
+/// rows sort by position.
 pub fn list_position(element: [u8; 8]) -> i64 {
     (u64::from_be_bytes(element) ^ (1 << 63)) as i64
 }
 
-/// The row key of a list's element. The fraction of its label is omitted if it is 0.
+/// Returns the row key of a list element. The label's fractional part (its low 64 bits) is omitted
+/// if it is 0.
 fn labelled_row(generation: u64, label: Label) -> SmallVec<[u8; 32]> {
     let mut row = [ELEMENT; 32];
     row[1..9].copy_from_slice(&generation.to_be_bytes());
@@ -99,7 +110,7 @@ fn labelled_row(generation: u64, label: Label) -> SmallVec<[u8; 32]> {
     SmallVec::from_buf_and_len(row, if label as u64 == 0 { 17 } else { 25 })
 }
 
-/// The label in the name of a list's row; `None` if the name is malformed.
+/// Decodes a list element's label from its row name. Returns `None` if the name is malformed.
 pub(crate) fn read_label(name: &[u8]) -> Option<Label> {
     match name.try_into() {
         Ok(position) => Some(Label::from(list_position(position)) << 64),
@@ -120,7 +131,7 @@ pub(crate) fn delete_labels(generation: u64, labels: Range<Label>, rows: &mut Wr
     rows.delete_range(&from, &labelled_row(generation, labels.end));
 }
 
-/// Deletes all elements of generations.
+/// Deletes all element rows of the values with these generations, with one range deletion each.
 pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut WriteBatch) {
     for generation in generations {
         rows.delete_range(
@@ -130,12 +141,12 @@ pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut
     }
 }
 
-/// Deletes the elements of all generations before `end`.
+/// Deletes the element rows of all values whose generation is below `end`.
 pub fn delete_generations_before(end: u64, rows: &mut WriteBatch) {
     rows.delete_range(&element_row(0, &[]), &element_row(end, &[]));
 }
 
-/// Deletes all keys of a slot.
+/// Deletes all key rows of the database with this slot, but not their element rows.
 pub fn delete_slot(slot: u32, rows: &mut WriteBatch) {
     rows.delete_range(&key_row(slot, &[]), &key_row(slot + 1, &[]));
 }
@@ -155,7 +166,8 @@ const TYPE_HASH: u8 = 4;
 const TYPE_ZSET: u8 = 5;
 const TYPE_STREAM: u8 = 6;
 
-/// The type in a key's row, with the short string or the generation of the elements.
+/// The type of a value, as decoded from its key's row. A short string carries its bytes. The other
+/// types carry the generation that prefixes their element rows.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Kind<'a> {
     Str(&'a [u8]),

@@ -1,7 +1,7 @@
 //! A service's rules: its users with their passwords, and its settings, the allow-list included.
 //!
-//! Rules are rows of the data set, so a backup or a lagging disk holds old ones. This file replaces
-//! them in a keyspace.
+//! Rules are stored in the data set, so a backup or a lagging node's disk holds outdated rules.
+//! This module replaces them with the current ones after a restore or a recovery.
 //!
 //! Invariant: the values of rules never appear in a message, because they include secrets.
 
@@ -18,9 +18,10 @@ const ALLOW_LIST: &[u8] = b"allow-list";
 const DATABASES: &[u8] = b"databases";
 /// The setting that names the Redis server that the service replicates from.
 const REPLICAOF: &[u8] = b"replicaof";
-/// The entry of `Table::Source` that marks the data as an unfinished copy of that server.
+/// The entry of `Table::Source` that marks the data as an unfinished full sync from a Redis server.
 const COPYING: &[u8] = b"copying";
-/// In a user's row, stands for the password in the node's configuration.
+/// A placeholder in a user's stored ACL rules that stands for the password in the node's
+/// configuration.
 const CONFIGURED_PASSWORD: &[u8] = b"operator-password";
 
 /// The rows of one table, by name.
@@ -38,16 +39,17 @@ pub struct Rules {
 /// The rules that a restored or recovered node must start with.
 #[derive(Clone, Default)]
 pub struct Replacement {
-    /// The current rules. Without them, the data keeps its own.
+    /// The service's current rules. If `None`, the rules stored with the data are kept.
     pub current: Option<Rules>,
-    /// The log entry at which `current` was read, if it belongs to the same log as the data. Data
-    /// that reaches further has newer rules, and keeps them.
+    /// The log position at which `current` was read, if it is in the same log as the data. Data
+    /// that ends after this position has newer rules, so `current` is then ignored.
     pub read_at: Option<LogId>,
-    /// The `default` user accepts only the password in the new node's configuration.
+    /// Whether to reset the `default` user, so that it accepts only the password in the new node's
+    /// configuration.
     pub new_password: bool,
 }
 
-/// The rules that a restored or recovered node starts with.
+/// The result of [`Replacement::install`]: the users and settings that are now in effect.
 #[derive(Clone, Default)]
 pub struct Installed {
     pub rules: Rules,
@@ -95,7 +97,7 @@ impl Rules {
         };
     }
 
-    /// Makes these the rules of `keyspace`.
+    /// Replaces the users and settings in `keyspace` with these.
     pub fn write(&self, keyspace: &mut Keyspace, effects: &mut Effects) -> anyhow::Result<()> {
         write_table(keyspace, effects, Table::Users, &self.users)?;
         write_table(keyspace, effects, Table::Settings, &self.settings)
@@ -115,7 +117,8 @@ impl Rules {
 }
 
 impl Replacement {
-    /// The current rules, unless data that ends at `last` has newer ones.
+    /// Returns the rules to install, if there are any and they are not older than the data, which
+    /// ends at the log entry `last`.
     pub fn applicable(&self, last: LogId) -> Option<&Rules> {
         let is_outdated = |at: LogId| (at.term, at.index) < (last.term, last.index);
         let current = self.current.as_ref();
@@ -153,7 +156,8 @@ impl Replacement {
             notes.extend(forget_source(keyspace, effects)?);
         }
 
-        // The first primary of a restored service must not report a crash of its predecessor.
+        // Remove the marker of asynchronous writes. The restored service's first primary would
+        // otherwise report that its predecessor had crashed.
         keyspace.update_system_entry(Table::Source as u8, ASYNC_MARKER, None, effects);
         rules.write(keyspace, effects)?;
 

@@ -1,6 +1,6 @@
 //! Applies and undoes stream mutations, and defines a stream's rows.
 //!
-//! Rows under a stream's generation:
+//! A stream's rows in the store, as row name → value. Each name starts with a type byte:
 //!
 //! - 0 → the header
 //! - 1, ID → the count of entries ever added up to this one, then the fields
@@ -9,8 +9,8 @@
 //! - 4, length-prefixed group, ID → a pending entry; a released one ends with its rank in the
 //!   release order
 //!
-//! Adding an entry does not rewrite the header: an entry above the header's last ID carries the
-//! same information.
+//! Adding an entry does not rewrite the header's row. When the stream is loaded, an entry whose ID
+//! exceeds the header's last ID updates that ID and the count of entries ever added.
 //!
 //! Invariant: a row is written exactly when its content has changed.
 
@@ -35,7 +35,7 @@ pub const GROUP: u8 = 2;
 const CONSUMER: u8 = 3;
 const PENDING: u8 = 4;
 
-/// A pending entry and its place in the claim order.
+/// A pending entry, and its position in the order in which XREADGROUP CLAIM takes entries.
 type Placed = (Pending, Place);
 
 /// The undo step of a stream mutation, which holds the previous state.
@@ -46,7 +46,8 @@ pub enum Step {
         added: Option<Id>,
         gone: Vec<(Id, Box<[u8]>)>,
     },
-    /// A group's previous position, or `None` if the group was created.
+    /// A group's previous last delivered ID and count of entries read, or `None` if the group was
+    /// created.
     Position {
         group: Box<[u8]>,
         was: Option<(Id, Option<u64>)>,
@@ -253,14 +254,16 @@ fn times_digest(group: &[u8], consumer: &[u8], (seen, active): (u64, Option<u64>
     digest::element(&[&name, &times_value(seen, active)])
 }
 
-/// The rank of a released entry is left out, because DUMP and RESTORE renumber the ranks.
+/// Returns the digest of a pending entry. For an entry released by XNACK, it omits the rank in the
+/// release order, because DUMP and RESTORE renumber the ranks.
 fn pending_digest(group: &[u8], id: Id, pending: &Pending, place: Option<Place>) -> u64 {
     let name = name(PENDING, Some(group), &id.to_be_bytes());
     let released = place.and_then(Place::release_rank).map(|_| 0);
     digest::element(&[&name, &pending_value(pending, released)])
 }
 
-/// The digests of a group's elements, added up; 0 if there is no such group.
+/// Returns the sum of the digests of a group's position, consumers and pending entries, or 0 if the
+/// group does not exist.
 fn group_digest(stream: &Stream, group: &[u8]) -> u64 {
     let Some(group_state) = stream.group(group) else {
         return 0;
@@ -275,7 +278,7 @@ fn group_digest(stream: &Stream, group: &[u8]) -> u64 {
     sum
 }
 
-/// The digests of all elements, added up.
+/// Returns the sum of the digests of a stream's entries and consumer groups.
 pub(super) fn sum(stream: &Stream) -> u64 {
     let entries = stream.iter().map(|(id, fields)| entry_digest(id, fields));
     let groups = stream.groups().map(|(name, _)| group_digest(stream, name));
@@ -390,7 +393,8 @@ fn trim(stream: &mut Coll<Stream>, count: usize, rows: &mut WriteBatch) -> Optio
     }
     put_header(stream.generation, stream.data.header, rows);
 
-    // Hash what was removed or what remains, whichever is less.
+    // Update the digest sum in the cheaper way: either subtract the removed entries, or recompute
+    // it from the remaining entries and groups.
     let mut in_groups = stream
         .data
         .groups()

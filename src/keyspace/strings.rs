@@ -1,8 +1,10 @@
 //! Applies and undoes writes to a range of a string, and defines a long string's rows.
 //!
-//! Rows under a long string's generation, in their order:
+//! A long string is stored in *chunks* of 16 KiB. A small write stores only the 128-byte *pieces*
+//! that it changes. The string's rows are, in key order and as row name → value:
 //!
-//! - an empty name: the marker of a string whose digest has one term per piece, not per chunk
+//! - an empty name → nothing; this marker means that the digest hashes each piece separately,
+//!   instead of each chunk
 //! - a chunk's number → its 16 KiB
 //! - a chunk's number, a piece's number → 128 bytes that override those of the chunk
 //!
@@ -20,13 +22,14 @@ use super::value::{Coll, STR_ROW_MAX, Value};
 use super::{Effects, Keys, Keyspace, deltas, digest, rows};
 use crate::types::{Small, Str};
 
-/// The unit in which a part of a string is stored and digested, in bytes.
+/// The length in bytes of a *piece*, the unit in which a partial write to a string is stored and
+/// hashed for the digest.
 pub(crate) const PIECE_LEN: usize = 128;
 const CHUNK_PIECES: usize = STR_ROW_MAX / PIECE_LEN;
 /// A string of up to this many bytes is replaced as a whole when a part of it changes.
 const REPLACED_LEN_MAX: usize = 2 * PIECE_LEN;
 
-/// The numbers of the pieces that hold a range of bytes.
+/// Returns the indexes of the 128-byte pieces that overlap a byte range.
 pub(crate) fn pieces_of(range: Range<usize>) -> Range<usize> {
     if range.is_empty() {
         return 0..0;
@@ -34,14 +37,15 @@ pub(crate) fn pieces_of(range: Range<usize>) -> Range<usize> {
     range.start / PIECE_LEN..range.end.div_ceil(PIECE_LEN)
 }
 
-/// The bytes of a piece. The last one can be short.
+/// Returns the 128-byte piece of a string at index `number`. The last piece can be shorter.
 pub(crate) fn piece(bytes: &[u8], number: usize) -> &[u8] {
     let rest = &bytes[number * PIECE_LEN..];
     &rest[..rest.len().min(PIECE_LEN)]
 }
 
 impl Keyspace {
-    /// A long string under a new generation. Its bytes before `zeros` are known to be zero.
+    /// Turns `string` into a long string value with a new generation, and computes its digest sum.
+    /// Its first `zeros` bytes must be zero, so that hashing can skip them.
     pub(super) fn new_long_string(&mut self, mut string: Str, zeros: usize) -> Value {
         let mut from = 0;
         if self.has_partial_writes() {
@@ -81,7 +85,8 @@ impl Keyspace {
                 .as_ref()
                 .map(|_| string.as_bytes()[overwritten].into());
 
-            // The last piece gives a short string's length, even if the write itself is empty.
+            // If the string grows, always store its last piece, even for an empty write. Loading
+            // derives a short string's new length from that piece's delta row.
             let from = if end > old_len {
                 offset.min(end - 1)
             } else {
@@ -128,7 +133,8 @@ impl Keyspace {
     }
 }
 
-/// Reverses a write in place: the string had `old_len` bytes, and `old` from `offset` on.
+/// Undoes an in-place write: writes the bytes `old` back at `offset`, and truncates the string to
+/// `old_len` bytes.
 pub(super) fn restore(value: &mut Value, offset: usize, old: &[u8], old_len: usize) {
     match value {
         Value::Long(long) => {
@@ -141,7 +147,8 @@ pub(super) fn restore(value: &mut Value, offset: usize, old: &[u8], old_len: usi
         }
         Value::Str(string) => {
             string.set_range(offset, old);
-            // An earlier step may need `Str::overwrite`, which refuses a buffer.
+            // Convert back to a fixed-size allocation. Undoing an earlier step may call
+            // `Str::overwrite`, which does not work on a growable buffer.
             *string = Str::plain(&string.as_bytes()[..old_len]);
         }
         _ => {}
@@ -149,9 +156,10 @@ pub(super) fn restore(value: &mut Value, offset: usize, old: &[u8], old_len: usi
 }
 
 impl Coll<Str> {
-    /// Writes bytes and updates the sum.
+    /// Writes `bytes` at `offset`, and updates the string's digest sum.
     fn write(&mut self, offset: usize, bytes: &[u8]) {
-        // The zeros that fill a gap change a chunk's digest, but not a piece's.
+        // A write past the end pads the string with zeros. They must be hashed if the string is
+        // digested by chunk, but add nothing if it is digested by piece.
         let from = if self.data.is_digested_by_piece() {
             offset
         } else {
@@ -164,7 +172,8 @@ impl Coll<Str> {
         self.replace_term(before, digest::string_range(&self.data, changed));
     }
 
-    /// Writes the rows of a range that was just written.
+    /// Writes the store's rows for a modified byte range. If `by_piece` is set, a partly modified
+    /// chunk gets rows only for its modified 128-byte pieces.
     fn put_rows(&self, range: Range<usize>, old_len: usize, by_piece: bool, rows: &mut WriteBatch) {
         let bytes = self.data.as_bytes();
         if !by_piece {
@@ -177,7 +186,8 @@ impl Coll<Str> {
         if !chunks.is_empty() {
             covered = chunks.start * STR_ROW_MAX..chunks.end * STR_ROW_MAX;
             if covered.start < old_len {
-                // Older pieces would override the new chunks.
+                // Delete these chunks' old piece rows, which would override the new chunk rows on
+                // load.
                 let row = |n: usize| rows::element_row(self.generation, &(n as u32).to_be_bytes());
                 rows.delete_range(&row(chunks.start), &row(chunks.end));
             }
@@ -200,7 +210,8 @@ impl Coll<Str> {
     }
 }
 
-/// The bytes of a long string that a chunk's or a piece's row covers; `None` if it is malformed.
+/// Returns the byte range of a long string that a chunk's or a piece's row covers, or `None` if the
+/// row is malformed.
 fn extent(name: &[u8], value: &[u8]) -> Option<Range<usize>> {
     let (chunk, piece) = name.split_first_chunk()?;
     let start = u32::from_be_bytes(*chunk) as usize * STR_ROW_MAX;
@@ -216,8 +227,8 @@ fn extent(name: &[u8], value: &[u8]) -> Option<Range<usize>> {
     (value.len() <= extent.len()).then_some(extent)
 }
 
-/// Adds a row, in the order of the rows, to a long string that has its full length and started as
-/// zeros. Returns `None` if the row is malformed.
+/// Copies a row into a long string that is being loaded. The string must have been created as zeros
+/// of its full length, and rows must arrive in key order. Returns `None` if the row is malformed.
 pub(super) fn load_row(string: &mut Str, name: &[u8], value: &[u8]) -> Option<()> {
     if name.is_empty() {
         string.set_digested_by_piece();
@@ -265,7 +276,7 @@ impl ChunkReader {
         }
     }
 
-    /// Takes the next row, and returns the previous chunk if the row starts another.
+    /// Adds the next row. If the row belongs to a new chunk, returns the completed previous chunk.
     pub fn row(&mut self, name: &[u8], value: &[u8]) -> Result<Option<Chunk>, MalformedRow> {
         if name.is_empty() {
             self.digested_by_piece = true;
@@ -295,7 +306,8 @@ impl ChunkReader {
         self.current.take()
     }
 
-    /// Whether the string's sum is that of [`digest::pieces`], and not of [`digest::chunks`].
+    /// Whether the string's digest is computed with [`digest::pieces`] rather than
+    /// [`digest::chunks`].
     pub fn is_digested_by_piece(&self) -> bool {
         self.digested_by_piece
     }

@@ -29,8 +29,8 @@ pub enum Table {
     Users = 3,
     /// Name -> value of a setting of the service.
     Settings = 4,
-    /// State that clients do not set: the position in the Redis that the service follows, an
-    /// import's lease, and [`ASYNC_MARKER`].
+    /// Internal state that clients do not set: the replication offset in the source Redis server
+    /// (REPLICAOF), an import's lease, and [`ASYNC_MARKER`].
     Source = 5,
     /// The cluster version; see [`crate::mutation::version`].
     Vocabulary = 6,
@@ -41,7 +41,7 @@ pub const ASYNC_MARKER: &[u8] = b"async-writes";
 
 type Name = (u8, Box<[u8]>);
 
-/// All tables.
+/// The contents of all system tables.
 #[derive(Default)]
 pub struct System {
     entries: BTreeMap<Name, Bytes>,
@@ -72,7 +72,7 @@ fn digest_of(table: u8, name: &[u8], value: &[u8]) -> u128 {
 }
 
 impl System {
-    /// The value under a name.
+    /// Returns the value of the entry `name` in a system table.
     pub fn get(&self, table: Table, name: &[u8]) -> Option<&Bytes> {
         self.entries.get(&(table as u8, name.into()))
     }
@@ -98,7 +98,7 @@ impl System {
         self.cluster_version.unwrap_or(1)
     }
 
-    /// How many entries a table has, and the bytes of their values.
+    /// Returns the number of entries in a table, and the total length of their values in bytes.
     pub fn size(&self, table: Table) -> (usize, usize) {
         let summary = self.tables.get(&(table as u8));
         summary.map_or((0, 0), |t| (t.entries, t.bytes))
@@ -108,7 +108,8 @@ impl System {
         self.digest
     }
 
-    /// The digest without the rows that nodes write on their own.
+    /// Returns the digest without the cluster version and the marker of asynchronous writes, which
+    /// nodes write without a client's request.
     pub(super) fn digest_for_clients(&self) -> u128 {
         let mut digest = self.digest;
         for (table, name) in [

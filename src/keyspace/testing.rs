@@ -99,7 +99,8 @@ impl Rows {
         load.run()
     }
 
-    /// Whether every row belongs to this data. A load would ignore rows that have no key.
+    /// Whether every key, element and delta row belongs to a key of `keyspace`. Loading cannot
+    /// check this, because it ignores orphaned element rows.
     pub(crate) fn hold_only(&self, keyspace: &Keyspace) -> bool {
         let mut batch = WriteBatch::default();
         let mut expected = Rows::default();
@@ -112,7 +113,7 @@ impl Rows {
 
         let of_data = |row: &&[u8]| [rows::KEY, rows::ELEMENT].contains(&row[0]);
         let mut found = self.0.keys().map(|row| &**row).filter(of_data);
-        // A piece of a long string follows the row of its chunk.
+        // Also accept the piece rows of a long string, whose row key is a chunk's plus one byte.
         let is_piece = |row: &[u8]| {
             matches!(row, [rows::ELEMENT, .., 0..128] if row.len() == 14)
                 && expected.0.contains_key(&row[..13])
@@ -151,7 +152,7 @@ pub(crate) fn empty_in(layout: Layout) -> Keyspace {
     keyspace
 }
 
-/// The digest and the number of keys of rows in memory.
+/// Computes the data set's digest and number of keys directly from its rows, with [`RowDigest`].
 pub(crate) fn digest_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128, u64)> {
     let elements = |generation| {
         let [from, to] = [generation, generation + 1].map(|g| rows::element_row(g, &[]));

@@ -12,12 +12,12 @@ use super::entries::Contents;
 use super::value::{Entry, Value};
 use super::{Db, Effects, Keyspace, lazyfree, streams, strings};
 
-/// The limit on a batch's before-images, in bytes. Further records get allocations of their own,
-/// because growing the vector would double its size.
+/// Once `Undos::images` holds this many bytes, further replaced records are saved in separate
+/// allocations, because growing that vector would double its size.
 const IMAGES_LEN_MAX: usize = 1 << 20;
 
-/// The key in an undo step for one element. A command can record a million steps, so they share a
-/// long key.
+/// The key name in an undo step for one element. A long name is reference-counted, because one
+/// command can record a million steps for the same key.
 pub enum Key {
     Short(Small),
     Long(Arc<[u8]>),
@@ -32,8 +32,9 @@ impl Key {
     }
 }
 
-/// The inverse of one step. Undone in the reverse order of execution, they restore the data, the
-/// digest and the generation counter exactly (the counter is restored by the batch).
+/// The information needed to undo one change. Undoing a batch's steps in reverse order restores the
+/// data and the digest exactly. The caller restores the generation counter, with
+/// [`Keyspace::set_next_gen`].
 pub enum Undo {
     /// The key's previous entry, or `None` if the key did not exist.
     Entry {
@@ -41,8 +42,8 @@ pub enum Undo {
         key: Small,
         entry: Option<Box<Entry>>,
     },
-    /// A short string was overwritten in place. Its old value is the last `len` bytes of the
-    /// batch's images.
+    /// A short string was overwritten in place. Its old value is the last `len` bytes of
+    /// `Undos::images`.
     StrBytes {
         db: u32,
         key: Small,
@@ -64,7 +65,8 @@ pub enum Undo {
         to: Small,
         replaced: Option<Box<Entry>>,
     },
-    /// A string held these bytes from `offset` on, and was `old_len` long.
+    /// A range of a string was written. `was` holds the overwritten bytes at `offset`, and
+    /// `old_len` is the string's previous length.
     LongRange {
         db: u32,
         key: Small,
@@ -147,14 +149,14 @@ pub enum Undo {
         name: Box<[u8]>,
         was: Option<bytes::Bytes>,
     },
-    /// A hash field had this expiry time; 0 for none.
+    /// The previous expiry time of a hash field, or 0 if it had none.
     FieldExpiry {
         db: u32,
         key: Key,
         field: Small,
         at: u64,
     },
-    /// A database that was flushed had these hashes with expiring fields.
+    /// The index of hashes with expiring fields that a database had before it was flushed.
     ExpiringHashes {
         db: u32,
         was: BTreeSet<(u64, Small)>,
@@ -176,16 +178,18 @@ impl Undo {
     }
 }
 
-/// One step of the undo log. [`Undo`] is released and cannot gain variants, so new ones go here.
+/// One step of the undo log. [`Undo`] is part of the stable public API and cannot gain variants, so
+/// new kinds of steps are added here.
 pub(super) enum Step {
     Released(Undo),
     Edit(KeyEdit),
-    /// A key was created. Its name is the last `len` bytes of the images.
+    /// A key was created. Its name is the last `len` bytes of `Undos::images`.
     Created {
         db: u32,
         len: usize,
     },
-    /// A record was replaced or deleted. It is the last `len` bytes of the images.
+    /// A packed record was replaced or deleted. The old record is the last `len` bytes of
+    /// `Undos::images`.
     Record {
         db: u32,
         expire_at: u64,
@@ -212,7 +216,8 @@ impl Step {
 #[derive(Default)]
 pub struct Undos {
     steps: Vec<Step>,
-    /// The bytes that steps restore, end to end, so that a step needs no allocation of its own.
+    /// The old values and key names that steps refer to, concatenated in step order, so that a step
+    /// needs no allocation of its own.
     images: Vec<u8>,
     pub(super) elements: ElementLog,
     /// See [`Undos::objects`].
@@ -222,7 +227,7 @@ pub struct Undos {
 }
 
 impl Undos {
-    /// An empty log with the capacity for as much as this one holds.
+    /// Returns an empty undo log, with enough capacity for a batch of the same size as this one.
     pub fn of_same_size(&self) -> Undos {
         Undos {
             steps: Vec::with_capacity(self.steps.len()),
@@ -236,7 +241,8 @@ impl Undos {
         self.steps.len() + self.elements.shared
     }
 
-    /// The bytes of the steps, without the values that were moved into them.
+    /// Returns the size in bytes of the steps and the element log. It excludes `images` and the old
+    /// values that steps own.
     pub(super) fn weight(&self) -> usize {
         self.steps.len() * size_of::<Step>() + self.elements.bytes()
     }

@@ -5,15 +5,16 @@ use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet, alloc_size};
 
 /// Strings up to this many bytes are one row of the store; longer ones are kept in chunks.
 pub const STR_ROW_MAX: usize = 16 * 1024;
-/// A key's share of the classic layout's hash table.
+/// Estimated bytes per key that the hash table uses in the classic layout.
 pub(crate) const TABLE_SLOT_BYTES: usize = 14;
 
 /// A collection or a long string, with its metadata for the store and the digest.
 #[derive(Debug, Clone)]
 pub struct Coll<T> {
-    /// Element rows are keyed by this number instead of the key, so RENAME need not rewrite them.
+    /// A unique number that prefixes the row keys of this value's elements in the store. It is used
+    /// instead of the key's name, so that RENAME need not rewrite those rows.
     pub generation: u64,
-    /// Sum of its elements' digests, wrapping.
+    /// The wrapping sum of the elements' digests.
     pub sum: u64,
     pub data: T,
 }
@@ -43,7 +44,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// The type as TYPE names it.
+    /// Returns the type name that the TYPE command reports.
     pub fn type_name(&self) -> &'static str {
         match self {
             Value::Str(_) | Value::Long(_) => "string",
@@ -55,7 +56,7 @@ impl Value {
         }
     }
 
-    /// The encoding as OBJECT ENCODING names it.
+    /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self {
             Value::Str(s) => s.encoding(),
@@ -68,7 +69,8 @@ impl Value {
         }
     }
 
-    /// The generation of the value's element rows, or `None` for a short string, which has none.
+    /// Returns the number that prefixes the value's element rows in the store, or `None` for a
+    /// short string, which has no such rows.
     pub fn generation(&self) -> Option<u64> {
         match self {
             Value::Str(_) => None,
@@ -81,8 +83,8 @@ impl Value {
         }
     }
 
-    /// Every generation under which the value has rows: its own, and that of its fields' expiry
-    /// times.
+    /// Returns the generations (row key prefixes) of all the value's element rows: its own and, for
+    /// a hash with expiring fields, that of their expiry times.
     pub(crate) fn row_generations(&self) -> impl Iterator<Item = u64> + use<> {
         let times = match self {
             Value::Hash(c) if c.data.expiring() > 0 => Some(expiry_generation(c.generation)),
@@ -100,7 +102,8 @@ impl Value {
         }
     }
 
-    /// Assigns a new generation, as a copied value needs.
+    /// Sets [`Coll::generation`]. A copied value needs a new one, so that its rows in the store are
+    /// separate from the original's.
     pub fn set_generation(&mut self, generation: u64) {
         match self {
             Value::Str(_) => {}
@@ -113,7 +116,7 @@ impl Value {
         }
     }
 
-    /// Estimated heap bytes, constant time.
+    /// Returns the estimated number of heap bytes, in constant time.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::Str(s) => s.heap_bytes(),
@@ -126,7 +129,7 @@ impl Value {
         }
     }
 
-    /// The number of elements: 1 for a string, and the entries for a stream.
+    /// Returns the number of elements, or of entries for a stream. A string counts as 1.
     pub fn elements(&self) -> usize {
         match self {
             Value::Str(_) | Value::Long(_) => 1,
@@ -138,7 +141,7 @@ impl Value {
         }
     }
 
-    /// The string, of either form.
+    /// Returns the string, whether short or long, or `None` for other types.
     pub fn as_str(&self) -> Option<&Str> {
         match self {
             Value::Str(s) => Some(s),
@@ -161,14 +164,15 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether the key has expired at a cluster time. A hash also expires with its last field.
+    /// Whether the key has expired at the cluster time `now_ms`. A hash also counts as expired once
+    /// all its fields have expired.
     #[inline]
     pub fn expired(&self, now_ms: u64) -> bool {
         (self.expire_at != 0 && self.expire_at <= now_ms)
             || matches!(&self.value, Value::Hash(c) if c.data.all_due(now_ms))
     }
 
-    /// Estimated bytes of the key, its value and its place in the table.
+    /// Returns the estimated memory usage in bytes of the key, its value and its hash table slot.
     pub fn bytes(&self) -> u64 {
         (alloc_size(size_of::<Entry>())
             + TABLE_SLOT_BYTES

@@ -121,7 +121,7 @@ pub fn duration(text: &str, unit: Duration) -> Result<u64, String> {
     u64::try_from(ms / unit.as_millis()).map_err(|_| invalid("it is too long"))
 }
 
-/// The sum of one or more numbers that each have a unit of time, in milliseconds.
+/// Parses a duration such as `1h 30m` into milliseconds. Every number must have a unit.
 pub(super) fn milliseconds_with_units(text: &str) -> Option<u128> {
     let text = trim(text).to_ascii_lowercase();
     let mut rest = text.as_str();
@@ -172,7 +172,7 @@ struct Fraction {
 }
 
 impl Fraction {
-    /// The number at the start of `text`, and what follows it after any spaces.
+    /// Parses the number at the start of `text`. Also returns the remaining text, trimmed.
     fn split(text: &str) -> Option<(Fraction, &str)> {
         let end = text.find(|c: char| !c.is_ascii_digit() && c != '.' && c != '_');
         let (digits, rest) = text.split_at(end.unwrap_or(text.len()));

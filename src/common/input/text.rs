@@ -70,7 +70,8 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    // Unix tools append a newline of one byte. Zero units indicate UTF-32 or binary data.
+    // Tolerate a trailing one-byte newline, which Unix tools append. Reject NUL code units, which
+    // indicate UTF-32 or binary data.
     let is_text = matches!(rest, [] | [b'\n']) && !units.contains(&0);
     let text = String::from_utf16(&units).ok().filter(|_| is_text);
     text.ok_or_else(|| invalid("the file is neither UTF-8 nor UTF-16; save it as UTF-8".into()))
@@ -96,7 +97,7 @@ pub fn trim(text: &str) -> &str {
     text.trim_matches(is_blank)
 }
 
-/// Like [`trim`], unless a file has exactly that name.
+/// Trims a path like [`trim`], unless a file exists at the untrimmed path.
 pub fn trim_path(text: &str) -> &str {
     let trimmed = trim(text);
     if trimmed != text && Path::new(text).exists() {

@@ -114,7 +114,7 @@ pub struct Moment {
     pub ms: u64,
     /// Whether the text was `now`. For a restore, that means the newest data.
     pub is_now: bool,
-    /// The zone in which the text was read, if it needed one and named none.
+    /// The name of the time zone that was assumed, if the text was a local time without a zone.
     pub assumed_zone: Option<String>,
 }
 
@@ -215,7 +215,8 @@ fn date(text: &str) -> Option<Date> {
     }
 }
 
-/// The time at the start of `text`, such as `14:03`, `14:03:07.250` or `2pm`, and what follows it.
+/// Parses the time of day at the start of `text`, such as `14:03`, `14:03:07.250` or `2pm`. Also
+/// returns the remaining text.
 fn parse_time_of_day(text: &str) -> Option<(Time, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.');
     let (digits, rest) = text.split_at(end.unwrap_or(text.len()));

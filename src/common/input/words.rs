@@ -25,13 +25,15 @@ pub fn same(a: &str, b: &str) -> bool {
     folded(a).eq(folded(b))
 }
 
-/// The choice that is equal to `text`, or else the first that is the [`same`].
+/// Returns the choice that equals `text` exactly, or else the first that matches it apart from
+/// letter case and word separators (see [`same`]).
 pub fn find<'a>(text: &str, choices: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let similar = choices.into_iter().filter(|choice| same(text, choice));
     similar.min_by_key(|choice| *choice != trim(text))
 }
 
-/// Like [`find`], with an error that calls the value `what` and lists the choices.
+/// Like [`find`], but fails with a message that lists the choices. `what` names the kind of value
+/// in that message, such as "policy".
 ///
 /// # Errors
 /// A message for the user.

@@ -6,7 +6,8 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-/// Cgroup v1 reports "no limit" as a number just below 2^63.
+/// A limit of this size or more means "no limit", which cgroup v1 reports as a number just below
+/// 2^63.
 const UNLIMITED: usize = usize::MAX / 4;
 /// The fields of `memory.stat` that cannot be reclaimed without swap.
 const V1_FIELDS: [&str; 2] = ["total_rss", "total_shmem"];
@@ -68,15 +69,17 @@ impl Cgroup {
             return sum_of_fields(&self.directory, &V2_FIELDS);
         }
 
-        // Version 1 does not separate page tables and sockets from the reclaimable directory cache,
-        // which can have any size. Count only as much as the former plausibly take.
+        // Cgroup v1 reports page tables and sockets together with the reclaimable dentry cache,
+        // which can have any size. Cap the figure at 1/32 of the limit, a plausible size for page
+        // tables and sockets alone.
         let kernel = read_number(&self.directory.join("memory.kmem.usage_in_bytes"));
         let kernel = kernel.unwrap_or(0).min(self.limit / 32);
         Some(sum_of_fields(&self.directory, &V1_FIELDS)? + kernel)
     }
 }
 
-/// The path for a controller in `/proc/self/cgroup`. Version 2 has an empty controller name.
+/// Returns the process's cgroup path for a controller, from the text of `/proc/self/cgroup`. Cgroup
+/// v2 has an empty controller name.
 fn member_path<'a>(memberships: &'a str, controller: &str) -> Option<&'a str> {
     memberships.lines().find_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
@@ -114,7 +117,8 @@ fn sum_of_fields(directory: &Path, names: &[&str]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// The limits and usages that are found if `files` are mounted at `MOUNT`.
+    /// Writes `files` into a temporary directory, which replaces `MOUNT` in `mounts`. Returns the
+    /// limit and the usage of each cgroup found there.
     fn limits_and_usages(
         memberships: &str,
         mounts: &str,

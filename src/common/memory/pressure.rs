@@ -1,11 +1,12 @@
-//! Memory pressure: how close the process is to its limit, for allocations too small to ask first.
+//! Memory pressure: tracks how close the process is to its memory limit, to bound the allocations
+//! that are too small to check the budget.
 //!
 //! Connections report what they allocate with [`note_growth`], and memory is measured once per
-//! `STEP` bytes. If it has grown into the last [`CRITICAL`] bytes, all connections pause until the
-//! server's memory guard has made room. Polling alone is too slow: a thousand clients can ask for a
-//! gigabyte between two polls.
+//! `STEP` bytes. If fewer than [`CRITICAL`] bytes are left, all connections pause until the
+//! server's memory guard, a background task, has freed memory. Polling alone is too slow: a
+//! thousand clients can request a gigabyte between two polls.
 //!
-//! Invariant: the guard ends every pause, whether or not it could make room.
+//! Invariant: the memory guard always resumes the connections, even if it could not free memory.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -19,7 +20,8 @@ use tokio::sync::Notify;
 use super::cgroup::Cgroup;
 use super::{CGROUP_CEILING, MARGIN, MIB, STEP, plan};
 
-/// With fewer bytes than this below a limit, the guard makes room.
+/// When fewer bytes than this are left below the process's memory limit, connections pause and the
+/// server's memory guard frees memory.
 pub const CRITICAL: usize = MARGIN / 2;
 /// With fewer bytes than this below the cgroup's limit, writes that add data do not run.
 const EXHAUSTED_HEADROOM: usize = MARGIN / 4;
@@ -29,12 +31,12 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const NEAR_LIMIT_BYTES: usize = 256 * MIB;
 /// How often the cgroups are looked up again: a process can be moved, and a limit changed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
-/// How long [`make_room`] waits for the guard.
+/// How long [`make_room`] waits for the server's memory guard to free memory.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resident bytes at the last measurement.
 pub(super) static RESIDENT: AtomicUsize = AtomicUsize::new(0);
-/// Resident bytes at the end of the guard's last round.
+/// The process's resident bytes at the end of the last [`Round`].
 static RESIDENT_AT_RESUME: AtomicUsize = AtomicUsize::new(0);
 /// Bytes that [`make_room`] is waiting for.
 static DEMAND: AtomicUsize = AtomicUsize::new(0);
@@ -50,8 +52,8 @@ thread_local! {
     static UNMEASURED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Updates the ceiling that the cgroups leave this process: a limit minus what the kernel and other
-/// processes use of it. Reads several files.
+/// Recomputes how much memory this process may use in its cgroups: a cgroup's limit minus the usage
+/// of the kernel and of other processes. Reads several files.
 pub fn read_cgroups() {
     static KNOWN: Mutex<Option<(Instant, Vec<Cgroup>)>> = Mutex::new(None);
     let Some(plan) = plan() else {
@@ -66,7 +68,8 @@ pub fn read_cgroups() {
     let (_, cgroups) = known.get_or_insert_with(|| (Instant::now(), Cgroup::of_this_process()));
 
     let ceilings = cgroups.iter().map(|cgroup| {
-        // What this process allocates or frees meanwhile must not be attributed to others.
+        // Measure this process both before and after reading the cgroup's usage, so that memory
+        // that it allocates or frees in between is not attributed to other processes.
         let before = plan.resident();
         let usage = cgroup.usage().unwrap_or(0);
         let own = plan.resident().max(before);
@@ -83,20 +86,22 @@ pub fn shares_cgroup() -> bool {
     SHARES_CGROUP.load(Relaxed)
 }
 
-/// Bytes that were left at the last measurement before the kernel kills a process of the cgroup.
+/// Returns how many more bytes this process could allocate, as of the last measurement, before its
+/// cgroup reaches its limit and the kernel kills a process.
 #[inline]
 pub fn cgroup_headroom() -> usize {
     let ceiling = plan().map_or(usize::MAX, |_| CGROUP_CEILING.load(Relaxed));
     ceiling.saturating_sub(RESIDENT.load(Relaxed))
 }
 
-/// Bytes that were left at the last measurement below the plan's and the cgroup's limit.
+/// Returns how many more bytes this process could allocate, as of the last measurement, before it
+/// reaches the plan's or the cgroup's limit.
 pub fn headroom() -> usize {
     let ceiling = plan().map_or(usize::MAX, |plan| plan.ceiling());
     ceiling.saturating_sub(RESIDENT.load(Relaxed))
 }
 
-/// Whether the process has grown into its margin.
+/// Whether fewer than `MARGIN` bytes are left below the process's memory limit.
 pub fn is_low() -> bool {
     headroom() < MARGIN
 }
@@ -107,7 +112,8 @@ pub fn is_exhausted() -> bool {
     cgroup_headroom() < EXHAUSTED_HEADROOM
 }
 
-/// Whether memory has been exhausted so briefly that a write should wait instead of failing.
+/// Whether memory has been exhausted for less than `RECOVERY_TIMEOUT`, in which case a write should
+/// wait instead of failing. The first call starts the timer.
 pub fn may_recover() -> bool {
     EXHAUSTED_SINCE
         .lock()
@@ -116,7 +122,8 @@ pub fn may_recover() -> bool {
         < RECOVERY_TIMEOUT
 }
 
-/// The bytes that data may take: `maxmemory`, unless the guard has set a lower limit.
+/// Returns the effective limit on the data size in bytes: `maxmemory`, unless the server's memory
+/// guard has set a lower limit.
 #[inline]
 pub fn data_limit(maxmemory: u64) -> u64 {
     maxmemory.min(DATA_LIMIT.load(Relaxed))
@@ -152,7 +159,8 @@ fn pause() {
     ALARM.notify_one();
 }
 
-/// Asks the guard to make room for `bytes` that cannot be refused, and waits for its attempt.
+/// Asks the server's memory guard to free memory for an allocation of `bytes` that cannot be
+/// refused. Waits until the guard has tried, or for `ROOM_TIMEOUT`.
 pub async fn make_room(bytes: usize) {
     if plan().is_none_or(|plan| plan.resident() + bytes + CRITICAL <= plan.ceiling()) {
         return;
@@ -160,7 +168,8 @@ pub async fn make_room(bytes: usize) {
 
     DEMAND.store(bytes, Relaxed);
     let attempt = async {
-        // A round of the guard that had already started ends the pause without seeing the demand.
+        // Repeat until the memory guard has read `DEMAND`. A `Round` that was already running
+        // resumes the connections without having seen it.
         while DEMAND.load(Relaxed) > 0 {
             pause();
             resumed().await;
@@ -169,7 +178,8 @@ pub async fn make_room(bytes: usize) {
     let _ = tokio::time::timeout(ROOM_TIMEOUT, attempt).await;
 }
 
-/// Whether connections must not allocate now. If so, the task is woken when they may.
+/// Returns whether connections are paused for lack of memory. If so, `waker` is woken when they
+/// resume.
 #[inline]
 pub fn is_paused(waker: &Waker) -> bool {
     if !PAUSED.load(Relaxed) {
@@ -193,16 +203,17 @@ pub async fn resumed() {
     .await;
 }
 
-/// One attempt of the guard to make room. Dropping it resumes the connections.
+/// One attempt of the server's memory guard to free memory. Dropping it resumes the paused
+/// connections.
 pub struct Round {
     /// Whether connections were paused when it started.
     pub urgent: bool,
-    /// Bytes that are about to be allocated.
+    /// Number of bytes that a caller of [`make_room`] is waiting to allocate.
     pub demand: usize,
 }
 
 impl Round {
-    /// Waits until connections are paused, or for `interval`.
+    /// Starts the next round as soon as connections are paused, or after `interval` at the latest.
     pub async fn next(interval: Duration) -> Round {
         let _ = tokio::time::timeout(interval, ALARM.notified()).await;
         Round {
@@ -219,7 +230,8 @@ impl Drop for Round {
             *EXHAUSTED_SINCE.lock() = None;
         }
 
-        // A pause that began during this round is for the next one, which starts at once.
+        // Resume the connections only if they were paused when this round started. A later pause is
+        // handled by the next round, which starts immediately.
         if self.urgent {
             let mut tasks = PAUSED_TASKS.lock();
             PAUSED.store(false, Relaxed);

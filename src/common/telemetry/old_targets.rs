@@ -3,8 +3,8 @@
 //! A log target is a module path, such as `pontoon_raft::group`. Filters match targets by plain
 //! prefix, so `pontoon=debug` covers every crate, but `pontoon::raft=debug` would match nothing.
 
-/// The old path (without `pontoon::`) and the current target of each module that logs. A module
-/// that kept its name under a listed parent needs no row. Parents precede their children.
+/// Maps the old path (without `pontoon::`) of each module that logs to its current log target. A
+/// module that kept its name under a listed parent needs no entry. Parents precede their children.
 #[rustfmt::skip]
 const MOVED: &[(&str, &str)] = &[
     ("backup", "pontoon_backup"),
@@ -71,7 +71,7 @@ pub(super) fn translate(filter: &str) -> String {
             (rest.is_empty() || rest.starts_with("::")).then(|| format!("{to}{rest}"))
         }));
 
-        // Add the children that moved elsewhere.
+        // Also add the targets of former submodules that are no longer under this module's target.
         for (from, to) in MOVED {
             if from.starts_with(path) && !targets.iter().any(|target| to.starts_with(target)) {
                 targets.push(to.to_string());

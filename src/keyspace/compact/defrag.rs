@@ -3,8 +3,8 @@
 //! jemalloc serves a new block from its oldest page that has room. Copying every block therefore
 //! empties the sparsely used pages, provided that the calling thread has no allocation cache.
 //!
-//! Invariants: a step copies a bounded amount, and changes no content. A pass may miss or repeat
-//! what moves between its steps.
+//! Invariants: a step copies a bounded amount, and changes no content. A pass may skip or repeat
+//! keys that move between its steps.
 
 use super::table::Handle;
 use crate::Keyspace;
@@ -13,7 +13,7 @@ use crate::value::{Entry, Value};
 /// A value of up to this many bytes is copied in one step.
 const WHOLE_VALUE_MAX: usize = 64 * 1024;
 
-/// The position of one pass over all databases.
+/// The progress of one defragmentation pass over all databases.
 #[derive(Default)]
 pub struct DefragPass {
     db: u32,
@@ -56,7 +56,8 @@ impl DefragPass {
     }
 }
 
-/// Copies an entry or its next part. Returns the cursor to continue with.
+/// Copies an entry, or the part of a large one at `cursor`, to new allocations. Returns the cursor
+/// of the next part, or `None` when the entry is done.
 fn relocate(entry: &mut Entry, cursor: u128) -> Option<u128> {
     if cursor == 0 {
         entry.key.relocate();
@@ -64,7 +65,7 @@ fn relocate(entry: &mut Entry, cursor: u128) -> Option<u128> {
 
     let is_small = entry.value.heap_bytes() <= WHOLE_VALUE_MAX;
     let next = match &mut entry.value {
-        // A long string has pages of its own.
+        // A long string shares no memory page with other values, so moving it would free nothing.
         Value::Long(_) => None,
         Value::Stream(stream) => return stream.data.relocate(cursor),
         Value::List(list) if !is_small => list.data.relocate(cursor as usize),

@@ -20,11 +20,13 @@ use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
 use crate::types::Seed;
 use crate::types::hash_table::below;
 
-/// Evictions that share one round of samples.
+/// Maximum number of evictions whose candidates are sampled together, in one *round*.
 const ROUND_EVICTIONS_MAX: usize = 16;
-/// A full round samples this many neighboring slots at once, which mostly share a page of memory.
+/// Number of adjacent slots that each sample covers in a round of the maximum size. Adjacent slots
+/// mostly share a page of memory, so they are cheaper to read.
 const RUN_LEN: usize = 4;
-/// A round serves one eviction per this many keys, so a small data set is resampled every time.
+/// A sampling round covers one eviction for every this many evictable keys. A small data set is
+/// therefore sampled again for each eviction.
 const KEYS_PER_ROUND_EVICTION: usize = 1024;
 
 #[derive(Default)]
@@ -40,7 +42,7 @@ struct Candidate {
     db: u32,
     handle: Handle,
     access: u32,
-    /// The idleness in the upper half, and a random tiebreaker in the lower.
+    /// The sort key: the key's idleness in the upper 32 bits, and a random tiebreaker in the lower.
     rank: u64,
 }
 
@@ -110,7 +112,8 @@ impl Compact {
 }
 
 impl Pool {
-    /// Adds a round of samples to the best of the remaining candidates, and ranks them all.
+    /// Samples new candidates for the next few evictions, ranks them together with the remaining
+    /// candidates, and keeps the idlest.
     fn refill(&mut self, tables: &[CompactTable], ranking: &Ranking<'_>, rng: &mut impl Rng) {
         let settings = ranking.settings;
         let policy = settings.policy;
@@ -125,7 +128,8 @@ impl Pool {
         let runs = evictions * settings.samples.clamp(1, EVICT_SAMPLES_MAX) / run_len;
         sample(tables, policy, runs, rng, |db, handle| {
             let slab = &tables[db as usize].slabs[handle.slab()];
-            // Aligned runs give the slots at the start of a slab the same chance as the others.
+            // Round down to a multiple of `run_len`, so that the first slots of a slab are as
+            // likely to be sampled as the others.
             let start = handle.index() / run_len * run_len;
             for index in start..slab.len().min(start + run_len) {
                 slab.prefetch_access(index);
@@ -138,7 +142,8 @@ impl Pool {
             }
         });
 
-        // Samples arrive in slab order, so ties would otherwise always go against the same slab.
+        // Break ties randomly. Samples arrive in slab order, so among equally idle keys those of
+        // the same slab would otherwise always be evicted.
         let salt = rng.random::<u32>() | 1;
         candidates.retain_mut(|candidate| {
             let Some(slab) = candidate.slab(tables, policy) else {
@@ -166,7 +171,8 @@ impl Pool {
         self.policy = policy;
     }
 
-    /// Prefetches the round's victims and their parts of the index, right after a refill.
+    /// Prefetches the keys that will be evicted next, and their hash index buckets. Call it right
+    /// after a refill, while the candidates' handles are still valid.
     fn prefetch_victims(&self, tables: &[CompactTable], seed: &Seed) {
         let victims = &self.candidates[self.candidates.len() - self.evictions_left..];
         for victims in victims.chunk_by(|a, b| a.db == b.db) {
@@ -191,8 +197,8 @@ fn eligible_keys(tables: &[CompactTable], policy: Policy) -> usize {
     }
 }
 
-/// Divides the eligible slots into `count` equal ranges, and visits a random slot of each. It
-/// visits all slots if there are no more than that.
+/// Divides the slots that `policy` may evict from into `count` equal ranges, and visits a random
+/// slot of each. If there are at most `count` such slots, it visits them all.
 fn sample(
     tables: &[CompactTable],
     policy: Policy,

@@ -1,11 +1,12 @@
-//! A small key and its value as one run of bytes.
+//! A record: a small key and its value, packed into one byte string.
 //!
 //! A record is the access word (4 bytes), the kind (1), the lengths of the key and the payload
 //! (LEB128), the key and the payload. The kind has room for 250 more types. The slab stores the
 //! expiry time.
 //!
-//! A string's payload is its bytes. A collection's is its generation, the sum of its elements'
-//! digests unless that is quick to recompute, and the image that its type writes.
+//! A string's payload is its bytes. A collection's payload is its generation, the sum of its
+//! elements' digests (omitted if it is quick to recompute), and its *image*: the elements as
+//! serialized by the type's `write_record`.
 //!
 //! Invariants: unpacking returns an entry with the same content, encoding and digest. Records
 //! exist only in memory, so the format has no version and reads do not validate it.
@@ -16,9 +17,11 @@ use crate::{compact::slab, digest};
 
 /// The longest record, in bytes. Most commands work on an unpacked copy, so this bounds their cost.
 pub(crate) const RECORD_LEN_MAX: usize = 8192;
-/// The longest packed value that is edited in parts, in bytes. Each edit copies it twice.
+/// Maximum bytes of a collection, or of a string modified in place, that is packed as a record. The
+/// limit is low because each modification copies the value twice, to unpack and repack it.
 const EDITED_LEN_MAX: usize = 512;
-/// A collection of up to this many elements does not store its sum.
+/// The record of a collection with up to this many elements omits the sum of their digests, which
+/// is recomputed on unpacking.
 const RESUMMED_ELEMENTS_MAX: usize = 4;
 
 pub(crate) const ACCESS_LEN: usize = 4;
@@ -55,7 +58,8 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// A string as SET stores it; `None` if it is better kept as an entry.
+    /// Builds the record of a string written by SET. Returns `None` if the record would be too
+    /// long, or would use more memory than an [`Entry`].
     #[inline]
     pub fn from_string(
         key: &'a [u8],
@@ -73,7 +77,8 @@ impl<'a> Record<'a> {
         record.saves_memory().then_some(record)
     }
 
-    /// Packs an entry, with its payload in `buffer`; `None` if it is better kept as an entry.
+    /// Packs an entry into a record whose payload is written to `buffer`. Returns `None` if the
+    /// value cannot be packed, or if packing would save no memory.
     pub fn pack(entry: &'a Entry, buffer: &'a mut Vec<u8>) -> Option<Self> {
         buffer.clear();
         let elements = entry.value.elements();
@@ -165,7 +170,7 @@ impl<'a> Record<'a> {
         matches!(self.kind, Kind::String | Kind::EditedString).then_some(self.payload)
     }
 
-    /// The generation, if it is a collection.
+    /// Returns a collection's [`Coll::generation`], or `None` for a string.
     pub fn generation(&self) -> Option<u64> {
         self.string()
             .is_none()
@@ -182,8 +187,8 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// The bytes that the classic layout counts for this key. For a collection this is a close
-    /// lower bound, because the spare capacity of its vector is unknown.
+    /// Returns the memory usage in bytes that this key would have in the classic layout. For a
+    /// collection this is a close lower bound, because the spare capacity of its vector is unknown.
     #[inline]
     pub fn classic_bytes(&self) -> usize {
         let spilled = |bytes: &[u8]| match bytes.len() {
@@ -191,7 +196,8 @@ impl<'a> Record<'a> {
             len => alloc_size(len),
         };
         let elements = || {
-            // An image starts with a count and a few bytes that its type keeps outside the vector.
+            // Exclude the header of the serialized elements, such as their count, which an unpacked
+            // collection stores outside its vector.
             const IMAGE_HEADER_LEN: usize = 4;
             let (_, _, image) = split_collection(self.payload);
             alloc_size(image.len().saturating_sub(IMAGE_HEADER_LEN))
@@ -205,7 +211,8 @@ impl<'a> Record<'a> {
         size_of::<Entry>() + TABLE_SLOT_BYTES + spilled(self.key) + value
     }
 
-    /// A long value that just fills a size class of the allocator is smaller as an entry.
+    /// Whether the record is within the length limit and uses no more memory than an [`Entry`]. An
+    /// entry can be smaller if a long value exactly fills one of the allocator's size classes.
     #[inline]
     fn saves_memory(&self) -> bool {
         let len = self.encoded_len();
@@ -290,7 +297,8 @@ fn unpack<T>(payload: &[u8], read_image: impl FnOnce(&[u8]) -> T) -> Box<Coll<T>
     })
 }
 
-/// The generation, the sum (0 if it is not stored) and the image in a collection's payload.
+/// Splits a collection's payload into its generation, its digest sum (0 if it is not stored) and
+/// its serialized elements.
 fn split_collection(payload: &[u8]) -> (u64, u64, &[u8]) {
     let (word, at) = packed::get_len(payload, 0);
     let rest = &payload[at..];

@@ -1,4 +1,5 @@
-//! A dense array of keys that need slots of one size, and that all expire or all do not.
+//! A slab: a dense array of keys in equally sized slots. Either all of its keys have an expiry
+//! time, or none has.
 //!
 //! Invariant: the slots `0..len` are in use. A removal moves the last key into the gap, so a slab
 //! never fragments, and only its last page has unused space.
@@ -13,14 +14,17 @@ use crate::types::chunked::Chunked;
 use crate::types::size::{reserve_class, shrink_class};
 use crate::value::Entry;
 
-/// Size classes of the allocator, in KiB. It can return each such block to the system on its own.
+/// The possible sizes of a slab's pages, in KiB. They are size classes whose blocks the allocator
+/// can return to the system individually.
 const PAGE_KIB: [usize; 9] = [16, 20, 24, 28, 32, 40, 48, 56, 64];
-/// The first pages grow gradually, so that a small slab has little unused space.
+/// Number of pages at the start of a slab that grow as they fill, instead of being allocated in
+/// full. This keeps the unused space of a small slab low.
 const GRADUAL_PAGES: usize = 8;
-/// The most bytes of a record that are prefetched.
+/// Maximum number of bytes of a record that are prefetched.
 const PREFETCH_LEN_MAX: usize = 512;
 
-/// The slot size for a record: steps of 4 bytes up to 128, and then 16 steps to each doubling.
+/// Rounds a record's length up to a slot size. Slot sizes are multiples of 4 bytes up to 128, and
+/// above that there are 16 sizes per power of two.
 #[inline]
 pub(crate) fn slot_len(record_len: usize) -> usize {
     let step = (record_len.next_power_of_two() / 32).max(4);
@@ -46,7 +50,7 @@ impl Item<'_> {
 /// The properties that all keys of a slab share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Class {
-    /// The slot size of its records, or 0 for entries.
+    /// The slot size in bytes for a slab of packed records, or 0 for a slab of [`Entry`] values.
     slot_len: u16,
     pub expires: bool,
 }
@@ -96,15 +100,15 @@ impl Slab {
         }
     }
 
-    /// The bytes that a slab takes regardless of its keys, approximately.
+    /// Returns the approximate fixed memory overhead of this slab, in bytes.
     pub(crate) fn fixed_bytes(&self) -> usize {
         let vector_of_vectors = alloc_size(4 * size_of::<Chunked<u64>>());
         let vectors = if self.class.expires { 4 } else { 1 };
         size_of::<Slab>() + vectors * vector_of_vectors
     }
 
-    /// The average unused space at the end of a slab of this length. The exact figure would change
-    /// in steps of a page, so that most deletions would seem to free nothing.
+    /// Returns an estimate of the unused bytes at the end of this slab. The exact figure would make
+    /// memory usage change a page at a time, so that most deletions would seem to free nothing.
     #[inline]
     pub(crate) fn slack_bytes(&self) -> usize {
         const SLACK_MAX: usize = 4096;
@@ -122,7 +126,8 @@ impl Slab {
         }
     }
 
-    /// A key's name, without a cache miss for its expiry time.
+    /// Returns the name of the key in a slot. Unlike [`Slab::at`], it does not read the expiry
+    /// time, which saves a cache miss.
     #[inline(always)]
     pub(crate) fn name(&self, index: usize) -> &[u8] {
         match &self.slots {
@@ -131,7 +136,8 @@ impl Slab {
         }
     }
 
-    /// The entry in a slot; `None` for a record, and beyond the last slot.
+    /// Returns the entry in a slot, or `None` if the slab holds packed records or `index` is out of
+    /// range.
     #[inline]
     pub(crate) fn entry_mut(&mut self, index: usize) -> Option<&mut Entry> {
         match &mut self.slots {
@@ -202,7 +208,8 @@ impl Slab {
         }
     }
 
-    /// Removes a key, and moves the last one to its slot. Returns it if it is an entry.
+    /// Removes a key, and moves the last key into its slot. Returns the removed [`Entry`], or
+    /// `None` if the key was a packed record.
     pub(crate) fn swap_remove(&mut self, index: usize) -> Option<Entry> {
         if self.class.expires {
             self.times.swap_remove(index);
@@ -217,7 +224,8 @@ impl Slab {
     }
 }
 
-/// Slots of one size. No page is empty, and all but the last are full.
+/// An array of equally sized slots, allocated in pages. No page is empty, and all but the last are
+/// full.
 struct Pages {
     pages: Vec<Vec<u8>>,
     slot_len: usize,
@@ -229,7 +237,8 @@ struct Pages {
 
 impl Pages {
     fn new(slot_len: usize) -> Pages {
-        // The smallest page that wastes less than 1/128 at its end, or else the least wasteful.
+        // Choose the smallest page size that leaves less than 1/128 of a page unused after the last
+        // slot, or else the least wasteful size.
         let page_lens = PAGE_KIB.iter().map(|kib| kib * 1024);
         let page_len = page_lens.min_by_key(|len| len % slot_len * 128 / len);
         let slots_per_page = page_len.expect("there are page sizes") / slot_len;
@@ -243,7 +252,7 @@ impl Pages {
         }
     }
 
-    /// The page of a slot, and its offset there.
+    /// Returns the number of the page that holds a slot, and the slot's byte offset in that page.
     #[inline]
     fn locate(&self, index: usize) -> (usize, usize) {
         let page = ((u128::from(self.reciprocal) * index as u128) >> 64) as usize;
@@ -296,7 +305,8 @@ impl Pages {
             self.pages.pop();
             shrink_class(&mut self.pages);
         } else if last_page < GRADUAL_PAGES {
-            // Room for one more slot, so that a deletion and an insertion in turn copy nothing.
+            // Keep room for one more slot, so that alternating deletions and insertions do not
+            // reallocate the page.
             last.shrink_to(alloc_size(last.len() + self.slot_len));
         }
     }

@@ -42,7 +42,7 @@ impl Handle {
     }
 }
 
-/// Sums over a table's keys.
+/// The total memory usage of a table's keys, and the number of keys that have an expiry time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub bytes: u64,
@@ -69,13 +69,14 @@ impl Usage {
 #[derive(Default)]
 pub(crate) struct CompactTable {
     pub(super) index: RawTable<Handle>,
-    /// In the order of their first use. There are fewer than 300 classes.
+    /// One slab per [`Class`], in the order of their creation. There are fewer than 300 classes.
     pub(super) slabs: Vec<Slab>,
-    /// The number of each class's slab, sorted by class.
+    /// Maps each class to the index of its slab in `slabs`. Sorted by class.
     classes: Vec<(Class, u16)>,
     slab_bytes: usize,
     usage: Usage,
-    /// The hash and slot of the key that was used last. A command looks its key up several times.
+    /// Caches the hash and slot of the most recently used key, because a command looks up its key
+    /// several times.
     recent: Option<(u64, Handle)>,
 }
 
@@ -88,7 +89,8 @@ impl CompactTable {
         self.usage
     }
 
-    /// The bytes that belong to no single key.
+    /// Returns the bytes of memory that belong to no single key: the hash index and the slabs'
+    /// overhead.
     #[inline]
     pub(crate) fn overhead_bytes(&self) -> usize {
         self.index.heap_bytes() + self.slab_bytes
@@ -121,7 +123,7 @@ impl CompactTable {
         (hash, self.find(hash, key))
     }
 
-    /// A key's hash and slot, if it is the one that was used last.
+    /// Returns the cached hash and slot of `key`, if it is the most recently used key.
     #[inline]
     pub(crate) fn find_recent(&self, key: &[u8]) -> Option<(u64, Handle)> {
         self.recent
@@ -185,13 +187,14 @@ impl CompactTable {
         self.remember(hash, moved_to);
     }
 
-    /// Replaces a packed string by one that takes the same bytes, so that `usage` stays as it is.
+    /// Overwrites a packed string in place. The new record must use exactly as much memory as the
+    /// old one, because `usage` is not updated.
     #[inline]
     pub(crate) fn overwrite(&mut self, handle: Handle, string: Record<'_>) {
         self.slabs[handle.slab()].overwrite(handle.index(), Item::Record(string));
     }
 
-    /// Removes a key. Returns it if it is an entry.
+    /// Removes a key. Returns the removed [`Entry`], or `None` if the key was a packed record.
     pub(crate) fn remove(&mut self, hash: u64, handle: Handle, seed: &Seed) -> Option<Entry> {
         self.index.remove(hash, |other| *other == handle);
         let entry = self.release(handle, seed);
@@ -281,7 +284,7 @@ impl CompactTable {
         ControlFlow::Continue(())
     }
 
-    /// About `count` expiry times, evenly spread over the expiring keys.
+    /// Returns a sample of about `count` expiry times, evenly spread over the expiring keys.
     pub(crate) fn sample_expiries(&self, count: usize) -> Vec<u64> {
         let step = (self.usage.expiring / count).max(1);
         let mut times = Vec::new();

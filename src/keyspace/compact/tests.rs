@@ -41,7 +41,8 @@ const SHAPES: [Shape; 10] = [
     Shape::StreamWithGroup,
 ];
 
-/// Element `number` of a key, padded to `len` bytes.
+/// A test element to add to or remove from `key`. Its content is derived from `number`, and padded
+/// to `len` bytes.
 #[derive(Clone, Copy)]
 struct Element<'a> {
     shape: Shape,
@@ -232,12 +233,13 @@ fn a_load_counts_no_more_than_the_data_did_before() {
         let mut rows = Rows::default();
         rows.write(effects.rows);
         let ratio = rows.load(&keyspace).bytes() as f64 / keyspace.bytes() as f64;
-        // The spare capacity of hash buckets depends on the order of insertion.
+        // Allow 2% more, because the spare capacity of hash buckets depends on the order of
+        // insertion.
         assert!(ratio < 1.02, "{shape:?}: {ratio:.3}");
     }
 }
 
-/// Everything that a client can see of the keys, in SCAN order.
+/// Returns the name, expiry time, access word, type and encoding of each key, in SCAN order.
 fn describe(keyspace: &Keyspace) -> Vec<(Vec<u8>, u64, u32, &'static str, &'static str)> {
     let mut keys = Vec::new();
     let mut cursor = 0;
@@ -364,7 +366,7 @@ fn evicting_in_rounds_spares_recent_keys_and_those_without_a_ttl() {
     );
 }
 
-/// The bytes of the pages that an arena has in use.
+/// Returns the total size in bytes of the pages that a jemalloc arena has in use.
 fn active_bytes(arena: u32) -> usize {
     tikv_jemalloc_ctl::epoch::advance().expect("statistics");
     let setting = format!("stats.arenas.{arena}.pactive\0");
@@ -375,7 +377,7 @@ fn active_bytes(arena: u32) -> usize {
 
 #[test]
 fn defragmentation_returns_the_pages_of_removed_elements() {
-    // An arena of its own keeps other tests out of the measurement.
+    // Use a separate jemalloc arena, so that other tests do not affect the measurement.
     let arena: u32 = b"arenas.create\0"[..].name().read().expect("an arena");
     b"thread.arena\0"[..]
         .name()

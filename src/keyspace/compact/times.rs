@@ -1,4 +1,5 @@
-//! The expiry times of a slab's keys, under a tree of minima.
+//! The expiry times of a slab's keys, indexed by a tree in which each node holds the earliest time
+//! below it.
 //!
 //! The tree finds due keys and the earliest key in logarithmic time, for half a byte per key.
 //!
@@ -9,7 +10,8 @@ use std::ops::ControlFlow;
 
 use crate::types::chunked::Chunked;
 
-/// Items under one item of the next level: two cache lines.
+/// The tree's fan-out: the number of times that one item of the level above covers. They fill two
+/// cache lines.
 const GROUP: usize = 16;
 
 #[derive(Default)]
@@ -18,7 +20,7 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    /// Bytes per key, with the tree's share rounded up.
+    /// Bytes of memory per expiring key: 8 for its time, and 1 for its share of the upper levels.
     pub(crate) const BYTES_PER_KEY: usize = 9;
 
     #[inline]
@@ -88,7 +90,7 @@ impl Times {
         self.levels.last()?.iter().next().copied()
     }
 
-    /// Visits the indexes of the times up to `now_ms`, from the highest down.
+    /// Visits the index of each time that is at or before `now_ms`, in descending order of index.
     pub(crate) fn visit_due<B>(
         &self,
         now_ms: u64,

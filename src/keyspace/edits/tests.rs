@@ -1,5 +1,6 @@
-//! Tests of changes to a part of a list or string: their results against plain models, through
-//! undo, reloading and the change to cluster version 3, and the bytes that they cost.
+//! Tests of partial changes to lists and strings. They compare the results with simple models
+//! across undo, reloading and the upgrade to cluster version 3, and check how many bytes a change
+//! writes.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::{Effects, Keyspace, Layout, Value};
 
 const KEY: &[u8] = b"k";
 
-/// A primary, its store, and a standby that has the other layout and is often reloaded.
+/// A simulated service: a primary, its store's rows, and a standby. The two nodes use different
+/// memory layouts, and tests often reload the standby from the rows.
 struct Service {
     primary: Keyspace,
     standby: Keyspace,
@@ -43,7 +45,8 @@ impl Service {
         }]);
     }
 
-    /// Applies a batch everywhere, and returns the bytes of its rows and undo steps.
+    /// Applies a batch to the primary, the standby and the store. Returns the size in bytes of its
+    /// rows and undo steps.
     fn commit(&mut self, batch: &[Mutation<'_>]) -> usize {
         let mut effects = Effects::undoable();
         let mut standby = Effects::default();
@@ -221,7 +224,8 @@ fn lists_match_a_model_through_undo_reload_and_upgrade() {
                 service.raise_version(3);
             }
 
-            // A batch mostly repeats one kind of change, which uses up the room between labels.
+            // Mostly repeat one kind of change within a batch, so that insertions exhaust the gaps
+            // between the elements' labels.
             let usual = rng.random_range(0..9);
             let mut changed = model.clone();
             let mut batch = Vec::new();
@@ -260,7 +264,7 @@ fn lists_match_a_model_through_undo_reload_and_upgrade() {
 
 type Strings = BTreeMap<&'static [u8], (Vec<u8>, u64)>;
 
-/// Names whose order changes if zeros are not escaped.
+/// Key names whose delta rows would sort in the wrong order if zero bytes were not escaped.
 const NAMES: [&[u8]; 4] = [b"", b"\0", b"\0\0\x01", b"\0\xff"];
 
 fn change_string<'a>(rng: &mut SmallRng, model: &mut Strings, noise: &'a [u8]) -> Mutation<'a> {
@@ -375,7 +379,8 @@ fn a_change_to_a_long_list_costs_few_bytes() {
     const VALUE: &[u8] = &[7; 20];
     type Pattern = fn(usize) -> Mutation<'static>;
 
-    // The last two halve one gap again and again, so they have to relabel.
+    // Each case is a pattern of changes and the maximum average bytes per change. The last two keep
+    // halving the same gap between labels, which forces elements to be relabelled.
     let patterns: [(Pattern, usize); 6] = [
         (|i| remove(1000 + i * 7 % 5000), 100),
         (|_| insert(5000, VALUE), 200),
@@ -404,7 +409,7 @@ fn removing_many_elements_frees_memory() {
     service.commit(&vec![push(false, &[7; 20]); 100_000]);
     let before = service.primary.bytes();
 
-    // More removals than `List::lag` can count.
+    // Remove enough elements to exceed the range of `List::lag`, which is an `i16`.
     let mut rng = SmallRng::seed_from_u64(0);
     let places = (1..99_999).rev().filter(|_| rng.random_ratio(3, 5));
     service.commit(&places.map(remove).collect::<Vec<_>>());

@@ -5,8 +5,8 @@
 //! and added to the real hits. A very hot key hits everywhere, so it does not matter whether it is
 //! in the sample.
 //!
-//! Invariants: a miniature holds at most `SAMPLE_KEYS_MAX` keys. No counter decreases, and none
-//! grows faster than the lookups.
+//! Invariants: a miniature holds at most `SAMPLE_KEYS_MAX` keys. No hit counter decreases, and none
+//! grows faster than the number of lookups.
 
 use pontoon_common::limits::MEMORY_BASE;
 
@@ -16,21 +16,24 @@ use super::usage::key_id;
 use crate::types::hash_table::position;
 use crate::{KeyRef, Keys, Keyspace, Layout};
 
-/// Beyond this, a quarter of the sample is dropped.
+/// Maximum number of keys in a simulated cache. When it is exceeded, the sampling rate is reduced
+/// by a quarter.
 pub(super) const SAMPLE_KEYS_MAX: usize = 7000;
-/// A partial sample that has shrunk below this is replaced by a larger one.
+/// Minimum expected number of sampled keys. With fewer, the estimator is rebuilt with a higher
+/// sampling rate, unless it already samples every key.
 const SAMPLE_KEYS_MIN: f64 = 256.0;
-/// Lookups between two updates of the counters.
+/// Number of lookups between two updates of the reported hit counters.
 const STEP: u64 = 64;
-/// The recent ratios reflect about this many sampled lookups.
+/// Approximate number of sampled lookups that the moving averages of the hit ratios cover.
 const RECENT_LOOKUPS: f64 = 10_000.0;
-/// No recent ratio is reported with fewer sampled lookups than this.
+/// Minimum number of sampled lookups before the recent hit ratios are reported.
 const RECENT_LOOKUPS_MIN: f64 = 500.0;
-/// The most disagreements that are carried over to later steps.
+/// The limit on `Counts::carried`, as a number of sampled lookups on which a simulated cache and
+/// the real cache disagreed.
 const CARRIED_MAX: f64 = 64.0;
 const TTL_SLOTS: usize = 1 << 15;
 
-/// The hits that the primary had, and would have had with another maxmemory.
+/// The primary's counts of lookups and hits, and its estimated hits at half and at twice maxmemory.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Estimate {
     pub lookups: u64,
@@ -53,7 +56,7 @@ impl Estimate {
     }
 }
 
-/// The counters, which outlive an estimator.
+/// The cumulative lookup and hit counters. They are kept when the [`Estimator`] is replaced.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Totals {
     lookups: u64,
@@ -70,7 +73,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// The bytes that a value of maxmemory leaves for keys.
+    /// Returns the number of bytes available for keys under `maxmemory`, after the fixed overhead.
     pub(super) fn capacity(maxmemory: u64) -> u64 {
         maxmemory.saturating_sub(MEMORY_BASE)
     }
@@ -87,7 +90,8 @@ impl Model {
 struct Counts {
     step_lookups: u64,
     step_hits: u64,
-    /// Extrapolated hits beyond the real ones, or below them, that are not yet in the totals.
+    /// For each simulated cache, the extrapolated difference between its hits and the real hits
+    /// that has not yet been added to the totals.
     carried: [f64; 2],
     recent_lookups: f64,
     recent_hits: [f64; 2],
@@ -96,19 +100,22 @@ struct Counts {
 pub(super) struct Estimator {
     model: Model,
     layout: Layout,
-    /// The highest ID in the sample.
+    /// A key is sampled if its hash-derived ID (`key_id`) is at most this value.
     threshold: u64,
     /// The simulated caches, at half and at twice maxmemory.
     pub caches: [Miniature; 2],
-    /// Consecutive changes of a key usually belong to one command, and count as one access.
+    /// The ID of the sampled key that was written last. Consecutive changes of a key usually belong
+    /// to one command, so they count as one access.
     last_written: Option<u64>,
-    /// The TTL that each key was written with, by ID. A collision substitutes another key's.
+    /// The TTL that each sampled key was last written with, indexed by its ID modulo `TTL_SLOTS`.
+    /// Keys that collide overwrite each other's TTL.
     written_ttls_ms: Vec<u32>,
     counts: Counts,
 }
 
 impl Estimator {
-    /// Starts both miniatures from the real keys, as if maxmemory had just been changed.
+    /// Creates the estimator, and fills both simulated caches with a sample of the existing keys,
+    /// as if maxmemory had just been changed.
     pub(super) fn new(keyspace: &Keyspace, model: Model, now_ms: u64) -> Estimator {
         let share = (SAMPLE_KEYS_MAX as f64 * 0.45 / keyspace.len().max(1) as f64).min(1.0);
         let threshold = (share * u64::MAX as f64) as u64;
@@ -136,8 +143,8 @@ impl Estimator {
         estimator
     }
 
-    /// Copies a database's sampled keys into the miniatures. A scan runs in hash order, so it can
-    /// stop at the threshold.
+    /// Copies a database's sampled keys into the simulated caches. A scan runs in hash order, so it
+    /// can stop at the sampling threshold.
     fn copy_sample(&mut self, keyspace: &Keyspace, db: u32, now_ms: u64) {
         let mut cursor = 0;
         loop {
@@ -186,7 +193,7 @@ impl Estimator {
         }
     }
 
-    /// Looks up a sampled key. `found` is what the real cache returned.
+    /// Simulates a lookup of a sampled key in both caches. `found` is the real cache's result.
     pub(super) fn read(&mut self, id: u64, db: u32, found: Option<KeyRef<'_>>, now_ms: u64) {
         self.last_written = None;
         let weight = 1.0 / self.share();
@@ -195,7 +202,8 @@ impl Estimator {
             let hit = self.caches[index].read(id, found.is_some(), now_ms);
             self.counts.carried[index] += weight * (f64::from(hit) - f64::from(found.is_some()));
 
-            // After this miss, the application would have written the key with its full TTL.
+            // The real cache hit but the simulated one missed. Simulate the write with which the
+            // application would have refilled the key, with its full TTL.
             if !hit && let Some(key) = found {
                 let mut shape = self.shape(db, key, now_ms);
                 if shape.ttl_ms != 0 {
@@ -247,7 +255,7 @@ impl Estimator {
         }
     }
 
-    /// Counts a lookup of any key.
+    /// Counts a lookup in the real cache, whether or not the key is sampled.
     #[inline]
     pub(super) fn count(&mut self, hit: bool, totals: &mut Totals) {
         self.counts.step_lookups += 1;
@@ -263,7 +271,8 @@ impl Estimator {
         let counts = &mut self.counts;
 
         for index in 0..self.caches.len() {
-            // One sampled lookup can stand for more than a step holds.
+            // One sampled lookup can represent more than `STEP` real ones. Keep this step's hits
+            // within `0..=STEP`, and carry the remainder over to later steps.
             let due = counts.step_hits as f64 + counts.carried[index];
             let hits = (due as u64).min(STEP);
             counts.carried[index] = (due - hits as f64).clamp(-carried_max, carried_max);

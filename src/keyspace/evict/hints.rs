@@ -1,6 +1,7 @@
-//! Copies access words from the primary to a standby, so that it knows what is hot when it is
-//! promoted. The primary keeps a short journal of changed words. A standby that is new, or has
-//! missed part of the journal, also receives the words of all keys, a slice at a time.
+//! Copies the keys' access words (their recency or frequency of use) from the primary to a standby,
+//! so that the standby knows which keys are hot when it is promoted. A *hint* is one key's word.
+//! The primary keeps a short journal of changed words. A standby that is new, or has missed part of
+//! the journal, also receives the words of all keys, spread over many batches.
 //!
 //! Invariants: a hint changes nothing but an access word, so any may be lost or repeated. The
 //! primary keeps no state for a particular standby.
@@ -14,15 +15,15 @@ use crate::{Keys, Keyspace, Position};
 
 pub use super::s3fifo::Tuning;
 
-/// The journal drops its oldest hints beyond this, which is 256 KiB.
+/// Maximum number of hints in the journal (256 KiB). When it is full, the oldest hint is dropped.
 const JOURNAL_LEN_MAX: usize = 16_384;
-/// Hints from the journal in one batch.
+/// Maximum number of journal hints in one batch for a standby.
 const BATCH_JOURNAL_MAX: usize = 4096;
-/// The number of keys that one batch scans.
+/// Number of keys that each batch covers while a standby receives the hints of all keys.
 const BATCH_SCAN_MAX: usize = 2048;
 /// The number of keys scanned by a batch that is already full of hints from the journal.
 const BUSY_BATCH_SCAN_MAX: usize = 256;
-/// Keys that are prefetched together.
+/// Number of keys that a standby prefetches together when it applies hints.
 const PREFETCH_LEN: usize = 16;
 
 #[derive(Clone, Copy, Debug)]
@@ -35,9 +36,11 @@ pub struct Hint {
 /// A standby's position in the stream of hints. It is reset for each new primary.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
-    /// The number of the next hint in the journal, which is never 0.
+    /// The sequence number of the next journal hint to send. No hint has the number 0, so a default
+    /// cursor triggers a scan of all keys.
     pub journal: u64,
-    /// Scans of all keys that remain, including the one at `db` and `scan`.
+    /// Number of scans of all keys that remain, including the current one, whose position is in
+    /// `db` and `scan`.
     pub passes: u32,
     pub db: u32,
     pub scan: u64,
@@ -50,10 +53,10 @@ pub struct Batch {
 
 #[derive(Default)]
 pub(super) struct Journal {
-    /// Nothing is recorded until a standby asks.
+    /// Whether hints are being recorded. Recording starts when a standby first requests hints.
     recording: bool,
     hints: VecDeque<Hint>,
-    /// The number of the oldest hint.
+    /// The sequence number of the oldest hint in `hints`.
     first: u64,
 }
 
@@ -77,14 +80,16 @@ impl Journal {
 
     fn read(&mut self, cursor: &mut Cursor) -> Vec<Hint> {
         if !self.recording {
-            // The gap in the numbers stands for the accesses that were not recorded.
+            // Skip a sequence number, so that existing cursors become invalid: their standbys have
+            // missed the accesses that were not recorded.
             self.recording = true;
             self.first += 1;
         }
 
         let end = self.first + self.hints.len() as u64;
         if !(self.first..=end).contains(&cursor.journal) {
-            // A scan that is under way may already have passed the keys that were missed.
+            // The standby has missed hints, so scan all keys. A scan that is already running may
+            // have passed the affected keys, so another must follow it.
             let under_way = cursor.db != 0 || cursor.scan != 0;
             cursor.passes = 1 + u32::from(under_way);
             cursor.journal = self.first;
@@ -97,7 +102,7 @@ impl Journal {
     }
 }
 
-/// The primary's next hints for a standby.
+/// On the primary, returns the next batch of hints for a standby, and advances its cursor.
 pub fn collect(keyspace: &mut Keyspace, cursor: &mut Cursor) -> Batch {
     let mut hints = keyspace.usage.journal.read(cursor);
     let limit = match hints.len() {
@@ -134,7 +139,8 @@ pub fn apply(keyspace: &mut Keyspace, batch: &Batch) {
     match (&mut keyspace.usage.s3fifo, batch.tuning) {
         (Some(s3fifo), Some(tuning)) => s3fifo.adopt(tuning),
         (None, None) => {}
-        // The policy is changing.
+        // Only one of the two nodes uses S3-FIFO, because the policy is being changed. Their access
+        // words have different formats, so ignore the batch.
         _ => return,
     }
 

@@ -15,7 +15,8 @@ use super::{Policy, Ranking, Settings};
 use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
 use crate::types::hash_table::below;
 
-/// A write this soon after a real miss is taken for the application's reaction to that miss.
+/// A write within this many milliseconds of a miss in the real cache is assumed to be the
+/// application refilling that key.
 const REFILL_DELAY_MAX_MS: u64 = 1000;
 
 /// The database, size and TTL that a key was written with.
@@ -30,13 +31,15 @@ pub(super) struct Shape {
 struct Resident {
     shape: Shape,
     expire_at: u64,
-    /// Writes before this time would not have happened, because the key was a hit here.
+    /// Writes to the key are ignored until this time. They refill it after a miss in the real
+    /// cache, and would not have happened here, where the lookup was a hit.
     ignore_writes_until: u64,
-    /// The index in `evictable`.
+    /// The key's index in `Miniature::evictable`, or `None` if the policy may not evict it.
     slot: Option<u32>,
 }
 
-/// IDs are keyed hashes already. The multiplication refills their top bits, which sampling clears.
+/// A cheap hasher for key IDs, which are already keyed hashes. Only low IDs are sampled, so it
+/// multiplies them to make their top bits vary again.
 #[derive(Default)]
 struct IdHasher(u64);
 
@@ -64,9 +67,9 @@ pub(super) struct Miniature {
     keys: HashMap<u64, Resident, BuildHasherDefault<IdHasher>>,
     /// The ID and access word of each key that the policy may evict.
     evictable: Vec<(u64, u32)>,
-    /// Expiry times with their IDs.
+    /// The expiry time and ID of each key that has a TTL, soonest first.
     expiries: BTreeSet<(u64, u64)>,
-    /// The idleness and slot of the candidates for the next eviction.
+    /// The candidates for the next eviction, each as its idleness and its index in `evictable`.
     pool: Vec<(u32, usize)>,
     rng: SmallRng,
 }
@@ -99,7 +102,7 @@ impl Miniature {
         self.keys.len()
     }
 
-    /// Returns whether the lookup is a hit.
+    /// Simulates a lookup, and returns whether it is a hit. `real_hit` is the real cache's result.
     pub(super) fn read(&mut self, id: u64, real_hit: bool, now_ms: u64) -> bool {
         self.expire(now_ms);
         let Some(key) = self.keys.get_mut(&id) else {
@@ -174,7 +177,7 @@ impl Miniature {
         }
     }
 
-    /// Removes the matching keys without leaving ghosts.
+    /// Removes the matching keys, without recording them in S3-FIFO's history of removed keys.
     pub(super) fn discard(&mut self, matches: impl Fn(u64, Shape) -> bool) {
         let keys = self
             .keys

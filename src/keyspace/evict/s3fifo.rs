@@ -1,37 +1,42 @@
 //! Approximates S3-FIFO by sampling, with nothing but the access word of each key.
 //!
-//! S3-FIFO evicts new keys quickly unless they are reused, keeps the others longer the more they are
-//! used, and remembers evicted keys in a ghost queue. Here a key's rank replaces its place in a
+//! S3-FIFO evicts new keys quickly unless they are reused, keeps the others longer the more they
+//! are used, and remembers evicted keys as *ghosts*. Here a key's rank replaces its place in a
 //! queue: its idle time, divided by a lifetime that grows with its count of reuses. How steeply the
 //! lifetime grows depends on which evicted keys turn out to be needed again.
 //!
-//! Time is counted in accesses, so the order does not depend on the request rate. A burst of
-//! accesses within one tick counts once.
+//! A logical clock counts time in accesses, so the order does not depend on the request rate. A
+//! burst of accesses to a key within one tick of that clock counts once.
 //!
-//! Invariant: a word is `TAG`, 23 bits of ticks and 8 bits for the count. The other policies use
-//! only 24 bits, so their words are recognized after a change of policy.
+//! Invariant: an access word consists of the `TAG` bit, 23 bits for the tick of the last access,
+//! and 8 bits for the reuse count. The other policies use only 24 bits, so their words are
+//! recognized after a change of policy.
 
 const TAG: u32 = 1 << 31;
 const CLOCK_MASK: u32 = (1 << 23) - 1;
 const COUNT_MAX: u32 = 15;
-/// The clock ticks this often during as many accesses as there are keys.
+/// The speed of the logical clock: in a cache of N keys, it ticks this many times per N accesses.
 const TICKS_PER_PASS: u32 = 16;
-/// A word may be this many ticks ahead of the clock, which a new primary can set back.
+/// Maximum number of ticks by which a key's last access may be ahead of the logical clock and still
+/// count as recent. A new primary can set the clock back.
 const CLOCK_SKEW_MAX: u32 = 1 << 16;
 
-/// A key with `n` reuses may be idle `2 (n + 1)^exponent` times as long as one with none.
+/// The initial and the maximum exponent of a key's lifetime. A key with `n` reuses may be idle `2
+/// (n + 1)^exponent` times as long as a key with none.
 const EXPONENT_START: f32 = 1.75;
 const EXPONENT_MAX: f32 = 2.5;
-/// The most that the exponent changes if every watched victim returns.
+/// How fast the exponent adapts. When a recently evicted key is created again, the exponent changes
+/// by at most this value divided by the length of `S3Fifo::watched`.
 const LEARNING_RATE: f32 = 2.0;
-/// Recent victims that are watched for their return.
+/// Maximum number of recently evicted keys that are tracked to see whether they are created again.
 const WATCHED_MAX: usize = 512;
 
 const GHOSTS_PER_KEY: usize = 3;
-/// A ghost takes two bytes, so the table is sized at no more than 2% of the data.
+/// Bytes of data required for each ghost (the record of a removed key). A ghost takes two bytes, so
+/// the ghost table is sized at no more than 2% of the data.
 const DATA_BYTES_PER_GHOST: u64 = 100;
 const GHOSTS_MAX: usize = 32 << 20;
-/// Evictions between two updates of the table sizes and the aging rates.
+/// Number of evictions between two calls of [`S3Fifo::tune`].
 const TUNING_INTERVAL: u32 = 64;
 
 /// The state that a standby needs, besides the access words, to take over from the primary.
@@ -47,14 +52,18 @@ pub(crate) struct S3Fifo {
     tick_len: usize,
     accesses_in_tick: usize,
     exponent: f32,
-    /// The reciprocal of the lifetime, by count.
+    /// For each reuse count, the factor by which a key's idle time is multiplied to rank it. This
+    /// is the reciprocal of the key's relative lifetime.
     aging: [f32; COUNT_MAX as usize + 1],
-    /// A fingerprint and the count of removed keys, by hash. A newer ghost overwrites an older one.
+    /// The history of removed keys, indexed by hash. Each item (a *ghost*) holds a key's
+    /// fingerprint and reuse count. On a collision, the newer ghost overwrites the older.
     ghosts: Vec<u16>,
-    /// The first slots of a notional table of `watch_span` ghosts, which holds only recent victims.
+    /// The ghosts of a sample of recently evicted keys, used to adapt `exponent`. Keys are hashed
+    /// to `watch_span` slots, of which only the first `WATCHED_MAX` are stored.
     watched: Vec<u16>,
     watch_span: usize,
-    /// The share of recent victims that had been reused.
+    /// The fraction of recently evicted keys that had been reused at least once, as a moving
+    /// average.
     reused_share: f32,
     evictions: u32,
 }
@@ -83,7 +92,7 @@ pub(super) fn count(word: u32) -> u32 {
 }
 
 impl S3Fifo {
-    /// The word of a key that is accessed now.
+    /// Returns the access word of a key that is accessed now and has been reused `count` times.
     #[inline]
     pub(super) fn word(&self, count: u32) -> u32 {
         TAG | self.clock << 8 | count.min(COUNT_MAX)
@@ -95,21 +104,23 @@ impl S3Fifo {
         self.word(count(word) + u32::from(is_reuse))
     }
 
-    /// The key with the highest value is evicted first.
+    /// Ranks a key by its access word. The key with the highest value is evicted first.
     #[inline]
     pub(crate) fn idleness(&self, word: u32) -> u32 {
         if word & TAG == 0 {
-            // Unused since the policy was selected. Under LRU and LFU, a lower word is older.
+            // The key has not been used since S3-FIFO was selected, so it still has an LRU or LFU
+            // word. Evict such keys first, starting with the lowest word, which is the oldest.
             return !word;
         }
         let skewed_age = (self.clock + CLOCK_SKEW_MAX).wrapping_sub(word >> 8) & CLOCK_MASK;
         let age = skewed_age.saturating_sub(CLOCK_SKEW_MAX) as f32 + 0.5;
 
-        // Positive floats are ordered like their bits.
+        // The bit patterns of positive floats sort in the same order as their values.
         (age * self.aging[count(word) as usize]).to_bits()
     }
 
-    /// Counts an access. Returns whether [`S3Fifo::set_keys`] is due.
+    /// Counts an access toward the logical clock. Returns true if the caller should now call
+    /// [`S3Fifo::set_keys`].
     #[inline]
     pub(super) fn advance(&mut self) -> bool {
         self.accesses_in_tick += 1;
@@ -121,22 +132,23 @@ impl S3Fifo {
         self.clock.is_multiple_of(TICKS_PER_PASS)
     }
 
-    /// Scales the clock to the number of keys.
+    /// Sets the number of accesses per clock tick, in proportion to the number of keys.
     pub(crate) fn set_keys(&mut self, keys: usize) {
         self.tick_len = keys / TICKS_PER_PASS as usize;
     }
 
-    /// Counts an eviction. Returns whether [`S3Fifo::tune`] is due.
+    /// Counts an eviction. Returns true if the caller should now call [`S3Fifo::tune`].
     pub(crate) fn count_eviction(&mut self) -> bool {
         self.evictions = self.evictions.wrapping_add(1);
         self.evictions % TUNING_INTERVAL == 1
     }
 
-    /// Sizes the tables for a full cache with `keys` evictable keys.
+    /// Updates the aging rates, and sizes the tables of removed keys for a full cache that has
+    /// `keys` evictable keys and `bytes` of data.
     pub(super) fn tune(&mut self, keys: usize, bytes: u64) {
         self.aging = aging_rates(self.exponent);
 
-        // Resizing forgets the ghosts, so small changes are ignored.
+        // Resizing discards the history of removed keys, so resize only if the size is far off.
         let affordable = (bytes / DATA_BYTES_PER_GHOST) as usize;
         let wanted = (keys * GHOSTS_PER_KEY).min(affordable).min(GHOSTS_MAX);
         let resize = !(wanted * 2 / 3..=wanted * 3 / 2).contains(&self.ghosts.len());
@@ -149,7 +161,7 @@ impl S3Fifo {
         }
     }
 
-    /// Frees the tables until the cache is full again.
+    /// Frees the tables of removed keys. The next eviction allocates them again.
     pub(super) fn forget(&mut self) {
         self.ghosts = Vec::new();
         self.watched = Vec::new();
@@ -161,8 +173,8 @@ impl S3Fifo {
         size_of_val(self.ghosts.as_slice()) as u64
     }
 
-    /// Records a ghost for a removed key. Deleted and expired keys get one too, because they are as
-    /// popular as before.
+    /// Remembers a removed key's reuse count (as a *ghost*), in case the key is created again. This
+    /// includes deleted and expired keys, because their removal does not make them less popular.
     pub(super) fn removed(&mut self, id: u64, word: u32, evicted: bool) {
         let ghost = fingerprint(id) | count(word) as u16;
         let index = slot(id, self.ghosts.len());
@@ -177,9 +189,11 @@ impl S3Fifo {
         }
     }
 
-    /// The word of a key that was just created.
+    /// Returns the access word for a newly created key. A key that was removed recently continues
+    /// with its previous reuse count, plus one.
     pub(super) fn admit(&mut self, id: u64) -> u32 {
-        // If reused victims return more often than the others, they were evicted too early.
+        // Adapt the exponent. If evicted keys that had been reused are created again more often
+        // than other evicted keys, they were evicted too early and need a longer lifetime.
         if let Some(count) = take_ghost(&mut self.watched, self.watch_span, id) {
             let surprise = f32::from(count > 0) - self.reused_share;
             let step = LEARNING_RATE * surprise / self.watched.len() as f32;
@@ -220,17 +234,20 @@ fn aging_rates(exponent: f32) -> [f32; COUNT_MAX as usize + 1] {
     })
 }
 
-/// Like the fingerprint, this avoids the top bits of an ID, by which the estimator samples.
+/// Maps a key's ID to a table index below `span`. Like [`fingerprint`], it ignores the top bits of
+/// the ID, which are not random among the keys that the estimator samples.
 fn slot(id: u64, span: usize) -> usize {
     (u64::from(id as u32).wrapping_mul(span as u64) >> 32) as usize
 }
 
-/// The upper 12 bits of a ghost. They are never 0, which marks an empty slot.
+/// Returns a 12-bit fingerprint of a key's ID, shifted to leave four bits for the reuse count. It
+/// is never 0, which marks an empty slot.
 fn fingerprint(id: u64) -> u16 {
     ((id >> 32) as u16 & 0xfff).max(1) << 4
 }
 
-/// Removes a key's ghost, and returns its count.
+/// Looks up a key in a table of removed keys. If it is found, clears its slot and returns its reuse
+/// count.
 fn take_ghost(table: &mut [u16], span: usize, id: u64) -> Option<u32> {
     let ghost = table.get_mut(slot(id, span))?;
     let matches = *ghost & !(COUNT_MAX as u16) == fingerprint(id);

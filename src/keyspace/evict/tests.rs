@@ -130,8 +130,8 @@ fn a_key_used_after_entering_the_pool_is_spared() {
     }
 }
 
-/// The rare keys with a TTL are sampled from the expiry index, where one lies far after the
-/// rest.
+/// When few keys have a TTL, the classic layout samples them from the expiry index. A key that
+/// expires much later than the rest must not be chosen more often because of that gap.
 #[test]
 fn a_distant_expiry_time_does_not_bias_sampling() {
     for layout in [Layout::Classic, Layout::Compact] {

@@ -1,5 +1,6 @@
 //! Passes accesses and changes of keys to S3-FIFO, the hit-ratio estimator and the hints for
-//! standbys. These are free functions because `Keyspace` is a released type.
+//! standbys. These are free functions so that they do not become part of the stable public API of
+//! `Keyspace`.
 //!
 //! Invariant: this state only guides eviction. It is not logged, stored or undone.
 
@@ -12,7 +13,8 @@ use super::{Policy, Ranking, Settings};
 use crate::mutation::Mutation;
 use crate::{Diverged, Effects, Keys, Keyspace};
 
-/// `Policy` is released and cannot grow, so S3-FIFO appears there as LFU over the same keys.
+/// Maps each S3-FIFO policy name to the LFU [`Policy`] that evicts from the same keys. `Policy` is
+/// part of the stable public API, so it cannot gain variants for S3-FIFO.
 const S3FIFO_POLICIES: [(&str, Policy); 2] = [
     ("allkeys-s3fifo", Policy::AllKeysLfu),
     ("volatile-s3fifo", Policy::VolatileLfu),
@@ -22,13 +24,14 @@ const S3FIFO_POLICIES: [(&str, Policy); 2] = [
 pub(crate) struct Usage {
     /// Present while an S3-FIFO policy is selected.
     pub(super) s3fifo: Option<S3Fifo>,
-    /// Present on a primary that may evict.
+    /// The hit-ratio estimator. It exists only on a primary whose settings allow eviction.
     pub(super) estimator: Option<Box<Estimator>>,
     pub(super) journal: Journal,
     totals: Totals,
-    /// A standby takes S3-FIFO's clock from the primary.
+    /// Whether this node is a standby, which copies S3-FIFO's logical clock from the primary
+    /// instead of advancing it.
     standby: bool,
-    /// The next mutation deletes a victim.
+    /// Whether the next mutation is the deletion of a key that was chosen for eviction.
     evicting: bool,
     now_ms: u64,
 }
@@ -48,8 +51,8 @@ impl Usage {
     }
 }
 
-/// A key's ID, which distinguishes equal names in different databases. It keeps the top bits of the
-/// hash.
+/// Combines a key's hash and database into an ID, so that equal names in different databases
+/// differ. The top bits of the hash are unchanged, so IDs roughly follow scan order.
 #[inline]
 pub(super) fn key_id(db: u32, hash: u64) -> u64 {
     hash ^ (u64::from(db).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20)
@@ -86,7 +89,7 @@ pub fn policy_name(keyspace: &Keyspace, settings: &Settings) -> &'static str {
     }
 }
 
-/// Carries the policy and the counters over to a data set that replaces another.
+/// Copies the choice of S3-FIFO and the hit counters from `old` to the keyspace that replaces it.
 pub fn inherit(new: &mut Keyspace, old: &Keyspace) {
     new.usage = Usage {
         s3fifo: old.usage.s3fifo.as_ref().map(|_| S3Fifo::default()),
@@ -132,7 +135,7 @@ pub fn set_time(keyspace: &mut Keyspace, now_ms: u64) {
     keyspace.usage.now_ms = now_ms;
 }
 
-/// The bytes of S3-FIFO's ghosts, which count toward maxmemory.
+/// Returns the size in bytes of S3-FIFO's history of removed keys, which counts toward maxmemory.
 #[inline]
 pub fn ghost_bytes(keyspace: &Keyspace) -> u64 {
     keyspace
@@ -150,7 +153,7 @@ pub fn frequency(keyspace: &Keyspace, word: u32, now_ms: u64, settings: &Setting
     }
 }
 
-/// The access word for the FREQ option of RESTORE.
+/// Returns an access word with the given frequency, for the FREQ option of RESTORE.
 pub fn with_frequency(keyspace: &Keyspace, frequency: u8, now_ms: u64, settings: &Settings) -> u32 {
     match &keyspace.usage.s3fifo {
         Some(s3fifo) => s3fifo.word(frequency.into()),
@@ -197,7 +200,7 @@ pub fn record_replicated_use(
     }
 }
 
-/// Records a lookup that counts as a hit or a miss.
+/// Reports a keyspace hit or miss to the hit-ratio estimator.
 #[inline]
 pub fn record_read(keyspace: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
     if keyspace.usage.estimator.is_some() {
@@ -218,7 +221,8 @@ fn estimate_read(keyspace: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms
     keyspace.usage.estimator = Some(estimator);
 }
 
-/// Records the deletion of an absent key, which a larger cache might still have had.
+/// Reports to the hit-ratio estimator that a client deleted a key that does not exist. A simulated
+/// cache may still hold that key.
 pub fn record_absent_delete(keyspace: &mut Keyspace, db: u32, key: &[u8]) {
     if let Some(estimator) = &mut keyspace.usage.estimator {
         estimator.delete(key_id(db, keyspace.seed.hash(key)));
@@ -240,7 +244,8 @@ pub fn reset_estimate(keyspace: &mut Keyspace) {
 }
 
 impl Keyspace {
-    /// [`Keyspace::apply`] while [`Usage::observes_changes`].
+    /// Applies a mutation, and reports it to S3-FIFO and the hit-ratio estimator.
+    /// [`Keyspace::apply`] calls this while either is active.
     pub(crate) fn apply_observed(
         &mut self,
         mutation: &Mutation<'_>,
@@ -268,14 +273,16 @@ impl Keyspace {
         match (written, mutation) {
             (Some((db, key)), _) => self.observe_write(db, key, self.keys_in(db) > keys_before),
             (_, &Mutation::FlushDb { db }) => self.observe_flush(db),
-            // The IDs of the keys have changed. `maintain` takes a new sample.
+            // Key IDs depend on the database number, so a swap invalidates the estimator's sample.
+            // `maintain` creates a new estimator.
             (_, Mutation::SwapDb { .. }) => self.usage.estimator = None,
             _ => {}
         }
         Ok(())
     }
 
-    /// Announces that the next mutation deletes a victim of `policy`.
+    /// Records that the next mutation is an eviction under `policy`, and periodically tunes
+    /// S3-FIFO.
     pub(super) fn observe_victim(&mut self, policy: Policy) {
         self.usage.evicting = self.usage.observes_changes();
         let s3fifo = self.usage.s3fifo.as_mut();
@@ -309,7 +316,8 @@ impl Keyspace {
         if let Some(s3fifo) = &mut self.usage.s3fifo {
             s3fifo.removed(key_id(db, hash), word, evicted);
         }
-        // The simulated caches evict and expire keys at their own times.
+        // Pass only explicit deletions to the estimator. Its simulated caches evict and expire keys
+        // by themselves.
         if !evicted
             && !expired
             && let Some(estimator) = &mut self.usage.estimator

@@ -1,4 +1,4 @@
-//! Expiring hash fields through every mutation that moves, replaces or deletes a hash.
+//! Tests of hash field expiry times under every mutation that moves, replaces or deletes a hash.
 
 use super::*;
 use crate::digest;
@@ -6,7 +6,8 @@ use crate::testing::{Rows, empty, lists_expiring_hashes};
 
 const KEY: &[u8] = b"h";
 
-/// Database 0 with a hash in which `a` expires at 1, `b` at 2 and `c` never, and its rows.
+/// Returns a keyspace and its rows. Database 0 has one hash, whose field `a` expires at time 1, `b`
+/// at time 2 and `c` never.
 fn with_hash() -> (Keyspace, Rows) {
     let mut keyspace = empty();
     let mut rows = Rows::default();

@@ -1,4 +1,4 @@
-//! Chooses the label of an element that is inserted into a list.
+//! Chooses the label (the sort key) of an element that is inserted into a list.
 //!
 //! A new label lies between those of its neighbours. If there is no room, the smallest range
 //! around them that is sparse enough is spread evenly first. That rewrites O(log n) elements per
@@ -12,13 +12,14 @@ use std::ops::Range;
 use crate::types::List;
 use crate::types::list::{Label, WHOLE};
 
-/// The distance between elements that are inserted in a row at one place. It leaves room for eight
-/// million of them, and for forty halvings between any two.
+/// The distance between the labels of elements that are inserted consecutively at one place. It
+/// leaves room for eight million such insertions, and each resulting gap can be halved forty times.
 const STRIDE: Label = 1 << 40;
-/// Spreading n elements leaves at least n times this distance between them.
+/// When [`spread`] relabels n elements, adjacent labels end up at least n times this value apart.
 const SPREAD_MIN: Label = 1 << 16;
 
-/// The label for a new element `index`, or `None` if its neighbours leave no room.
+/// Returns the label for an element inserted at `index`, or `None` if there is no unused label
+/// between those of its neighbours.
 pub(super) fn label_for(list: &List, index: usize) -> Option<Label> {
     if index == 0 || index == list.len() {
         return Some(list.next_label(index == 0));
@@ -30,7 +31,8 @@ pub(super) fn label_for(list: &List, index: usize) -> Option<Label> {
     let upper = labels.next()?;
     let half = 1 << ((upper - lower) / 2).checked_ilog2()?;
 
-    // The denser side is where the last insertions went, so the next ones need room on the other.
+    // The side with the smaller gap probably received the last insertion. Place the new label close
+    // to that side, to leave most of the room for the insertions that follow.
     let gap_below = before_lower.map_or(WHOLE, |label| (lower - label).min(WHOLE));
     let gap_above = labels
         .next()
@@ -42,7 +44,8 @@ pub(super) fn label_for(list: &List, index: usize) -> Option<Label> {
     })
 }
 
-/// The elements to relabel so that there is room at `index`, and their new labels.
+/// Chooses a range of elements to relabel so that a new label fits at `index`. Returns the range
+/// and its new, evenly spaced labels.
 pub(super) fn spread(
     list: &List,
     index: usize,
@@ -52,7 +55,7 @@ pub(super) fn spread(
         let range = index.saturating_sub(radius)..list.len().min(index + radius);
         let count = range.len() as Label;
 
-        // There is unlimited room beyond an end.
+        // If the range reaches an end of the list, no neighbour limits the labels on that side.
         let lower = match range.start {
             0 => list.label(0) - count * WHOLE,
             start => list.label(start - 1),

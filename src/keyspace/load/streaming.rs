@@ -25,13 +25,16 @@ use crate::types::{Limits, Small, Table, hash_table, packed};
 use crate::value::{Entry, Value};
 use crate::{Keyspace, digest, field_expiry};
 
-/// Consecutive generations in one bin.
+/// Number of consecutive generations (collection IDs) whose key rows are grouped in one [`Bin`].
 const BIN_GENERATIONS: u64 = if cfg!(test) { 4 } else { 8192 };
-/// A thread takes bins until it has this many collections, because each scan has a fixed cost.
+/// Minimum number of collections whose elements one scan of the store reads, because each scan has
+/// a fixed cost. A thread combines bins until it has this many.
 const SCAN_KEYS_MIN: usize = BIN_GENERATIONS as usize / 2;
-/// Keys that a thread collects before it takes the lock on the shared result, if that is free.
+/// Number of keys that a thread buffers before it adds them to the shared result, provided that the
+/// result's lock is free.
 const BATCH_KEYS_MIN: usize = 128;
-/// A thread that has collected this many keys waits for the lock.
+/// Maximum number of keys that a thread buffers. At this size, it waits for the lock on the shared
+/// result.
 const BATCH_KEYS_MAX: usize = 512;
 
 /// Receives a row's key and value.
@@ -39,7 +42,7 @@ pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + 'a;
 
 /// The rows of a store.
 pub trait RowSource: Sync {
-    /// Visits the rows from `from` and before `to`, in ascending order.
+    /// Visits the rows with keys in `from..to`, in ascending order. `None` means no upper bound.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()>;
 }
 
@@ -51,7 +54,7 @@ pub struct Load<'a> {
     pub threads: usize,
     pub recorded: Recorded,
     pub limits: Limits,
-    /// The access word of every key.
+    /// The initial eviction state (`Entry::access`) of every loaded key.
     pub access: u32,
 }
 
@@ -62,18 +65,19 @@ struct Loaded {
     bins: BTreeMap<u64, Bin>,
 }
 
-/// A database without its hash index.
+/// A database that is being loaded. Its hash index is built last.
 #[derive(Default)]
 struct Database {
     table: CompactTable,
-    /// Hashes and handles, by [`Table::part`].
+    /// The hash and slot of each key, partitioned by [`Table::part`], for building the index.
     parts: Vec<Vec<(u64, Handle)>>,
     digest: u128,
     generations: usize,
     expiring_hashes: field_expiry::Hashes,
 }
 
-/// The key rows of collections: row keys and values in turn.
+/// The key rows of collections whose elements are not loaded yet. `rows` holds length-prefixed row
+/// keys and values, alternating.
 #[derive(Default)]
 struct Bin {
     rows: Vec<u8>,
@@ -88,9 +92,11 @@ struct Collection {
 }
 
 impl Load<'_> {
+    /// Loads the data set and verifies its digest.
+    ///
     /// # Errors
-    /// Fails if the source does, and with [`Error`] if a row is malformed or the digest does not
-    /// match.
+    /// Fails if the source cannot be read, and with [`Error`] if a row is malformed or the digest
+    /// does not match.
     pub fn run(&self) -> anyhow::Result<Keyspace> {
         let mut keyspace = self.read_metadata()?;
         let loaded = Mutex::new(Loaded::default());
@@ -116,7 +122,7 @@ impl Load<'_> {
         Ok(keyspace)
     }
 
-    /// A data set without keys, from the rows that belong to no key.
+    /// Reads the database slots and the system tables into a new keyspace, which has no keys yet.
     fn read_metadata(&self) -> anyhow::Result<Keyspace> {
         let ranges: [(u8, Option<&[u8]>); 3] = [
             (RESERVED + 1, Some(&[DELTA])),
@@ -138,7 +144,7 @@ impl Load<'_> {
         )?)
     }
 
-    /// Applies the delta rows, each key's as soon as they are complete.
+    /// Reads the delta rows, and applies each key's deltas as soon as all of them have been read.
     fn read_deltas(&self, keyspace: &mut Keyspace) -> anyhow::Result<()> {
         let mut part = Part::new(self.recorded.seed);
         self.source
@@ -196,7 +202,8 @@ impl Load<'_> {
         let first = collections.first().map_or(0, |c| c.generation);
         let last = collections.last().map_or(0, |c| c.generation);
 
-        // The expiry times of hash fields are in a second range.
+        // Scan twice: first the elements, then the expiry times of hash fields, whose rows have
+        // `EXPIRY_BIT` set in their generation.
         for bit in [0, rows::EXPIRY_BIT] {
             let from = rows::element_row(first | bit, &[]);
             let to = rows::element_row((last | bit).saturating_add(1), &[]);
@@ -227,7 +234,7 @@ impl Load<'_> {
         Ok(())
     }
 
-    /// The collections of some bins, sorted by generation.
+    /// Creates an empty collection for each key row in `bins`, sorted by generation.
     fn empty_collections(&self, bins: Vec<Bin>) -> Result<Vec<Collection>, Error> {
         let mut collections = Vec::with_capacity(bins.iter().map(|bin| bin.keys).sum());
         for bin in bins {
@@ -257,7 +264,7 @@ impl Load<'_> {
         run: impl Fn(J) -> anyhow::Result<()> + Sync,
     ) -> anyhow::Result<()> {
         let work = || {
-            // A node that loads may share its cores with one that serves.
+            // Loading must not slow down another node that serves clients on the same cores.
             lower_priority(NICENESS);
             let result = std::iter::from_fn(&next).try_for_each(&run);
             while next().is_some() {}
@@ -318,7 +325,7 @@ impl Database {
     }
 }
 
-/// The properties of a key that a thread computes before it takes the lock.
+/// The properties of a key that a thread computes before it locks the shared result.
 struct Summary {
     slot: u32,
     hash: u64,
@@ -326,14 +333,15 @@ struct Summary {
     has_generation: bool,
 }
 
-/// A key in a [`Batch`]. Records and rows follow each other in its `bytes`.
+/// A key that is buffered in a [`Batch`]. The contents of the `Record` and `KeyRow` variants are
+/// concatenated in `Batch::bytes`.
 enum Pending {
     Record { summary: Summary, expire_at: u64 },
     Entry { summary: Summary, entry: Entry },
     KeyRow { bin: u64, len: usize },
 }
 
-/// Keys that one thread has prepared.
+/// The keys that one thread has decoded but not yet added to the shared result.
 struct Batch<'a> {
     load: &'a Load<'a>,
     loaded: &'a Mutex<Loaded>,
@@ -428,7 +436,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// The slot and the name in the key of a key row.
+/// Splits a row key into the database's slot and the Redis key's name.
 fn split_key_row(row: &[u8]) -> Result<(u32, &[u8]), Error> {
     let (slot, name) = row[1..].split_first_chunk().ok_or_else(|| malformed(row))?;
     Ok((u32::from_be_bytes(*slot), name))

@@ -74,8 +74,9 @@ impl Writer {
         pieces
     }
 
-    /// Turns each of [`Writer::pieces`] into a `T`. `make` also gets the piece's number and whether
-    /// more follow. The buffer shrinks with each piece, so a large batch is never in memory twice.
+    /// Splits the buffer as [`Writer::pieces`] does, and converts each piece with `make`, which
+    /// also receives the piece's index and whether more pieces follow. The buffer shrinks after
+    /// each piece, so a large batch is never in memory twice.
     pub fn into_pieces<T>(
         mut self,
         max: usize,
@@ -99,7 +100,8 @@ impl Writer {
         converted
     }
 
-    /// The bytes that reallocation would copy if `additional` more were appended.
+    /// Returns the number of bytes that a reallocation would copy if `additional` bytes were
+    /// appended, or 0 if they fit in the current capacity.
     pub fn copied_by(&self, additional: usize) -> usize {
         if self.buf.capacity() - self.buf.len() < additional {
             self.buf.len()
@@ -143,7 +145,8 @@ impl Writer {
         self.has_key = false;
     }
 
-    /// Makes the next mutation spell out its key, so that decoding can start there.
+    /// Makes the next mutation encode its key in full instead of referring to the previous one, so
+    /// that decoding can start there.
     pub fn restart(&mut self) {
         self.has_key = false;
     }

@@ -22,7 +22,8 @@ pub const PARTIAL_WRITES: u32 = 3;
 pub const COMPACT_LAYOUT: u32 = 3;
 /// The version that introduced the S3-FIFO policies, which an older node would take for noeviction.
 pub const S3FIFO: u32 = 3;
-/// The version from which every member closes the forwarded sessions that saw lost writes.
+/// The version that introduced asynchronous writes. From this version, every member closes the
+/// forwarded sessions that observed writes which were then lost.
 pub const ASYNC_WRITES: u32 = 3;
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
@@ -34,7 +35,8 @@ pub fn known() -> u32 {
     NEWEST + u32::from(staged(NEXT_VERSION_FAILPOINT))
 }
 
-/// The version that introduced a kind. An unlisted kind belongs to none, so it is never written.
+/// Returns the cluster version that introduced a kind of mutation. For an unlisted kind it returns
+/// `u32::MAX`, so that the kind is never written.
 #[inline]
 pub(super) fn since(kind: u8) -> u32 {
     match kind {
@@ -42,7 +44,7 @@ pub(super) fn since(kind: u8) -> u32 {
         kind::STR_SET..=kind::STREAM_ACK => 1,
         kind::HASH_EXPIRE => FIELD_EXPIRY,
         kind::STREAM_NACK => UNOWNED_PENDING,
-        // These are always allowed, because they write the cluster version itself.
+        // System table mutations are always allowed, because they write the cluster version itself.
         kind::SYSTEM_PUT | kind::SYSTEM_DEL => 0,
         _ => u32::MAX,
     }

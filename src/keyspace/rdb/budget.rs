@@ -1,7 +1,7 @@
-//! Asks the memory budget while a value is being built from serialized bytes.
+//! Checks the node's memory budget while a value is being decoded.
 //!
-//! The size of the input says little: strings are compressed, and a compact encoding may become a
-//! hash table. Outside a node there is no budget, and nothing is refused.
+//! The size of the input does not predict the decoded size: strings are compressed, and a compact
+//! encoding may become a hash table. Outside a node there is no budget, and nothing is refused.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use pontoon_common::memory;
 
 use super::Error;
 
-/// The memory of an element besides its bytes, at most.
+/// An upper bound on the memory overhead of one element, in bytes.
 const ELEMENT_COST: usize = 96;
 
 /// Fails unless `len` bytes are free.
@@ -31,7 +31,8 @@ pub fn is_refusal(error: &Error) -> bool {
 pub struct Growth(usize);
 
 impl Growth {
-    /// Call this before adding an element of `len` bytes.
+    /// Counts an element of `len` bytes that is about to be added. Fails if the memory budget does
+    /// not allow the collection to grow.
     pub fn add(&mut self, len: usize) -> io::Result<()> {
         let before = self.0;
         self.0 += len + ELEMENT_COST;

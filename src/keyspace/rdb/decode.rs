@@ -21,7 +21,8 @@ pub(super) const DUPLICATE_ELEMENT: Error = Error::Corrupt("duplicate element");
 pub(super) const MISSING_VALUE: Error = Error::Corrupt("field without a value");
 const INVALID_SCORE: Error = Error::Corrupt("invalid score");
 
-/// Reads the value whose type byte was read. Type 22 is taken to be Valkey's, which DUMP writes.
+/// Decodes a value whose type byte, `kind`, has already been read. Redis and Valkey use type 22
+/// differently; this function assumes Valkey's meaning, as Pontoon's DUMP does.
 pub fn value<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Value, Error> {
     let family = match kind {
         kind::VALKEY_HASH_EXPIRING => Family::Valkey,
@@ -30,8 +31,9 @@ pub fn value<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result
     Ok(read(input, family, kind, limits)??.value)
 }
 
-/// Reads the value whose type byte was read. After the inner error the input is at the value's
-/// end, and reading can continue. After the outer error it cannot.
+/// Decodes a value whose type byte, `kind`, has already been read. An inner `Err` means that the
+/// value was skipped, and reading can continue with the next one. After an outer `Err`, the input
+/// cannot be read further.
 pub(super) fn read<R: Read>(
     input: &mut Input<R>,
     family: Family,
@@ -61,7 +63,7 @@ pub(super) fn read<R: Read>(
     };
 
     Ok(match input.take_fault() {
-        // The value must not be skipped as if it were invalid.
+        // Lack of memory is a fatal error. The value may be valid, so it must not be skipped.
         Some(fault) if budget::is_refusal(&fault) => return Err(fault),
         Some(fault) => Err(fault),
         None if value.is_empty() => Err(Error::Empty),
@@ -69,7 +71,8 @@ pub(super) fn read<R: Read>(
     })
 }
 
-/// The type of values with this type byte, as TYPE names it, if Pontoon has that type.
+/// Returns the name that the TYPE command reports for an RDB type byte, or `None` if Pontoon does
+/// not support the type.
 pub(super) fn type_name(kind: u8) -> Option<&'static str> {
     Some(match kind {
         kind::STRING => "string",
@@ -101,7 +104,8 @@ pub(super) fn read_items<R: Read, T>(
     Ok(())
 }
 
-/// Reads the one string that holds a compact value, and passes it to `visit`.
+/// Reads a string that holds a whole encoded collection, such as a listpack, and passes it to
+/// `visit`.
 pub(super) fn read_blob<R: Read>(
     input: &mut Input<R>,
     visit: impl FnOnce(&[u8]) -> Result<(), Error>,
@@ -229,7 +233,7 @@ fn skip_array<R: Read>(input: &mut Input<R>) -> Result<Error, Error> {
     const INVALID_ARRAY: Error = Error::Corrupt("invalid array");
     let len = input.count()?;
 
-    // Whether the position of the next ARINSERT follows.
+    // A flag indicates whether the position for the next ARINSERT follows.
     match input.count()? {
         0 => {}
         1 => input.skip_counts(1)?,
@@ -237,7 +241,8 @@ fn skip_array<R: Read>(input: &mut Input<R>) -> Result<Error, Error> {
     }
 
     for _ in 0..len {
-        // The element's index, then its form: a string, an integer, a double, a short string.
+        // Skip the element's index, then its value by type: 0 is a string, 1 an integer, 2 a double
+        // and 3 a short string.
         input.skip_counts(1)?;
         match input.count()? {
             0 | 3 => input.skip_string()?,
@@ -252,7 +257,7 @@ fn skip_array<R: Read>(input: &mut Input<R>) -> Result<Error, Error> {
 pub(super) fn skip_key_metadata<R: Read>(input: &mut Input<R>) -> Result<bool, Error> {
     let classes = input.count()?;
     for _ in 0..classes {
-        // The name, version and flags of the class.
+        // Skip the four bytes that hold the name, version and flags of the metadata class.
         input.array::<4>()?;
         skip_module_fields(input)?;
     }
@@ -269,7 +274,7 @@ pub fn module<R: Read>(input: &mut Input<R>) -> Result<String, Error> {
 /// Skips a module's auxiliary data, and returns the name of its type.
 pub fn module_aux<R: Read>(input: &mut Input<R>) -> Result<String, Error> {
     let name = module_name(input.count()?);
-    // The load phase (before or after the keys), as an opcode and a number.
+    // Skip the load phase (before or after the keys), stored as an opcode and a number.
     input.skip_counts(2)?;
     skip_module_fields(input)?;
     Ok(name)

@@ -1,10 +1,11 @@
-//! The variants of the RDB format that are written, and the two families that are read.
+//! The variants of the RDB format: the server releases for which Pontoon can write ([`Dialect`]),
+//! and the two server families whose data it reads, Redis and Valkey.
 //!
-//! Invariant: a value is written exactly in a dialect unless [`Dialect::loss`] names what is lost.
+//! Invariant: a value is written without loss, unless [`Dialect::loss`] reports what is omitted.
 
 use super::{VERSION, ValueRef};
 
-/// Valkey numbers its versions from here, and leaves those below to Redis.
+/// The first RDB version that is specific to Valkey. Lower versions belong to Redis.
 const VALKEY_VERSION: u16 = 80;
 
 /// The server that wrote the data. Redis and Valkey give different meanings to the type bytes and
@@ -16,7 +17,7 @@ pub(super) enum Family {
 }
 
 impl Family {
-    /// The family of a DUMP payload, which has no other mark of its origin than its version.
+    /// Infers the family from an RDB version, which is the only sign of a DUMP payload's origin.
     pub(super) fn of_version(version: u16) -> Family {
         if version >= VALKEY_VERSION {
             Family::Valkey
@@ -34,7 +35,7 @@ impl Family {
     }
 }
 
-/// The format of one server release.
+/// The RDB format of one Redis or Valkey release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Dialect {
     /// Redis 7.2 and later, and every Valkey.
@@ -49,7 +50,8 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// The dialect in which DUMP writes a value: Redis 7.2's, unless that cannot hold it.
+    /// Returns the dialect in which DUMP writes a value: Redis 7.2's, unless the value uses a
+    /// feature that needs a newer format.
     pub fn needed_by(value: ValueRef<'_>) -> Dialect {
         match value {
             ValueRef::Hash(hash) if hash.expiring() > 0 => Dialect::Valkey9,
@@ -58,7 +60,8 @@ impl Dialect {
         }
     }
 
-    /// The part of a value that this dialect cannot hold.
+    /// Describes the part of `value` that this dialect cannot represent, or returns `None` if
+    /// nothing would be lost.
     pub fn loss(self, value: ValueRef<'_>) -> Option<&'static str> {
         match value {
             ValueRef::Hash(hash) if self == Dialect::Redis72 && hash.expiring() > 0 => {
@@ -91,7 +94,7 @@ impl Dialect {
         }
     }
 
-    /// The first nine bytes of a file.
+    /// Returns the nine-byte header of an RDB file, such as `REDIS0011`.
     pub(super) fn header(self) -> String {
         let magic = Family::of_version(self.version()).magic();
         let version = self.version();

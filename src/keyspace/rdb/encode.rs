@@ -19,7 +19,7 @@ pub fn kind(value: ValueRef<'_>) -> u8 {
     kind_as(Dialect::needed_by(value), value)
 }
 
-/// The type byte of the form that [`body_as`] writes.
+/// Returns the RDB type byte of the encoding that [`body_as`] writes for this value.
 pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
     match value {
         ValueRef::Str(_) => kind::STRING,
@@ -38,8 +38,8 @@ pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
     }
 }
 
-/// Appends the value in the form of its [`kind_as`], omitting the parts that the dialect cannot
-/// hold.
+/// Appends the value in the encoding that [`kind_as`] selects, without the type byte. Parts that
+/// the dialect cannot represent are omitted.
 pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
     match value {
         ValueRef::Str(string) if string.encoding() == "int" => {
@@ -110,8 +110,8 @@ fn put_zset(out: &mut Vec<u8>, zset: &ZSet) {
     }
 }
 
-/// Appends a list's nodes, as full as list-max-listpack-size allows, and returns their count. A
-/// larger element is alone in its node.
+/// Appends a list's elements as quicklist nodes, and returns the number of nodes. Each node is as
+/// full as `list-max-listpack-size` allows. An element above that size gets a node of its own.
 pub fn put_list_nodes<'a>(
     elements: impl Iterator<Item = &'a [u8]>,
     limits: &Limits,

@@ -2,7 +2,7 @@
 //!
 //! Invariants: a reader returns the records in order, and reports the end of the file only if the
 //! checksum, where present, is correct. It holds one value at a time and reads no byte beyond the
-//! file's end. A value that cannot be kept does not stop it. A writer always adds a checksum.
+//! file's end. It reports an unsupported value and continues. A writer always adds a checksum.
 
 use std::io::{self, Read, Write};
 
@@ -17,7 +17,7 @@ use crate::types::Limits;
 /// Files before this version have no checksum.
 const FIRST_CHECKSUM_VERSION: u32 = 5;
 
-/// Whether these first bytes, at least six, are those of an RDB file.
+/// Whether `head` is the start of an RDB file. Pass at least six bytes.
 pub fn is_rdb(head: &[u8]) -> bool {
     family_of(head).is_some()
 }
@@ -27,22 +27,22 @@ fn family_of(head: &[u8]) -> Option<Family> {
     families.find(|family| head.starts_with(family.magic().as_bytes()))
 }
 
-/// A part of a file.
+/// An item read from an RDB file, such as a key, a function library or an auxiliary field.
 #[derive(Debug)]
 pub enum Item {
     /// An auxiliary field, such as "redis-ver", "valkey-ver" or "used-mem".
     About { name: Vec<u8>, value: Vec<u8> },
     /// The code of a function library.
     Function(Vec<u8>),
-    /// The start of a database, with estimates of its keys and of those that expire.
+    /// The start of a database, with its estimated number of keys and of expiring keys.
     Size { db: u32, keys: u64, expires: u64 },
     /// A key and its value. A hash includes the fields that have already expired.
     Key(Key),
-    /// A key with an empty collection, which the servers skip too.
+    /// A key with an empty collection. It is skipped, as Redis and Valkey skip it.
     Empty { db: u32, key: Vec<u8> },
     /// A key whose value Pontoon cannot hold.
     Unsupported(Unsupported),
-    /// Something that was stored with the preceding key and is not kept.
+    /// Reports that data attached to the preceding key, described by `what`, was discarded.
     Dropped {
         db: u32,
         key: Vec<u8>,
@@ -61,11 +61,11 @@ pub struct Unsupported {
     pub expire_at: u64,
     /// The type, as TYPE reports it at the source.
     pub type_name: String,
-    /// The reason, which names the type.
+    /// A message that names the type and explains why the key was skipped.
     pub why: String,
 }
 
-/// A part of a file, in less detail than an [`Item`].
+/// A simplified [`Item`]: it combines empty and unsupported keys, and does not report dropped data.
 #[derive(Debug)]
 pub enum Record {
     /// An auxiliary field, such as "redis-ver" or "ctime".
@@ -75,7 +75,7 @@ pub enum Record {
     },
     /// The code of a function library.
     Function(Vec<u8>),
-    /// The start of a database, with estimates of its keys and of those that expire.
+    /// The start of a database, with its estimated number of keys and of expiring keys.
     Size {
         db: u32,
         keys: u64,
@@ -92,7 +92,7 @@ pub enum Record {
     ModuleAux(String),
 }
 
-/// A key of a file.
+/// A key read from an RDB file, with its value and metadata.
 #[derive(Debug)]
 pub struct Key {
     pub db: u32,
@@ -115,7 +115,7 @@ struct KeyPrefix {
     has_metadata: bool,
 }
 
-/// Reads a file from its first byte to its last and no further.
+/// A streaming reader of an RDB file. It consumes no input after the end of the file.
 pub struct Reader<R> {
     input: Input<R>,
     family: Family,
@@ -123,7 +123,8 @@ pub struct Reader<R> {
     db: u32,
     stream_db: u32,
     limits: Limits,
-    /// The [`Item::Dropped`] that follow the last key: at most two.
+    /// The [`Item::Dropped`] reports for the last key that are yet to be returned. There are at
+    /// most two.
     dropped: Vec<Item>,
     done: bool,
 }
@@ -178,7 +179,7 @@ impl<R: Read> Reader<R> {
         self.input.into_inner()
     }
 
-    /// The next part, as [`Reader::next_item`] reads it.
+    /// Like [`Reader::next_item`], but returns the simpler [`Record`].
     ///
     /// # Errors
     /// As with [`Reader::next_item`].
@@ -204,11 +205,11 @@ impl<R: Read> Reader<R> {
         Ok(None)
     }
 
-    /// The next part; `None` after the last.
+    /// Reads the next item. Returns `None` at the end of the file.
     ///
     /// # Errors
-    /// When the file is truncated or corrupt, or has a part whose end cannot be found because its
-    /// type is unknown. It cannot be read further.
+    /// If the file is truncated or corrupt, or has an item of an unknown type, which cannot be
+    /// skipped. The file cannot be read further after an error.
     pub fn next_item(&mut self) -> Result<Option<Item>, Error> {
         if self.done || !self.dropped.is_empty() {
             return Ok(self.dropped.pop());
@@ -237,10 +238,11 @@ impl<R: Read> Reader<R> {
                 kind::IDLE => prefix.idle = Some(self.input.count()?),
                 kind::FREQ => prefix.freq = Some(self.input.byte()?),
                 kind::ENTERPRISE_RAM_LRU => self.input.skip_counts(1)?,
-                // A slot, and how many keys and expiring keys it has.
+                // Skip a Redis Cluster hash slot's number, and its counts of keys and expiring
+                // keys.
                 kind::SLOT_INFO => self.input.skip_counts(3)?,
                 kind::VALKEY_SLOT_IMPORT if self.family == Family::Valkey => {
-                    // The name of a running slot migration, and its ranges of slots.
+                    // Skip the name of a running slot migration, and its ranges of hash slots.
                     self.input.skip_string()?;
                     for _ in 0..self.input.count()? {
                         self.input.skip_counts(2)?;
@@ -259,7 +261,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// Reads the part that begins with this opcode or type byte.
+    /// Reads the item whose opcode or type byte, `kind`, has just been read.
     fn read_item(&mut self, kind: u8, prefix: &KeyPrefix) -> Result<Item, Error> {
         Ok(match kind {
             kind::AUX => {
@@ -279,7 +281,7 @@ impl<R: Read> Reader<R> {
             kind::FUNCTION => Item::Function(self.input.string()?),
             kind::FUNCTION_OLD => Item::Function(self.read_old_function()?),
             kind::MODULE_AUX => Item::ModuleAux(decode::module_aux(&mut self.input)?),
-            // What follows an unknown byte need not be a key's name.
+            // Fail before reading a key name: an unknown byte may be an opcode that has none.
             _ if kind > kind::ARRAY => return Err(Error::Unknown(kind)),
             _ => self.read_key(kind, prefix)?,
         })
@@ -356,7 +358,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Writes a file.
+/// A streaming writer of an RDB file.
 pub struct Writer<W> {
     out: W,
     dialect: Dialect,
@@ -401,7 +403,7 @@ impl<W: Write> Writer<W> {
         self.written
     }
 
-    /// The destination, which has everything that was written so far.
+    /// Returns the underlying writer. All output so far has already been passed to it.
     pub fn get_mut(&mut self) -> &mut W {
         &mut self.out
     }
@@ -420,7 +422,8 @@ impl<W: Write> Writer<W> {
         self.raw(parts)
     }
 
-    /// Writes a key and its value, omitting any [`Dialect::loss`]. An `expire_at` of 0 means none.
+    /// Writes a key and its value, omitting what the file's dialect cannot represent (see
+    /// [`Dialect::loss`]). An `expire_at` of 0 means that the key does not expire.
     pub fn key(
         &mut self,
         db: u32,
@@ -434,8 +437,8 @@ impl<W: Write> Writer<W> {
         self.flush_buffer()
     }
 
-    /// Writes a key whose value is a complete DUMP payload, which is converted unless it is in the
-    /// file's dialect. Returns the [`Dialect::loss`].
+    /// Writes a key whose value is a complete DUMP payload, converting the payload to the file's
+    /// dialect if necessary. Returns a description of any data lost in the conversion.
     ///
     /// # Errors
     /// If writing fails or the payload is invalid.
@@ -448,7 +451,9 @@ impl<W: Write> Writer<W> {
         limits: &Limits,
     ) -> Result<Option<&'static str>, Error> {
         let (version, body) = payload::open_any(payload).ok_or(Error::Checksum)?;
-        // Streams are the only values in which DUMP leaves a listpack that not every server reads.
+        // A payload up to version 11 is valid in every dialect, unless it is a stream. A stream's
+        // listpacks can have entry sizes that servers encode differently; see
+        // `listpack::is_ambiguous`.
         let is_portable = version <= VERSION && body.first() != Some(&kind::STREAM_3);
         if is_portable || version == self.dialect.version() {
             self.key_opened(db, key, body, expire_at)?;

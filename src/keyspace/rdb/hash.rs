@@ -20,11 +20,12 @@ use super::{Dialect, Error, kind, legacy, listpack};
 use crate::types::view::parse_int;
 use crate::types::{Hash, Limits};
 
-/// The latest field time that Redis's commands accept, in the year 4199. Valkey's is `i64::MAX`.
+/// The latest field expiry time that Redis's commands accept, in the year 4199. Valkey's is
+/// `i64::MAX`.
 const REDIS_TIME_MAX: u64 = (1 << 46) - 1;
-/// The latest field time that Redis loads from a file.
+/// The latest field expiry time that Redis accepts when it loads a file.
 const REDIS_LOADED_TIME_MAX: u64 = (1 << 48) - 1;
-/// Valkey's mark of a field without a time.
+/// The expiry time that Valkey writes for a field that does not expire.
 const VALKEY_NO_TIME: i64 = -1;
 
 const INVALID_TIME: Error = Error::Corrupt("invalid hash field expiry time");
@@ -73,7 +74,7 @@ pub(super) fn decode<R: Read>(
             |input| Ok((input.element()?, input.element()?, input.u64()? as i64)),
             |(field, value, at)| match at {
                 VALKEY_NO_TIME => set(&field, &value, 0),
-                // To Valkey, 0 is a time that has passed.
+                // Valkey treats 0 as already expired, but here it would mean "never", so use 1.
                 0.. => set(&field, &value, at.max(1) as u64),
                 _ => Err(INVALID_TIME),
             },
@@ -109,7 +110,8 @@ fn check_redis_time(at: Option<u64>) -> Result<u64, Error> {
         .ok_or(INVALID_TIME)
 }
 
-/// Writes a hash that has expiring fields, one field at a time. Redis 7.2's form has no times.
+/// Encodes a hash that has expiring fields, one field at a time. The Redis 7.2 dialect omits the
+/// expiry times.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpiringForm {
     dialect: Dialect,
@@ -117,13 +119,13 @@ pub struct ExpiringForm {
 }
 
 impl ExpiringForm {
-    /// `earliest` must not be later than the time of any field.
+    /// Creates an encoder. `earliest` must not be later than the expiry time of any field.
     pub fn new(dialect: Dialect, earliest: u64) -> ExpiringForm {
         let earliest = earliest.min(REDIS_TIME_MAX);
         ExpiringForm { dialect, earliest }
     }
 
-    /// The type byte.
+    /// Returns the RDB type byte of the hash in this dialect.
     pub fn kind(self) -> u8 {
         match self.dialect {
             Dialect::Redis72 => kind::HASH,
@@ -140,8 +142,8 @@ impl ExpiringForm {
         put_len(out, len);
     }
 
-    /// Appends a field; `at` is 0 if it does not expire. A time after the latest that the server
-    /// accepts becomes that time.
+    /// Appends a field with its value and its expiry time `at` (0 for none). The time is clamped to
+    /// the latest that the target server accepts.
     pub fn put_field(self, out: &mut Vec<u8>, field: &[u8], value: &[u8], at: u64) {
         if self.kind() == kind::HASH_EXPIRING {
             let offset = at.min(REDIS_TIME_MAX).saturating_sub(self.earliest) + 1;

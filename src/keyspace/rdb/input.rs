@@ -12,9 +12,10 @@ use pontoon_common::memory::STEP;
 use super::{Error, budget, crc64, lzf};
 use crate::types::View;
 
-/// Bytes that are allocated, or skipped, at once for a declared length.
+/// Maximum bytes allocated for a declared length before its data has arrived. Data is also skipped
+/// in chunks of this size.
 const CHUNK_LEN: usize = 64 * 1024;
-/// More than the factor by which LZF can expand data.
+/// An upper bound on LZF's decompression ratio.
 const EXPANSION_MAX: usize = 100;
 
 /// A length prefix: either a plain length, or the marker of an integer or a compressed string.
@@ -28,11 +29,12 @@ pub struct Input<R> {
     inner: R,
     checksum: u64,
     taken: u64,
-    /// The bytes that decompression may still produce for the current value.
+    /// Number of bytes that decompression may still produce for the current value.
     decompression_budget: usize,
-    /// The bytes that each compressed byte adds to `decompression_budget`.
+    /// Number of bytes that each compressed input byte adds to `decompression_budget`.
     expansion: usize,
-    /// Why the current value cannot be kept, although its end can still be found.
+    /// The first error in the contents of the current value. The value is discarded, but reading
+    /// continues to its end.
     fault: Option<Error>,
 }
 
@@ -48,8 +50,8 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// A reader for values that are stored in many batches. Their decompressed size is limited only
-    /// relative to the size of the input.
+    /// Creates a reader for values that may exceed one batch (`BATCH_LEN_MAX`), as in an import.
+    /// Their decompressed size is limited only in proportion to the size of the input.
     pub(super) fn for_large_values(inner: R) -> Self {
         Input {
             expansion: EXPANSION_MAX,
@@ -57,7 +59,8 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// The bytes beyond [`BATCH_LEN_MAX`] that `len` bytes of input may become.
+    /// Returns the number of decoded bytes that `len` bytes of input add to a value's size limit,
+    /// on top of [`BATCH_LEN_MAX`].
     pub(super) fn allowance(&self, len: usize) -> usize {
         len * self.expansion
     }
@@ -72,21 +75,22 @@ impl<R: Read> Input<R> {
         self.taken
     }
 
-    /// Starts a new value, which resets the decompression budget and the fault.
+    /// Starts a new value: resets the decompression budget and clears the previous value's error.
     pub fn next_value(&mut self) {
         self.decompression_budget = BATCH_LEN_MAX;
         self.fault = None;
     }
 
-    /// Runs a step that interprets what was read, unless the value already has a fault. An error
-    /// becomes the value's fault, and reading continues to the value's end.
+    /// Runs `step`, which processes data that was just read, unless the current value already has
+    /// an error. An error from `step` is saved in `fault`, so that the caller can still read to the
+    /// end of the value.
     pub(super) fn interpret(&mut self, step: impl FnOnce() -> Result<(), Error>) {
         if self.fault.is_none() {
             self.fault = step().err();
         }
     }
 
-    /// Ends a value, and returns its first fault.
+    /// Returns and clears the first error that was found in the current value's contents.
     pub(crate) fn take_fault(&mut self) -> Option<Error> {
         self.fault.take()
     }
@@ -115,8 +119,8 @@ impl<R: Read> Input<R> {
 
     /// Reads exactly `len` bytes, allocating memory only as they arrive.
     pub fn bytes(&mut self, len: u64) -> Result<Vec<u8>, Error> {
-        // The default string limit would be too low: a stream node can exceed it, and
-        // `proto-max-bulk-len` can raise it.
+        // The limit is `BATCH_LEN_MAX` because the default string limit would be too low: a stream
+        // node can exceed it, and `proto-max-bulk-len` can raise it.
         if len > BATCH_LEN_MAX as u64 {
             self.skip(len)?;
             return Err(Error::TooLarge);
@@ -126,7 +130,8 @@ impl<R: Read> Input<R> {
         self.inner.read_exact(&mut bytes)?;
 
         while let rest @ 1.. = len - bytes.len() as u64 {
-            // The buffer may move as it grows, and the caller copies it into a value.
+            // Require memory for a second copy: the buffer may be reallocated as it grows, and the
+            // caller copies it into a value.
             budget::require(bytes.len())?;
             let mut step = (&mut self.inner).take(rest.min(STEP as u64));
             if step.read_to_end(&mut bytes)? == 0 {
@@ -179,8 +184,9 @@ impl<R: Read> Input<R> {
         Ok(View::int(int).to_vec())
     }
 
-    /// Reads a string that is part of a value. Returns an empty string if the value has a fault. A
-    /// string over the size limit causes one.
+    /// Reads a string that is part of a value. If the value already has an error, skips the string
+    /// and returns an empty one. A string over the size limit is skipped too, and becomes the
+    /// value's error.
     pub(super) fn element(&mut self) -> Result<Vec<u8>, Error> {
         if self.fault.is_some() {
             return self.skip_string().map(|()| Vec::new());

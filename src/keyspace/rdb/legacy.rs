@@ -72,7 +72,7 @@ fn read_ziplist_entry<'a>(rest: &mut &'a [u8]) -> Result<View<'a>, Error> {
     take(rest, len, INVALID_ZIPLIST).map(View::Bytes)
 }
 
-/// The fields and values of a zipmap, in turn.
+/// Iterates over a zipmap, yielding fields and values alternately.
 pub fn zipmap(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
     // Skip the first byte, a count of pairs that is valid only up to 253.
     let (_, mut rest) = blob.split_first().ok_or(INVALID_ZIPMAP)?;
@@ -106,7 +106,7 @@ fn read_zipmap_entry<'a>(rest: &mut &'a [u8], is_value: bool) -> Result<&'a [u8]
     Ok(bytes)
 }
 
-/// The integers of an intset, which ascend.
+/// Iterates over the integers of an intset, and checks that they are in ascending order.
 pub fn intset(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
     let (head, body) = blob.split_first_chunk::<8>().ok_or(INVALID_INTSET)?;
     let width = le_int(&head[..4]) as usize;

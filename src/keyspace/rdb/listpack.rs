@@ -76,8 +76,8 @@ impl<'a> Entries<'a> {
             _ => return Err(INVALID_LISTPACK),
         };
 
-        // Check the back length. If it has two possible forms, only the longer one starts with a
-        // zero.
+        // Check the back length, the copy of the entry's size that follows it. For a few sizes,
+        // older servers pad it with a leading zero byte.
         let is_padded = is_ambiguous(size) && take(size, 1)? == [0];
         let mut back = [0; 5];
         let len = back_len(size) + usize::from(is_padded);
@@ -131,13 +131,14 @@ fn back_len(size: usize) -> usize {
     }
 }
 
-/// After an entry of one of these sizes, Redis 7.4 and older write one byte more than the length
-/// needs. Redis 8.8 and Valkey 9 do not, and neither group reads the other's form.
+/// Whether servers disagree on how to encode the back length of an entry of `size` bytes. Redis 7.4
+/// and older write one byte more than it needs. Redis 8.8 and Valkey 9 do not, and neither group
+/// reads the other's form.
 fn is_ambiguous(size: usize) -> bool {
     matches!(size, 16_383 | 2_097_151 | 268_435_455)
 }
 
-/// Whether every server reads a listpack that has this element.
+/// Whether a listpack that contains this element can be read by every Redis and Valkey version.
 pub(super) fn is_portable(element: &[u8]) -> bool {
     // A string of 4,096 bytes or more has a five-byte prefix.
     !is_ambiguous(element.len() + 5)
@@ -307,7 +308,8 @@ mod tests {
 
     #[test]
     fn both_forms_of_an_ambiguous_length_are_written_and_read() {
-        // The bytes that Redis 7.4.7 and Valkey 9.1.0 write after such an element.
+        // Each case is a dialect, an element's length, and the back length that Redis 7.4.7 or
+        // Valkey 9.1.0 writes after that element.
         for (dialect, len, back) in [
             (Dialect::Redis74, 16_378, &[0, 0xff, 0xff][..]),
             (Dialect::Valkey9, 16_378, &[0x7f, 0xff]),

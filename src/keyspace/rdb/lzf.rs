@@ -12,8 +12,8 @@ const DISTANCE_MAX: usize = 8192;
 const MATCH_MAX: usize = 264;
 const HASH_BITS: u32 = 13;
 
-/// Decompresses to exactly `len` bytes. Memory grows with the actual output, which is at most 132
-/// times the input.
+/// Decompresses to exactly `len` bytes. Memory grows with the actual output, which is at most 88
+/// times the input: a back reference of three bytes yields up to 264.
 pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
     const INVALID_LZF: Error = Error::Corrupt("invalid compressed string");
     let mut out: Vec<u8> = Vec::with_capacity(len.min(input.len() * 2));
@@ -64,9 +64,10 @@ pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
     }
 }
 
-/// Compresses, if the result is at most `max` bytes.
+/// Compresses `input`. Returns `None` if the result would exceed `max` bytes.
 pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
-    // Clearing the full table would cost more than compressing a short string.
+    // Size the hash table to the input: clearing a full-size table would cost more than compressing
+    // a short string.
     let bits = (input.len().max(1).ilog2() + 4).min(HASH_BITS);
     let mut seen = vec![u32::MAX; 1 << bits];
     let mut out = Vec::new();

@@ -6,7 +6,7 @@ use crate::types::view::parse_int;
 
 /// Strings up to this many bytes may be written as integers.
 const INT_TEXT_MAX: usize = 11;
-/// Longer strings are compressed where that saves at least [`SAVING_MIN`].
+/// A string of more bytes than this is compressed, if that saves at least [`SAVING_MIN`] bytes.
 const COMPRESS_ABOVE: usize = 20;
 const SAVING_MIN: usize = 4;
 

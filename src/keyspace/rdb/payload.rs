@@ -5,10 +5,11 @@ use super::input::Input;
 use super::{Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, crc64, decode, encode, kind};
 use crate::types::Limits;
 
-/// Two bytes of version and eight of checksum, both little-endian.
+/// The length of a payload's footer: two bytes of RDB version and eight of checksum, both
+/// little-endian.
 const FOOTER_LEN: usize = 10;
 
-/// A value that was read.
+/// The result of decoding a value.
 #[derive(Debug)]
 pub struct Decoded {
     pub value: Value,
@@ -16,12 +17,13 @@ pub struct Decoded {
     pub dropped: Option<&'static str>,
 }
 
-/// The payload of a value: version 11, unless that cannot hold it.
+/// Encodes a value as a DUMP payload. It uses RDB version 11, unless the value needs a newer one.
 pub fn encode(value: ValueRef<'_>, limits: &Limits) -> Vec<u8> {
     encode_as(Dialect::needed_by(value), value, limits)
 }
 
-/// The payload of a value in a dialect, without that dialect's [`Dialect::loss`].
+/// Encodes a value as a DUMP payload in `dialect`, omitting what that dialect cannot represent (see
+/// [`Dialect::loss`]).
 pub fn encode_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     out.push(encode::kind_as(dialect, value));
@@ -29,12 +31,12 @@ pub fn encode_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits) -> Vec<
     seal_as(dialect.version(), out)
 }
 
-/// Appends version 11 and the checksum.
+/// Completes a payload by appending its footer: RDB version 11 and the checksum.
 pub fn seal(out: Vec<u8>) -> Vec<u8> {
     seal_as(VERSION, out)
 }
 
-/// Appends a version and the checksum.
+/// Completes a payload by appending its footer: the given RDB version and the checksum.
 pub fn seal_as(version: u16, mut out: Vec<u8>) -> Vec<u8> {
     out.extend_from_slice(&version.to_le_bytes());
     let sum = crc64::extend(0, &out);

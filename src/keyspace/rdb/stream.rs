@@ -28,7 +28,8 @@ const UNKNOWN_READ: u64 = u64::MAX;
 /// The active time of a consumer that has never been active.
 const NEVER: u64 = u64::MAX;
 
-/// The duration in seconds and the size that Redis gives a new stream's idempotent-producer state.
+/// Redis's default settings for a stream's idempotent-producer state: its duration in seconds, and
+/// its size.
 const PRODUCER_DEFAULTS: [u64; 2] = [100, 100];
 
 const INVALID_STREAM: Error = Error::Corrupt("invalid stream");
@@ -45,14 +46,15 @@ fn read_raw_id<R: Read>(input: &mut Input<R>) -> Result<Id, Error> {
     Ok(Id::from_be_bytes(input.array()?))
 }
 
-/// The names and values of an entry, in turn.
+/// Iterates over a stream entry's encoded fields, yielding names and values alternately.
 pub fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     std::iter::from_fn(move || get_bytes(&mut fields).ok())
 }
 
 // ---- reading -------------------------------------------------------------------------------------
 
-/// Reads a stream, and whether it had idempotent-producer state. The input may have a fault.
+/// Decodes a stream. Also returns whether it had idempotent-producer state, which is dropped. The
+/// caller must check `Input::take_fault` for errors in the stream's contents.
 pub(crate) fn read<R: Read>(
     input: &mut Input<R>,
     kind: u8,
@@ -115,12 +117,13 @@ fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<bool, Error> {
     for _ in 0..producers {
         input.skip_string()?;
         for _ in 0..input.count()? {
-            // The producer's ID of a message, and the ID of its entry.
+            // Skip the ID that the producer gave a message, and the ID of the resulting stream
+            // entry.
             input.skip_string()?;
             read_id(input)?;
         }
     }
-    // Counters of added and of duplicate messages.
+    // Skip the counts of added and of duplicate messages.
     input.skip_counts(2)?;
     Ok(producers > 0 || settings != PRODUCER_DEFAULTS)
 }
@@ -238,7 +241,8 @@ fn read_group<R: Read>(
     }
 
     if kind == kind::STREAM_5 {
-        // The entries without a consumer, in the order of their release.
+        // Read the pending entries that XNACK released from their consumers, in the order of
+        // release.
         for _ in 0..input.count()? {
             let id = read_raw_id(input)?;
             input.interpret(|| {
@@ -250,7 +254,8 @@ fn read_group<R: Read>(
         }
     }
 
-    // Redis loads entries that nothing claims, and shows them without a consumer.
+    // The remaining pending entries were listed by no consumer. Redis loads such entries and shows
+    // them without a consumer, so treat them as released.
     for (id, (_, count)) in pending {
         growth.add(0)?;
         stream.release(&name, id, count);
@@ -283,7 +288,7 @@ pub fn kind_as(dialect: Dialect) -> u8 {
     }
 }
 
-/// Appends a stream in the form of its [`kind_as`].
+/// Appends a stream in the RDB encoding that [`kind_as`] selects for `dialect`.
 pub fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
     let mut body = Vec::new();
     put_len(out, put_nodes(stream, dialect, limits, &mut body));
@@ -308,8 +313,8 @@ pub fn put_nodes(stream: &Stream, dialect: Dialect, limits: &Limits, out: &mut V
     nodes
 }
 
-/// Appends what follows the nodes: the header and the groups of `stream`, which need not hold the
-/// `len` entries that begin with `first`.
+/// Appends the metadata and consumer groups that follow a stream's entries. The entry count `len`
+/// and the first ID are passed separately, so that `stream` need not have its entries loaded.
 pub fn put_tail(stream: &Stream, len: u64, first: Id, dialect: Dialect, out: &mut Vec<u8>) {
     put_len(out, len);
     for id in [stream.header.last, first, stream.header.max_deleted] {
@@ -331,7 +336,8 @@ pub fn put_tail(stream: &Stream, len: u64, first: Id, dialect: Dialect, out: &mu
     }
 
     if is_newest {
-        // The settings, then no producers, no added messages and no duplicates.
+        // Write an empty idempotent-producer state: the default settings, then zero counts of
+        // producers, added messages and duplicates.
         for count in PRODUCER_DEFAULTS.into_iter().chain([0; 3]) {
             put_len(out, count);
         }
@@ -350,8 +356,9 @@ fn put_raw_ids<'a>(out: &mut Vec<u8>, len: usize, ids: impl Iterator<Item = &'a 
     }
 }
 
-/// Older formats need an owner for every pending entry, so the consumer with the empty name gets
-/// the `unowned` ones. Their delivery time is 0, which lets any consumer claim them at once.
+/// Appends a consumer group. Older formats need an owner for every pending entry, so the `unowned`
+/// entries are assigned to a consumer with an empty name. Their delivery time is 0, which lets any
+/// consumer claim them at once.
 fn put_group(out: &mut Vec<u8>, group: &Group, unowned: &[Id]) {
     put_id(out, group.last);
     put_len(out, group.read.unwrap_or(UNKNOWN_READ));
@@ -382,7 +389,7 @@ fn put_consumer(out: &mut Vec<u8>, name: &[u8], consumer: &Consumer, adopted: &[
     put_raw_ids(out, len, consumer.pending.iter().chain(adopted));
 }
 
-/// A node that is being written.
+/// A stream node (one listpack of entries) that is being encoded.
 struct Node<'a> {
     master_id: Id,
     names: Vec<&'a [u8]>,

@@ -65,7 +65,7 @@ impl Value {
 }
 
 impl ValueRef<'_> {
-    /// The type as TYPE names it.
+    /// Returns the type name that the TYPE command reports.
     pub fn type_name(&self) -> &'static str {
         match self {
             ValueRef::Str(_) => "string",
@@ -116,7 +116,7 @@ impl ValueRef<'_> {
                 0 => part(&[f, v]),
                 at => part(&[f, v, &at.to_le_bytes()]),
             })),
-            // Adding a zero makes -0 and 0 one score, as they are to Redis.
+            // Adding 0.0 turns -0 into 0, because Redis treats the two as the same score.
             ValueRef::ZSet(v) => parts.extend(v.iter().map(|(m, s)| {
                 let score = (s + 0.0).to_bits().to_le_bytes();
                 part(&[m, &score])
@@ -163,8 +163,8 @@ fn stream_parts(stream: &Stream) -> Vec<Vec<u8>> {
     parts
 }
 
-/// The contents of a stream that a replica has exactly. Redis does not replicate every read and
-/// every new consumer, and before 7.0 it does not count added and deleted entries.
+/// Serializes the parts of a stream that Redis replicates exactly. Redis does not replicate every
+/// read and every new consumer, and before 7.0 it does not count added and deleted entries.
 fn replicated_parts(stream: &Stream) -> Vec<Vec<u8>> {
     let mut parts = vec![stream.header.last.to_be_bytes().to_vec()];
     parts.extend(

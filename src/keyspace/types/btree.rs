@@ -1,4 +1,4 @@
-//! The order of a large sorted set: a counted B+-tree of (score, ID of the member's slot).
+//! The sort order of a large sorted set: a B+-tree of (score, member ID) pairs with subtree counts.
 //!
 //! Leaves store scores next to IDs, so most comparisons do not read the member. Inner nodes store
 //! each child's first entry and entry count, so finding a rank, or an entry by rank, is O(log n).
@@ -135,7 +135,7 @@ impl Leaf {
         self.len += more as u32;
     }
 
-    /// How many entries at the beginning satisfy `before`.
+    /// Returns the number of leading entries that satisfy `before`, by binary search.
     fn partition(&self, mut before: impl FnMut(f64, u32) -> bool) -> usize {
         let mut low = 0;
         let mut high = self.len();
@@ -188,7 +188,7 @@ impl Inner {
         self.children.remove(at)
     }
 
-    /// The child that an entry belongs to.
+    /// Returns the index of the child whose range contains `key`.
     fn child(&self, slots: &Slots, key: Key) -> usize {
         let is_at_or_before =
             |&(score, id): &(f64, u32)| key.compare_entry(slots, score, id) != Ordering::Greater;
@@ -315,7 +315,7 @@ impl Node {
         }
     }
 
-    /// Gives the entry with this key another id.
+    /// Sets the member ID of the entry with this key.
     fn renumber(&mut self, slots: &Slots, key: Key, id: u32) {
         match self {
             Node::Leaf(leaf) => {
@@ -332,7 +332,7 @@ impl Node {
 }
 
 impl Inner {
-    /// Moves all of the child after `at` into the one at `at`.
+    /// Merges child `at + 1` into child `at`.
     fn merge(&mut self, at: usize, nodes: &mut NodeCounts) {
         let upper = self.remove(at + 1);
         nodes.subtract(&upper);
@@ -387,12 +387,13 @@ impl CountedTree {
         }
     }
 
-    /// Gives the entry with this key another id.
+    /// Sets the member ID of the entry with this key.
     pub(super) fn renumber(&mut self, slots: &Slots, key: Key, id: u32) {
         self.root.renumber(slots, key, id);
     }
 
-    /// How many entries satisfy `before`, which holds for all up to some entry and none after.
+    /// Returns the number of entries that satisfy `before`. As with `partition_point`, those
+    /// entries must precede all others.
     pub(super) fn partition(&self, mut before: impl FnMut(f64, u32) -> bool) -> usize {
         let mut node = &self.root;
         let mut rank = 0;

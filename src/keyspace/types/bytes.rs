@@ -1,4 +1,4 @@
-//! A byte string of 24 bytes that allocates only when it is long.
+//! A byte string type that occupies 24 bytes and stores short contents inline, without allocating.
 //!
 //! Invariant: a string of at most `INLINE_MAX` bytes is always inline, so equal strings have the
 //! same representation and size.
@@ -11,7 +11,7 @@ use std::ops::Deref;
 use super::hash_table::Keyed;
 use super::size::{alloc_size, relocate_bytes};
 
-/// Bytes that fit without an allocation.
+/// Maximum length in bytes of a string that is stored inline, without an allocation.
 pub const INLINE_MAX: usize = 22;
 
 /// An immutable byte string: a key, or a member of a set.

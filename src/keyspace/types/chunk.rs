@@ -13,10 +13,11 @@ use super::size::{reserve_class, shrink_class, vec_bytes};
 /// The maximum bytes of a chunk that holds more than one element.
 pub(crate) const CHUNK_MAX: usize = 8192;
 
-/// A run of elements with the position of the first.
+/// Consecutive elements of a list, encoded in one buffer.
 #[derive(Clone, Debug)]
 pub(super) struct Chunk {
-    /// The position of the first element, before the list's pending adjustment (`List::lag`).
+    /// The position of the chunk's first element. Read it through `List::start`, which adds any
+    /// deferred offset (`List::lag`).
     pub first: i64,
     len: u32,
     gap: u32,
@@ -40,7 +41,7 @@ impl Chunk {
         self.len as usize
     }
 
-    /// Bytes of all elements.
+    /// Returns the total encoded size of the elements, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.buf.len() - self.start()
     }
@@ -66,7 +67,8 @@ impl Chunk {
         self.bytes() + entry_size(value.len()) <= CHUNK_MAX
     }
 
-    /// Offset of element `k`; `k` may be the count of elements.
+    /// Returns the byte offset of element `k`, or the end offset if `k` equals the number of
+    /// elements.
     pub(super) fn offset(&self, k: usize) -> usize {
         if k <= self.len() / 2 {
             (0..k).fold(self.start(), |at, _| self.get(at).1)
@@ -183,7 +185,7 @@ impl Chunk {
         self.len += upper.len;
     }
 
-    /// Makes room for `extra` more bytes, as far as a chunk may grow.
+    /// Reserves capacity for `extra` more bytes, up to a total of `CHUNK_MAX`.
     pub(super) fn reserve(&mut self, extra: usize) {
         let room = CHUNK_MAX.saturating_sub(self.buf.len());
         reserve_class(&mut self.buf, extra.min(room));
@@ -242,7 +244,7 @@ fn encode_entry(out: &mut [u8], value: &[u8]) {
     out[at] = size as u8;
 }
 
-/// Bytes of an element of `len` bytes in a chunk.
+/// Returns the encoded size of an element of `len` bytes, including its two length fields.
 pub(crate) fn entry_size(len: usize) -> usize {
     let front = packed::len_size(len as u64) + len;
     front + packed::len_size(front as u64)

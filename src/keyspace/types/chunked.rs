@@ -26,7 +26,7 @@ impl<T> Default for Chunked<T> {
 
 impl<T: Clone> Clone for Chunked<T> {
     fn clone(&self) -> Self {
-        // Pushed one by one, because a vector's copy would lack the capacity of a chunk.
+        // Push the items one by one, because cloning a chunk's `Vec` would not keep its capacity.
         let mut copy = Self::default();
         self.iter().cloned().for_each(|item| copy.push(item));
         copy
@@ -52,7 +52,8 @@ impl<T> Chunked<T> {
         &mut self.chunks[index / CHUNK_LEN][index % CHUNK_LEN]
     }
 
-    /// The items from `number * LEN` on, `LEN` at most; panics beyond the end.
+    /// Returns up to `LEN` items, starting at index `number * LEN`. Panics if that index is past
+    /// the end.
     #[inline]
     pub(crate) fn group<const LEN: usize>(&self, number: usize) -> &[T] {
         const { assert!(CHUNK_LEN.is_multiple_of(LEN)) };

@@ -154,14 +154,14 @@ impl Hash {
         candidates.filter_map(move |(field, _, at)| (at != 0 && at <= now_ms).then_some(field))
     }
 
-    /// The number of due fields. In a large hash this reads each bucket that has both due and later
-    /// times, which can be all of them.
+    /// Returns the number of fields that have expired by `now_ms`. In a large hash this reads each
+    /// bucket that has both past and future expiry times, which can be every bucket.
     pub fn count_due(&self, now_ms: u64) -> usize {
         self.count_due_in(now_ms, usize::MAX)
     }
 
     /// Like [`Hash::count_due`], in bounded time. The result can be too low, but only if at least
-    /// [`DUE_COUNT_BUCKETS_MAX`] fields of a large hash are due.
+    /// [`DUE_COUNT_BUCKETS_MAX`] fields of a large hash have expired.
     pub fn count_due_bounded(&self, now_ms: u64) -> usize {
         self.count_due_in(now_ms, DUE_COUNT_BUCKETS_MAX)
     }
@@ -175,7 +175,7 @@ impl Hash {
         }
     }
 
-    /// Whether there are fields and all of them are due. O(1) for a large hash.
+    /// Whether the hash is not empty and all its fields have expired. O(1) for a large hash.
     #[inline]
     pub fn all_due(&self, now_ms: u64) -> bool {
         self.expiring() > 0
@@ -249,7 +249,8 @@ impl Hash {
         }
     }
 
-    /// Redis's name: "listpack", "listpackex" (with expiring fields) or "hashtable".
+    /// Returns the name that OBJECT ENCODING reports: "listpack", "listpackex" (with expiring
+    /// fields) or "hashtable".
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Pack(pack) if pack.oversized => "hashtable",
@@ -267,7 +268,8 @@ impl Hash {
         }
     }
 
-    /// Appends the image for a record, if this is a listpack of at most `max_len` bytes.
+    /// Serializes the hash into `out` for a packed record. Returns false unless it is stored as one
+    /// vector of at most `max_len` bytes, with no expiring fields.
     pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
         matches!(&self.0, Repr::Pack(pack) if pack.write_record(max_len, out))
     }
@@ -276,7 +278,8 @@ impl Hash {
         Self(Repr::Pack(Pack::from_record(image)))
     }
 
-    /// Moves a part of a large value to new blocks, and returns the cursor of the next part.
+    /// Defragments one bucket of a large hash by moving it to new allocations. Returns the next
+    /// cursor, or `None` at the end.
     pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
         match &mut self.0 {
             Repr::Table(large) => large.pairs.table.relocate(cursor, Pair::relocate),

@@ -28,18 +28,19 @@ use super::size::{relocate, reserve_class, shrink_class, vec_bytes};
 const BUCKET_MAX: usize = 96;
 /// Two neighbouring buckets are merged if they hold at most this many items together.
 const MERGE_MAX: usize = BUCKET_MAX / 3;
-/// Bits of a hash that are not part of a position.
+/// The right shift that turns a hash into its 31-bit scan position, which serves as a cursor.
 const POSITION_SHIFT: u32 = 33;
-/// The equivalent for the 48-bit cursors of release 0.1.0, which a client may hold during an
-/// upgrade.
+/// Like `POSITION_SHIFT`, for the 48-bit cursors of release 0.1.0, which a client may hold during
+/// an upgrade.
 const WIDE_POSITION_SHIFT: u32 = 16;
-/// The longest prefix, in bits. Items that share a position are always in one bucket.
+/// Maximum length in bits of a bucket's hash prefix. It ensures that items with the same scan
+/// position are always in one bucket.
 const DEPTH_MAX: u32 = u64::BITS - POSITION_SHIFT;
 /// The number of partitions, by the top bits of the hash, from which a table is bulk-built. Each is
 /// small enough to be sorted within the CPU cache.
 pub const PARTS: usize = 1 << PARTS_BITS;
 const PARTS_BITS: u32 = 6;
-/// The number of tags that one vectorized step compares.
+/// The number of tags (the low 16 bits of items' hashes) that one vectorized step compares.
 const TAG_GROUP_LEN: usize = 16;
 
 /// An item of a [`Table`], which contains its own key.
@@ -118,7 +119,7 @@ impl<T: Keyed> Table<T> {
         self.raw.guess(hashes)
     }
 
-    /// The item at a place.
+    /// Returns the item at a location obtained from [`Table::place`] or [`Table::guess`].
     pub fn at(&self, place: Place) -> &T {
         self.raw.at(place)
     }
@@ -188,7 +189,8 @@ impl<T: Keyed> Table<T> {
         self.raw.random(rng)
     }
 
-    /// The length of the longest prefix that a bucket can have until the directory grows.
+    /// Returns the directory's depth: the number of leading hash bits that index it. No bucket has
+    /// a longer prefix.
     pub(super) fn depth(&self) -> u32 {
         self.raw.depth
     }
@@ -202,7 +204,7 @@ impl<T: Keyed> Table<T> {
         (bucket.depth, &bucket.items)
     }
 
-    /// See [`Raw::relocate`].
+    /// See [`RawTable::relocate`].
     pub(super) fn relocate(
         &mut self,
         number: usize,
@@ -224,7 +226,7 @@ pub(crate) struct RawTable<T> {
     directory: Vec<u32>,
     depth: u32,
     buckets: Chunked<Bucket<T>>,
-    /// The number of buckets as deep as the directory. At 0, the directory can be halved.
+    /// The number of buckets whose depth equals the directory's. At 0, the directory can be halved.
     deepest_buckets: u32,
     len: usize,
     /// An upper bound on the items in any bucket, for random sampling.
@@ -256,7 +258,7 @@ impl<T> Default for RawTable<T> {
 }
 
 impl<T: Clone> Clone for RawTable<T> {
-    /// A copy without the slack that the original's buckets may have.
+    /// Clones the table and recounts its heap bytes, because cloned buckets have no spare capacity.
     fn clone(&self) -> Self {
         let buckets = self.buckets.clone();
         let bytes = buckets.iter().map(Bucket::heap_bytes).sum();
@@ -284,7 +286,7 @@ impl<T> Bucket<T> {
     }
 
     fn push(&mut self, item: T, tag: u16) {
-        // A sixteenth of slack: far fewer reallocations for hardly more memory.
+        // Grow by an extra sixteenth, which avoids many reallocations and wastes little memory.
         let extra = 1 + self.items.len() / 16;
         if self.items.len() == self.items.capacity() {
             reserve_class(&mut self.items, extra);
@@ -329,7 +331,8 @@ impl<T> Bucket<T> {
             if base == last {
                 return None;
             }
-            // The last group overlaps the one before it, so no tag is compared on its own.
+            // The last group of tags may overlap the previous one, which avoids a scalar loop for
+            // the remainder.
             base = last.min(base + TAG_GROUP_LEN);
         }
     }
@@ -345,7 +348,7 @@ impl<T> RawTable<T> {
         self.guess_each(hashes).into_iter().flatten().collect()
     }
 
-    /// Like [`Raw::guess`], with one result for each hash.
+    /// Like [`RawTable::guess`], with one result for each hash.
     #[inline]
     pub(crate) fn guess_each(&self, hashes: &[u64]) -> SmallVec<[Option<Place>; 16]> {
         if self.directory.is_empty() {
@@ -362,7 +365,8 @@ impl<T> RawTable<T> {
         for &hash in hashes {
             prefetch(&bucket_of(hash).1.tags[..]);
         }
-        // A single key has no other misses to overlap with, so prefetch the items with the tags.
+        // With a single key there are no other cache misses to overlap with, so prefetch the
+        // bucket's items at the same time as its tags.
         if let [hash] = *hashes {
             prefetch(&bucket_of(hash).1.items[..]);
         }
@@ -376,13 +380,14 @@ impl<T> RawTable<T> {
                 bucket: id,
                 index: index as u32,
             }));
-            // If the key is absent, a write will append it.
+            // If the key is absent, prefetch the end of the bucket, where a write would append it.
             if let Some(item) = index.map_or(bucket.items.last(), |at| bucket.items.get(at)) {
                 items.push(item);
             }
         }
 
-        // A prefetch waits for its page-table walk, and walks overlap only in a short loop.
+        // Prefetch in a separate loop. Each prefetch waits for a page-table walk, and the CPU
+        // overlaps those walks only if the loop is short.
         for item in &items {
             prefetch(*item);
         }
@@ -541,7 +546,8 @@ impl<T> RawTable<T> {
             return 0;
         }
 
-        // Rounding a wide cursor down may repeat an item, which SCAN allows, and skips none.
+        // Convert a 48-bit cursor of release 0.1.0 to 31 bits. Rounding it down may repeat an item,
+        // which SCAN allows, but never skips one.
         let cursor = if cursor > position(u64::MAX) {
             position(cursor << WIDE_POSITION_SHIFT)
         } else {
@@ -607,7 +613,7 @@ impl<T> RawTable<T> {
     }
 
     fn slot(&self, hash: u64) -> usize {
-        // Two shifts, because one by 64 would overflow.
+        // Shift in two steps, because at depth 0 a single shift by 64 bits would overflow.
         (hash >> 1 >> (63 - self.depth)) as usize
     }
 
@@ -720,7 +726,8 @@ impl<T> RawTable<T> {
         }
     }
 
-    /// Points all slots of a prefix at a bucket.
+    /// Sets all directory slots that start with `prefix`, which has `depth` bits, to the bucket
+    /// `id`.
     fn point_directory(&mut self, prefix: u32, depth: u32, id: u32) {
         let shift = self.depth - depth;
         let start = (prefix as usize) << shift;

@@ -95,7 +95,7 @@ impl IntSet {
         }
     }
 
-    /// The bytes of each integer.
+    /// Returns the number of bytes in which each integer is stored.
     pub(super) fn width(&self) -> usize {
         match &self.0 {
             Repr::I16(_) => 2,
@@ -168,7 +168,8 @@ mod tests {
             let mut ours = IntSet::default();
             let mut model = BTreeSet::new();
             for step in 0..5000 {
-                // Wide values come late, so that every widening happens with values in place.
+                // Insert large values only later, so that the set is not empty when it switches to
+                // a wider integer type.
                 let shift = if step < 2000 {
                     63 - bits.min(6)
                 } else {

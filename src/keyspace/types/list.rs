@@ -1,9 +1,9 @@
 //! The value of a list key: a deque of chunks, each a run of elements in one vector.
 //!
-//! The store keys each element by its *label*, which is normally a whole *position*. Labels do not
-//! change when elements are pushed or popped at the ends. In the middle, [`List::insert`] and
-//! [`List::remove`] renumber the shorter side, while the methods of `sparse` renumber nothing and
-//! leave holes and fractions, which `labels` stores.
+//! The store keys each element by its *label*, which is normally an integer *position*. Labels do
+//! not change when elements are pushed or popped at the ends. For a change in the middle,
+//! [`List::insert`] and [`List::remove`] renumber the shorter side. The methods in the `sparse`
+//! module instead leave gaps or assign fractional labels, which the `labels` module stores.
 //!
 //! Invariants: without stored labels, element `i` has position `first_pos() + i`. No chunk is
 //! empty. A chunk is at most `CHUNK_MAX` bytes unless it holds a single element.
@@ -25,9 +25,10 @@ pub(crate) use labels::{Label, WHOLE};
 
 /// Two neighbouring chunks are merged if they hold at most this many bytes together.
 const MERGE_MAX: usize = CHUNK_MAX / 2;
-/// Up to this many chunks at an end are renumbered immediately, instead of through `List::lag`.
+/// If a change is within this many chunks of an end of the list, those chunks are renumbered
+/// immediately. Otherwise the renumbering is deferred through `List::lag`.
 const NEAR_END: usize = 16;
-/// Bytes of an empty listpack in Redis: its header and its end.
+/// The size in bytes of an empty Redis listpack: its header and its terminator.
 const EMPTY_LISTPACK_BYTES: usize = 7;
 /// The maximum bytes of a listpack if `list-max-listpack-size` limits only the element count.
 const LISTPACK_BYTES_MAX: usize = 8192;
@@ -45,12 +46,14 @@ pub enum Shift {
 #[derive(Debug, Default)]
 pub struct List {
     chunks: VecDeque<Chunk>,
-    /// The number of the first element. Without stored labels, numbers are positions.
+    /// The sequence number of the first element. Elements are numbered consecutively in order to
+    /// find their chunks. If `labels` is `None`, an element's number is also its position.
     first: i64,
     len: usize,
     labels: Option<Box<Labels>>,
-    /// An offset that has yet to be added to `Chunk::first` of the chunks from `lag_from` on. A
-    /// series of changes in the middle then renumbers only the chunks between them.
+    /// A deferred offset that applies to `Chunk::first` of all chunks from index `lag_from` on.
+    /// With it, a change in the middle renumbers only the chunks between that change and the
+    /// previous one.
     lag: i16,
     lag_from: u32,
     /// Whether the encoding is reported as "quicklist" rather than "listpack".
@@ -62,7 +65,7 @@ pub struct List {
 }
 
 impl Clone for List {
-    /// A copy without the slack that the original's chunks may have.
+    /// Clones the list and recounts its heap bytes, because cloned chunks have no spare capacity.
     fn clone(&self) -> Self {
         let chunks = self.chunks.clone();
         Self {
@@ -97,14 +100,14 @@ impl List {
         }
     }
 
-    /// Makes the positions contiguous, starting with this one.
+    /// Assigns consecutive positions to all elements, starting at `first_pos`.
     pub fn set_first_pos(&mut self, first_pos: i64) {
         self.labels = None;
         self.add_to_numbers(0..self.chunks.len(), first_pos - self.first);
         self.first = first_pos;
     }
 
-    /// Element `i`.
+    /// Returns the element at index `i`, or `None` if `i` is out of range.
     pub fn get(&self, i: usize) -> Option<&[u8]> {
         self.iter_from(i).next()
     }
@@ -291,7 +294,7 @@ impl List {
         Some(value)
     }
 
-    /// All elements from element `i` on.
+    /// Iterates over the elements, starting at index `i`.
     pub fn iter_from(&self, i: usize) -> Iter<'_> {
         match self.locate(i) {
             None => Iter {
@@ -309,7 +312,6 @@ impl List {
         }
     }
 
-    /// All elements.
     pub fn iter(&self) -> Iter<'_> {
         self.iter_from(0)
     }
@@ -335,7 +337,7 @@ impl List {
         }
     }
 
-    /// Redis's name: "listpack" or "quicklist".
+    /// Returns the name that OBJECT ENCODING reports: "listpack" or "quicklist".
     pub fn encoding(&self) -> &'static str {
         if self.is_quicklist {
             "quicklist"
@@ -376,7 +378,7 @@ impl List {
         Some((low, (number - self.start(low)) as usize))
     }
 
-    /// The number of the first element of chunk `chunk_index`.
+    /// Returns the sequence number of a chunk's first element, including the deferred offset `lag`.
     #[inline]
     fn start(&self, chunk_index: usize) -> i64 {
         self.chunks[chunk_index].first + self.lag_of(chunk_index)
@@ -391,7 +393,7 @@ impl List {
         })
     }
 
-    /// Changes a chunk and keeps count of its memory.
+    /// Runs `f` on a chunk, and updates the list's count of heap bytes.
     fn edit<R>(&mut self, chunk_index: usize, f: impl FnOnce(&mut Chunk) -> R) -> R {
         let chunk = &mut self.chunks[chunk_index];
         let before = chunk.heap_bytes();
@@ -455,7 +457,8 @@ impl List {
         }
     }
 
-    /// Renumbers one side after the chunk before chunk `next` has gained `by` elements.
+    /// Updates the chunks' start numbers after the length of chunk `next - 1` has changed by `by`.
+    /// `shift` selects whether the chunks before `next` or those from `next` on are renumbered.
     fn renumber(&mut self, next: usize, by: i16, shift: Shift) {
         let end = self.chunks.len();
         if shift == Shift::Front {

@@ -17,7 +17,7 @@ pub(crate) fn put_len(out: &mut Vec<u8>, mut len: u64) {
     out.push(len as u8);
 }
 
-/// Bytes of the length prefix of `len`.
+/// Returns the number of bytes that `len` takes in LEB128.
 pub(crate) fn len_size(len: u64) -> usize {
     (64 - (len | 1).leading_zeros() as usize).div_ceil(7)
 }
@@ -58,8 +58,8 @@ pub(crate) fn get(buf: &[u8], at: usize) -> (&[u8], usize) {
     (&buf[at..end], end)
 }
 
-/// Appends the image of a packed collection: a type-specific header and the entries. Returns false,
-/// and appends nothing, if the entries exceed `max_len` bytes.
+/// Serializes a small collection for a packed record: a type-specific header, then the entries.
+/// Returns false, and appends nothing, if the entries exceed `max_len` bytes.
 pub(crate) fn put_image(out: &mut Vec<u8>, header: usize, entries: &[u8], max_len: usize) -> bool {
     let fits = entries.len() <= max_len;
     if fits {
@@ -69,7 +69,7 @@ pub(crate) fn put_image(out: &mut Vec<u8>, header: usize, entries: &[u8], max_le
     fits
 }
 
-/// The header and the entries of an image.
+/// Splits the output of [`put_image`] into the header and the entries.
 pub(crate) fn get_image(image: &[u8]) -> (usize, &[u8]) {
     let (header, at) = get_len(image, 0);
     (header as usize, &image[at..])

@@ -97,8 +97,9 @@ impl Set {
             match parse_int(member) {
                 Some(int) if ints.contains(int) => return false,
                 Some(int) if ints.len() < limits.set_max_intset_entries => return ints.insert(int),
-                // As in Redis, a full intset converts directly to a hash table. An empty one means
-                // that intsets are disabled, and may still become a listpack.
+                // As in Redis, a full intset converts directly to a hash table. If the intset is
+                // both full and empty, intsets are disabled, and the set may still become a
+                // listpack.
                 Some(_) if !ints.is_empty() => self.convert_to_table(limits.seed),
                 _ => self.convert_from_intset(member, limits),
             }
@@ -188,7 +189,7 @@ impl Set {
         }
     }
 
-    /// Redis's name: "intset", "listpack" or "hashtable".
+    /// Returns the name that OBJECT ENCODING reports: "intset", "listpack" or "hashtable".
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Ints(_) => "intset",
@@ -208,9 +209,10 @@ impl Set {
         }
     }
 
-    /// Appends the image for a record, if this is a small set of at most `max_len` bytes.
+    /// Serializes the set into `out` for a packed record. Returns false unless it is an intset or a
+    /// listpack of at most `max_len` bytes.
     pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
-        // The header's low bit distinguishes the two encodings.
+        // The header's low bit is 1 for an intset, and 0 for a listpack.
         match &self.0 {
             Repr::Ints(ints) if ints.len() * ints.width() <= max_len => {
                 packed::put_len(out, (ints.width() << 1 | 1) as u64);
@@ -233,7 +235,8 @@ impl Set {
         })
     }
 
-    /// Moves a part of a large value to new blocks, and returns the cursor of the next part.
+    /// Defragments one bucket of a large set by moving it to new allocations. Returns the next
+    /// cursor, or `None` at the end.
     pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
         match &mut self.0 {
             Repr::Table(large) => large.table.relocate(cursor, Small::relocate),

@@ -2,11 +2,12 @@
 //!
 //! Invariant: `alloc_size(n) >= n`, and the function is monotonic.
 
-/// The largest block that shares its pages with others, in bytes.
+/// The largest allocation, in bytes, that jemalloc places in pages shared with other allocations.
 pub(crate) const SHARED_PAGE_BLOCK_MAX: usize = 14 * 1024;
 
-/// Bytes that jemalloc hands out for a request of `n` bytes: 8, then steps of 16 to 128, then four
-/// classes to each doubling (jemalloc(3), "size classes"). Zero costs nothing.
+/// Returns the number of bytes that jemalloc allocates for a request of `n` bytes. The sizes are 8,
+/// then multiples of 16 up to 128, then four per power of two (jemalloc(3), "size classes").
+/// Returns 0 if `n` is 0.
 pub const fn alloc_size(n: usize) -> usize {
     match n {
         0 => 0,
@@ -24,8 +25,8 @@ pub fn vec_bytes<T>(v: &Vec<T>) -> usize {
     alloc_size(v.capacity() * size_of::<T>())
 }
 
-/// Makes room for `extra` more items, filling the size class that it lands in. Classes are a
-/// quarter apart, so pushing stays amortized O(1) while little is wasted.
+/// Reserves room for `extra` more items, and rounds the capacity up to the allocator's size class.
+/// Classes are up to 25% apart, so pushing stays amortized O(1) while little is wasted.
 pub fn reserve_class<T>(v: &mut Vec<T>, extra: usize) {
     let need = v.len() + extra;
     if need > v.capacity() {
@@ -48,7 +49,8 @@ pub(crate) fn relocate<T>(v: &mut Vec<T>) {
     *v = moved;
 }
 
-/// Copies bytes to a new block, for defragmentation. Longer ones have pages of their own.
+/// Copies a byte string to a new allocation, for defragmentation. A long string is left in place,
+/// because it shares no memory page with other allocations.
 pub(crate) fn relocate_bytes(bytes: &mut Box<[u8]>) {
     if bytes.len() <= SHARED_PAGE_BLOCK_MAX {
         *bytes = Box::from(&**bytes);

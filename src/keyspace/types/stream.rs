@@ -157,11 +157,14 @@ pub enum Bound {
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
     pub header: Header,
-    /// A chunk's key is at most its first ID, and greater than all IDs of earlier chunks.
+    /// The chunks in ID order. A chunk's map key is at most its first ID, and greater than all IDs
+    /// of earlier chunks.
     chunks: BTreeMap<Id, Chunk>,
-    /// Boxed, because a map's node has room for eleven values and most streams have one group.
+    /// The consumer groups by name. They are boxed because a `BTreeMap` node allocates room for
+    /// eleven values, and most streams have one group.
     groups: BTreeMap<Box<[u8]>, Box<OrderedGroup>>,
-    /// No pending entry has a greater ID, so adding an entry need not visit the groups.
+    /// An upper bound on the IDs of all pending entries. Adding an entry with a greater ID need not
+    /// visit the groups.
     pending_max: Id,
     len: usize,
     heap: usize,
@@ -182,7 +185,7 @@ impl Stream {
         self.len == 0
     }
 
-    /// Estimated heap bytes, constant time.
+    /// Returns the estimated number of heap bytes, in constant time.
     pub fn heap_bytes(&self) -> usize {
         self.heap
     }
@@ -395,7 +398,8 @@ impl Stream {
         self.restore_group(name, Box::new(OrderedGroup { group, order }));
     }
 
-    /// Reverses [`Stream::take_group`]. The stream has the same entries as it had then.
+    /// Reverses [`Stream::take_group`]. The stream must have the same entries as when the group was
+    /// removed.
     pub(crate) fn restore_group(&mut self, name: &[u8], group: Box<OrderedGroup>) {
         self.consumers += group.group.consumers.len();
         self.heap += group.group.cost() + name.len();
@@ -413,8 +417,8 @@ impl Stream {
         Some(group)
     }
 
-    /// Creates a consumer or sets its times. Returns its previous times if it existed. The outer
-    /// `None` means that the group does not exist.
+    /// Creates a consumer, or sets the times when it was last seen and last active. Returns the
+    /// previous times if it existed. The outer `None` means that the group does not exist.
     pub fn set_consumer(
         &mut self,
         group: &[u8],
@@ -480,8 +484,8 @@ impl Stream {
         self.put_pending(group, id, (b"", 0, count), place)
     }
 
-    /// Sets a pending entry's consumer, delivery time and count. `place` must be unused in the
-    /// claim order.
+    /// Sets a pending entry's consumer, delivery time and delivery count. `place` is its position
+    /// in the group's [`ClaimOrder`], and must be unused.
     pub(crate) fn put_pending(
         &mut self,
         group: &[u8],
@@ -550,7 +554,8 @@ impl Stream {
         }
     }
 
-    /// A group's released entries, in the order of their release.
+    /// Iterates over the IDs of a group's entries that XNACK released, in the order of their
+    /// release.
     pub fn released(&self, group: &[u8]) -> impl Iterator<Item = Id> + use<'_> {
         self.order(group).into_iter().flat_map(ClaimOrder::released)
     }
@@ -561,7 +566,7 @@ impl Stream {
         place.and_then(Place::release_rank).is_some()
     }
 
-    /// Whether any group has a released entry.
+    /// Whether any group has a pending entry without a consumer (released by XNACK).
     pub fn has_released(&self) -> bool {
         let mut groups = self.groups.values();
         groups.any(|g| g.order.released().next().is_some())

@@ -11,11 +11,12 @@ use pontoon_common::prefetch::prefetch;
 use super::size::{alloc_size, vec_bytes};
 use super::view::{View, parse_int};
 
-/// Bytes that fit without an allocation.
+/// Maximum length in bytes of a string that is stored inline, without an allocation.
 const INLINE_MAX: usize = 22;
 /// The maximum length in bytes of a string that Redis reports as "embstr".
 const EMBSTR_MAX: usize = 44;
-/// From this length on, in bytes, the store's rows share a value instead of copying it.
+/// Minimum length in bytes of a value that is reference-counted, so that a write batch for the
+/// store can share it instead of copying it.
 const SHARED_MIN: usize = 128 * 1024;
 /// From this length on, a buffer grows by an eighth instead of doubling.
 const GROWTH_SLOW_FROM: usize = 1024 * 1024;
@@ -25,7 +26,8 @@ const GROWTH_SLOW_FROM: usize = 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct Str(Repr);
 
-/// Whether a long string's digest has one term per piece; see `strings`.
+/// Whether a long string's digest hashes each 128-byte piece separately, instead of each 16 KiB
+/// chunk; see `crate::strings`.
 type ByPiece = bool;
 
 #[derive(Clone, Debug)]
@@ -36,15 +38,16 @@ enum Repr {
         bytes: [u8; INLINE_MAX],
     },
     Boxed(Box<[u8]>, ByPiece),
-    /// Copied before it is changed, unless this is the last reference.
+    /// A large value that write batches can share. It is copied on write, unless this is the last
+    /// reference.
     Shared(Arc<Vec<u8>>, ByPiece),
-    // Boxed again, because a vector would make every value 32 bytes.
+    // The vector is boxed, because storing it inline would make every `Str` 32 bytes.
     #[allow(clippy::box_collection)]
     Buffer(Box<Vec<u8>>, ByPiece),
 }
 
 impl Str {
-    /// A value as SET stores it: canonical integer text becomes an integer.
+    /// Creates a value as SET does: the canonical text of an integer is stored as an integer.
     pub fn new(bytes: &[u8]) -> Self {
         match parse_int(bytes) {
             Some(int) => Self(Repr::Int(int)),
@@ -56,7 +59,7 @@ impl Str {
         Self(Repr::Int(int))
     }
 
-    /// A value that never gets the integer encoding, as INCRBYFLOAT stores it.
+    /// Creates a value without using the integer encoding, as INCRBYFLOAT does.
     pub fn plain(bytes: &[u8]) -> Self {
         Self(if bytes.len() <= INLINE_MAX {
             let mut inline = [0; INLINE_MAX];
@@ -72,7 +75,8 @@ impl Str {
         })
     }
 
-    /// The bytes of a large value that was never changed in place.
+    /// Returns the reference-counted buffer, which only a large value that was never changed in
+    /// place has.
     pub fn shared(&self) -> Option<&Arc<Vec<u8>>> {
         match &self.0 {
             Repr::Shared(bytes, _) => Some(bytes),
@@ -99,7 +103,8 @@ impl Str {
         }
     }
 
-    /// Loads a short value into the CPU cache by reading it. Kept only because it was released.
+    /// Loads a short value into the CPU cache by reading it. Kept only for compatibility with the
+    /// public API of earlier releases.
     pub fn fetch(&self) -> u64 {
         const CACHE_LINE: usize = 64;
         const LINES_MAX: usize = 8;
@@ -150,7 +155,8 @@ impl Str {
         self.len() == 0
     }
 
-    /// Redis's name: "int", "embstr" (at most 44 bytes, never changed in place) or "raw".
+    /// Returns the name that OBJECT ENCODING reports: "int", "embstr" (at most 44 bytes, never
+    /// changed in place) or "raw".
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Int(_) => "int",
@@ -207,7 +213,7 @@ impl Str {
         }
     }
 
-    /// The bytes, owned.
+    /// Converts the value into owned bytes, reusing its allocation if possible.
     pub fn into_boxed(self) -> Box<[u8]> {
         match self.0 {
             Repr::Boxed(bytes, _) => bytes,
@@ -234,7 +240,8 @@ impl Str {
         )
     }
 
-    /// Marks a long string as digested by piece. The mark survives changes in place and cloning.
+    /// Records that this long string's digest is computed over 128-byte pieces instead of chunks.
+    /// The flag survives changes in place and cloning.
     pub(crate) fn set_digested_by_piece(&mut self) {
         if let Repr::Boxed(_, mark) | Repr::Shared(_, mark) | Repr::Buffer(_, mark) = &mut self.0 {
             *mark = true;
@@ -274,7 +281,7 @@ fn reserve(buffer: &mut Vec<u8>, extra: usize) {
         } else {
             need / 8
         };
-        // The first write asks for no slack: SETBIT and SETRANGE often write once.
+        // Reserve no spare capacity on the first write: SETBIT and SETRANGE often write only once.
         let slack = if buffer.is_empty() { 0 } else { slack };
         buffer.reserve_exact(alloc_size(need + slack) - buffer.len());
     }

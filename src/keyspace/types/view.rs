@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Deref;
 
-/// The longest text of an `i64`.
+/// Maximum length in bytes of an `i64` in decimal, including the sign.
 const INT_LEN_MAX: usize = 20;
 
 /// Borrowed bytes, or the text of an integer that is stored as a number. Reads as a byte slice.
@@ -15,7 +15,7 @@ const INT_LEN_MAX: usize = 20;
 pub enum View<'a> {
     /// Bytes as stored.
     Bytes(&'a [u8]),
-    /// An integer's text, in place.
+    /// The decimal text of an integer, stored inline.
     Int(IntText),
 }
 
@@ -27,7 +27,7 @@ pub struct IntText {
 }
 
 impl IntText {
-    /// The text of `value`.
+    /// Formats `value` in decimal.
     pub fn new(value: i64) -> Self {
         let mut buffer = itoa::Buffer::new();
         let digits = buffer.format(value).as_bytes();
@@ -39,19 +39,18 @@ impl IntText {
         }
     }
 
-    /// The text as bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.text[..usize::from(self.len)]
     }
 }
 
 impl View<'_> {
-    /// The text of `value`.
+    /// Returns a view of `value` formatted in decimal.
     pub fn int(value: i64) -> Self {
         View::Int(IntText::new(value))
     }
 
-    /// A copy that is owned.
+    /// Copies the bytes into a new allocation.
     pub fn to_boxed(self) -> Box<[u8]> {
         Box::from(&*self)
     }

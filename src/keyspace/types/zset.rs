@@ -123,7 +123,7 @@ impl ZSet {
         }
     }
 
-    /// How many members come before this one.
+    /// Returns the member's zero-based rank in ascending order, or `None` if it is not in the set.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match &self.0 {
             Repr::Pack { buf, .. } => {
@@ -250,7 +250,7 @@ impl ZSet {
         }
     }
 
-    /// Redis's name: "listpack" or "skiplist".
+    /// Returns the name that OBJECT ENCODING reports: "listpack" or "skiplist".
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Pack { .. } => "listpack",
@@ -272,7 +272,8 @@ impl ZSet {
         }
     }
 
-    /// Appends the image for a record, if this is a listpack of at most `max_len` bytes.
+    /// Serializes the sorted set into `out` for a packed record. Returns false unless it is a
+    /// listpack of at most `max_len` bytes.
     pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
         matches!(&self.0, Repr::Pack { buf, len } if packed::put_image(out, *len, buf, max_len))
     }
@@ -285,7 +286,8 @@ impl ZSet {
         })
     }
 
-    /// Moves a part of a large value to new blocks, and returns the cursor of the next part.
+    /// Defragments one bucket of a large sorted set by moving it to new allocations. Returns the
+    /// next cursor, or `None` at the end.
     pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
         let Repr::Tree(large) = &mut self.0 else {
             return None;
@@ -294,8 +296,9 @@ impl ZSet {
         large.index.relocate(cursor, member)
     }
 
-    /// Rebuilds the order with full nodes. A load inserts by name, which leaves them partly empty,
-    /// so the set could otherwise take more memory than before the restart.
+    /// Rebuilds the B+-tree with full nodes. Loading inserts members in name order instead of score
+    /// order, which leaves nodes partly empty, so the set could otherwise use more memory than
+    /// before the restart.
     pub(crate) fn fill_nodes(&mut self) {
         let Repr::Tree(large) = &mut self.0 else {
             return;

@@ -14,7 +14,7 @@ use crate::{Effects, Keys as _};
 const MIB: u64 = 1 << 20;
 const RANKED_POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-s3fifo"];
 
-/// A primary, and an application that writes each key that it misses.
+/// Simulates a primary with a cache-aside application, which writes a key after each miss.
 struct Cache {
     keyspace: Keyspace,
     standby: Option<(Keyspace, Cursor)>,
@@ -271,7 +271,8 @@ fn a_standby_that_missed_hints_catches_up_and_then_receives_none() {
 
 #[test]
 fn the_estimate_matches_real_caches_of_half_and_twice_the_size() {
-    // The policy, maxmemory, the TTL, and the requests per deletion.
+    // Each case is a policy, maxmemory, the TTL in milliseconds, and the number of requests between
+    // two deletions.
     for (policy, maxmemory, ttl_ms, per_deletion) in [
         ("allkeys-s3fifo", 3 * MIB, 0, 1000),
         ("allkeys-lru", 3 * MIB / 2, 0, 5),

@@ -10,7 +10,8 @@ use crate::types::{Hash, Limits, List, Stream};
 
 const AT: u64 = 4_000_000_000_000;
 
-/// The hash a=1, b=x (expires at [`AT`]), c=y (100 ms later), with the version of each payload.
+/// The same hash in five encodings, each as an RDB version and a hexadecimal payload. Its fields
+/// are a=1, b=x (expires at [`AT`]) and c=y (expires 100 ms later).
 const HASHES: [(u16, &str); 5] = [
     (
         80,
@@ -33,21 +34,22 @@ const HASHES: [(u16, &str); 5] = [
     ),
 ];
 
-/// The entry 1-1 f=v, and the stream's header.
+/// The start of an encoded stream: one entry (ID 1-1, f=v), and the stream's metadata.
 const ENTRIES: &str = "0110000000000000000100000000000000011d1d0000000a0001010001010181660200010201\
                        000100018176020401ff 01 0101 0101 0000 01";
-/// A group in which 1-1 is pending and the consumer c has nothing.
+/// An encoded consumer group in which entry 1-1 is pending, but not owned by its only consumer, c.
 const GROUP: &str = "01 0167 0101 01 01 00000000000000010000000000000001 0000000000000000 01 \
                      01 0163 791abfb4a2010000 791abfb4a2010000 00";
-/// The list of released entries, with 1-1.
+/// An encoded list of released entries (XNACK) that contains only 1-1.
 const RELEASED: &str = "01 00000000000000010000000000000001";
 const NO_PRODUCERS: &str = "4064 4064 00 00 00";
-/// The producer p sent the message i, which became 1-1.
+/// Encoded idempotent-producer state: producer p sent message i, which became entry 1-1.
 const PRODUCER: &str = "4064 4064 01 0170 01 0169 0101 01 00";
-/// An insert position, then a short string, an integer, a double and a long string.
+/// An encoded Redis 8.8 array: an insert position, then a short string, an integer, a double and a
+/// long string.
 const ARRAY: &str = "04 01 43e7 00030178 05010c00000000000000 0602000000000000f83f \
                      0700083132333435363738";
-/// One class, with a number and a string.
+/// Encoded module metadata of a key: one metadata class that holds a number and a string.
 const METADATA: &str = "f3 01 ffffffff 0205 050178 00";
 
 fn join(parts: &[&str]) -> Vec<u8> {
@@ -77,7 +79,8 @@ fn released_stream() -> Stream {
     }
 }
 
-/// The items of a file that has these parts, then the key z, and no checksum.
+/// Builds an RDB file from the hexadecimal `parts`, reads it, and describes each item as text. A
+/// final key z is appended to check that the reader reaches the end.
 fn items(header: &str, parts: &[&str]) -> Result<Vec<String>, Error> {
     let end = join(&["00 017a 0176 ff 0000000000000000"]);
     let file = [header.as_bytes(), &join(parts), &end, b"*1\r\n"].concat();
@@ -204,7 +207,7 @@ fn dropped_parts_of_a_payload_are_reported() {
 #[test]
 fn a_redis_file_continues_after_what_cannot_be_kept() {
     let parts = [
-        // A slot's sizes, and a hint of Redis Enterprise.
+        // Two opcodes that are skipped: a hash slot's key counts, and a Redis Enterprise LRU hint.
         "f4 4dec 01 01 6b 4043",
         "1c 0161",
         ARRAY,
@@ -220,7 +223,7 @@ fn a_redis_file_continues_after_what_cannot_be_kept() {
         // A set with a duplicate, and a hash without fields.
         "02 0165 03 0161 0161 0162",
         "04 0166 00",
-        // A library of Redis 7.0's release candidates, with a description.
+        // A function library with a description, in the format of Redis 7.0's release candidates.
         "f6 016c 034c5541 01 0164 0163",
     ];
 
@@ -305,18 +308,18 @@ fn a_list_element_of_an_ambiguous_size_gets_a_plain_node() {
 fn malformed_new_forms_are_errors() {
     let unknown_id = RELEASED.replace("01 00", "01 77");
     for (version, parts) in [
-        // A negative time, a duplicate field and no field.
+        // Hashes with a negative expiry time, with a duplicate field, and with no fields.
         (80, &["16 01 0166 0176 feffffffffffffff"][..]),
         (
             80,
             &["16 02 0166 0176 ffffffffffffffff 0166 0176 ffffffffffffffff"],
         ),
         (80, &["16 00"]),
-        // Times beyond 48 and 64 bits.
+        // Field expiry times that exceed 48 bits or overflow 64 bits.
         (12, &["18 0000000000000100 01 01 0166 0176"]),
         (12, &["18 ffffffffffffffff 01 05 0166 0176"]),
         (12, &["16 01 810001000000000000 0166 0176"]),
-        // A listpack without a time, and one whose time is text.
+        // A listpack hash whose field lacks its expiry time, and one whose time is not a number.
         (
             12,
             &["19 0100000000000000 0d 0d0000000200 816602 817602 ff"],

@@ -1,4 +1,5 @@
-//! Finds and counts the due fields of a large hash, for about one byte per field.
+//! An index that finds and counts the expired (*due*) fields of a large hash. It uses about one
+//! byte per field.
 //!
 //! The index stores no fields. The table's buckets are the leaves of a binary trie over hash
 //! prefixes, and the index keeps a summary of the expiry times under each node of that trie. Due
@@ -16,7 +17,8 @@ use crate::types::size::{alloc_size, vec_bytes};
 
 const ROOT: usize = 1;
 
-/// The expiry times of a set of fields.
+/// The number of expiring fields in a part of the hash, with their earliest and latest expiry
+/// times.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Summary {
     pub count: usize,
@@ -61,7 +63,8 @@ impl Summary {
 
         let mut found = Summary::NONE;
         for at in pairs.iter().map(Pair::expiry) {
-            // Fields often share a time, and each pair that is not read saves a cache miss.
+            // If another field has the same time, the bounds are unchanged. That is common, and
+            // stopping early saves a cache miss for each remaining field.
             if at == old_at {
                 return self;
             }
@@ -80,7 +83,7 @@ pub(crate) struct ExpiryIndex {
 pub(super) struct Change {
     /// The hash of the field.
     pub hash: u64,
-    /// The depth of the field's bucket before the change.
+    /// The depth (hash prefix length) of the field's bucket before the change.
     pub depth: u32,
     /// The old and the new expiry time. 0 means that the field has none or does not exist.
     pub old_at: u64,
@@ -88,11 +91,11 @@ pub(super) struct Change {
 }
 
 fn node_of(hash: u64, depth: u32) -> usize {
-    // Two shifts, because one by 64 would overflow.
+    // Shift in two steps, because at depth 0 a single shift by 64 bits would overflow.
     (1 << depth) | (hash >> 1 >> (63 - depth)) as usize
 }
 
-/// The pairs of a node that is a bucket, or `None` for a node above the buckets.
+/// Returns the fields of the bucket that corresponds to a trie node, or `None` for an inner node.
 fn bucket_at(table: &Table<Pair>, node: usize) -> Option<&[Pair]> {
     let depth = node.ilog2();
     let (bucket_depth, pairs) = table.bucket((node as u64) << 1 << (63 - depth));
@@ -100,7 +103,7 @@ fn bucket_at(table: &Table<Pair>, node: usize) -> Option<&[Pair]> {
 }
 
 impl ExpiryIndex {
-    /// The index of a table in which no field expires.
+    /// Creates the index for a table in which no field has an expiry time yet.
     pub(super) fn new(table: &Table<Pair>) -> Self {
         Self {
             nodes: vec![Summary::NONE; 2 << table.depth()],
@@ -127,7 +130,8 @@ impl ExpiryIndex {
             self.nodes.shrink_to_fit();
         }
 
-        // A merge needs no work: the node of the merged bucket already covers both halves.
+        // If the change split the field's bucket, rebuild its nodes. If it merged two buckets,
+        // their parent node already summarizes both.
         let (depth, pairs) = table.bucket(hash);
         let mut node = node_of(hash, depth.min(change.depth));
         if depth > change.depth {
@@ -164,7 +168,8 @@ impl ExpiryIndex {
         summary
     }
 
-    /// The buckets in which a field is due, starting with that of the earliest field.
+    /// Iterates over the buckets that have an expired field, starting with the bucket of the
+    /// earliest expiry time.
     pub(crate) fn due_buckets<'a>(
         &'a self,
         table: &'a Table<Pair>,
@@ -188,8 +193,8 @@ impl ExpiryIndex {
         })
     }
 
-    /// Counts due fields. Only buckets with both due and later times are read, and the count stops
-    /// short after `buckets_max` of those.
+    /// Counts the expired fields. It reads only buckets that have both past and future expiry
+    /// times, and returns a partial count after reading `buckets_max` of them.
     pub(super) fn count_due(
         &self,
         table: &Table<Pair>,

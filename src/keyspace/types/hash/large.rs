@@ -1,7 +1,7 @@
 //! A large hash: a hash table with one allocation per field.
 //!
-//! Invariant: the expiry index exists only while a field expires. Its pointer is stored beside the
-//! table's allocation, in space that a `Hash` has anyway, so other hashes do not pay for it.
+//! Invariant: the expiry index exists only while some field has an expiry time. Its pointer fits in
+//! otherwise unused space of `Hash`, so a hash without expiring fields needs no extra memory.
 
 use super::expiry_index::{Change, ExpiryIndex};
 use super::pair::Pair;

@@ -6,7 +6,8 @@
 use crate::types::packed;
 use crate::types::size::{reserve_class, vec_bytes};
 
-/// The limits of a vector that holds long fields or values. Beyond them it becomes a hash table.
+/// Maximum number of fields, and maximum bytes, of a packed hash that has long fields or values
+/// (`Pack::oversized`). A larger one is converted to a hash table.
 const OVERSIZED_FIELDS_MAX: u16 = 16;
 const OVERSIZED_BYTES_MAX: usize = 4096;
 
@@ -39,8 +40,9 @@ impl Pack {
         self.expiring.into()
     }
 
-    /// Whether a field and value of `bytes` in all can be set without a move to a hash table. The
-    /// fixed cost of a table is about 500 bytes, which is too much for a few long values.
+    /// Whether a field and value with a combined length of `bytes` can be set without converting to
+    /// a hash table. A few long values stay packed, because a table has about 500 bytes of
+    /// overhead.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         if self.oversized {
             self.len < OVERSIZED_FIELDS_MAX && self.buf.len() + bytes <= OVERSIZED_BYTES_MAX
@@ -53,7 +55,8 @@ impl Pack {
         vec_bytes(&self.buf)
     }
 
-    /// Appends the image for a record, unless a field expires or it is longer than `max_len`.
+    /// Serializes the hash into `out` for a packed record. Returns false if a field has an expiry
+    /// time, or if the entries exceed `max_len` bytes.
     pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
         let header = self.len() << 1 | usize::from(self.oversized);
         self.expiring == 0 && packed::put_image(out, header, &self.buf, max_len)
@@ -174,7 +177,8 @@ impl Pack {
         self.expiring -= 1;
     }
 
-    /// The fields and values, each followed by a time of 0 or by no time.
+    /// Re-encodes all fields and values into a new buffer. With `with_times`, each value is
+    /// followed by an expiry time of 0; otherwise no times are stored.
     fn repacked(&self, with_times: bool) -> Vec<u8> {
         let size = |bytes: &[u8]| packed::len_size(bytes.len() as u64) + bytes.len();
         let sizes = self
@@ -193,7 +197,7 @@ impl Pack {
         buf
     }
 
-    /// Fields, values and expiry times.
+    /// Iterates over the fields, each with its value and expiry time (0 for none).
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], u64)> {
         let mut next = 0;
         std::iter::from_fn(move || {

@@ -12,11 +12,11 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::types::size::alloc_size;
 
-/// An element's place in the order of its list: its position in the upper half, and a fraction in
-/// the lower half.
+/// The sort key of a list element, as a fixed-point number: an integer position in the upper 64
+/// bits, and a fraction in the lower 64. The fraction allows insertions between adjacent positions.
 pub(crate) type Label = i128;
 
-/// The distance between two neighbouring positions.
+/// The difference between the labels of two adjacent integer positions: 1.0 in fixed point.
 pub(crate) const WHOLE: Label = 1 << 64;
 
 const BLOCK_RUNS_MAX: usize = 16;
@@ -42,7 +42,7 @@ impl Run {
         self.at(self.len - 1)
     }
 
-    /// Extends this run by `next`, if that continues it.
+    /// Appends `next` to this run if all their labels are evenly spaced. Returns whether it did.
     fn absorb(&mut self, next: &Run) -> bool {
         let gap = next.first - self.last();
         let fits = |run: &Run| run.len == 1 || run.step == gap;
@@ -60,7 +60,8 @@ impl Run {
 struct Block {
     /// The number of labels.
     len: usize,
-    /// For each run: its length, its distance from the run before it, and its step.
+    /// The encoded runs. Each is its number of labels, its distance from the previous run's last
+    /// label, and the step between its labels.
     bytes: Box<[u8]>,
 }
 
@@ -106,12 +107,13 @@ pub(super) struct Labels {
     len: usize,
     /// Heap bytes of all blocks.
     bytes: usize,
-    /// Where the last change was. A search starts there or at an end, whichever is nearest.
+    /// The index of the most recently changed block, and the index of that block's first label. A
+    /// search starts there or at an end of the list, whichever is nearest.
     finger: (usize, usize),
 }
 
 impl Labels {
-    /// The labels of `len` contiguous positions.
+    /// Creates the labels of `len` consecutive integer positions, starting at `first`.
     pub(crate) fn contiguous(first: Label, len: usize) -> Labels {
         let mut labels = Labels::default();
         if len > 0 {
@@ -121,7 +123,8 @@ impl Labels {
         labels
     }
 
-    /// Whether the labels are known, in constant time, to be contiguous positions.
+    /// Whether the labels are stored as one run of consecutive integer positions. This takes
+    /// constant time, but returns false for consecutive positions that are split into several runs.
     pub(crate) fn is_one_whole_run(&self) -> bool {
         let first = self.blocks.front().and_then(|block| block.runs().next());
         first.is_none_or(|run| {
@@ -193,7 +196,8 @@ impl Labels {
         }
     }
 
-    /// The block of index `i` and its first index. An index at the end belongs to the last block.
+    /// Returns the index of the block that holds label `i`, and the index of that block's first
+    /// label. An `i` past the last label maps to the last block.
     fn locate(&self, i: usize) -> (usize, usize) {
         let Some(last) = self.blocks.back() else {
             return (0, 0);
@@ -215,7 +219,8 @@ impl Labels {
         (b, start)
     }
 
-    /// Rewrites the block of index `i`. `change` gets its runs and the index among them.
+    /// Decodes the block that holds label `i`, applies `change`, and encodes the result. `change`
+    /// receives the decoded runs and `i` relative to the start of the block.
     fn edit(&mut self, i: usize, change: impl FnOnce(&mut Runs, usize)) {
         let (b, start) = self.locate(i);
         let mut runs: Runs = smallvec![];
@@ -312,7 +317,8 @@ fn get_number(bytes: &mut &[u8]) -> u64 {
     number
 }
 
-/// Fractions mostly end in zeros, so they are short once their bits are reversed.
+/// Encodes the difference between two labels as two varints: its integer part and its fraction. A
+/// fraction's low bits are mostly zero, so reversing its bits makes the varint short.
 fn put_distance(out: &mut Encoded, distance: Label) {
     put_number(out, (distance >> 64) as u64);
     put_number(out, (distance as u64).reverse_bits());

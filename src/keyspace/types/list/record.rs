@@ -1,18 +1,19 @@
-//! The image of a short list in a packed record, and the relocation of a list's memory.
+//! Serializes a short list for a packed record of the compact layout, and defragments lists.
 //!
-//! An image is the first position, zigzag-encoded, followed by the elements as `packed` entries.
-//! It never leaves the process.
+//! The serialized form (the *image*) is the first position, zigzag-encoded, followed by the
+//! elements as `packed` entries. It never leaves the process.
 
 use super::{Chunk, List, packed};
 
-/// Bytes that one call of [`List::relocate`] moves, roughly.
+/// Approximate number of bytes that one call of [`List::relocate`] moves.
 const RELOCATE_STEP: usize = 64 * 1024;
 
 impl List {
-    /// Appends the list's image. Returns false, and appends nothing, unless the list is a listpack
-    /// with contiguous positions whose image has at most `max_len` bytes.
+    /// Serializes the list into `out`. Returns false, and appends nothing, unless the list is a
+    /// listpack with contiguous positions whose serialized form has at most `max_len` bytes.
     pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
-        // An element takes at most twice as much in a listpack as in the image.
+        // `listpack_bytes` is at most twice the serialized size, so it rules out a long list
+        // cheaply.
         if self.is_quicklist || self.labels.is_some() || self.listpack_bytes / 2 > max_len {
             return false;
         }
@@ -32,7 +33,7 @@ impl List {
         true
     }
 
-    /// The list whose image [`List::write_record`] wrote.
+    /// Deserializes a list from the output of [`List::write_record`].
     pub(crate) fn from_record(image: &[u8]) -> List {
         let (first, mut at) = packed::get_len(image, 0);
         let mut list = List {
@@ -67,7 +68,8 @@ impl List {
                 return Some(chunk_index);
             }
 
-            // A larger block has pages of its own, so moving it would free nothing.
+            // Skip a very large chunk: it shares no memory page with other allocations, so moving
+            // it would free nothing.
             let bytes = self.chunks[chunk_index].heap_bytes();
             if bytes <= RELOCATE_STEP {
                 self.edit(chunk_index, |chunk| *chunk = chunk.clone());

@@ -1,4 +1,4 @@
-//! The changes to a list that leave the labels of its other elements as they are.
+//! List operations that do not change the labels (sort keys) of the other elements.
 //!
 //! Invariant: the caller keeps the labels strictly ascending.
 
@@ -6,7 +6,7 @@ use super::labels::{Label, Labels, WHOLE};
 use super::{Limits, List, NEAR_END, Shift, listpack_size};
 
 impl List {
-    /// The label of element `i`, which exists.
+    /// Returns the label of element `i`, which must exist.
     #[inline]
     pub(crate) fn label(&self, i: usize) -> Label {
         match &self.labels {
@@ -29,18 +29,20 @@ impl List {
         self.labels_from(i).zip(self.iter_from(i))
     }
 
-    /// Whether element `i` has position `first_pos() + i`. This can read every label.
+    /// Whether every element `i` has position `first_pos() + i`. This may have to read all labels.
     pub(crate) fn is_contiguous(&self) -> bool {
         let positions = (self.first_pos()..).map(|position| Label::from(position) * WHOLE);
         self.labels.is_none() || self.labels_from(0).eq(positions.take(self.len))
     }
 
-    /// Whether labels are stored. Unlike [`List::is_contiguous`], this can differ between nodes.
+    /// Whether the labels are stored explicitly, instead of being derived from the indexes. Unlike
+    /// [`List::is_contiguous`], this can differ between nodes.
     pub(crate) fn stores_labels(&self) -> bool {
         self.labels.is_some()
     }
 
-    /// The label that an element gets when it is pushed: the next whole position.
+    /// Returns the label for an element pushed at the front or the back: the nearest integer
+    /// position past that end.
     pub(crate) fn next_label(&self, front: bool) -> Label {
         let floor = |label: Label| label & !(WHOLE - 1);
         match (self.len, front) {
@@ -168,7 +170,8 @@ impl List {
         to.len += count;
     }
 
-    /// The side whose chunks are renumbered. With stored labels, either is correct.
+    /// Chooses the side whose chunks are cheaper to renumber for a change at index `i`. Either side
+    /// is correct, because stored labels do not depend on the chunks' numbers.
     fn cheaper_shift(&self, i: usize) -> Shift {
         match self.locate(i) {
             Some((chunk_index, _)) if chunk_index < NEAR_END => Shift::Front,

@@ -1,5 +1,6 @@
-//! The order in which XREADGROUP CLAIM takes a group's pending entries: released entries in the
-//! order of their release, then the others from the oldest delivery on.
+//! The order in which XREADGROUP CLAIM takes a group's pending entries. Entries that XNACK
+//! *released* from their consumer come first, in the order of their release. The others follow,
+//! oldest delivery first.
 //!
 //! Invariants: every pending entry has one [`Place`]. The queue holds only those that are still in
 //! the stream, so finding the next entry to claim never walks over deleted ones. The release order
@@ -18,7 +19,7 @@ pub struct OrderedGroup {
     pub order: ClaimOrder,
 }
 
-/// A pending entry's position in the order.
+/// A pending entry's position in the order in which XREADGROUP CLAIM takes entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// 0 for a released entry; otherwise one more than the delivery time.
@@ -52,13 +53,14 @@ impl ClaimOrder {
         self.places.get(&id).copied()
     }
 
-    /// The place after all released entries.
+    /// Returns the place for a newly released entry, after all other released entries.
     pub fn next_release(&self) -> Place {
         let last = self.released.last_key_value();
         Place::released(last.map_or(0, |(rank, _)| rank + 1))
     }
 
-    /// The place after all entries that were delivered up to `time`.
+    /// Allocates the place for an entry delivered at `time`, after all entries delivered at or
+    /// before that time.
     pub(crate) fn next_delivery(&mut self, time: u64) -> Place {
         self.deliveries += 1;
         Place {
@@ -67,7 +69,8 @@ impl ClaimOrder {
         }
     }
 
-    /// Adds an entry that has no place yet.
+    /// Adds a pending entry that is not in the order yet. It can be claimed only if `in_stream` is
+    /// set, which means that it has not been deleted from the stream.
     pub fn insert(&mut self, id: Id, place: Place, in_stream: bool) {
         self.places.insert(id, place);
         if in_stream {

@@ -1,4 +1,4 @@
-//! The part of a stream's memory that does not follow from its entries, and its defragmentation.
+//! Estimates a stream's memory overhead, and defragments streams.
 //!
 //! Invariant: a chunk's vectors are at least three quarters full, which keeps the estimate of
 //! [`Stream::heap_bytes`] close.
@@ -6,15 +6,15 @@
 use super::{Chunk, Id, Stream};
 use crate::types::size::{SHARED_PAGE_BLOCK_MAX, relocate};
 
-/// A B-tree allocates a node of eleven items for its first one. These are the bytes of such nodes,
-/// beyond what `heap_bytes` counts for that item.
+/// The unused bytes in the first B-tree nodes of a stream, of a group and of a consumer. A B-tree
+/// allocates room for eleven items on its first insertion, but `heap_bytes` counts only one.
 const STREAM_NODE_BYTES: usize = 1120;
 const GROUP_NODE_BYTES: usize = 2048;
 const CONSUMER_NODE_BYTES: usize = 128;
 
 impl Stream {
-    /// The bytes that [`Stream::heap_bytes`] leaves out: the first node of each B-tree, and the
-    /// average unused end of the chunks' blocks.
+    /// Returns the bytes of overhead that [`Stream::heap_bytes`] omits: the first node of each
+    /// B-tree, and the average spare capacity of the chunks.
     pub(crate) fn index_bytes(&self) -> usize {
         STREAM_NODE_BYTES
             + self.groups.len() * GROUP_NODE_BYTES
@@ -22,8 +22,8 @@ impl Stream {
             + self.heap / 16
     }
 
-    /// Moves the first chunk from `cursor` on to new blocks, and returns the next cursor. A small
-    /// stream is moved whole, with its groups.
+    /// Defragments the first chunk at or after `cursor` by moving it to new allocations. Returns
+    /// the next cursor, or `None` at the end. A small stream is moved whole, with its groups.
     pub(crate) fn relocate(&mut self, cursor: Id) -> Option<Id> {
         if self.heap <= SHARED_PAGE_BLOCK_MAX {
             *self = self.clone();

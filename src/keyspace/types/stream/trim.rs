@@ -17,7 +17,7 @@ impl Trimmed {
         Some((*self.0.first()?.ids.first()?, *self.0.last()?.ids.last()?))
     }
 
-    /// The estimated heap bytes of the entries, without those of their chunks.
+    /// Returns the estimated heap bytes of the removed entries, excluding the overhead per chunk.
     pub(crate) fn bytes(&self) -> usize {
         let bytes = |chunk: &Chunk| ENTRY_COST * chunk.ids.len() + chunk.bytes.len();
         self.0.iter().map(bytes).sum()

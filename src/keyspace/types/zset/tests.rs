@@ -1,4 +1,5 @@
-//! `ZSet` against a sorted vector, in both encodings and across the change.
+//! Tests of `ZSet` against a sorted vector, in both encodings and across the conversion between
+//! them.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -1,4 +1,4 @@
-//! Field expiry against a model, and its cost in memory.
+//! Tests of hash field expiry against a simple model, and of its memory usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,8 @@ fn assert_matches_model(hash: &Hash, model: &Model, now: u64) {
 
 #[test]
 fn times_agree_with_a_model_while_the_hash_grows_and_shrinks() {
-    // The number of fields and the length of a name: a length from 128 on takes two bytes.
+    // Each case is a number of fields and a minimum name length. Names of 128 bytes or more need a
+    // two-byte length prefix.
     for (fields, width) in [(3, 0), (100, 1), (200, 1), (3000, 1), (300, 130)] {
         let mut rng = StdRng::seed_from_u64(fields);
         let mut hash = Hash::new();
@@ -112,7 +113,7 @@ fn a_hash_without_expiring_fields_pays_nothing_for_expiry() {
     // These are the sizes in release 0.1.0, which had no field expiry.
     assert_eq!((size_of::<Hash>(), size_of::<large::Pairs>()), (32, 112));
     assert_eq!(Pair::new(&[0; 100], &[0; 27], 0).heap_bytes(), 128);
-    // Five entries of 1 + 13 + 1 + 10 bytes.
+    // Each of the five entries is a 13-byte field and a 10-byte value, plus two length bytes.
     assert_eq!(filled(5).heap_bytes(), 128);
 
     for len in [5, 1000] {
@@ -132,7 +133,8 @@ fn a_hash_without_expiring_fields_pays_nothing_for_expiry() {
 fn the_index_is_small_and_a_bounded_count_stops_short() {
     let mut hash = filled(50_000);
     let bytes = hash.heap_bytes();
-    // With its time, each of these pairs still fits its allocation of 32 bytes.
+    // Each field still fits in its 32-byte allocation with an expiry time, so only the index adds
+    // memory.
     for n in 0..50_000 {
         hash.set_expiry(&name(n), NOW + n);
     }
