@@ -94,7 +94,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let runtime = pontoon_term::runtime(2)?;
     let result = runtime.block_on(async {
         let signal = shutdown_signal();
-        pontoon_operator::run(options, async { drop(signal.await) }).await
+        pontoon_operator::run(options, Box::pin(async { drop(signal.await) })).await
     });
     // Exit without waiting for running tasks: a backup must not continue after this replica has
     // given up the leader election's Lease.

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use pontoon_common::clock::Clock;
 use pontoon_config as config;
 use pontoon_engine::Engine;
+use pontoon_net::transport::Listen;
 use pontoon_net::transport::Relayed;
 use pontoon_raft::access_hints::HintService;
 use pontoon_raft::group::{Group, Options};
@@ -19,28 +21,30 @@ use pontoon_server::Server;
 use pontoon_server::listener::{Job, Pool};
 
 use crate::disk_limits;
-use crate::env::Env;
 use crate::limits::RELAYS_QUEUED_MAX;
 use crate::server::certificates;
 use crate::storage::Storage;
 
-pub(crate) async fn start_raft(
-    env: &impl Env,
+/// Starts the Raft group.
+///
+/// A generic or `async` function is compiled in each crate that uses it. This one is neither, so
+/// openraft is compiled only once, here.
+pub(crate) fn start_raft(
     config: &config::Node,
     engine: &Arc<Engine>,
     storage: Storage,
-) -> anyhow::Result<Arc<Group>> {
-    let peers = Peers::new(env.dial(config)?)?;
-    Group::start(
-        group_options(config, env.clock()),
+    peers: Arc<Peers>,
+    clock: Clock,
+) -> BoxFuture<'static, anyhow::Result<Arc<Group>>> {
+    Box::pin(Group::start(
+        group_options(config, clock),
         storage.log,
         storage.state_machine,
         engine.clone(),
         storage.store,
         peers,
         config.data_dir.join("incoming"),
-    )
-    .await
+    ))
 }
 
 fn group_options(config: &config::Node, clock: Clock) -> Options {
@@ -85,15 +89,13 @@ pub(crate) struct PeerPort {
 }
 
 impl PeerPort {
-    /// Opens the port. `pool` serves the client sessions that arrive on it.
-    pub(crate) async fn open(
-        env: &impl Env,
-        config: &config::Node,
+    /// Serves the listening `socket`. `pool` serves the client sessions that arrive on it.
+    pub(crate) fn open(
+        socket: Box<dyn Listen>,
         group: &Arc<Group>,
         server: &Server,
         pool: Option<Pool>,
     ) -> anyhow::Result<PeerPort> {
-        let socket = env.listen(config).await?;
         let service = peer_service::Service::new(
             group.raft.clone(),
             group.lease.clone(),

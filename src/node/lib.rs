@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 
 use pontoon_common::data_dir;
 use pontoon_config as config;
+use pontoon_raft::peers::Peers;
 
 use self::bridge::GroupSlot;
 use self::cluster::PeerPort;
@@ -86,12 +87,13 @@ async fn serve(
     let (storage, pool) = storage::load_and_accept_clients(env, config, &server, fatal).await?;
 
     // Start replication.
-    let group = cluster::start_raft(env, config, &engine, storage).await?;
+    let peers = Peers::new(env.dial(config)?)?;
+    let group = cluster::start_raft(config, &engine, storage, peers, env.clock()).await?;
     let _ = group_slot.set(group.clone());
     if let Some(pool) = &pool {
         tokio::spawn(bridge::run_proposer(group.clone(), pool.clone()));
     }
-    let peer_port = PeerPort::open(env, config, &group, &server, pool).await?;
+    let peer_port = PeerPort::open(env.listen(config).await?, &group, &server, pool)?;
 
     // Start the background tasks, and report that the node is ready.
     tokio::spawn(bridge::publish_cluster_view(group.clone(), cluster_view));

@@ -35,6 +35,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use futures_util::{StreamExt, stream};
 use kube::runtime::controller::{self, Controller};
 use tokio::net::TcpListener;
@@ -75,7 +76,16 @@ pub struct Options {
 /// # Errors
 /// When there is no Kubernetes configuration, or the Lease is lost. The process must then exit, so
 /// that none of its tasks overlaps with the next leader's.
-pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
+pub fn run(
+    options: Options,
+    shutdown: BoxFuture<'_, ()>,
+) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+    // The boxes keep the operator's code in this crate, which is compiled with less optimization
+    // than the caller.
+    Box::pin(run_until(options, shutdown))
+}
+
+async fn run_until(options: Options, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let metrics = Arc::new(Metrics::default());
     let client = metrics.counting_client().await?;
     let listener = TcpListener::bind(options.listen).await;
