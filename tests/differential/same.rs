@@ -67,10 +67,8 @@ const UNORDERED: &[&str] = &[
     "command|list",
     "config|get",
     "function|list",
-    "hgetall",
     "hkeys",
     "hrandfield",
-    "hscan",
     "hvals",
     "keys",
     "pubsub|channels",
@@ -79,14 +77,11 @@ const UNORDERED: &[&str] = &[
     "sdiff",
     "sinter",
     "smembers",
-    "sort",
-    "sort_ro",
     "spop",
     "srandmember",
     "sscan",
     "sunion",
     "zrandmember",
-    "zscan",
     "unsubscribe",
     "punsubscribe",
     "sunsubscribe",
@@ -134,6 +129,15 @@ fn sorted(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     reply.items = reply.items.iter().map(sorted).collect();
     reply.items.sort();
+    reply
+}
+
+/// Sorts a list of alternating names and values, keeping each value with its name. The list may be
+/// the second element of a reply that starts with a cursor.
+fn sorted_pairs(reply: &Reply) -> Reply {
+    let mut reply = reply.clone();
+    reply.items = reply.items.iter().map(sorted_pairs).collect();
+    reply.items.as_chunks_mut::<2>().0.sort();
     reply
 }
 
@@ -244,6 +248,11 @@ pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool 
 
     let pontoon = &normalized(command, pontoon);
     let redis = &normalized(command, redis);
+    let has_word = |word: &str| {
+        request
+            .iter()
+            .any(|w| w.eq_ignore_ascii_case(word.as_bytes()))
+    };
     match command {
         _ if NONDETERMINISTIC.contains(&command) => {
             pontoon.kind == redis.kind && (pontoon.text == b"-1") == (redis.text == b"-1")
@@ -263,7 +272,13 @@ pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool 
         "command|info" => sorted(&masked(pontoon)) == sorted(&masked(redis)),
         // In Redis, SORT converts a sorted set to a skiplist, and ZSCAN then formats its scores
         // with 17 digits.
-        "zscan" if sorted(&with_skiplist_scores(pontoon)) == sorted(redis) => true,
+        "zscan" if sorted_pairs(&with_skiplist_scores(pontoon)) == sorted_pairs(redis) => true,
+        "hscan" | "zscan" if has_word("novalues") || has_word("noscores") => {
+            sorted(pontoon) == sorted(redis)
+        }
+        "hgetall" | "hscan" | "zscan" => sorted_pairs(pontoon) == sorted_pairs(redis),
+        // BY can skip the sorting, or give all elements the same weight.
+        "sort" | "sort_ro" if has_word("by") => sorted(pontoon) == sorted(redis),
         _ if UNORDERED.contains(&command) => sorted(pontoon) == sorted(redis),
         "xinfo|consumers" => masked(pontoon) == masked(redis),
         "xinfo|groups" => *pontoon == without_negative_lag(pontoon, redis),
