@@ -93,7 +93,7 @@ pub(crate) struct KeySummary {
     pub kind: DataType,
     /// Milliseconds until the key expires, or null if it has no expiry.
     pub ttl_ms: Option<u64>,
-    /// The bytes of a string, or the elements of any other type.
+    /// The length in bytes for a string, or the number of elements for any other type.
     pub length: u64,
     /// The memory that the key and its value use, in bytes.
     pub memory_bytes: u64,
