@@ -15,8 +15,8 @@ use pontoon_server::{ClusterView, Peer, RaftStats, Server};
 /// The server's reference to the Raft group. It is empty until Raft has started.
 pub(crate) type GroupSlot = Arc<OnceLock<Arc<Group>>>;
 
-/// Runs the proposer on a client thread while this node is the whole cluster, and in this task
-/// otherwise.
+/// Runs the proposer, which submits executed batches to Raft. It runs on a client thread while this
+/// node is the only member of the cluster, and in this task otherwise.
 pub(crate) async fn run_proposer(group: Arc<Group>, pool: Pool) {
     loop {
         let (done, finished) = oneshot::channel();

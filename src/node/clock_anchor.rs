@@ -1,9 +1,10 @@
 //! Saves the clock anchor, which relates the cluster time to this machine's boot clock, across
-//! restarts. A node that becomes the leader right after it starts has not heard the time from
-//! another leader. If all nodes restarted, they would otherwise have only their wall clocks.
+//! restarts. A node that becomes the leader right after it starts has not received the cluster time
+//! from another leader. Without a saved anchor, a cluster in which all nodes restarted would have
+//! to rely on their wall clocks.
 //!
-//! Invariant: a saved anchor is valid only during the same boot of the same machine, whose boot
-//! clock keeps running. The file therefore needs no sync.
+//! Invariant: a saved anchor is used only until the machine reboots, because a reboot resets the
+//! boot clock. The file therefore need not survive a power failure, and is not synced.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};

@@ -26,8 +26,8 @@ use crate::storage::Storage;
 
 /// Starts the Raft group.
 ///
-/// A generic or `async` function is compiled in each crate that uses it. This one is neither, so
-/// openraft is compiled only once, here.
+/// A generic or `async` function is compiled in each crate that uses it. This function returns a
+/// boxed future instead, so that openraft's generic code is compiled only once, in this crate.
 pub(crate) fn start_raft(
     config: &config::Node,
     engine: &Arc<Engine>,
@@ -144,7 +144,8 @@ impl PeerPort {
     }
 }
 
-/// Passes forwarded sessions to the client threads. A witness has none, and drops the sessions.
+/// Passes forwarded sessions to the client threads. A witness has no client threads, and drops the
+/// sessions.
 async fn dispatch_sessions(mut sessions: mpsc::Receiver<Relayed>, pool: Option<Pool>) {
     while let Some(session) = sessions.recv().await {
         if let Some(pool) = &pool {

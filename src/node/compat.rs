@@ -1,4 +1,5 @@
-//! Functions that exist only because a release exported them. Product code does not use them.
+//! Functions that are kept only for compatibility with the public Rust API of an earlier release.
+//! Pontoon itself does not call them.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::env::SystemEnv;
 use crate::restore::{NewNode, Restored, Target, restore_node};
 use crate::run_on;
 
-/// Like [`run_on`], on this machine.
+/// Like [`run_on`], with the real clock, disk and network ([`SystemEnv`]).
 pub async fn run(config: config::Node, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     run_on(&SystemEnv::default(), config, shutdown).await
 }

@@ -1,9 +1,9 @@
 //! Detects disk corruption while a node runs (the scrub), and keeps a node from starting on a
 //! corrupt disk.
 //!
-//! Invariant: once corruption has been found, the node never starts on that disk again, whatever a
-//! later check finds. Only an operator removes the marker file. A node whose log has lost a vote or
-//! an acknowledged write must not vote.
+//! Invariant: once corruption has been found, a marker file keeps the node from starting on that
+//! disk, even if a later check would pass. Only an administrator removes the marker. The log may
+//! have lost a vote or an acknowledged write, so the node must not vote again.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -59,7 +59,8 @@ pub fn note(data_dir: &Path, error: &anyhow::Error) {
 /// Checks that a data directory is not marked as corrupt.
 ///
 /// # Errors
-/// Describes the corruption that the marker records.
+/// Fails if the corruption marker file exists. The message includes the corruption that the marker
+/// records.
 pub fn refuse(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(CORRUPT_MARKER);
     let what = match std::fs::read_to_string(&path) {

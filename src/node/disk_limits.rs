@@ -1,4 +1,5 @@
-//! Divides a node's disk among the log, the store and the reserve for deletes.
+//! Divides a node's disk space among the log, the store, and a reserve that lets clients delete
+//! keys when the disk is nearly full.
 //!
 //! Invariant: the log and the store measure free space on the same disk, with the same quota.
 
@@ -27,8 +28,8 @@ pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> (wal::Option
         space_low: config.disk_low_mib << 20,
         ballast_len: match config.disk_ballast_mib {
             0 => 0,
-            // The ballast also covers the store's backlog, which must be written before any later
-            // delete can free space.
+            // Enlarge the ballast file by the store's maximum backlog, because those queued changes
+            // must be written before any later delete can free space.
             mib => (mib << 20) + config.store_backlog_bytes,
         },
         disk,
@@ -64,8 +65,8 @@ pub(crate) fn store_backend(
 
 /// The size of the log above which nothing is retained for the archive or for lagging members.
 pub(crate) fn log_cap(config: &config::Node) -> u64 {
-    // The default value counts as unset, because printed configurations and earlier supervisors
-    // write it explicitly.
+    // Treat the default value as "not configured", because generated configuration files, including
+    // those written by earlier releases, state the default explicitly.
     if config.log_disk_cap_bytes != LOG_CAP {
         return config.log_disk_cap_bytes;
     }

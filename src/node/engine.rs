@@ -55,7 +55,8 @@ fn settings(config: &config::Node) -> Settings {
     }
 }
 
-/// Sets the initial values, which the service's replicated settings override.
+/// Applies the configured durability mode, asynchronous lag limit and S3-FIFO eviction policy.
+/// These are initial values, which the service's replicated settings override.
 fn apply_extras(engine: &Engine, extras: &config::Extras) {
     let core = &mut *engine.lock();
     let mode = match extras.durability {

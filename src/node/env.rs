@@ -39,7 +39,8 @@ pub trait Env: Send + Sync {
     /// Creates the dialer for connections to other nodes.
     ///
     /// # Errors
-    /// The node's certificate cannot be used.
+    /// Fails if the node's peer certificate, its key or the CA certificate is unreadable or
+    /// invalid.
     fn dial(&self, config: &config::Node) -> anyhow::Result<Arc<dyn Dial>>;
     /// Opens the peer port.
     fn listen<'a>(

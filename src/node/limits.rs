@@ -1,4 +1,4 @@
-//! The limits of this crate, each with what happens when it is reached.
+//! The node's queue limit, and what happens when it is reached.
 
 /// The maximum number of forwarded sessions that wait for a client thread. Further sessions are
 /// refused, and the forwarding node waits.

@@ -1,9 +1,9 @@
 //! Checks everything outside the configuration that a node needs in order to start: certificates,
 //! keys, the data directory, the listen addresses and the open file limit.
 //!
-//! Invariants: nothing is written. Each problem names the configuration key whose value is at
-//! fault. A node that could serve is not kept from starting, so at startup an expired certificate
-//! is only a warning.
+//! Invariants: the checks write nothing to disk. Each reported problem names the configuration key
+//! at fault. The checks never stop a node that could still serve, so an expired certificate is only
+//! a warning at startup.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -50,7 +50,7 @@ pub fn inspect(config: &config::Node, purpose: Purpose) -> Findings {
     inspection.found.errors.extend(unknown_commands(config));
 
     let files = config::open_files::ensure(config.memory_mib).map_err(anyhow::Error::msg);
-    // A node that starts logs this warning itself.
+    // Report the warning only when checking, because `process::prepare` logs it at startup.
     if let (Ok(Some(warning)), Purpose::Check) = (&files, purpose) {
         let warning = problem("memory_mib", warning);
         inspection.found.warnings.push(warning);

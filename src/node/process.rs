@@ -1,6 +1,7 @@
 //! The settings that apply to the whole process in which a node runs.
 //!
-//! A simulation runs several nodes in one process, so [`run_on`](crate::run_on) leaves them alone.
+//! [`run_on`](crate::run_on) does not apply these settings, because a simulation runs several nodes
+//! in one process.
 
 use anyhow::anyhow;
 
@@ -12,7 +13,8 @@ use pontoon_config::open_files::{self, OWN_FILES};
 /// Raises the open file limit, sets the memory budget and logs the start of the node.
 ///
 /// # Errors
-/// When the process may not open enough files for the smallest plan's clients.
+/// Fails if the open file limit cannot be raised enough for the number of clients that even the
+/// smallest plan allows.
 pub fn prepare(config: &config::Node) -> anyhow::Result<()> {
     if let Some(warning) = open_files::ensure(config.memory_mib).map_err(|e| anyhow!(e))? {
         tracing::warn!("{warning}");

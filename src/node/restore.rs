@@ -1,8 +1,9 @@
 //! Builds a node's data directory from an archive: the newest full backup before the target, then
 //! the log up to the target.
 //!
-//! Backup files are authenticated and applied as they arrive. The directory is marked as a node's
-//! only as the last step, after each file has been checked against its manifest.
+//! Backup files are authenticated and applied as they are downloaded. The cluster id file, which
+//! marks the data directory as complete, is written last, after each backup file has been checked
+//! against its manifest.
 
 mod capacity;
 
@@ -44,7 +45,8 @@ pub enum Target {
 }
 
 impl Target {
-    /// Whether the target is before an entry with this log index and cluster time.
+    /// Whether an entry with this log index and cluster time comes after the restore target, and so
+    /// must not be restored.
     fn is_before(self, index: u64, time_ms: u64) -> bool {
         match self {
             Target::Newest => false,
@@ -71,7 +73,8 @@ const SHIFTS_MAX: u64 = 256;
 /// batch is queued while another is applied.
 const BATCH_LEN: usize = 256 * 1024;
 
-/// Log entries on their way to the state machine. An error ends the restore.
+/// A batch of log entries for the thread that applies them. An `Err` element makes that thread
+/// abort the restore.
 type Batch = Vec<anyhow::Result<Entry>>;
 
 /// The result of a restore.
@@ -298,8 +301,8 @@ async fn replay(
     )))
 }
 
-/// Like [`replay`], for one backup file. Returns the new position, and whether the target was
-/// passed.
+/// Sends the entries of one archived log file to `out`, up to the restore target. Returns the new
+/// position, and whether an entry beyond the target was reached.
 fn replay_part(
     part: &mut dyn Read,
     target: Target,

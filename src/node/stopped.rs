@@ -1,7 +1,8 @@
 //! Reads the disk of a stopped node, and archives it if its cluster will never run again.
 //!
-//! Invariant: the whole log is archived. A stopped node does not know how much of it was committed,
-//! and every acknowledged write is in the log that reaches furthest.
+//! Invariant: the whole log is archived, including entries that may not have been committed. A
+//! stopped node cannot tell how far its log was committed, but the most up-to-date log in the
+//! cluster contains every acknowledged write.
 
 use std::path::{Path, PathBuf};
 
@@ -51,7 +52,7 @@ impl StoppedNode {
         })
     }
 
-    /// The last entry in the log or the store.
+    /// Returns the position of the last entry in the log or in the store, whichever is later.
     pub fn last(&self) -> Option<LogPosition> {
         let logged = self.log.last();
         let logged = logged.map(|wal::Id { term, index }| LogPosition { term, index });
@@ -74,7 +75,8 @@ impl StoppedNode {
         Ok(self.stored_digest)
     }
 
-    /// Adds the entries that the archive lacks, and returns the new backups.
+    /// Archives the log entries that the archive lacks, preceded by a full backup if the log alone
+    /// cannot continue the archive. Returns the manifests of the added files.
     pub async fn archive(&self, repository: &Repository) -> anyhow::Result<Vec<Manifest>> {
         let mut added = Vec::from_iter(offline::archive(repository, &self.log).await?);
         let chain = repository.chain(0).await?;

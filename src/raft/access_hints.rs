@@ -3,7 +3,8 @@
 //! primary of an earlier release answers that it has no such service, which is treated like any
 //! other failure.
 //!
-//! Invariant: nothing waits for hints, and none are requested unless the policy ranks keys by use.
+//! Invariant: neither clients nor replication wait for hints. A standby requests hints only if
+//! `maxmemory` is set and the eviction policy ranks keys by recency or frequency of use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use super::types::NodeId;
 /// The pause between polls while hints keep arriving. Together with the batch size, it limits the
 /// rate of hints.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The pause after an empty batch, a failure, or while no hints are wanted.
+/// The pause between polls after an empty batch or a failure, and while this node needs no hints.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for one poll, including the wait to apply the log entries that precede its hints.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -97,7 +98,8 @@ fn decode(reply: &HintBatch) -> Batch {
 }
 
 impl Group {
-    /// Fetches hints whenever this node is a standby.
+    /// Polls the primary for access hints (key usage statistics for eviction) whenever this node is
+    /// a standby.
     pub(super) async fn follow_access_hints(self: Arc<Self>) {
         if self.is_witness() {
             return;
@@ -122,7 +124,8 @@ impl Group {
         }
     }
 
-    /// Fetches and applies one batch, and returns the number of its hints.
+    /// Fetches and applies one batch of access hints, and returns the number of hints in it.
+    /// Returns `None` if this node needs no hints or the request fails.
     async fn poll_hints(&self, cursor: &mut HintCursor) -> Option<usize> {
         if self.engine.leading() || self.engine.loading() {
             return None;
@@ -154,7 +157,8 @@ impl Group {
         Some(batch.hints.len())
     }
 
-    /// The leader and its address, if it is another node and has data.
+    /// Returns the leader's id and peer address, unless the leader is unknown, is this node or is a
+    /// witness.
     fn hint_source(&self) -> Option<(NodeId, String)> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();

@@ -1,5 +1,5 @@
-//! The `Admin` gRPC service: node status, membership changes, switchover and backup streams. A
-//! refusal names the condition that prevents the operation.
+//! The `Admin` gRPC service: node status, membership changes, switchover and backup streams. When a
+//! request is refused, the error message names the condition that prevents the operation.
 
 mod status;
 
@@ -105,8 +105,9 @@ impl Service {
         lag(&metrics, id)
     }
 
-    /// Probes a member. Its last heartbeat may be seconds old, and a change that depends on a
-    /// failed node would block all writes and could not be undone.
+    /// Returns whether member `id` answers a probe now. Its last heartbeat is not enough evidence,
+    /// because that may be seconds old. A membership change that depends on a failed node would
+    /// block all writes and could not be undone.
     async fn responds(&self, id: NodeId) -> bool {
         match self.member(id) {
             _ if id == self.0.id => true,
@@ -118,7 +119,8 @@ impl Service {
         }
     }
 
-    /// Waits for a new node to answer, so that a wrong address does not use up its id.
+    /// Waits until a new node answers, before it is added. Node ids are never reused, so adding a
+    /// node with a wrong address would waste its id.
     async fn wait_for_node(&self, new: &AddRequest, timeout_ms: u64) -> Result<(), Status> {
         const TIMEOUT_MAX: Duration = Duration::from_secs(20);
         let timeout = match timeout_ms {
@@ -451,7 +453,7 @@ impl Admin for Service {
             )));
         }
 
-        // A repeated request continues with the learner that the first one added.
+        // If this request is a retry, reuse the learner that the earlier attempt added.
         let is_same_learner =
             |(existing, voter): &(Member, bool)| !voter && existing.peer_addr == new.peer_addr;
         if self.member(new.id).filter(is_same_learner).is_none() {
@@ -644,7 +646,7 @@ impl Admin for Service {
     }
 }
 
-/// Collects members into the map that bootstrapping takes.
+/// Collects members into the map by node id that [`Group::bootstrap`] expects.
 pub fn members(list: impl IntoIterator<Item = (NodeId, Member)>) -> BTreeMap<NodeId, Member> {
     list.into_iter().collect()
 }

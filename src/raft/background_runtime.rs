@@ -1,6 +1,7 @@
 //! A runtime for large transfers that are not urgent, such as sending a snapshot to another node.
 //!
-//! Invariant: it has its own low-priority threads, so neither replication nor clients wait for it.
+//! Invariant: the runtime has its own low-priority threads, so neither replication nor clients wait
+//! for these transfers.
 
 use std::io;
 

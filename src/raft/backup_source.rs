@@ -1,7 +1,8 @@
 //! Streams the data for a backup: a checkpoint of the store, and committed log entries.
 //!
-//! Invariants: only committed entries are sent. A checkpoint involves only this node and blocks no
-//! request. Both are read and sent by low-priority threads at a limited rate.
+//! Invariants: only committed entries are sent. Creating a checkpoint needs no other node and
+//! blocks no client request. Checkpoints and entries are read by low-priority threads, and a
+//! checkpoint is sent at a limited rate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! Fetches the cluster time for a new leader that has not recently heard it from another leader.
-//! The node queries the other voters before it opens its epoch.
+//! Fetches the cluster time for a new leader that has not recently received it from a previous
+//! leader. The new leader queries the other voters before it starts executing commands.
 //!
 //! Invariant: a single node's wall clock is trusted only if that node is the only voter.
 
@@ -18,15 +18,16 @@ use super::types::StoredMembership;
 const REMAINING_VOTERS_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Group {
-    /// Whether this node has a recent enough reading of the cluster time.
+    /// Whether this node has observed a leader's timestamps for long enough, and recently enough,
+    /// to know the cluster time.
     pub(super) fn knows_cluster_time(&self) -> bool {
         let known = self.engine.course.lock().known(self.clock.boottime_us());
         known || pontoon_common::fault_injection::is("time-by-own-clock")
     }
 
-    /// Adopts the cluster time of the first voter that knows it. If none does, all nodes have
-    /// restarted, and the median of their wall clocks is used. If no other voter answers, nothing
-    /// changes; no epoch could commit then anyway.
+    /// Asks the other voters for the cluster time, and adopts the first one reported. If no voter
+    /// knows it, as after a restart of all nodes, the median of their wall clocks is used. If there
+    /// are other voters but none answers, nothing changes: no write could commit then anyway.
     pub(super) async fn fetch_cluster_time(&self, membership: &StoredMembership) {
         let own_ms = self.clock.wall_ms();
         let voters: Vec<_> = membership.voter_ids().collect();

@@ -5,9 +5,12 @@
 //! new or restored service polls them before it opens its epoch, and raises the version with the
 //! epoch's first mutation, so that no client sees the old version.
 //!
-//! Invariants: an unreachable member counts as supporting no version, and no node joins between the
-//! poll and the change. Version 1 has no log entry, so releases that predate versioning never see
-//! one.
+//! Invariants:
+//!
+//! - The version is not raised while any member is unreachable.
+//! - No node is added between polling the members and raising the version.
+//! - Version 1 is implicit and is never written to the log, so releases that predate versioning
+//!   never receive a version entry.
 
 use std::sync::Arc;
 
@@ -134,7 +137,8 @@ impl Group {
     /// the entry that raised the version, and is never promoted.
     ///
     /// # Errors
-    /// If the node reports an older version.
+    /// Fails if node `id` reports support only for an older cluster version, or if this node is
+    /// still loading its data and does not know the version in use.
     pub(super) async fn check_member_version(
         &self,
         id: NodeId,

@@ -79,7 +79,7 @@ pub(crate) fn encode_log_id(id: &LogId, out: &mut impl BufMut) {
     out.put_u64_le(id.index);
 }
 
-/// Takes a log id off the front of `buf`.
+/// Decodes a log id from the start of `buf`, and advances `buf` past it.
 pub(crate) fn decode_log_id(buf: &mut impl Buf) -> Result<LogId, Error> {
     ensure_remaining(buf, LOG_ID_LEN, "a log id")?;
     let term = buf.get_u64_le();
@@ -94,7 +94,7 @@ pub(crate) fn encode_log_id_option(id: &Option<LogId>, out: &mut impl BufMut) {
     }
 }
 
-/// Takes what [`encode_log_id_option`] wrote off the front of `buf`.
+/// Decodes an optional log id written by [`encode_log_id_option`], and advances `buf` past it.
 pub(crate) fn decode_log_id_option(buf: &mut impl Buf) -> Result<Option<LogId>, Error> {
     decode_flag(buf, "an optional log id")?
         .then(|| decode_log_id(buf))
@@ -108,7 +108,7 @@ pub(crate) fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
     out.put_u8(vote.committed as u8);
 }
 
-/// Takes a vote off the front of `buf`.
+/// Decodes a vote from the start of `buf`, and advances `buf` past it.
 pub(crate) fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
     ensure_remaining(buf, VOTE_LEN, "a vote")?;
     let term = buf.get_u64_le();
@@ -120,7 +120,8 @@ pub(crate) fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
     })
 }
 
-/// An entry's kind and body, as the log stores them. A normal body is shared, not copied.
+/// Returns an entry's kind and body as the log stores them. The payload of an
+/// `EntryPayload::Normal` entry is shared, not copied.
 pub(crate) fn entry_parts(entry: &Entry) -> (u8, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, Bytes::new()),

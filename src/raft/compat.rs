@@ -1,4 +1,5 @@
-//! Functions that exist only because a release exported them. Product code does not use them.
+//! Functions that are kept only for compatibility with the public Rust API of an earlier release.
+//! Pontoon itself does not call them.
 
 use std::path::Path;
 
@@ -32,7 +33,7 @@ pub fn bootstrap_single_node(
     Ok(last)
 }
 
-/// Like [`bootstrap_checked`], but accepts any data.
+/// Like [`bootstrap_checked`], but without a callback that can reject the restored data.
 pub fn bootstrap_with_rules(
     data_dir: &Path,
     checkpoint: (&Path, wal::Id),

@@ -1,11 +1,14 @@
-//! Starts an election as soon as the lease allows, if the leader is known to be gone.
+//! Starts an election as soon as the leader's lease expires, if the leader is known to have exited
+//! or stepped down.
 //!
-//! Raft waits for the lease and then for an election timeout, because a silent leader may only be
-//! slow. A refused or reset connection shows that its process has exited, and so does a reply from
-//! a process that no longer leads. A leader that does not reply keeps the full timeout.
+//! Raft normally waits for the lease to expire and then for an election timeout, because an
+//! unresponsive leader may only be slow. This module probes the leader. It skips the election
+//! timeout if the connection is refused or reset, or if the node replies that it is no longer the
+//! leader. If the probe times out, the full election timeout applies.
 //!
-//! Invariant: this only starts pre-vote rounds. Raft refuses those at any node whose lease has not
-//! expired, so a wrong conclusion here cannot depose a working leader.
+//! Invariant: this module starts only pre-vote rounds. A node rejects pre-votes until the lease
+//! that it granted to the leader has expired, so a wrong conclusion here cannot depose a working
+//! leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +26,16 @@ use super::types::{Config, NodeId, Vote};
 /// The number of time slots into which the minimum election timeout is divided. Candidates campaign
 /// in one slot each, in the order of their ids, so that they do not split the vote.
 const TURNS: u32 = 8;
-/// The extra wait after this node's lease expires, because the other voters' leases may expire
-/// slightly later.
+/// The extra wait after the leader's lease has expired on this node, because it may expire slightly
+/// later on the other voters.
 const LEASE_MARGIN: Duration = Duration::from_millis(5);
 
 /// The leader's Raft vote, and the time when this node last heard from the leader.
 type Contact = (Vote, InstantOf<Config>);
 
 impl Group {
-    /// Watches for a lost leader. Runs on each data node once it may start elections.
+    /// Starts an early election whenever the leader's lease expires and a probe shows that the
+    /// leader has exited or stepped down. Runs on each data node once that node may vote.
     pub(super) async fn replace_lost_leaders(self: Arc<Self>) {
         let lease = self.options.election_timeout_max + LEASE_MARGIN;
         loop {

@@ -24,7 +24,7 @@ const FAILED_REQUESTS_TO_WARN: u32 = 10;
 /// the new leader.
 const REJECTED_EPOCHS_TO_WARN: u32 = 50;
 
-/// Remembers what one member has logged.
+/// Logs this node's Raft state changes, and remembers them so that each is logged only once.
 #[derive(Default)]
 pub(crate) struct EventLog(Mutex<Logged>);
 
@@ -35,7 +35,8 @@ struct Logged {
     rejected_epochs: u32,
     /// The current leader and its term.
     leader: Option<(NodeId, u64)>,
-    /// The leader that this node follows, until its heartbeat times out.
+    /// The id and term of the leader that this node follows. Cleared when that leader's heartbeat
+    /// times out.
     following: Option<(NodeId, u64)>,
     /// The last term in which this node started an election.
     election_term: u64,
@@ -92,7 +93,8 @@ impl EventLog {
         logged.rejected_epochs = 0;
         logged.following = leader.filter(|(id, _)| *id != metrics.id);
         if let Some((node, _)) = logged.following {
-            // A follower sends no requests, so the counts would go stale.
+            // A follower sends no heartbeats or vote requests, so its failure counts would go
+            // stale.
             logged.failures.clear();
             tracing::info!(node, term, "now following");
         } else if leader.is_some() {
@@ -100,7 +102,8 @@ impl EventLog {
         }
     }
 
-    /// Records that an epoch has been committed, so that this node now executes commands.
+    /// Records that the entry which opens a new epoch has been committed, so that this node now
+    /// executes commands as the primary.
     pub(crate) fn epoch_opened(&self, term: u64) {
         let mut logged = self.0.lock();
         logged.rejected_epochs = 0;

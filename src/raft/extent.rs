@@ -24,7 +24,8 @@ pub(super) async fn fetch_extent(peers: &Peers, id: NodeId, addr: &str) -> Optio
     request_extent(peers, id, addr, false).await
 }
 
-/// Like [`fetch_extent`]. If `admits` is set, also admits the node as new; see `join_guard.rs`.
+/// Like [`fetch_extent`]. If `admits` is set, the request also tells a node with an empty log that
+/// it may join the cluster; see `join_guard.rs`.
 pub(super) async fn request_extent(
     peers: &Peers,
     id: NodeId,
@@ -41,7 +42,8 @@ pub(super) async fn request_extent(
 }
 
 impl Group {
-    /// This node's reply to an `Extent` request from `caller`.
+    /// Builds the reply to an `Extent` request from node `caller`: this node's log position, role,
+    /// cluster time and supported cluster version.
     pub fn extent(&self, caller: NodeId) -> ExtentReply {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched().clone();

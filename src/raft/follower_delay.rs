@@ -1,11 +1,13 @@
-//! Under load, sends entries to one of two followers at once and to the other in larger groups.
+//! Under load, sends entries to the faster of two followers at once, and delays those for the
+//! slower follower so that they are sent in larger groups.
 //!
 //! A commit needs only the leader and one follower, so the other can save most of its messages and
 //! syncs. A "race" over a few entries measures which follower acknowledges first. Appends to the
 //! slower one are then delayed until the next race.
 //!
-//! Invariants: this changes only when entries are sent, never what counts as committed. No entry is
-//! held for longer than [`DELAY`], and the delay ends as soon as a commit is late.
+//! Invariants: the delay changes only when entries are sent, never what counts as committed. No
+//! entry is held back for longer than [`DELAY`], and delaying stops as soon as a commit takes
+//! unusually long.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,10 +31,11 @@ const BATCH_CHANGES_MIN: u64 = 4;
 /// The number of acknowledgements over which the two followers are compared to find the slower one.
 const RACE_LEN: u32 = 16;
 const RACE_INTERVAL: Duration = Duration::from_secs(2);
-/// A commit is late after one and a half times the usual duration, plus this margin.
+/// A commit counts as late, which stops the delaying of a follower, when it takes 1.5 times the
+/// usual commit time plus this margin.
 const LATE_MARGIN: Duration = Duration::from_millis(2);
-/// How long delaying is suspended if the first commit of a delay is already late, as when the
-/// leader has the slowest disk.
+/// How long no follower is delayed after an attempt in which the very first commit was late. That
+/// happens, for example, when the leader has the slowest disk.
 const FAILURE_SUSPENSION: Duration = Duration::from_millis(200);
 /// How long delaying is suspended after a follower requests a read index. It is short, because
 /// readiness checks request one too.
@@ -40,19 +43,21 @@ pub(crate) const READ_SUSPENSION: Duration = Duration::from_millis(50);
 /// How long delaying is suspended after a WAIT command or for a switchover.
 const WAIT_SUSPENSION: Duration = Duration::from_secs(10);
 
-/// Suspends the follower delay for a while, because the caller is about to wait for the followers'
-/// acknowledgements.
+/// Stops delaying appends to the slower follower for ten seconds, because the caller is about to
+/// wait for the followers' acknowledgements.
 pub fn suspend(group: &Group) {
     group.factory.follower_delay().suspend(WAIT_SUSPENSION);
 }
 
-/// Makes a peer service suspend the delay when a follower asks for a read index.
+/// Connects `service` to the group, so that a follower's request for a read index briefly stops the
+/// delaying of appends.
 pub fn attach<R>(mut service: Service<R>, group: &Group) -> Service<R> {
     service.follower_delay = group.factory.follower_delay().clone();
     service
 }
 
-/// The followers in the order of their ids, if the members are exactly three voters with data.
+/// Returns the two followers, ordered by id, of which one may be delayed. Returns `None` unless the
+/// cluster consists of exactly three voting data nodes and no membership change is in progress.
 pub(crate) fn candidates(membership: &Membership, leader: NodeId) -> Option<[NodeId; 2]> {
     let [voters] = membership.get_joint_config().as_slice() else {
         return None;
@@ -77,7 +82,8 @@ struct State {
     /// The two followers, in the order of their ids. `None` while the membership or the load does
     /// not allow delaying either.
     followers: Option<[NodeId; 2]>,
-    /// How often each follower was the first to acknowledge an entry in the current race.
+    /// The number of times that each follower was the first to acknowledge an entry, since the
+    /// comparison of the two last restarted.
     wins: [u32; 2],
     acknowledged_index: u64,
     delayed: Option<Delayed>,
@@ -183,8 +189,8 @@ impl FollowerDelay {
         }
     }
 
-    /// If `follower` is being delayed, waits until its next append may be sent. Called after it was
-    /// sent the last entry of the log.
+    /// If `follower` is being delayed, waits until its next append may be sent. Called once the
+    /// follower has been sent all entries of the log.
     pub(crate) async fn hold(&self, follower: NodeId) {
         let deadline = Instant::now() + DELAY;
         loop {
@@ -248,7 +254,8 @@ mod tests {
         delay
     }
 
-    /// Runs a race in which `winners` take turns to be first. Returns the delayed follower.
+    /// Simulates `RACE_LEN` entries, which the followers in `winners` take turns to acknowledge
+    /// first. Returns the follower that is delayed as a result.
     fn race(delay: &FollowerDelay, winners: &[NodeId]) -> Option<NodeId> {
         for &winner in winners.iter().cycle().take(RACE_LEN as usize) {
             let index = delay.state.lock().acknowledged_index + 1;

@@ -2,8 +2,9 @@
 //! cluster.
 //!
 //! Recovery works on the disk of the stopped node. It appends one log entry in a new term: a
-//! membership that contains only this node. Everything that the node has is kept, whether committed
-//! or not. Writes that it does not have are lost, and their number cannot be known.
+//! membership that contains only this node. All entries in the node's log are kept, whether
+//! committed or not. Writes that never reached this node are lost, and their number cannot be
+//! known.
 //!
 //! The new cluster has a new id, which is part of every certificate, so no node of the old cluster
 //! can reach it. The data directory records its cluster, and a node of another cluster refuses to
@@ -32,7 +33,8 @@ use super::codec;
 use super::types::{Entry, LogId, Member, Membership, NodeId, Payload, StoredMembership, Vote};
 use crate::limits;
 
-/// Inspects restored data before the restore completes. It may reject the data or add a note.
+/// A callback that inspects restored data before the restore completes. It may fail the restore, or
+/// add a message for the user to `Installed::notes`.
 pub type DataCheck<'a> = &'a dyn Fn(&EngineState, &mut Installed) -> anyhow::Result<()>;
 
 pub(crate) const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
@@ -41,7 +43,8 @@ pub(crate) const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
 pub struct Survivor {
     /// The node's id.
     pub id: NodeId,
-    /// The last entry of the log, or of the store if the store is ahead.
+    /// The id of the last entry in the log, or of the last entry applied to the store if the store
+    /// is ahead.
     pub last: wal::Id,
     is_store_ahead: bool,
     /// The cluster time of the last entry that has one, in Unix milliseconds, or 0.
@@ -190,7 +193,8 @@ impl Survivor {
         read_log(&self.log, next..self.last.index + 1)
     }
 
-    /// Assigns the directory to the new cluster, and returns this node's entry in the membership.
+    /// Writes the new cluster's id to the data directory, and returns this node's entry in the
+    /// membership. Fails unless the membership lists this node as a data node.
     fn claim(&self, data_dir: &Path, cluster: &str) -> anyhow::Result<Member> {
         let Some(member) = self.member.clone().filter(|m| m.data) else {
             bail!(
@@ -350,7 +354,7 @@ pub fn bootstrap_checked(
     rules: &Replacement,
     check: DataCheck<'_>,
 ) -> anyhow::Result<(wal::Id, Installed)> {
-    /// The part of a store's position that says how many databases its node had.
+    /// The database count in the checkpoint's JSON metadata (`Position::extra`).
     #[derive(serde::Deserialize)]
     struct Extra {
         databases: u32,

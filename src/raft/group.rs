@@ -1,5 +1,6 @@
 //! One member of a Raft group. It connects the log, the network and the state machine, and runs the
-//! tasks that set the engine's role and purge the log. `proposer` hands executed batches to Raft.
+//! tasks that switch the engine between primary and standby and that purge the log. The `proposer`
+//! module submits executed batches to Raft.
 
 mod proposer;
 mod purge;
@@ -56,7 +57,7 @@ pub struct Options {
     pub clock: Clock,
 }
 
-/// A running member.
+/// This node's running Raft instance, together with its log, store, engine and peer connections.
 pub struct Group {
     pub id: NodeId,
     pub cluster_id: String,
@@ -77,7 +78,8 @@ pub struct Group {
     pub(super) runtime: tokio::runtime::Handle,
     /// Makes `follow_raft_role` check again whether it should open an epoch.
     pub(super) reopen: Notify,
-    /// Notified when another node admits this one as new; see `join_guard.rs`.
+    /// Notified when another node confirms that this node is new, and so may join with an empty
+    /// log; see `join_guard.rs`.
     pub admitted: Notify,
     /// The engine's last known status, which is reported while its lock is unavailable.
     pub(super) last_status: parking_lot::Mutex<EngineStatus>,
@@ -90,7 +92,7 @@ pub struct Group {
     pub(super) options: Options,
 }
 
-/// The engine's part of a node's status.
+/// The fields of a node's status report that are read under the engine's lock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EngineStatus {
     pub role: Role,
@@ -116,8 +118,8 @@ impl Default for EngineStatus {
     }
 }
 
-/// Watches this node's role, both in Raft and in the engine, which follows Raft within
-/// milliseconds.
+/// Watches for this node gaining or losing leadership, both in Raft and in the engine. The engine
+/// follows Raft's changes within milliseconds.
 pub(super) struct RoleWatch {
     raft: WatchReceiverOf<Config, RaftServerMetrics<Config>>,
     engine: watch::Receiver<bool>,
@@ -142,7 +144,8 @@ const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// An idle leader logs the cluster time this often, so that standbys can measure their staleness.
 const TIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay before the second step of a membership change is retried.
+/// The delay before retrying the second step of a membership change, which leaves the joint
+/// configuration.
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often the log is checked for entries to purge.
 pub(super) const PURGE_INTERVAL: Duration = Duration::from_secs(2);
@@ -223,8 +226,8 @@ impl Group {
             VoteGate::open(clock.clone())
         };
 
-        // A data node campaigns after the leader's lease plus one election timeout. A witness waits
-        // one timeout longer, so that the data nodes campaign first.
+        // A data node starts an election one election timeout after the leader's lease expires. A
+        // witness waits one timeout longer, so that the data nodes campaign first.
         let witness_timeout = options.election_timeout_max * 3;
         let watchdog = options
             .witness
@@ -300,7 +303,8 @@ impl Group {
         self.gate.opened().await;
         tokio::spawn(self.clone().replace_lost_leaders());
         if was_leader && !alone {
-            // The other nodes campaign after the lease and one election timeout.
+            // Wait until the other nodes have campaigned, which they do one election timeout after
+            // the lease expires.
             tokio::time::sleep(self.options.election_timeout_max * 2).await;
         }
         self.allow_elections_if_loaded();
@@ -335,8 +339,8 @@ impl Group {
         }
     }
 
-    /// Keeps the engine's role in step with Raft's: opens an epoch on the leader, and closes it
-    /// otherwise.
+    /// Keeps the engine in step with Raft's leadership. When this node becomes the leader, opens an
+    /// epoch so that the engine executes commands. When it loses leadership, closes the epoch.
     async fn follow_raft_role(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut opened_term = 0;
@@ -489,7 +493,7 @@ impl Group {
         self.reopen.notify_one();
     }
 
-    /// Subscribes to changes of this node's role.
+    /// Returns a watcher that wakes when this node may have gained or lost leadership.
     pub(super) fn roles(&self) -> RoleWatch {
         RoleWatch {
             raft: self.raft.server_metrics(),
@@ -503,8 +507,9 @@ impl Group {
         acked.is_some_and(|at| at.elapsed() < within)
     }
 
-    /// Whether no majority has answered for so long that Raft rejects new entries. The lease cannot
-    /// show this, because a failed switchover revokes it for the rest of the term.
+    /// Whether this leader has heard from no majority for `election_timeout_max`, after which Raft
+    /// rejects new entries. An invalid lease does not imply this, because a failed switchover
+    /// revokes the lease for the rest of the term.
     pub(super) fn lacks_quorum(&self) -> bool {
         !self.has_quorum_ack(self.options.election_timeout_max)
     }
@@ -587,8 +592,9 @@ impl Group {
         }
     }
 
-    /// The worst disk state among the reachable followers that a majority needs, as reported with
-    /// their heartbeats. Entries that those followers cannot store cannot commit.
+    /// Returns the worst disk-space state among the reachable followers that are needed for a
+    /// majority, as reported in their heartbeat replies. Entries that those followers cannot store
+    /// cannot commit.
     fn space_of_majority(&self) -> Space {
         if !self.engine.leading() {
             return Space::Ok;
@@ -611,7 +617,7 @@ impl Group {
         costs.into_iter().nth((voters.len() / 2).checked_sub(1)?)
     }
 
-    /// Whether a member has answered within the last ten election timeouts.
+    /// Whether a member has answered this leader within the last ten election timeouts.
     fn answered_recently(&self, member: NodeId) -> bool {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched();

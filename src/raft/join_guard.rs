@@ -11,14 +11,14 @@
 //! - A leader does not count the node as a voter and has never replicated to it, so the node is
 //!   new.
 //!
-//! The node cannot query members that its configuration does not list. Their messages reveal that
-//! it was a member: only voters are asked for votes, and heartbeats carry the `REMEMBERED`
-//! metadata. A node that bootstraps a single-node cluster therefore first listens for such
-//! messages.
+//! The node cannot query members that its configuration does not list, but their messages can
+//! reveal that it used to be a member. Only voters are asked for votes, and a heartbeat to a voter
+//! or to a node that had entries carries the `REMEMBERED` gRPC metadata. A node that bootstraps a
+//! single-node cluster therefore first listens for such messages.
 //!
-//! Invariant: an admitted node has a vote on disk, initially that of term 0, which is Raft's
-//! initial state anyway. Every voter thus wrote to its disk before it became one, and a voter with
-//! an empty disk has lost it.
+//! Invariant: a node saves a vote to disk when it is allowed to join. That vote is for term 0,
+//! Raft's initial state, so it does not affect elections. Every voter has therefore written to its
+//! disk, and a voter whose disk is empty must have lost its data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,13 +71,13 @@ fn is_failed_bootstrap(replies: &[Option<ExtentReply>]) -> bool {
 }
 
 impl Group {
-    /// Waits until this node is admitted, which is immediate if its log is not empty. If
-    /// `bootstraps` is set, bootstraps a cluster of `members`. A single node first listens for
-    /// former peers, unless `is_new` says that it has none.
+    /// Waits until this node may take part in the cluster, which is immediate unless it has neither
+    /// log entries nor a saved vote. If `bootstraps` is set, bootstraps a cluster of `members`. A
+    /// single node first listens for former peers, unless `is_new` says that it has none.
     ///
     /// # Errors
-    /// [`LogLost`] if the node was a member before. Its disk was lost, and its id must not be
-    /// reused.
+    /// Returns [`LogLost`] if the log is empty although the node has been a member: its disk was
+    /// lost, and its id must not be reused. Also fails if the log cannot be written.
     pub async fn enter(
         &self,
         members: BTreeMap<NodeId, Member>,
@@ -162,7 +162,8 @@ impl Group {
         Ok(flushed.await??)
     }
 
-    /// The error to stop with when node `by` knows that this node's log was not always empty.
+    /// Builds the fatal error for a lost log: this node's log is empty, but node `by` knows it as
+    /// an existing member.
     fn log_lost(&self, by: NodeId) -> anyhow::Error {
         LogLost { own: self.id, by }.into()
     }
@@ -177,7 +178,7 @@ impl Group {
         Ok(())
     }
 
-    /// Whether the log has nothing that could be lost: no entry, and no vote of an election.
+    /// Whether the log holds no entries, and no vote other than the initial vote of term 0.
     pub(super) fn is_blank(&self) -> bool {
         let vote = self.log.vote().map(|v| codec::decode_vote(&mut &v[..]));
         self.log.last().is_none() && vote.is_none_or(|v| v.is_ok_and(|v| v.leader_id.term == 0))

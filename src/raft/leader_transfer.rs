@@ -1,8 +1,9 @@
 //! Leadership transfer, for a switchover or before this node stops.
 //!
-//! Sessions are paused during the transfer. Everything that was executed commits first, and the
-//! successor has the whole log before it is asked to take over, so no client sees an unknown
-//! outcome. Once the successor is the leader, sessions resume, either here or forwarded to it.
+//! Client sessions are paused during the transfer. All executed writes are committed first, and the
+//! successor receives the whole log before it is asked to take over, so no client is left unsure
+//! whether its write took effect. Once the successor is the leader, the sessions resume, and are
+//! either served by this node or forwarded to the new leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,8 @@ impl Drop for PauseGuard<'_> {
 }
 
 impl Group {
-    /// Whether this node leads, as Raft sees it.
+    /// Whether Raft considers this node the leader. The engine may not be serving as the primary
+    /// yet.
     pub fn leads(&self) -> bool {
         self.raft.server_metrics().borrow_watched().current_leader == Some(self.id)
     }
@@ -61,8 +63,9 @@ impl Group {
     /// because the transfer lets every voter campaign.
     ///
     /// # Errors
-    /// Returns the reason if no other node takes over. If the transfer was not sent yet, this node
-    /// stays the leader.
+    /// Fails if a reload or another switchover is running, pending writes do not commit, this node
+    /// is no longer the leader, `to` does not catch up, or no node takes over within `timeout`.
+    /// Only in the last case has the transfer been sent to the other nodes.
     pub async fn hand_over(
         self: &Arc<Self>,
         to: NodeId,

@@ -30,12 +30,12 @@
 //! 6. A leadership transfer lifts rule 2 on every node, and openraft does not restore it in that
 //!    term (`Leased::disable_lease`). The lease is therefore revoked before the transfer message is
 //!    sent (`network.rs`), and stays revoked for the rest of the term.
-//! 7. A restarted voter has forgotten rule 1. `peer_service::VoteGate` makes it refuse votes for a
-//!    whole `election_timeout_max`, and it starts no election in that time either. If it restarted
-//!    with a shorter timeout, its earlier promise may have been longer. The other voters still keep
-//!    theirs, and any that restarted with the shorter timeout earlier has reported it to the
-//!    leader, which has claimed less since. Timeouts must therefore be shortened one node at a
-//!    time, while all nodes are reachable.
+//! 7. A restarted voter has forgotten the lease of rule 1. `peer_service::VoteGate` makes it refuse
+//!    votes for a whole `election_timeout_max`, and it starts no election in that time either. If
+//!    the voter restarted with a shorter timeout, that wait may end before the lease that it had
+//!    granted. Every other voter either still honors the longer lease, or has already reported the
+//!    shorter timeout, which made the leader shorten its lease (rule 3). Timeouts must therefore be
+//!    shortened one node at a time, while all nodes are reachable.
 //! 8. The quorum is that of the newest membership in the leader's log. A member can act on a newer
 //!    membership only after the leader has sent it, and `network.rs` passes every membership to the
 //!    lease before sending it.
@@ -60,8 +60,8 @@ pub struct Lease {
     length_ms: u64,
     promise_ms: u64,
     state: Mutex<State>,
-    /// The boot time at which the lease expires. It is derived from `state`, and kept separately so
-    /// that a check is one atomic load.
+    /// The time at which the lease expires, on the [`Clock::boottime_ms`] clock. It is derived from
+    /// `state`, and kept separately so that a check is one atomic load.
     expires_at_ms: AtomicU64,
 }
 
@@ -72,9 +72,10 @@ struct State {
     /// Whether this node may hold the lease. False until it first leads, and after a revocation
     /// until it leads in a later term.
     held: bool,
-    /// The number of vote requests that are being answered.
+    /// The number of vote requests that this node is answering. The lease is invalid while there
+    /// are any.
     suspended: u32,
-    /// The voters of each part of a joint configuration.
+    /// The sets of voters: normally one, and two during a joint-consensus membership change.
     configs: Vec<BTreeSet<NodeId>>,
     /// The newest membership sent to a follower: the request's term, the entry's log id and its
     /// voters.
@@ -167,7 +168,8 @@ impl Lease {
         state.configs.iter().any(|voters| voters.contains(&target))
     }
 
-    /// The timestamp for a message that is about to be sent.
+    /// Returns the send time to record for an outgoing message. If the message is acknowledged, the
+    /// lease is counted from this time.
     pub fn stamp(&self) -> u64 {
         self.clock.boottime_ms()
     }
@@ -184,8 +186,8 @@ impl Lease {
         }
     }
 
-    /// Ends the lease for the rest of the term: before a transfer is triggered, on losing the role,
-    /// and once a vote was granted to another node.
+    /// Invalidates the lease for the rest of the term. Called before a leadership transfer, when
+    /// this node loses leadership, and after it has granted a vote to another node.
     pub fn revoke(&self) {
         let mut state = self.state.lock();
         state.held = false;
@@ -240,7 +242,8 @@ impl Lease {
         }
     }
 
-    /// Whether this node holds the lease as a quorum by itself.
+    /// Whether this node holds the lease as the only voter, so that the lease needs no
+    /// acknowledgements and never expires.
     pub fn is_own(&self) -> bool {
         self.expires_at_ms.load(Ordering::Acquire) == u64::MAX
     }
@@ -273,8 +276,9 @@ impl Lease {
         self.length_ms.min(promised)
     }
 
-    /// The latest time such that a quorum of each configuration acknowledged a message sent then or
-    /// later. `u64::MAX` if this node is a quorum by itself; `None` if there is no such time.
+    /// Returns the time from which the lease is counted: the latest time such that a majority of
+    /// each set of voters acknowledged a message sent then or later. Returns `u64::MAX` if this
+    /// node is the only voter, and `None` if no majority has acknowledged a message in this term.
     fn quorum_time(&self, state: &State) -> Option<u64> {
         let config_time = |voters: &BTreeSet<NodeId>| {
             let mut times: Vec<u64> = voters
@@ -400,7 +404,7 @@ mod tests {
         lease.acknowledged(2, 1, lease.stamp(), PROMISE);
         lease.begin(2, &members(1, &[&[1, 2, 3]]));
         assert!(!lease.valid());
-        // A reply may arrive before the role task has started the lease for its term.
+        // A reply may arrive before `Lease::begin` has been called for its term.
         lease.acknowledged(2, 3, lease.stamp(), PROMISE);
         assert!(!lease.valid());
         lease.begin(3, &members(1, &[&[1, 2, 3]]));
@@ -474,7 +478,8 @@ mod tests {
         lease.acknowledged(2, 2, lease.stamp(), PROMISE);
         assert!(lease.valid());
 
-        // The role task may report an older membership than the one that was already sent.
+        // `Lease::begin` may be called with an older membership than the one that was already sent
+        // to a follower.
         lease.note_membership(2, id(9), &membership(&[&[1, 4, 5]]));
         lease.begin(2, &members(8, &[&[2, 3]]));
         assert!(!lease.valid());

@@ -1,4 +1,5 @@
-//! The limits of this crate, each with what happens when it is reached.
+//! Limits on replication, peer connections and snapshot transfers, and what happens when they are
+//! reached.
 
 pub(crate) use pontoon_common::limits::*;
 
@@ -41,7 +42,7 @@ pub const SNAPSHOT_RATE_MIN: f64 = 8.0 * 1024.0 * 1024.0;
 /// the backup.
 pub const BASE_TIME: std::time::Duration = std::time::Duration::from_secs(240);
 /// The initial rate at which the log is sent to a follower that is far behind, in bytes per second.
-/// It applies while clients write, and only if the follower still catches up.
+/// The limit applies only while clients write and the follower's lag keeps shrinking.
 pub const CATCH_UP_RATE: f64 = 12.0 * 1024.0 * 1024.0;
 /// The maximum bytes of entries per request to a follower whose catch-up is rate-limited. A larger
 /// entry is sent on its own.

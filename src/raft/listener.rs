@@ -41,10 +41,10 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the peer has to answer a ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The HTTP/2 window of a stream. It is large enough that an append never waits for a window
-/// update.
+/// The HTTP/2 flow-control window of a stream, in bytes. It is large enough that an append never
+/// waits for a window update.
 pub(super) const STREAM_WINDOW: u32 = 32 * 1024 * 1024;
-/// The HTTP/2 window of a whole connection.
+/// The HTTP/2 flow-control window of a whole connection, in bytes.
 pub(super) const CONNECTION_WINDOW: u32 = 64 * 1024 * 1024;
 /// The largest HTTP/2 frame. Large frames let an append be sent in few writes.
 pub(super) const HTTP2_FRAME: u32 = 1024 * 1024;

@@ -64,8 +64,8 @@ pub(super) fn matched(metrics: &RaftMetrics<Config>, has_claim: impl Fn(NodeId) 
 }
 
 impl Group {
-    /// Returns the index up to which the log is not retained for any member, or `u64::MAX` if this
-    /// node is not the leader.
+    /// Returns the highest log index that can be purged without removing entries that are retained
+    /// for another member. Returns `u64::MAX` if none are retained or this node is not the leader.
     pub(super) async fn unclaimed_upto(
         &self,
         metrics: &RaftMetrics<Config>,

@@ -1,10 +1,14 @@
 //! Log retention: tracks the archived position that the archiver reports, and decides how far a
 //! node may purge its log.
 //!
-//! Invariant: entries that are not archived yet are kept until the log reaches its cap. At the cap,
-//! they are released first; entries that a lagging voter needs are released only if that is not
-//! enough. A node that has not heard from an archiver, or not recently, keeps nothing for one,
-//! except the entries after a full backup that was just taken from it.
+//! Invariants:
+//!
+//! - Entries that are not archived yet are kept until the log exceeds its size cap or disk space is
+//!   low.
+//! - At the cap, unarchived entries are purged first. Entries that a lagging member needs are
+//!   purged only if that is not enough.
+//! - A node that has no recent report from an archiver retains no entries for the archive, except
+//!   those that follow a full backup just taken from this node.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +25,8 @@ use super::group::Group;
 use super::peers::Lane;
 use crate::limits::ARCHIVE_SILENCE_MAX;
 
-/// A node's record of the archived position. With several archives, the latest report counts.
+/// Tracks how far the log has been archived, as reported by the archiver. If several archivers
+/// report, the latest report wins.
 pub struct Archive {
     /// The file that persists the archived position. Without it, a restarted node could purge
     /// unarchived entries before the archiver's next report.
@@ -87,7 +92,8 @@ impl RetentionBounds {
         self.durable > snapshot && (self.purge_upto().0 > snapshot || self.is_disk_low)
     }
 
-    /// Whether only the archive prevents a purge, and the log has reached half of its cap.
+    /// Whether the log exceeds half of its size cap, and cannot be purged further only because its
+    /// entries are not archived yet.
     fn waits_for_archive(&self) -> bool {
         let voters = self.durable.min(self.matched);
         self.archived < voters && self.archived <= self.purged && self.bytes > self.cap / 2
@@ -147,8 +153,8 @@ impl Archive {
         let is_recent = |at_ms| age_ms(at_ms) < ARCHIVE_SILENCE_MAX.as_millis();
 
         let ends = [to.log, to.newest];
-        // The archive can continue after its last archived entry or its newest backup. If the log
-        // is purged beyond both, this node cannot continue it.
+        // Archiving can resume after the last archived entry or after the newest full backup. If
+        // this node has purged its log beyond both, retaining entries would not help.
         let end = ends.into_iter().find(|end| *end >= purged);
         let end = end.filter(|_| is_recent(at_ms));
         let pending_backup = self
@@ -164,8 +170,9 @@ impl Archive {
             .unwrap_or(u64::MAX)
     }
 
-    /// Whether an archive exists and lacks entries of the completed segments, which end at
-    /// `complete`.
+    /// Whether entries are retained for an archive that does not yet hold all of the log's
+    /// completed segments. `complete` is the last index in those segments, and `purged` the last
+    /// purged index.
     pub fn lacks(&self, complete: Option<u64>, purged: u64) -> bool {
         complete.is_some_and(|end| end > self.upto(purged))
     }

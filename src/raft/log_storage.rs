@@ -1,8 +1,8 @@
 //! Implements openraft's log storage on the write-ahead log.
 //!
-//! RaftCore awaits each of these calls, so only two of them wait for the disk: `save_vote` must not
-//! return before the vote is durable, and `append` waits for queue space when the writer is far
-//! behind. Old entries are read from disk on a blocking thread.
+//! openraft's main task (RaftCore) is blocked during each of these calls, so only two of them wait
+//! for the disk: `save_vote` must not return before the vote is durable, and `append` waits for
+//! queue space when the writer is far behind. Old entries are read from disk on a blocking thread.
 
 use std::fmt::Debug;
 use std::io;
@@ -26,7 +26,7 @@ pub struct LogStorage {
 }
 
 impl LogStorage {
-    /// Serves `log` to openraft.
+    /// Wraps `log` as openraft's log storage.
     pub fn new(log: Log) -> LogStorage {
         LogStorage { log }
     }
@@ -51,7 +51,8 @@ fn to_raft_id(id: wal::Id) -> LogId {
     LogId::new_term_index(id.term, id.index)
 }
 
-/// See [`Log::supersede`].
+/// Truncates the log at `applied` if the entry there has a different term, and returns whether it
+/// did. See [`Log::supersede`].
 pub fn supersede(log: &wal::Log, applied: &LogId) -> Result<bool, wal::Error> {
     log.supersede(codec::log_id(applied))
 }
@@ -161,7 +162,8 @@ impl EntryCursor {
             .read(self.next..self.end, limits::APPEND_LEN)
             .await?;
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
-            // Entries may be missing before the first and after the last, never in between.
+            // openraft allows entries to be missing at either end of the requested range, but not
+            // in the middle.
             if self.started && first.log_id.index != self.next {
                 let why = format!("entry {} was purged while it was being read", self.next);
                 return Err(io::Error::new(io::ErrorKind::NotFound, why));

@@ -4,8 +4,9 @@
 //! over one gRPC stream with a limited number of bytes in flight, and their replies arrive in
 //! order.
 //!
-//! Invariant: the leader's lease is updated before a message is sent. Each append is timestamped
-//! for it, each membership is passed to it, and a leadership transfer revokes it.
+//! Invariant: the leader's lease (`lease.rs`) is updated before a message is sent, never after.
+//! Before an append is sent, its send time is recorded and any membership entry in it is passed to
+//! the lease. Before a leadership transfer is sent, the lease is revoked.
 
 mod append_stream;
 
@@ -66,7 +67,7 @@ struct Shared {
     peers: Arc<Peers>,
     lease: Arc<Lease>,
     snapshots: Mutex<HashMap<NodeId, Arc<Progress>>>,
-    /// The disk state that each follower last reported.
+    /// The disk-space state that each follower last reported.
     spaces: Mutex<HashMap<NodeId, Space>>,
     /// For each follower, how long it refuses to elect another leader after a message, in
     /// milliseconds, as last reported in [`PROMISE`].
@@ -97,7 +98,7 @@ impl Factory {
         }))
     }
 
-    /// The log of this member's state changes.
+    /// Returns the logger for this node's elections, leader changes and unreachable peers.
     pub(crate) fn events(&self) -> &EventLog {
         &self.0.events
     }
@@ -110,13 +111,14 @@ impl Factory {
         &self.0.follower_delay
     }
 
-    /// The disk state that a follower last reported.
+    /// Returns the disk-space state that a follower last reported, or `Space::Ok` if it has
+    /// reported none.
     pub fn space_of(&self, follower: NodeId) -> Space {
         let spaces = self.0.spaces.lock();
         spaces.get(&follower).copied().unwrap_or(Space::Ok)
     }
 
-    /// The snapshots that are being sent, by target.
+    /// Returns the progress of each snapshot that is being sent, keyed by the receiving node.
     pub fn snapshots(&self) -> HashMap<NodeId, Arc<Progress>> {
         self.0.snapshots.lock().clone()
     }

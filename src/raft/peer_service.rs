@@ -232,7 +232,8 @@ impl<R: RaftHandle> Service<R> {
         self
     }
 
-    /// Resets a witness's watchdog whenever a leader makes contact.
+    /// Makes the service reset `watchdog`, a witness's election timer, whenever a leader makes
+    /// contact or this node grants a vote.
     pub fn watched_by(mut self, watchdog: Option<Arc<Watchdog>>) -> Self {
         self.watchdog = watchdog;
         self
@@ -247,7 +248,8 @@ impl<R: RaftHandle> Service<R> {
         self
     }
 
-    /// Records in `archive` the archived positions that other nodes pass on.
+    /// Makes the service record in `archive` how far the log has been archived, when another node
+    /// forwards the archiver's report.
     pub fn keeping_for(mut self, archive: Arc<Archive>) -> Self {
         self.archive = Some(archive);
         self

@@ -27,9 +27,9 @@ use crate::limits;
 /// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// Entries, votes, transfers and access hints.
+    /// Log entries, votes, leadership transfers and access hints.
     Log,
-    /// Heartbeats and read indexes.
+    /// Heartbeats, read index requests and other small control requests.
     Heartbeat,
     /// Snapshots.
     Snapshot,

@@ -3,8 +3,9 @@
 //! The leader confirms that it is still the leader and returns its commit index. A node that has
 //! applied that index has every write that was acknowledged before the request.
 //!
-//! Invariant: a request is answered by a round that started after it. Requests that arrive during a
-//! round share the next one, so any number of readers costs the leader one round at a time.
+//! Invariant: a read uses only a ReadIndex request (a "round") that was sent after the read
+//! arrived. Reads that arrive while a round is in progress share the next round, so a node has at
+//! most one request outstanding, however many clients are reading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use super::peer_service::RaftHandle as _;
 
 type Round = Shared<BoxFuture<'static, Result<u64, String>>>;
 
-/// Batches a node's read index requests into rounds.
+/// Lets concurrent linearizable reads on this node share one ReadIndex request to the leader.
 #[derive(Default)]
 pub struct Reads {
     /// The next read index request to the leader. All readers that arrive before it is sent share
@@ -31,7 +32,7 @@ pub struct Reads {
     running: tokio::sync::Mutex<()>,
 }
 
-/// How long to wait after a leader did not answer.
+/// The delay before a failed ReadIndex request is retried.
 const LEADER_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Group {
@@ -39,7 +40,8 @@ impl Group {
     /// applied here.
     ///
     /// # Errors
-    /// Returns the reason if that does not succeed in time.
+    /// Fails if the index cannot be obtained from a leader and applied within
+    /// [`READ_INDEX_WAIT_MAX`].
     pub async fn read_index(self: &Arc<Self>) -> Result<u64, String> {
         let round = self
             .reads
@@ -79,7 +81,7 @@ impl Group {
 
     async fn run_round(self: Arc<Self>) -> Result<u64, String> {
         let _running = self.reads.running.lock().await;
-        // Later requests must wait for the next round.
+        // Reads that arrive from now on must not share this request, whose answer may predate them.
         *self.reads.next.lock() = None;
 
         let deadline = tokio::time::Instant::now() + READ_INDEX_WAIT_MAX;

@@ -49,8 +49,8 @@ impl Group {
             let metrics = metrics.borrow_watched();
             (metrics.state == ServerState::Leader).then_some(metrics.vote.leader_id.term)?
         };
-        // The lease alone is not enough to check, because a failed switchover revokes it for the
-        // rest of the term.
+        // Also accept a recent acknowledgement from a majority, because a failed switchover revokes
+        // the lease for the rest of the term.
         let has_majority = self.lease.valid() || !self.lacks_quorum();
         (self.engine.leading() && has_majority).then_some(term)
     }

@@ -13,7 +13,8 @@ use super::group::Group;
 
 /// How long executed writes may take to commit before their outcome is reported as unknown.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long sessions stay paused while the next epoch opens.
+/// The maximum time that client sessions stay paused after a reload while the leader opens a new
+/// epoch.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Group {
@@ -21,7 +22,7 @@ impl Group {
     /// runs and no reply is sent until the data is loaded again.
     ///
     /// # Errors
-    /// None at present; a node that cannot load its data stops.
+    /// Currently never fails. If the background reload fails, the node stops.
     pub fn reload(self: &Arc<Self>) -> Result<(), String> {
         if self.engine.pause.begin() {
             let group = self.clone();
@@ -59,8 +60,8 @@ impl Group {
         Ok(())
     }
 
-    /// Waits a limited time until everything executed is committed, and returns whether it is.
-    /// Sessions must be paused.
+    /// Waits up to [`SETTLE_TIMEOUT`] for all executed writes to commit, and returns whether they
+    /// did. Client sessions must be paused.
     pub(super) async fn settle(&self) -> bool {
         let settled = async {
             loop {

@@ -70,7 +70,7 @@ pub enum Error {
         /// The checksum of the received bytes.
         found: u64,
     },
-    /// Too many files.
+    /// The snapshot has more than `SNAPSHOT_FILES_MAX` files.
     #[error("the snapshot has more than {} files", limits::SNAPSHOT_FILES_MAX)]
     TooMany,
     /// The totals at the end of the stream do not match the received files.
@@ -135,7 +135,8 @@ impl SnapshotDir {
         dir
     }
 
-    /// Attaches a guard that is dropped with this value.
+    /// Attaches `holder`, a guard that keeps the directory from being deleted until this value is
+    /// dropped.
     pub fn held_by(mut self, holder: impl Send + Sync + 'static) -> Self {
         self._holder = Some(Box::new(holder));
         self
@@ -242,7 +243,7 @@ pub fn list(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
     Ok(files)
 }
 
-/// Reads one snapshot, part by part.
+/// Reads a snapshot directory as a sequence of stream messages.
 pub struct Sender {
     dir: SnapshotDir,
     header: Option<Bytes>,
@@ -264,8 +265,8 @@ struct OutgoingFile {
 }
 
 impl Sender {
-    /// Prepares to send `header` and then the files of `dir`. Runs the directory's check first, if
-    /// any.
+    /// Prepares to send `header` and then the files of `dir`. If `dir` was created with
+    /// [`SnapshotDir::checked`], its files are verified first.
     pub fn of(dir: SnapshotDir, header: Bytes, progress: Arc<Progress>) -> Result<Self, Error> {
         if let Some(check) = &dir.check {
             check(dir.path()).map_err(Error::Damaged)?;
@@ -397,7 +398,8 @@ struct IncomingFile {
     hasher: Xxh3Default,
 }
 
-/// Writes one snapshot, part by part. Dropping it before [`Receiver::finish`] deletes the files.
+/// Writes the messages of a snapshot stream to a new directory. Dropping the receiver before
+/// [`Receiver::finish`] deletes the files.
 pub struct Receiver {
     dir: SnapshotDir,
     current: Option<IncomingFile>,
@@ -422,7 +424,8 @@ impl Receiver {
         })
     }
 
-    /// Writes the next part. The caller must have consumed the header. Blocks on the disk.
+    /// Handles the next message of the snapshot stream. The caller must have consumed the stream's
+    /// header. Blocks on the disk.
     pub fn take(&mut self, part: Part) -> Result<(), Error> {
         if self.ended {
             return Err(Error::Order("a chunk after the end"));
@@ -570,7 +573,7 @@ pub fn clear(dir: &Path) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// The parts of a directory as they are sent, the header first.
+    /// Returns the messages that a `Sender` produces for `dir`, starting with the header.
     fn parts_of(dir: &Path) -> Vec<Part> {
         let progress = Arc::<Progress>::default();
         let dir = SnapshotDir::at(dir.to_owned());

@@ -1,8 +1,10 @@
 //! A node's snapshots, which are checkpoints of its store.
 //!
 //! Invariants: a snapshot is on disk before Raft learns of it. Only the newest snapshot is kept,
-//! and older ones while they are being sent. The sender verifies the files, because no entries are
-//! applied while Raft is fetching the snapshot.
+//! along with any older one that is still being sent.
+//!
+//! A snapshot's files are verified by the task that sends them, not when Raft asks the state
+//! machine for the snapshot, because no entries are applied during that call.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -74,7 +76,7 @@ impl Drop for SnapshotPin {
 
 /// A marker file, which exists while a corrupt snapshot has not been replaced.
 const REBUILD_MARKER: &str = "wanted";
-/// The name of the snapshot that is being built.
+/// The temporary name of a snapshot's directory while the snapshot is being built.
 const BUILDING: &str = "building";
 /// The delay before a checkpoint on a full disk is retried.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -147,7 +149,8 @@ impl Snapshots {
         }))
     }
 
-    /// Pins the newest snapshot until the returned guard is dropped.
+    /// Returns a guard that keeps the newest snapshot from being deleted, or `None` if there is no
+    /// snapshot.
     fn pin_newest(&self) -> io::Result<Option<SnapshotPin>> {
         // Hold the lock during the search, so that a concurrent build cannot delete the result.
         let mut pinned = self.pinned.lock();
@@ -159,8 +162,9 @@ impl Snapshots {
         Ok(Some(SnapshotPin { dir, pinned }))
     }
 
-    /// Builds a snapshot if the last one was discarded as corrupt. Its entries are already purged
-    /// from the log, and Raft stops a leader that has no snapshot for a lagging follower.
+    /// Builds a snapshot if the last one was discarded as corrupt. A replacement is required: the
+    /// entries that it covered may be purged from the log, and Raft stops a leader that has no
+    /// snapshot for a lagging follower.
     async fn rebuild_if_discarded(&self) -> io::Result<Option<Snapshot>> {
         if !self.dir.join(REBUILD_MARKER).exists() {
             return Ok(None);

@@ -32,7 +32,8 @@ use super::snapshots::{Builder, Snapshot, Snapshots};
 use super::types::{Applied, Config, LogId, Payload, SnapshotMeta, StoredMembership};
 use crate::limits;
 
-/// Replicated state that is stored in the store's position instead of in rows.
+/// Replicated state that is stored as JSON in the store's metadata (`Position::extra`) instead of
+/// in rows.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Extra {
     seed: [u64; 2],
@@ -52,7 +53,7 @@ pub struct StateMachine {
     needs_load: bool,
     /// The threads that are freeing the previous data set.
     unloading: Vec<JoinHandle<()>>,
-    /// A witness stores only its applied position and the membership.
+    /// Whether this node is a witness, which stores only its applied position and the membership.
     witness: bool,
     databases: u32,
     load_threads: usize,
@@ -65,7 +66,8 @@ pub struct StateMachine {
 /// The size in bytes above which an entry is slow to apply, so that other tasks are first moved off
 /// the thread.
 const LARGE_ENTRY_LEN: usize = 256 * 1024;
-/// The number of batches whose garbage is freed together.
+/// The number of batches whose overwritten and deleted values are collected before they are sent to
+/// the thread that frees them.
 const GARBAGE_BATCHES: usize = 16;
 
 impl StateMachine {
@@ -120,7 +122,7 @@ impl StateMachine {
         self.applied
     }
 
-    /// See [`Snapshots::drop_before`].
+    /// Deletes the snapshots that end before log index `first`.
     pub fn drop_snapshots_before(&self, first: u64) -> io::Result<()> {
         self.snapshots.drop_before(first)
     }
@@ -466,7 +468,8 @@ impl RaftStateMachine<Config> for StateMachine {
         Ok(())
     }
 
-    /// Also loads a newly installed snapshot, so the caller waits until its data is in memory.
+    /// Returns the newest snapshot. If a newly installed snapshot is not in memory yet, loads it
+    /// first, so callers can use this method to wait for that load.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         self.load_installed()?;
         self.snapshots.current().await

@@ -1,10 +1,11 @@
 //! Limits the rate of large transfers that compete with client writes: snapshots, full backups, and
 //! the log that a lagging follower needs.
 //!
-//! A rate rises for as long as the transfer uses it and replication does not slow down, so disk and
-//! network set the limit.
+//! A transfer's rate limit rises as long as the transfer keeps reaching it and replication does not
+//! slow down, so the disk and the network determine the final rate.
 //!
-//! Invariant: every transfer completes under any load.
+//! Invariant: the rate never falls below `SNAPSHOT_RATE_MIN`, so every transfer completes under any
+//! load.
 
 use crate::limits;
 use parking_lot::Mutex;
@@ -23,16 +24,18 @@ const SLOWDOWN_FACTOR: f64 = 1.5;
 const SLOWDOWN_MIN_SECONDS: f64 = 0.000_5;
 /// The factor by which a transfer's rate rises at each update, unless replication has slowed down.
 const RECOVERY_FACTOR: f64 = 1.25;
-/// Limits the rise per update once a transfer is above its normal rate while clients write.
+/// The maximum factor by which the rate rises per update while clients write and the transfer is
+/// already faster than `Throttle::busy_rate`.
 const PROBE_FACTOR: f64 = 1.05;
-/// This many new entries between two samples mean that clients are writing. An idle leader logs
-/// only two entries per second.
+/// The minimum number of new log entries between two samples (about 100 ms apart) that indicates
+/// that clients are writing. An idle leader logs only two entries per second.
 const BUSY_ENTRIES: u64 = 2;
 /// The minimum number of committed entries that a follower must lack to count as far behind. A
 /// smaller lag is normal for the slower of two followers.
 const CATCH_UP_LAG_MIN: u64 = 64;
-/// The minimum rate of a transfer to a member, as a multiple of the log's growth rate. The log that
-/// accumulates during the transfer then stays smaller than the transfer, and within its cap.
+/// The minimum rate of a transfer to a member, as a multiple of the log's growth rate. The entries
+/// that accumulate during the transfer are then smaller than the transfer itself, which keeps the
+/// log within its size cap.
 const LOG_RATE_FACTOR: f64 = 2.0;
 
 /// Tracks whether clients are writing, and how long followers take to acknowledge entries.
@@ -53,9 +56,10 @@ struct LoadStats {
     last_index: u64,
     /// Whether clients wrote between the last two samples.
     is_busy: bool,
-    /// The total bytes written to the log at the latest report, and the time of that report.
+    /// The arguments of the latest [`Load::record_bytes_written`] call: the total bytes written to
+    /// the log, and the time.
     written: Option<(u64, Instant)>,
-    /// The growth of the log between the last two reports, in bytes per second.
+    /// The log's growth rate between the last two updates of `written`, in bytes per second.
     log_rate: f64,
 }
 
@@ -98,8 +102,8 @@ pub struct Throttle {
     rate: f64,
     /// The normal rate while clients write, in bytes per second.
     busy_rate: f64,
-    /// Whether the rate may rise above `busy_rate`, because the cluster lacks a member until the
-    /// transfer completes.
+    /// Whether the rate may rise above `busy_rate` while clients write. True for snapshots and log
+    /// catch-up, because the cluster is short of a member until they complete.
     is_urgent: bool,
     /// The time at which the rate allows the next bytes to be sent.
     due: Instant,
@@ -151,7 +155,7 @@ impl Throttle {
         }
     }
 
-    /// How long to wait at `now`, after sending `bytes`.
+    /// Records that `bytes` were sent at `now`, and returns how long to wait before sending more.
     pub fn pause(&mut self, bytes: usize, now: Instant) -> Duration {
         if now.duration_since(self.updated_at) >= RATE_UPDATE_INTERVAL {
             self.rate = self.next_rate(now);
@@ -217,10 +221,10 @@ impl CatchUp {
         self.start.is_some()
     }
 
-    /// Whether a request that ends with entry `last` may be throttled. Entries must be committing
-    /// without this follower, and it must receive at least two entries for each newly committed
-    /// one. If nothing commits, either no client writes or the commits are waiting for this
-    /// follower.
+    /// Whether the append request that ends at log index `last` may be throttled. The follower must
+    /// be far behind, entries must be committing without it, and it must be receiving at least two
+    /// entries for each newly committed one. If nothing commits, either no client is writing or the
+    /// commits are waiting for this follower, so throttling would not help.
     pub(crate) fn may_throttle(&mut self, last: u64, committed: u64) -> bool {
         let before = std::mem::replace(&mut self.committed, committed);
         if committed < last.saturating_add(CATCH_UP_LAG_MIN) {

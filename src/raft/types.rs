@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 pub use pontoon_common::ids::NodeId;
 
-/// A member's addresses and kind.
+/// A member's addresses, and whether it is a data node or a witness.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
-    /// `host:port` of the gRPC and relay listener (mTLS).
+    /// The `host:port` of the peer port, which serves gRPC and forwarded client sessions over
+    /// mutual TLS.
     pub peer_addr: String,
     /// `host:port` of the RESP listener, as bound.
     pub client_addr: String,

@@ -59,7 +59,7 @@ pub enum Error {
     Membership(#[from] serde_json::Error),
 }
 
-/// The kinds of message. A number is never given another meaning.
+/// The type of a message. The numbers are part of the wire format and must never be reassigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -390,7 +390,7 @@ pub fn put_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
     out.put_slice(&json);
 }
 
-/// Takes what [`put_snapshot_meta`] wrote off the front of `buf`.
+/// Decodes snapshot metadata written by [`put_snapshot_meta`], and advances `buf` past it.
 pub fn take_snapshot_meta(buf: &mut Bytes) -> Result<SnapshotMeta, Error> {
     let last_log_id = codec::decode_log_id_option(buf)?;
     let at = codec::decode_log_id_option(buf)?;

@@ -1,6 +1,6 @@
-//! How a witness differs from a data node. It starts an election only if no data node does, becomes
-//! the leader only to replicate its log tail to a data node, and purges entries only when both data
-//! nodes have them on disk.
+//! The behavior of a witness: a voter that stores the log but no data. A witness starts an election
+//! only if no data node does, and becomes the leader only to replicate the end of its log to a data
+//! node. It purges entries only when all voting data nodes have them in their stores.
 //!
 //! A witness may hold the only second copy of an acknowledged write, so a witness that lost its
 //! disk never rejoins (`join_guard.rs`).
@@ -36,7 +36,8 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// The witness campaigns after `timeout` without contact, provided that `gate` is open.
+    /// Creates a timer that expires after `timeout` without contact from a leader, but not before
+    /// `gate` allows the node to vote.
     pub fn new(clock: Clock, timeout: Duration, gate: VoteGate) -> Arc<Self> {
         let last_contact_ms = clock.boottime_ms().into();
         Arc::new(Self {
@@ -53,7 +54,8 @@ impl Watchdog {
             .store(self.clock.boottime_ms(), Ordering::Relaxed);
     }
 
-    /// Whether the witness should start an election.
+    /// Whether the witness should start an election: it has had no contact for the whole timeout,
+    /// and it is allowed to vote.
     pub fn expired(&self) -> bool {
         let silence_ms = self
             .clock
@@ -91,7 +93,8 @@ impl Group {
     /// send, so a data node could not catch up from it across a gap.
     ///
     /// # Errors
-    /// Names the node that is behind or did not answer.
+    /// Fails if a data node's store ends before a witness's log starts, or if one of the voters
+    /// does not answer. The message names the node.
     pub async fn covered(&self, removed: NodeId, added: NodeId) -> Result<(), String> {
         let members: Vec<_> = {
             let metrics = self.raft.metrics();
@@ -194,7 +197,8 @@ impl Group {
         }
     }
 
-    /// Periodically purges a long log of the entries that all data voters have in their stores.
+    /// Whenever the witness's log has reached `log_keep_bytes`, purges the entries that all voting
+    /// data nodes have in their stores.
     pub(super) async fn purge_witness(self: Arc<Self>) {
         let mut interval = tokio::time::interval(super::group::PURGE_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -258,7 +262,8 @@ impl Group {
         Ok(())
     }
 
-    /// Whether the log exceeds its cap, or is long while disk space is low.
+    /// Whether the log is larger than `log_cap_bytes`, or has reached `log_keep_bytes` while disk
+    /// space is low.
     pub fn log_over_cap(&self) -> bool {
         let bytes = self.log.stats().bytes;
         let is_long = bytes >= self.options.log_keep_bytes;

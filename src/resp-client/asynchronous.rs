@@ -18,7 +18,8 @@ pub struct AsyncClient<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncClient<S> {
-    /// A read fails after `idle_timeout` without a byte. With `None`, the caller sets a deadline.
+    /// Creates a client on a connected stream. A read fails if no byte arrives for `idle_timeout`.
+    /// With `None`, reads never time out, so the caller must apply its own deadline.
     pub fn new(stream: S, reply_len_max: usize, idle_timeout: Option<Duration>) -> Self {
         AsyncClient {
             stream,
@@ -44,7 +45,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncClient<S> {
     /// Sends requests that are already encoded.
     pub async fn send_bytes(&mut self, requests: &[u8]) -> io::Result<()> {
         self.stream.write_all(requests).await?;
-        // TLS keeps the end of a large request in its buffer while the socket is full.
+        // Flush, because a TLS stream may still buffer the end of a large request after `write_all`
+        // returns.
         self.stream.flush().await
     }
 

@@ -1,7 +1,7 @@
 //! The client for blocking streams.
 //!
-//! The stream must have a short read timeout, because the halt flag and the client's own timeout
-//! are checked only between reads.
+//! The stream must have a short read timeout, because the client checks its cancellation flag
+//! (`halt`) and its idle timeout only between reads.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -26,7 +26,8 @@ pub struct BlockingClient<S> {
 }
 
 impl<S: Read + Write> BlockingClient<S> {
-    /// Reading a reply fails after `idle_timeout` without a byte, or once `halt` is set.
+    /// Creates a client on a connected stream. Reading a reply fails if no byte arrives for
+    /// `idle_timeout`, or once the cancellation flag `halt` is set.
     pub fn new(
         stream: S,
         reply_len_max: usize,

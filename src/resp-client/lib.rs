@@ -3,8 +3,9 @@
 //! [`BlockingClient`] and [`AsyncClient`] share the reply decoder, and differ in how they wait. The
 //! caller connects, authenticates and chooses the limits.
 //!
-//! **Invariants.** An error reply is a [`Value`], not an [`Error`]. An incomplete reply is buffered
-//! only until it exceeds the caller's limit.
+//! **Invariants.** An error reply from the server is returned as a [`Value`], not as an [`Error`].
+//! A read fails as soon as an incomplete reply exceeds the caller's size limit, which bounds the
+//! memory used.
 
 mod asynchronous;
 mod blocking;

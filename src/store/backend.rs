@@ -1,8 +1,10 @@
 //! The store's backend interface, implemented by RocksDB and by the simulation.
 //!
-//! Invariants for every backend: a directory holds the effect of whole write buffers up to one
-//! position, and is on disk when a call returns. After a crash at any point, a write buffer is
-//! either fully present or absent.
+//! Every backend must guarantee the following:
+//!
+//! - A store directory holds exactly the changes up to one log position.
+//! - A change to the directory is on disk when the call that made it returns.
+//! - After a crash at any point, each write buffer is either fully stored or absent.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +16,10 @@ use super::{Error, Position};
 pub trait Backend: Send + Sync + 'static {
     /// Durably creates an empty store in the empty directory `dir`.
     fn create(&self, dir: &Path) -> Result<(), Error>;
-    /// Opens `dir` for writing. Also returns its position, which is `None` if nothing was ever
-    /// written.
+    /// Opens `dir` for writing. Also returns the log position that its data has reached, which is
+    /// `None` if nothing was ever written.
     fn open(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error>;
-    /// Reads only the position of `dir`, without verifying or changing its data.
+    /// Reads only the log position stored in `dir`, without verifying or changing its data.
     fn position(&self, dir: &Path) -> Result<Position, Error>;
     /// Reads and verifies all of `dir` without changing it, and returns its position.
     fn verify(&self, dir: &Path) -> Result<Position, Error>;
@@ -30,8 +32,8 @@ pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, String> + 'a;
 pub trait Directory: Send + Sync {
     /// The path of the directory.
     fn dir(&self) -> &Path;
-    /// Atomically writes the changes in `buffer` and the position after them. Calls `throttle`,
-    /// which may sleep, after each incremental sync.
+    /// Atomically writes the changes in `buffer` and the log position after those changes. Calls
+    /// `throttle`, which may sleep, after each incremental sync.
     fn write(
         &self,
         buffer: &WriteBuffer,

@@ -39,8 +39,8 @@ pub(crate) fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
 
     let found = match pointer {
         None => {
-            // The root may be new. It must be durable before the log purges entries that are stored
-            // here.
+            // The root directory may be new. Sync it now, because it must be durable before the log
+            // purges entries whose changes then exist only in the store.
             sync_dir_and_name(root).map_err(|e| Error::io(root, "sync the directory", &e))?;
             if let Some(other) = list_data_dirs(root)?.first() {
                 return Err(Error::damage(
@@ -95,7 +95,8 @@ pub(crate) fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
     Ok(found)
 }
 
-/// Creates the first directory. `initialize` must fill it completely and durably.
+/// Creates the store's first data directory, `data-1`. `initialize` must fill it completely and
+/// durably.
 pub(crate) fn create(
     root: &Path,
     initialize: impl FnOnce(&Path) -> Result<(), Error>,

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 /// The text of ENOSPC in RocksDB's error messages.
 pub(super) const NO_SPACE: &str = "No space left on device";
 
-/// An error of the store. Corruption requires another copy of the data; other errors require an
-/// operator.
+/// An error of the store. Corruption can be repaired only from another copy of the data; other
+/// errors need an administrator's attention.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// Files are missing, truncated or corrupt. The data must be restored from a peer or a backup.

@@ -1,6 +1,6 @@
 //! Returns unused pages of the C library's heap, from which RocksDB allocates, to the system.
 //!
-//! Invariant: no pointer crosses this interface.
+//! Invariant: no pointer is passed to or returned from the C library.
 
 #![allow(unsafe_code)]
 

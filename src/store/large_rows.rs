@@ -1,9 +1,12 @@
 //! Bounds the memory that RocksDB needs for large rows.
 //!
-//! A collection's element is one row, however large, and a compaction or a load holds one block of
-//! every run in memory at once. Twelve runs that each have a 20 MiB row would exceed a small plan.
+//! Each element of a collection is stored as one row, however large it is. A compaction or a load
+//! holds one block of every sorted run in memory at once, so twelve runs that each have a 20 MiB
+//! row would exceed the memory of a small node.
 //!
-//! Invariant: the largest rows of the uncompacted runs add up to less than the limit plus one row.
+//! Invariant: the sizes of the largest row of each uncompacted run add up to at most twice
+//! `memory::turn_len_max`, plus one row. A larger sum triggers a full compaction, provided that the
+//! disk has room for it.
 
 use pontoon_common::memory::{self, StoreReservation};
 
@@ -41,7 +44,7 @@ impl QueuedLargeRows {
     }
 }
 
-/// The large rows that were written since the last compaction.
+/// Tracks the size of the large rows that were written since the last compaction.
 #[derive(Default)]
 pub(super) struct LargeRows {
     /// The sum of the sizes of the largest row in each sorted run, in bytes.
@@ -51,7 +54,8 @@ pub(super) struct LargeRows {
 }
 
 impl LargeRows {
-    /// Records a new run, and compacts all runs if their largest rows now exceed the limit.
+    /// Records a newly written sorted run. If the largest rows of all runs now total more than
+    /// twice `memory::turn_len_max`, and `can_compact` allows it, compacts all runs into one.
     pub(super) fn record_run(
         &mut self,
         db: &dyn Directory,

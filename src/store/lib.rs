@@ -1,14 +1,15 @@
 //! The store: persists the in-memory data set in RocksDB.
 //!
-//! The changes of committed entries are queued, coalesced and written in the background as sorted
-//! runs. Each run carries the position of its last entry. RocksDB's own write-ahead log is off; the
-//! Raft log is the only one.
+//! The changes of committed log entries are queued, coalesced and written in the background as
+//! sorted runs (SST files). Each run also records the log position of the last entry that it
+//! includes. RocksDB's own write-ahead log is disabled, because the Raft log serves that purpose.
 //!
-//! Invariant: the store holds exactly the effect of all entries up to its position, and everything
-//! that it reports as durable is in its files and its manifest.
+//! Invariant: the store holds exactly the effect of all log entries up to its recorded
+//! [`Position`]. Everything that the store reports as durable is in its SST files and in RocksDB's
+//! manifest.
 //!
-//! Rows are opaque to the store. Their keys are compared as bytes and must not start with a zero
-//! byte.
+//! A row is one RocksDB key-value pair, which the store does not interpret. Row keys are compared
+//! as bytes and must not start with a zero byte.
 
 pub mod backend;
 mod current;
@@ -98,18 +99,20 @@ impl Options {
 
 /// An open store, which writes on its own thread.
 ///
-/// Dropping it writes nothing more, as a crash would; [`Store::close`] writes what was submitted.
+/// Dropping the store discards unwritten changes, as a crash would. Call [`Store::close`] to write
+/// them first.
 pub struct Store {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Store {
-    /// Opens the store in `options.dir`, or creates an empty one. Also returns its position, which
-    /// is `None` if nothing was ever written. Blocks for some milliseconds.
+    /// Opens the store in `options.dir`, or creates an empty one. Also returns the log position of
+    /// the stored data, which is `None` if nothing was ever written. Blocks for a few milliseconds.
     ///
     /// # Errors
-    /// [`Error::Damage`], [`Error::Format`], [`Error::InUse`], [`Error::Io`].
+    /// Fails if the store is corrupt ([`Error::Damage`]), has an unsupported format
+    /// ([`Error::Format`]), is already open ([`Error::InUse`]), or if an I/O operation fails.
     pub fn open(options: Options, fatal: FatalHook) -> Result<(Self, Option<Position>), Error> {
         let shared = Arc::new(Shared::new(&options, fatal));
         if let Some(latency) = options.pace {
@@ -159,8 +162,8 @@ impl Store {
         self.shared.backlog()
     }
 
-    /// Whether the backlog exceeds its limit. If so, the caller must propose no log entries until
-    /// [`Store::room`] returns.
+    /// Whether more than [`Options::backlog_bytes`] are submitted but not yet written. If so, the
+    /// caller must propose no log entries until [`Store::room`] returns.
     pub fn over_limit(&self) -> bool {
         self.shared.over_limit()
     }
@@ -181,8 +184,8 @@ impl Store {
         self.shared.is_crowded()
     }
 
-    /// Whether a full compaction might not fit on the disk. Automatic compactions are then paused,
-    /// and [`Store::reclaim`] starts one when it fits.
+    /// Whether the output of a full compaction might not fit on the disk. Automatic compactions are
+    /// then paused, and [`Store::reclaim`] starts a manual compaction once its output fits.
     pub fn lacks_room(&self) -> bool {
         self.shared
             .db()
@@ -197,7 +200,8 @@ impl Store {
             .is_ok_and(|db| db.worth_merging(data_bytes))
     }
 
-    /// The position of the data on disk, or `None` if nothing was ever written.
+    /// Returns the log position up to which changes are on disk, or `None` if nothing was ever
+    /// written.
     pub fn durable(&self) -> Option<Position> {
         self.shared.durable.borrow().clone()
     }
@@ -207,10 +211,12 @@ impl Store {
         self.shared.durable.subscribe()
     }
 
-    /// Writes all that was submitted before the call, and returns the durable position.
+    /// Writes all changes that were submitted before the call, and returns the log position that is
+    /// now on disk.
     ///
     /// # Errors
-    /// [`Error::Stopped`], or the write error that has just stopped the store.
+    /// Returns [`Error::Stopped`] if the store had already stopped. If the write itself fails,
+    /// returns that error, and the store stops.
     pub async fn flush(&self) -> Result<Option<Position>, Error> {
         self.call(Request::Flush).await
     }
@@ -220,12 +226,14 @@ impl Store {
         self.call_blocking(Request::Flush)
     }
 
-    /// Durably creates a consistent copy in the new directory `to`, whose parent must exist, and
-    /// returns the copy's position. The copy includes everything submitted before the call. It uses
-    /// hard links if `to` is on the store's file system, so writes pause only briefly.
+    /// Durably creates a consistent copy of the store in the new directory `to`, whose parent must
+    /// exist, and returns the copy's log position. The copy includes everything submitted before
+    /// the call. It uses hard links if `to` is on the store's file system, so writes pause only
+    /// briefly.
     ///
     /// # Errors
-    /// [`Error::Io`] if `to` cannot be created. The store keeps running.
+    /// Fails if the store is empty or has stopped, or if `to` cannot be created. A failure to
+    /// create the copy does not stop the store.
     pub async fn checkpoint(&self, to: &Path) -> Result<Position, Error> {
         let to = to.to_path_buf();
         self.call(|reply| Request::Checkpoint(to, reply)).await
@@ -237,9 +245,9 @@ impl Store {
         self.call_blocking(|reply| Request::Checkpoint(to, reply))
     }
 
-    /// Starts a checkpoint of exactly what was submitted before the call, and returns at once.
-    /// Otherwise it is like [`Store::checkpoint`], which may also hold later entries. `done` is
-    /// called once with the result, usually on the store's thread.
+    /// Starts a checkpoint that holds exactly the changes submitted before the call, and returns
+    /// without waiting. ([`Store::checkpoint`] may also include later changes.) `done` is called
+    /// once with the result, usually on the store's thread.
     pub fn begin_exact_checkpoint(
         &self,
         to: &Path,
@@ -259,7 +267,8 @@ impl Store {
     /// so submit nothing until this returns.
     ///
     /// # Errors
-    /// Any error stops the store.
+    /// Fails if the checkpoint cannot be moved or opened, or the old data cannot be deleted. Any
+    /// such error also stops the store.
     pub async fn install(&self, from: &Path) -> Result<Position, Error> {
         let from = from.to_path_buf();
         self.call(|reply| Request::Install(from, reply)).await
@@ -279,7 +288,8 @@ impl Store {
     /// parts per thread to keep all threads busy.
     ///
     /// # Errors
-    /// [`Error::Damage`] for a wrong checksum or a missing file; [`Error::Row`] if `on_row` fails.
+    /// Returns [`Error::Damage`] if a checksum is wrong or a file is missing, and [`Error::Row`] if
+    /// `on_row` fails.
     pub fn load<F>(&self, threads: usize, cuts: &[Vec<u8>], on_row: F) -> Result<u64, Error>
     where
         F: Fn(usize, &[u8], &[u8]) -> Result<(), String> + Sync,
@@ -287,10 +297,10 @@ impl Store {
         load::load(&*self.shared.db()?, threads, cuts, on_row)
     }
 
-    /// The value of one row as it is on disk.
+    /// Reads the value of the row `key` from disk. Changes that are still queued are not visible.
     ///
     /// # Errors
-    /// As [`Store::load`].
+    /// Fails if the store has stopped, or if its files are corrupt or unreadable.
     pub fn row(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let mut found = None;
         let next = [key, &[0]].concat();
@@ -312,11 +322,12 @@ impl Store {
         Ok(found)
     }
 
-    /// Keys that divide the rows on disk into parts of similar size, for [`Store::load`]. They may
-    /// fall between any two rows, so the caller must adjust those that separate related rows.
+    /// Returns split keys that divide the rows on disk into parts of similar size, for
+    /// [`Store::load`]. A split key may fall between any two rows, so the caller must move any that
+    /// separates rows that have to be loaded together.
     ///
     /// # Errors
-    /// [`Error::Stopped`], [`Error::Io`].
+    /// Fails if the store has stopped, or if the backend reports an I/O error.
     pub fn cuts(&self) -> Result<Vec<Vec<u8>>, Error> {
         self.shared.db()?.cuts()
     }
@@ -360,10 +371,10 @@ impl Store {
         should_compact
     }
 
-    /// Writes what was submitted, and closes the files. Blocks.
+    /// Writes all submitted changes and closes the store. Blocks until both are done.
     ///
     /// # Errors
-    /// The error that prevented the final write.
+    /// Fails if the store had already stopped, or if the final write fails.
     pub fn close(&self) -> Result<(), Error> {
         self.shared.closing.store(true, Ordering::Relaxed);
         let threaded = self.thread.lock().is_some();

@@ -1,4 +1,4 @@
-//! The limits of this crate, each with what happens when it is reached.
+//! The store's limits on open files, uncompacted data and cache memory.
 
 pub(crate) use pontoon_common::limits::*;
 

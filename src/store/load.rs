@@ -1,7 +1,7 @@
 //! Reads all rows in parallel. A node does this at startup, before it replays its log.
 //!
-//! Invariant: each row is delivered exactly once, and the rows of one part are delivered in
-//! ascending order by one thread.
+//! The key range is split into parts. Invariant: each row is passed to the caller's callback
+//! exactly once, and the rows of one part are passed in ascending order by a single thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -68,7 +68,7 @@ where
 /// Visits the rows on disk from `from` up to but excluding `to`, in ascending order. Blocks.
 ///
 /// # Errors
-/// As [`Store::load`].
+/// Fails if the store has stopped, if its files are corrupt or unreadable, or if `on_row` fails.
 pub fn scan_range(
     store: &Store,
     from: &[u8],

@@ -3,10 +3,11 @@
 //! Each sorted run may span all keys, so file boundaries make poor split points. The split keys
 //! ("cuts") are instead found by bisection on RocksDB's size estimates.
 //!
-//! Invariant: cuts ascend strictly. A poor estimate only makes the parts uneven.
+//! Invariant: the split keys are strictly ascending. A poor size estimate only makes the parts
+//! uneven.
 
-/// The minimum size of a part, in bytes. A smaller part is not worth the cost of opening its
-/// iterators.
+/// The minimum size in bytes of a key range that one thread loads. A smaller range is not worth the
+/// cost of opening its iterators.
 const PART_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const PARTS_MAX: u64 = 32;
 /// The maximum length of a split key, in bytes. Keys that share a longer prefix stay in one part.

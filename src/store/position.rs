@@ -1,5 +1,5 @@
-//! The store's position: the last entry whose changes it holds, and the state that a node needs to
-//! continue from there.
+//! The store's position: the last log entry whose changes the store holds, and the state that a
+//! node needs to resume applying the log after that entry.
 //!
 //! Invariant: a position is written to the same file as the rows that it describes, so both reach
 //! the disk together or not at all. Its encoding starts with a version byte.
@@ -26,7 +26,7 @@ pub struct Position {
     pub service_time_ms: u64,
     /// The digest of the data set as of the last applied entry.
     pub digest: u128,
-    /// The last membership and its log id, encoded by the caller.
+    /// The last applied Raft membership and its log id, encoded by the caller.
     pub membership: Bytes,
     /// Other replicated state, such as the hash seed and the cluster version, encoded by the
     /// caller.

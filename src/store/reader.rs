@@ -1,7 +1,8 @@
 //! Reads the rows of a checkpoint in key order, while the store keeps running.
 //!
-//! Invariant: a reader shares nothing with the live store but the linked files. It neither uses
-//! the store's block cache nor delays its writes, compactions or replacement.
+//! Invariant: a reader shares only hard-linked files with the live store. It does not use the
+//! store's block cache, and does not delay the store's writes, compactions or snapshot
+//! installation.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,8 @@ impl Reader {
     /// Opens the checkpoint in `dir` without changing it.
     ///
     /// # Errors
-    /// [`Error::Damage`], [`Error::Io`].
+    /// Returns [`Error::Damage`] if the checkpoint is incomplete or corrupt, and [`Error::Io`] if
+    /// it cannot be read.
     pub fn open(dir: &Path) -> Result<Reader, Error> {
         Ok(Reader {
             db: rocks::open_checkpoint(dir)?,
@@ -60,7 +62,8 @@ impl Cursor<'_> {
     /// Moves to the first row whose key is not below `key`.
     ///
     /// # Errors
-    /// [`Error::Damage`] for a wrong checksum or a missing file, [`Error::Io`].
+    /// Returns [`Error::Damage`] if a checksum is wrong or a file is missing, and [`Error::Io`] if
+    /// a read fails.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
         self.rows.seek(key);
         self.check()
@@ -69,7 +72,7 @@ impl Cursor<'_> {
     /// Moves to the next row.
     ///
     /// # Errors
-    /// As [`Cursor::seek`].
+    /// Fails if the checkpoint's files are missing, corrupt or unreadable.
     pub fn advance(&mut self) -> Result<(), Error> {
         self.rows.next();
         self.check()

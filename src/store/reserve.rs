@@ -1,7 +1,9 @@
-//! Stops compactions before they take the disk space that is reserved for deletes.
+//! Cancels compactions before they use the disk space that is reserved so that clients can still
+//! delete keys on a nearly full disk.
 //!
-//! RocksDB's bindings can cancel only all background work, and only until the database is reopened.
-//! Reads, ingestion and checkpoints need no background work, so they continue meanwhile.
+//! RocksDB's bindings cannot cancel a single compaction. They cancel all background work, which
+//! then stays off until the database is reopened. Reads, SST ingestion and checkpoints need no
+//! background work, so they continue meanwhile.
 //!
 //! Invariant: a compaction writes at most about [`CHECK_BYTES`] of rows between two checks of the
 //! free space.
@@ -55,7 +57,8 @@ impl CompactionGuard {
         self.requested.fetch_sub(1, Relaxed);
     }
 
-    /// Called by a compaction for each row that it is about to write.
+    /// Counts the `bytes` of a row that a compaction is about to write, and checks the free disk
+    /// space after every [`CHECK_BYTES`].
     pub(crate) fn before_row(&self, bytes: usize) {
         thread_local!(static UNCHECKED: Cell<usize> = const { Cell::new(0) });
         let unchecked = UNCHECKED.get() + bytes;
@@ -67,8 +70,9 @@ impl CompactionGuard {
         }
     }
 
-    /// Checks the reserve during compactions of tombstones, which never call [`Self::before_row`].
-    /// Also deletes the output of cancelled compactions.
+    /// Checks the free disk space if a compaction is running. This covers compactions that see only
+    /// tombstones, which never call [`Self::before_row`]. Also deletes the output of cancelled
+    /// compactions.
     pub(crate) fn poll(&self, db: &DB) {
         if db.property_int_value("rocksdb.num-running-compactions") != Ok(Some(0)) {
             self.check(0);

@@ -2,11 +2,12 @@
 //!
 //! Rows never pass through a memtable. A write buffer is sorted here, written as one SST file and
 //! ingested, which adds it to the manifest atomically. RocksDB therefore always holds exactly the
-//! state that some `Position` describes, and that state is on disk when `write` returns. This takes
-//! a third of the CPU time of write batches and flushes, and no memory for memtables.
+//! data as of one log position, and that data is on disk when `write` returns. Ingestion needs a
+//! third of the CPU time of RocksDB's usual write batches and flushes, and no memory for memtables.
 //!
-//! Compaction is universal. Rows are overwritten at random, are never looked up individually and
-//! are read in full only once, so runs may accumulate and each row is rarely rewritten.
+//! The store uses RocksDB's universal compaction style, which lets sorted runs accumulate and
+//! rarely rewrites a row. That suits rows that are overwritten at random and are read by a full
+//! scan at startup instead of by point lookups.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -40,17 +41,18 @@ pub(crate) const FORMAT: u8 = 1;
 /// RocksDB's `format_version`. Pinned, because a newer RocksDB may default to one that the previous
 /// release cannot read, and SST files travel between releases in snapshots and backups.
 const SST_FORMAT_VERSION: i32 = 7;
-/// The row that holds [`FORMAT`].
+/// The key of the row that holds the format version, [`FORMAT`].
 pub(crate) const FORMAT_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'f'];
-/// The row that holds the position.
+/// The key of the row that holds the store's encoded [`Position`].
 pub(crate) const POSITION_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'p'];
-/// The lowest key that callers may use.
+/// The lowest key that callers may use. Lower keys are reserved for the store's metadata.
 pub(crate) const FIRST_ROW: [u8; 1] = [pontoon_common::write_batch::RESERVED + 1];
 
-/// The number of runs that triggers a compaction. More runs make writes cheaper, but slow loading
-/// and use more disk space.
+/// The number of sorted runs that triggers a compaction. More runs make writes cheaper, but slow
+/// down loading and use more disk space.
 const COMPACTION_TRIGGER: i32 = 12;
-/// All runs are compacted into one when the newer ones reach this percentage of the oldest's size.
+/// All sorted runs are compacted into one when the total size of the newer runs reaches this
+/// percentage of the oldest run's size.
 const AMPLIFICATION_PERCENT: i32 = 150;
 /// A compacted run is split into files of this many bytes.
 const FILE_BYTES: u64 = 32 * 1024 * 1024;
@@ -68,7 +70,7 @@ const COMPACTION_READAHEAD: usize = 256 * 1024;
 /// The readahead for each run during a load, in bytes.
 pub(crate) const LOAD_READAHEAD: usize = 512 * 1024;
 
-/// An SST file's size divided by this estimates the size of its index, for keys of up to about 50
+/// The approximate ratio of an SST file's size to the size of its index, for keys of up to about 50
 /// bytes.
 const INDEX_SIZE_DIVISOR: u64 = 256;
 
@@ -76,7 +78,7 @@ const INDEX_SIZE_DIVISOR: u64 = 256;
 struct Context {
     /// The number of compactions that failed for lack of disk space.
     out_of_space_errors: AtomicU64,
-    /// The corruption that a compaction found.
+    /// RocksDB's message about the first corruption that a compaction found.
     corruption: OnceLock<String>,
     guard: CompactionGuard,
     cache: Cache,
@@ -275,14 +277,16 @@ impl Db {
 
         let mut ingest = IngestExternalFileOptions::default();
         ingest.set_move_files(true);
-        // Memtables are always empty. Fail rather than flush rows that no position accounts for.
+        // Memtables should always be empty. If one is not, fail instead of flushing it, because the
+        // stored log position would not cover its rows.
         ingest.set_allow_blocking_flush(false);
         self.db
             .ingest_external_file_opts(&ingest, vec![&self.scratch])
     }
 
-    /// Holds new files open, and hands those that RocksDB removed to the delete scheduler. A file
-    /// that is created and removed between two calls is freed at once.
+    /// Opens a handle to each new large SST file, and passes the handles of files that RocksDB has
+    /// unlinked to the delete scheduler, which frees their space gradually. The space of a file
+    /// that is created and unlinked between two calls is freed all at once.
     fn track_files(&self) {
         let open_files = &mut *self.open_files.lock();
         for (_, file) in open_files.extract_if(|_, file| delete_scheduler::is_nameless(file)) {
@@ -413,7 +417,7 @@ impl Directory for Db {
         rows.status().map_err(|e| Error::rocks(&self.dir, &e))
     }
 
-    /// Uses hard links if `to` is on the same file system.
+    /// Creates a RocksDB checkpoint, with hard links if `to` is on the same file system.
     fn checkpoint(&self, to: &Path) -> Result<(), Error> {
         // `u64::MAX` makes the checkpoint skip the memtable flush. Memtables are always empty, and
         // a flush would fail once background work has been cancelled.
@@ -486,8 +490,9 @@ impl Directory for Db {
             || self.context.guard.has_cancelled()
     }
 
-    /// RocksDB accepts no more writes after a failed compaction, and only this check reveals the
-    /// failure. A compaction that ran out of space is harmless, because it changed nothing.
+    /// Fails if a background compaction has failed. RocksDB then accepts no more writes, and only
+    /// this check reveals the failure. A compaction that ran out of disk space is ignored, because
+    /// it changed nothing.
     fn health(&self) -> Result<(), Error> {
         self.context.guard.poll(&self.db);
         self.track_files();
@@ -579,7 +584,8 @@ fn options(context: Arc<Context>) -> rocksdb::Options {
     // compaction must merge the new runs, or writes would stop at `STORE_RUNS_MAX`.
     options.set_max_background_jobs(3);
     options.set_max_subcompactions(1);
-    // The filter keeps every row. It is the only hook that a compaction calls between rows.
+    // This compaction filter keeps every row. It is used to check the free space and to yield the
+    // CPU, because it is the only hook that a compaction calls between rows.
     options.set_compaction_filter("gives-way", move |_: u32, key: &[u8], value: &[u8]| {
         filter_context.guard.before_row(key.len() + value.len());
         background::step();

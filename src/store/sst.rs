@@ -1,10 +1,12 @@
 //! Reads the rows of a checkpoint without RocksDB, from files that need not be in a file system.
 //!
-//! Verification keeps a backup's files encrypted, and RocksDB's C API cannot read such files. Only
-//! what `rocks.rs` makes RocksDB write is understood; anything else is an error.
+//! Backup verification keeps a backup's files encrypted, and RocksDB's C API cannot read such
+//! files. This reader supports only the SST features that the options in `rocks.rs` enable, and
+//! returns an error for any other.
 //!
-//! Invariants: the rows are those that RocksDB returns for the same files. Every block is checked
-//! before it is used. A cursor holds one index block and one data block for each sorted run.
+//! Invariants: this reader returns the same rows as RocksDB does for the same files. Every block's
+//! checksum is verified before the block is used. A cursor keeps one index block and one data block
+//! in memory for each sorted run.
 
 mod encoding;
 mod manifest;
@@ -25,7 +27,8 @@ pub trait Files {
     /// The length of a file, if it exists.
     fn size(&self, name: &str) -> Option<u64>;
 
-    /// Reads a range that lies within an existing file.
+    /// Returns a reader for a byte range of the file `name`. The file must exist and contain the
+    /// whole range.
     fn read(&self, name: &str, range: Range<u64>) -> Box<dyn Read + '_>;
 }
 
@@ -48,7 +51,7 @@ impl<'a> Checkpoint<'a> {
         Ok(Checkpoint { files, runs })
     }
 
-    /// Checks the store's format, and returns its position.
+    /// Checks the checkpoint's format version, and returns the log position of its data.
     pub fn position(&self) -> io::Result<Position> {
         if self.get(&FORMAT_ROW)?.as_deref() != Some(&[FORMAT]) {
             return Err(corrupt(format!("the store does not have format {FORMAT}")));
@@ -59,7 +62,7 @@ impl<'a> Checkpoint<'a> {
         Position::decode(&position).map_err(corrupt)
     }
 
-    /// The value of one row.
+    /// Returns the value of the row `key`, or `None` if there is no such row.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let next = [key, &[0]].concat();
         let rows = Rows::open(self.files, &self.runs, key, Some(&next))?;

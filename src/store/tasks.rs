@@ -1,7 +1,7 @@
 //! Runs the store's writer as a task, for the simulation, which has no threads.
 //!
-//! It performs the same steps as the thread, each at one instant of simulated time. When its
-//! runtime is dropped it writes nothing more, as in a crash.
+//! The task performs the same steps as the writer thread, but a step takes no simulated time. When
+//! the task's runtime is dropped, nothing more is written, as in a crash.
 
 use std::sync::Arc;
 use std::time::Duration;

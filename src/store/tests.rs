@@ -472,7 +472,8 @@ fn verify_finds_a_changed_byte_anywhere() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(&temp.path().join("store"));
 
-    // The first two runs are hidden by the third: overwritten, and removed by a range.
+    // The third sorted run overwrites and range-deletes all rows of the first two, so an ordinary
+    // scan could skip those two runs.
     for index in 1..=3 {
         let mut rows = WriteBatch::new();
         rows.delete_range(b"k", b"l");

@@ -3,9 +3,9 @@
 //!
 //! The buffer holds everything that was submitted since the last run was written.
 //!
-//! Invariant: the run has the same effect as the changes applied in order. A range deletion in a
-//! run affects only older runs, never rows of its own run, so rows that a later range deletion
-//! covers are dropped here.
+//! Invariant: the sorted run has the same effect as applying the changes in order. In RocksDB, a
+//! range deletion in an ingested run affects only older runs, never rows of its own run. The write
+//! buffer therefore drops any row that a later range deletion covers.
 
 use std::collections::BinaryHeap;
 
@@ -24,11 +24,12 @@ const SHARED_BUFFER_LEN: usize = 1024 * 1024;
 /// scattered in memory.
 const PREFETCH_DISTANCE: usize = 8;
 
-/// The batches submitted since the last run, in order.
+/// The batches of row changes submitted since the last flush, in submission order.
 #[derive(Debug, Default)]
 pub struct WriteBuffer {
     buffers: Vec<WriteBatch>,
-    /// Whether the last buffer may be appended to.
+    /// Whether the last element of `buffers` collects small batches, so that more may be appended
+    /// to it.
     last_is_shared: bool,
     bytes: usize,
     large_rows: QueuedLargeRows,
@@ -38,7 +39,8 @@ pub struct WriteBuffer {
 /// falling back to comparing whole keys.
 const PREFIX_PASSES: u32 = 4;
 
-/// A reference to one change. Slots are ordered by a part of the key, then by submission order.
+/// A sortable reference to one change in the write buffer. Slots are ordered by `prefix`, then by
+/// submission order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Slot {
     /// A sort key made of the first key bytes after the common prefix of the keys being compared;
@@ -184,9 +186,10 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Sorts point changes whose prefixes start at the same key offset. The keys of a collection's
-    /// elements often have equal prefixes. These are sorted again by later bytes, because comparing
-    /// whole keys causes cache misses.
+    /// Sorts puts and deletes by key, then by submission order. The `prefix` of every slot must
+    /// have been taken at the same key offset. Slots with equal prefixes, which are common among a
+    /// collection's elements, are sorted again by later key bytes, because comparing whole keys
+    /// causes cache misses.
     fn sort(&self, points: &mut [Slot], passes_left: u32) {
         // Combining both fields into one `u128` lets the sort compare slots without a branch.
         points
@@ -214,7 +217,8 @@ impl WriteBuffer {
         }
     }
 
-    /// The unsorted point changes and range deletions.
+    /// Returns two unsorted lists of slots: one for the puts and deletes, and one for the range
+    /// deletions.
     fn slots(&self) -> (Vec<Slot>, Vec<Slot>) {
         let rows = self.buffers.iter().flat_map(WriteBatch::iter);
         let common = common_prefix_len(rows.filter_map(|op| match op {

@@ -1,8 +1,12 @@
 //! The single thread that writes to RocksDB, and its queue.
 //!
-//! Invariants: changes are written in submission order, in whole entries, together with the
-//! position of the last one. After an error nothing more is written, and every waiter receives the
-//! error. The queue's lock is never held during disk I/O.
+//! Invariants:
+//!
+//! - Changes are written in submission order, and the changes of one log entry are never split
+//!   between two writes.
+//! - Each write also stores the log position of the last entry that it includes.
+//! - After a fatal error nothing more is written, and every waiting caller receives the error.
+//! - The queue's lock is never held during disk I/O.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -27,8 +31,9 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The delay before a write to a full disk is retried.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The pause after each MiB of a run, which adds 0.8 s to a run of 16 MiB. Without it, every sync
-/// of the log would wait for a sync of the run until the run is complete.
+/// The pause after each MiB written to a new SST file, which adds 0.8 s for a file of 16 MiB.
+/// Without the pause, every sync of the log would wait behind a sync of the SST file until the file
+/// is complete.
 const WRITE_DELAY: Duration = Duration::from_millis(50);
 /// A write is throttled only while the backlog, including that write, is at most `window_bytes +
 /// window_bytes / DELAY_BACKLOG_DIVISOR`. Clients without pipelining rarely produce more. With a
@@ -43,13 +48,14 @@ const NICENESS: i32 = 5;
 /// Periodic maintenance treats the store as idle, and releases unused memory, if the backlog is
 /// below this many bytes.
 const IDLE_BYTES: usize = 256 * 1024;
-/// How often compaction is retried while the disk may still be too small for it.
+/// The minimum delay between two attempts to resume compactions while there may still be too little
+/// disk space for them.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A callback that receives the result of a request.
 pub(crate) type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
-/// Submitted changes, and the position after them.
+/// Changes that are not on disk yet, and the log position of the last entry among them.
 type Unwritten = (WriteBuffer, Option<Position>);
 
 /// A request to the writer.
@@ -58,7 +64,8 @@ pub(crate) enum Request {
     Flush(Reply<Option<Position>>),
     /// Flush, then create a checkpoint in this new directory.
     Checkpoint(PathBuf, Reply<Position>),
-    /// Write these changes and no later ones, then make a checkpoint in that new directory.
+    /// Write the given changes and no later ones, then create a checkpoint in the given new
+    /// directory.
     ExactCheckpoint(Box<Unwritten>, PathBuf, Reply<Position>),
     /// Discard unwritten changes, and replace the store with this directory.
     Install(PathBuf, Reply<Position>),
@@ -319,7 +326,7 @@ impl Shared {
         result.map(|()| true)
     }
 
-    /// Writes all that was submitted, on this thread.
+    /// Writes all submitted changes on the calling thread, instead of waiting for the writer.
     pub(crate) fn write_now(&self) -> Result<(), Error> {
         if let Some(reason) = &self.queue.lock().stopped {
             return Err(Error::Stopped(reason.clone()));
@@ -414,9 +421,9 @@ impl Shared {
         (buffer, last, queue.requests.drain(..count).collect())
     }
 
-    /// Whether the current write may be slowed down: no request is waiting and the backlog is
-    /// small. Returns `false` on a nearly full disk, because an incomplete run uses space and frees
-    /// none.
+    /// Whether the current write may be slowed down: no request is waiting, the backlog is small,
+    /// and the disk is not nearly full. On a nearly full disk the write should finish quickly,
+    /// because an incomplete SST file uses space and frees none.
     fn may_throttle(&self, queue: &Queue) -> bool {
         let slack = self.window_bytes / DELAY_BACKLOG_DIVISOR;
         queue.requests.is_empty()
@@ -436,7 +443,8 @@ impl Shared {
         }
     }
 
-    /// Writes one run. It is not throttled if a request is waiting for it (`awaited`).
+    /// Writes `buffer` as one sorted run, and publishes `last` as the durable position. The write
+    /// is not throttled if a request is waiting for it (`awaited`).
     fn write(&self, buffer: &WriteBuffer, last: Position, awaited: bool) -> Result<(), Error> {
         self.db()?.health()?;
         self.resume_compactions()?;

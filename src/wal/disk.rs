@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// The disk operations that can fail or be lost. The log either survives such a fault or stops.
+/// The disk operations that can fail, or whose effect a power failure can undo. The log either
+/// survives such a fault or stops.
 pub trait Disk: Send + Sync + 'static {
     /// Writes all of `bytes` at `offset`.
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()>;
@@ -17,7 +18,7 @@ pub trait Disk: Send + Sync + 'static {
     fn sync(&self, file: &File, path: &Path) -> io::Result<()>;
     /// Reserves `len` bytes of disk space for `file` (fallocate).
     fn allocate(&self, file: &File, path: &Path, len: u64) -> io::Result<()>;
-    /// Free bytes of the file system that holds `dir`, for users other than root.
+    /// Returns the number of bytes available to non-root users on the file system that holds `dir`.
     fn free(&self, dir: &Path) -> io::Result<u64>;
 }
 

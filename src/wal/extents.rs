@@ -27,7 +27,7 @@ pub(super) struct Extent {
 }
 
 impl Extent {
-    /// Whether this is known to be a single entry with a body of more than `max` bytes.
+    /// Whether the extent is known to hold a single entry whose body is longer than `max` bytes.
     pub(crate) fn is_entry_above(&self, max: usize) -> bool {
         let len = self.end - self.start;
         len > EXTENT_LEN && (len - record::HEAD - record::ALIGN) as usize >= max
@@ -42,7 +42,8 @@ pub(super) struct Extents {
 }
 
 impl Extents {
-    /// Adds the next entry.
+    /// Adds the entry `index`, stored at `slot`, to the last extent or to a new one. The entry must
+    /// follow the last one added.
     pub(crate) fn push(&mut self, index: u64, slot: Slot) {
         let end = slot.offset + record::total(slot.len);
         match self.extents.back_mut() {

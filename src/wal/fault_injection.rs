@@ -16,12 +16,14 @@ const fn is_enabled(_: &str) -> bool {
 /// How long [`reply_before_sync`] leaves entries unsynced.
 pub(super) const LATE_SYNC_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// Entries are reported durable before they are written, and are synced some time later.
+/// Whether to inject the bug that reports entries as durable before they are written, and syncs
+/// them only some time later.
 pub(super) fn reply_before_sync() -> bool {
     is_enabled("reply-before-sync")
 }
 
-/// A vote is reported durable at once, and written with the next entries.
+/// Whether to inject the bug that reports a vote as durable at once, but writes it only with the
+/// next entries.
 pub(super) fn vote_not_synced() -> bool {
     is_enabled("vote-not-synced")
 }

@@ -1,8 +1,9 @@
 //! The in-memory index of the log: each entry's term and location, and the bodies of recent
 //! entries.
 //!
-//! Entries are contiguous. `recent` holds the last ones with their bodies, including every entry
-//! that is not on disk yet. `extents` locates all earlier ones.
+//! The entries have consecutive indexes. `LogIndex::recent` caches the newest entries with their
+//! bodies, including every entry that is not on disk yet. `LogIndex::extents` holds the disk
+//! locations of all older entries.
 
 use super::extents::{Extent, Extents};
 use super::read::Collector;
@@ -21,10 +22,11 @@ pub(super) struct Slot {
 }
 
 struct CachedEntry {
-    /// Distinguishes this entry from one that reuses its index after a truncation.
+    /// A unique sequence number, which distinguishes this entry from one that reuses its index
+    /// after a truncation.
     ticket: u64,
     entry: Entry,
-    /// `None` until the entry is on disk.
+    /// The entry's location on disk, or `None` until the entry has been written and synced.
     slot: Option<Slot>,
 }
 
@@ -38,19 +40,20 @@ impl CachedEntry {
 /// The approximate memory used by an entry besides its body, in bytes.
 pub(super) const ENTRY_COST: usize = 80;
 
-/// A run of entries of one term.
+/// Consecutive entries that have the same Raft term, starting at index `first`.
 struct TermRun {
     first: u64,
     term: u64,
 }
 
-/// Consecutive entries: first those that must be read from disk, then those in memory.
+/// The consecutive entries selected for a read: first those that must be read from disk, then those
+/// that are cached in memory.
 pub(super) struct Selection {
     pub on_disk: Vec<(Extent, Range<u64>)>,
     pub in_memory: Vec<Entry>,
 }
 
-/// The index of all entries, and the log's other state.
+/// The in-memory index of all entries, together with the vote and the commit and purge positions.
 #[derive(Default)]
 pub(super) struct LogIndex {
     first: u64,
@@ -139,8 +142,8 @@ impl LogIndex {
         self.next_ticket
     }
 
-    /// Records where the entry with this ticket was written, unless it has been truncated or
-    /// purged.
+    /// Records the disk location of the entry at `index`. `ticket` is the sequence number that
+    /// [`LogIndex::push`] returned for it. Does nothing if the entry has been truncated or purged.
     pub(crate) fn set_slot(&mut self, index: u64, ticket: u64, slot: Slot) {
         if let Some(position) = index.checked_sub(self.recent_first())
             && let Some(recent) = self.recent.get_mut(position as usize)

@@ -9,9 +9,9 @@
 //!   disk.
 //! - A failed write or sync stops the log permanently. It is never retried, because the contents of
 //!   the disk are unknown after a failed fdatasync.
-//! - Everything that is read is verified. Data that was once durable and has changed is reported as
-//!   [`Error::Damage`]. A tail is truncated only if its missing sectors are still zeros
-//!   ([`record`]).
+//! - Every record is verified by its checksum when it is read. Data that was once durable and has
+//!   changed is reported as [`Error::Damage`]. Recovery discards an incomplete record at the end of
+//!   the log only if its missing sectors are still zeros, which indicates a torn write.
 //! - Only the writer thread writes, and only to the last segment.
 //!
 //! See [`record`] for the format, `recover` for recovery at startup, and `writer` for the write
@@ -91,12 +91,13 @@ pub struct Options {
     pub cache_len: usize,
     /// The low-space threshold: with fewer free bytes, [`Log::space`] returns [`Space::Low`].
     pub space_low: u64,
-    /// The size in bytes of the ballast file, which is deleted to make room on a full disk; 0 =
-    /// none.
+    /// The size in bytes of the ballast file, which is deleted to make room on a full disk. With 0,
+    /// no ballast file is created.
     pub ballast_len: u64,
     /// The disk, or a simulated one.
     pub disk: Arc<dyn Disk>,
-    /// The log publishes the state of its disk space here.
+    /// The shared state in which the log publishes whether disk space is sufficient, low or
+    /// exhausted.
     pub space: Arc<DiskSpace>,
     /// Called when a failed write stops the log.
     pub on_fatal: Option<Fatal>,
@@ -120,7 +121,7 @@ impl Default for Options {
     }
 }
 
-/// A segment that holds records.
+/// The in-memory metadata of a segment file that holds records.
 #[derive(Debug, Clone, Copy)]
 struct Segment {
     header: segment::Header,
@@ -447,8 +448,8 @@ impl Log {
         Ok(())
     }
 
-    /// Saves the committed id. It is only a hint, so it is written with the next batch and causes
-    /// no sync.
+    /// Saves the id of the last committed entry. Losing it in a crash is safe, so it is written
+    /// with the next batch and causes no sync of its own.
     pub fn save_committed(&self, id: Option<Id>) -> Result<(), Error> {
         let mut inner = self.shared.inner.lock();
         inner.check_running()?;
@@ -467,15 +468,15 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the log at `committed.index` if the entry there has another term. Returns whether
-    /// it did.
+    /// Truncates the log at `committed.index` if the entry there has a term other than
+    /// `committed.term`. Returns whether the log was truncated.
     ///
     /// A node may apply a committed entry before its own log has synced it. After a power failure
     /// the store is then ahead of the log, which may still end with a deposed leader's entries.
     ///
     /// # Errors
-    /// [`Error::Damage`] if the log has neither entries nor a vote. A node that has applied an
-    /// entry must have saved a vote.
+    /// Returns [`Error::Damage`] if the log has neither entries nor a vote. The log must then have
+    /// been lost, because a node saves a vote before it applies any entry.
     pub fn supersede(&self, committed: Id) -> Result<bool, Error> {
         if self.last().is_none() && self.vote().is_none() {
             let what = "the log is empty, but the store contains applied entries";
@@ -555,7 +556,7 @@ impl Log {
         (inner.index.state.purged, inner.index.last())
     }
 
-    /// The last entry of each term within `range`, ascending.
+    /// Returns the id of the last entry of each term within `range`, in ascending order.
     pub fn last_of_terms(&self, range: Range<u64>) -> Vec<Id> {
         self.shared.inner.lock().index.last_of_terms(range)
     }
@@ -575,12 +576,12 @@ impl Log {
     /// Verifies every segment on disk while the log stays in use. Returns the number of bytes read.
     ///
     /// # Errors
-    /// [`Error::Damage`] if a record is corrupt.
+    /// Returns [`Error::Damage`] if a record is corrupt.
     pub fn scrub(&self) -> Result<u64, Error> {
         scrub::scrub(&self.shared)
     }
 
-    /// The state of the disk space at the last check.
+    /// Returns whether disk space was sufficient, low or exhausted at the last check.
     pub fn space(&self) -> Space {
         self.shared.options.space.get()
     }
@@ -590,12 +591,14 @@ impl Log {
         self.shared.options.space.set_others(space);
     }
 
-    /// The free bytes that a compaction may use temporarily without causing deletes to be refused.
+    /// Returns the number of free bytes that a compaction may use temporarily without making the
+    /// disk so full that clients' deletes are refused.
     pub fn spare(&self) -> u64 {
         space::spare(&self.shared)
     }
 
-    /// The free bytes above the low-space threshold, below which writes that add data are refused.
+    /// Returns the number of free bytes above the low-space threshold. Below that threshold, writes
+    /// that add data are refused.
     pub fn free_above_mark(&self) -> u64 {
         self.shared.options.space.room()
     }
@@ -611,7 +614,8 @@ impl Log {
     }
 }
 
-/// Like [`Log::open`], but the writer reads `estimate` instead of measuring the disk.
+/// Like [`Log::open`], but the writer thread gets the free disk space from `estimate` instead of
+/// measuring it.
 pub fn open_with_estimate(
     dir: PathBuf,
     options: Options,

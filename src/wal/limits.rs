@@ -1,4 +1,4 @@
-//! The limits of this crate, each with what happens when it is reached.
+//! The size limits of the write-ahead log, and what happens when they are reached.
 
 pub(crate) use pontoon_common::limits::*;
 
@@ -7,8 +7,8 @@ pub const LOG_FIRST_SEGMENT_LEN: u32 = 1024 * 1024;
 /// The maximum bytes of recent entries kept in memory. Older entries are read from disk; unsynced
 /// entries are always kept.
 pub const LOG_CACHE_LEN: usize = 4 * 1024 * 1024;
-/// The maximum bytes of entries queued for the log writer. At the limit the proposer waits; no
-/// client is refused.
+/// The maximum bytes of entries queued for the log writer. At the limit, the caller of `Log::room`
+/// waits before it appends more; no client gets an error.
 pub const LOG_QUEUE_LEN: usize = 64 * 1024 * 1024;
 /// The size in bytes at which the log writer writes its buffer to the file. A batch that needs
 /// several such writes to one segment is still synced only once.

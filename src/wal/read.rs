@@ -1,7 +1,7 @@
 //! Reads log entries from memory, or from the segment files with checksum verification.
 //!
-//! Invariant: the entries of one read are selected under one hold of the lock, so a concurrent
-//! truncation never mixes two histories.
+//! Invariant: all entries of one read are selected in a single critical section, so a read never
+//! returns a mix of entries from before and after a concurrent truncation.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -16,7 +16,8 @@ use super::extents::Extent;
 use super::record::{self, Found, HEAD, Head, Kind};
 use super::{Entry, Id, Shared, segment};
 
-/// Collects at least one entry, and then more while their bodies fit a limit.
+/// Collects the entries of a read, up to a limit on the total size of their bodies. The first entry
+/// is accepted whatever its size.
 pub(super) struct Collector {
     pub entries: Vec<Entry>,
     bytes_left: usize,
@@ -43,7 +44,7 @@ impl Collector {
     }
 }
 
-/// The entries to read from one extent.
+/// The entries to read from one extent (a byte range of a segment file).
 struct DiskRead {
     extent: Extent,
     indexes: Range<u64>,

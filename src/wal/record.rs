@@ -2,20 +2,23 @@
 //!
 //! A disk writes a sector of [`SECTOR`] bytes atomically, and a new segment contains only zeros.
 //! After a power failure, each sector of the last write is therefore either complete or still
-//! zeros. These rules make the state of the log's tail decidable:
+//! zeros. The following rules let recovery tell whether the end of the log is torn or corrupt:
 //!
 //! - A record header never crosses a sector boundary, so it is either complete or zeros. Anything
 //!   else is corruption.
-//! - No part of a record that fills a sector, or starts or ends in one, is all zeros: such a record
-//!   is stored masked. A sector of zeros inside a record was therefore never written.
-//! - A header records where its batch started. Batches are synced one at a time, so everything
-//!   before that offset was once on disk, and a hole there is corruption rather than a torn write.
+//! - A stored record has a nonzero byte in every sector that it touches. If necessary, its body is
+//!   XORed with a mask to ensure this. A sector in which a record is all zeros was therefore never
+//!   written.
+//! - A header records the offset at which its batch started. Batches are synced one at a time, so
+//!   everything before that offset was once on disk, and a hole there is corruption rather than a
+//!   torn write.
 //! - Header checksums are salted with the segment's random number and the header's offset, so
 //!   client data, even a copy of a log, is never mistaken for a header.
 
 use crate::limits;
 
-/// The unit that a disk writes atomically, in bytes. This also holds for disks with 4 KiB sectors.
+/// The number of bytes that a disk is assumed to write atomically. The assumption also holds for
+/// disks with 4 KiB sectors.
 pub const SECTOR: u32 = 512;
 /// The size of a record header, in bytes.
 pub const HEAD: u32 = 40;
@@ -36,7 +39,8 @@ pub enum Kind {
     Truncate = 4,
     /// Removes the entries up to and including the id in the header.
     Purge = 5,
-    /// The first record of a segment: the log's state, other than entries, at that point.
+    /// The first record of each segment. It holds the vote and the committed, purged and last log
+    /// ids as of the start of the segment.
     State = 6,
 }
 
@@ -71,7 +75,8 @@ pub struct Head {
     pub index: u64,
     /// The offset in the segment at which this record's batch starts.
     pub batch: u32,
-    /// The number of the mask that the stored body is XORed with; 0 = unmasked.
+    /// The seed of the XOR mask that keeps the stored body from having an all-zero sector. 0 means
+    /// that the body is not masked.
     pub mask: u32,
 }
 
@@ -183,7 +188,8 @@ pub fn is_torn(at: u32, stored: &[u8]) -> bool {
 
 /// Whether all bytes are zero.
 pub fn is_zero(bytes: &[u8]) -> bool {
-    // Most buffers differ from zero in their first byte. The full scan compiles to vector code.
+    // Check the first byte on its own, because it is nonzero in most buffers. The full scan
+    // compiles to SIMD instructions.
     bytes.first().is_none_or(|b| *b == 0)
         && bytes
             .chunks(64)
@@ -210,7 +216,8 @@ fn pick_mask(at: u32, body: &[u8]) -> u32 {
         .expect("more masks than sectors")
 }
 
-/// Masks or unmasks a padded body.
+/// XORs a padded record body in place with the mask numbered `mask`. Applying the same mask again
+/// restores the body.
 pub fn apply_mask(stored: &mut [u8], mask: u32) {
     if mask == 0 {
         return;

@@ -1,8 +1,8 @@
 //! Recovery at startup: reads every segment and decides whether its end is clean, torn or corrupt.
 //!
-//! Only the last segment with records can be torn, because a segment is synced before the next one
-//! is written. A torn tail is overwritten with zeros, so the same rules apply after the next power
-//! failure.
+//! Only the last segment with records can end in a torn write, because a segment is synced before
+//! the next one is written. Recovery overwrites the torn write with zeros, because detecting the
+//! next torn write relies on unwritten space being zeros.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -32,7 +32,7 @@ pub(super) struct Recovered {
     pub pos: u32,
     /// A preallocated segment that is still unused.
     pub spare: Option<(File, Header)>,
-    /// The size of the torn tail that was erased, or 0.
+    /// The number of bytes of a torn write that were erased at the end of the log, or 0.
     pub truncated_bytes: u64,
 }
 
@@ -260,7 +260,7 @@ pub(super) fn has_head_after(
     false
 }
 
-/// The end of a segment's complete records.
+/// The position in a segment at which its complete records end.
 pub(super) struct RecordsEnd {
     pub pos: u32,
     /// Whether an incomplete record starts at `pos`.
@@ -273,8 +273,8 @@ pub(super) struct Replay {
     index: LogIndex,
     /// The highest index of any entry in the current segment, including truncated entries.
     last_index: Option<u64>,
-    /// The first and last index of the entries that were in deleted segments. Later purge or
-    /// truncate records must remove them all.
+    /// The first and last index of the entries that were in deleted segments. Unless later purge or
+    /// truncate records remove all of these entries, the log is corrupt.
     missing: Option<(u64, u64)>,
     /// The start offset of the batch that holds the last complete record.
     batch: u32,

@@ -1,8 +1,9 @@
 //! Checks the log for corruption while it is in use, by reading every record of every segment as
 //! recovery does.
 //!
-//! Invariant: a write in progress is never mistaken for corruption. The last segment counts as
-//! corrupt only if two reads, further apart than a write takes, fail at the same offset.
+//! Invariant: a write in progress is never mistaken for corruption. The active segment counts as
+//! corrupt only if two reads fail at the same offset, with a pause between them that is long enough
+//! for a write to finish.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -30,7 +30,7 @@ pub(super) const SYNC_STEP: u32 = 1024 * 1024;
 /// A segment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// The segment's number, from 1, without gaps.
+    /// The segment's sequence number. Segments are numbered consecutively from 1.
     pub seq: u32,
     /// The length with which the file was created, in bytes.
     pub len: u32,

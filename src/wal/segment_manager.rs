@@ -1,5 +1,5 @@
 //! The segment manager: preallocates the next segment, deletes obsolete segments and monitors free
-//! disk space. It has its own thread, so no reply waits for it.
+//! disk space. It has its own thread, so that this work does not delay replies to clients.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -50,7 +50,7 @@ struct State {
     obsolete: VecDeque<u32>,
     /// The error of the last attempt to create a segment, if it failed.
     error: Option<(io::ErrorKind, String)>,
-    /// When the writer last took a segment.
+    /// When the writer last switched to a new segment.
     taken_at: Instant,
     /// How long the writer used the previous segment.
     fill_time: Duration,
@@ -104,7 +104,8 @@ impl SegmentManager {
         }
     }
 
-    /// Returns the next segment. If it is not ready, waits for it and counts a stall.
+    /// Hands the preallocated next segment to the writer. If the segment is not ready, increments
+    /// the `stalls` counter and waits for it.
     pub(crate) fn take(&self, shared: &Shared) -> io::Result<(File, Header)> {
         let mut state = self.state.lock();
         if state.spare.is_none() {

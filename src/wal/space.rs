@@ -1,7 +1,8 @@
 //! Monitors free disk space, and keeps the ballast file that reserves room for deletes.
 //!
-//! Invariant: the log writer reads only a [`crate::disk::FreeEstimate`], whose cost does
-//! not depend on the number of files, except once after it has released the ballast.
+//! Invariant: the log writer does not measure free space exactly, because that can require a
+//! directory walk. It uses a constant-time [`crate::disk::FreeEstimate`] instead. The only
+//! exception is one exact measurement after the writer has deleted the ballast file.
 
 use std::fs::{self, File};
 use std::sync::atomic::Ordering;
@@ -55,7 +56,8 @@ pub(super) struct Monitor {
     checking: Mutex<()>,
 }
 
-/// The free bytes at which writes resume after they were refused below `mark`.
+/// Adds 25% of hysteresis to the free-space threshold `mark`. Writes that were refused below `mark`
+/// resume at the returned number of free bytes.
 fn with_margin(mark: u64) -> u64 {
     mark + mark / 4
 }
@@ -86,7 +88,8 @@ pub(super) fn measure(shared: &Shared) {
     check(shared);
 }
 
-/// Publishes the state of the disk, and releases the ballast if the disk is almost full.
+/// Estimates the free space and publishes whether it is sufficient, low or exhausted. Deletes the
+/// ballast file if the disk is almost full.
 pub(super) fn check(shared: &Shared) {
     let _checking = shared.monitor.checking.lock();
     let disk = &shared.options.disk;
@@ -159,7 +162,8 @@ pub(super) fn create_ballast(shared: &Shared) {
     }
 }
 
-/// Refuses writes that add data, and deletes the ballast file if it exists.
+/// Marks disk space as low (unless it is already full), so that writes that add data are refused.
+/// Then deletes the ballast file if it exists.
 pub(super) fn release_ballast(shared: &Shared) {
     let _checking = shared.monitor.checking.lock();
     let space = &shared.options.space;

@@ -1,5 +1,5 @@
-//! The log's state other than entries. Each segment starts with a copy, so that older segments can
-//! be deleted.
+//! The log's metadata: the Raft vote and the committed, purged and last log ids. Each segment
+//! starts with a copy of the metadata, so that older segments can be deleted.
 
 use super::Id;
 use crate::limits;
@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes};
 /// The vote and the log's positions at one point in its history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct State {
-    /// The vote, in the caller's encoding.
+    /// The Raft vote, as opaque bytes that the caller encoded.
     pub vote: Option<Bytes>,
     /// The last saved committed id.
     pub committed: Option<Id>,

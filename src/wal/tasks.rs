@@ -1,8 +1,8 @@
 //! Runs the writer and the segment manager as tasks, for the simulation, which has no threads.
 //!
-//! They perform the same steps as the threads, each at one instant of simulated time. Operations
-//! that are submitted while the disk is busy form the next batch. When their runtime is dropped
-//! they write nothing more, as in a crash.
+//! The tasks perform the same steps as the threads, but a step takes no simulated time. Operations
+//! that are submitted during the simulated disk latency form the next batch. When the tasks'
+//! runtime is dropped, nothing more is written, as in a crash.
 
 use std::sync::Arc;
 

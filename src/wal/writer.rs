@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 /// The unit in which file systems read and write, in bytes.
 pub(super) const PAGE: u32 = 4096;
-/// The log is idle when no batch has exceeded a page for this long.
+/// The log counts as idle, and shrinks its buffers, when no batch has been larger than [`PAGE`] for
+/// this long.
 const IDLE_DELAY: Duration = Duration::from_secs(2);
 /// The size in bytes to which an idle log shrinks both its entry cache and its write buffer.
 const IDLE_BUFFER_LEN: usize = 256 * 1024;
@@ -48,7 +49,8 @@ pub(super) struct Writer {
     unchecked_bytes: u64,
     /// The log's state after the last encoded record.
     state: State,
-    /// The index, ticket and location of each entry of the current batch.
+    /// The log index, ticket (unique sequence number) and disk location of each entry of the
+    /// current batch.
     written_entries: Vec<(u64, u64, Slot)>,
     /// The last vote in the current batch.
     vote: Option<Bytes>,
@@ -58,7 +60,7 @@ pub(super) struct Writer {
 pub(super) struct Batch {
     ops: Vec<Op>,
     pending_committed: Option<Option<Id>>,
-    /// The batch's share of `Inner::queued_bytes`.
+    /// The memory used by the batch's entries, in bytes, as counted in `Inner::queued_bytes`.
     len: usize,
 }
 
@@ -125,8 +127,8 @@ impl Writer {
         result
     }
 
-    /// Releases memory when the log is idle. This needs no timer, because an idle primary still
-    /// logs the cluster time.
+    /// Releases memory when the log is idle. This needs no timer: even an idle primary periodically
+    /// appends an entry with the cluster time, which causes a call.
     fn shrink_if_idle(&mut self, batch_len: usize) {
         // A simulated log never counts as idle, because the simulation's checks read entries from
         // the cache.

@@ -1,9 +1,11 @@
 //! Decides whether restored data fits into the node that will serve it.
 //!
-//! A node admits a write while it is below `maxmemory`, so a full cache ends up somewhat above it,
-//! and a backup does not record the limit of its source.
+//! A node accepts a write whenever its data is below `maxmemory`, so a full cache can end up
+//! somewhat above that limit. A backup does not record the `maxmemory` of the node that it came
+//! from, so the check must allow for such an excess.
 //!
-//! Invariant: data above `maxmemory` is either refused or accepted with a note.
+//! Invariant: if the data exceeds `maxmemory`, the restore either fails or reports the excess to
+//! the user.
 
 use anyhow::bail;
 
@@ -16,23 +18,24 @@ const MIB: u64 = 1 << 20;
 /// The percentage by which a full cache may exceed `maxmemory` because of a transaction or an
 /// unfinished eviction.
 const OVERSHOOT_PERCENT: u64 = 3;
-/// The maximum allowance for the largest key, as a percentage of `maxmemory`. It is added to
+/// The last write may take a full cache over `maxmemory` by the size of its largest key. This is
+/// the maximum allowance for that key, as a percentage of `maxmemory`. It is added to
 /// [`OVERSHOOT_PERCENT`].
 const LARGE_KEY_PERCENT_MAX: u64 = 25;
 
-/// The size of the node that a restore creates.
+/// The memory size of the node that a restore creates.
 #[derive(Debug, Clone, Copy)]
 pub struct Capacity {
     /// The node's memory, in MiB.
     pub memory_mib: u64,
     /// The percentage of the node's memory that data may use.
     pub maxmemory_percent: u64,
-    /// The memory of the node that was backed up, if the caller knows it.
+    /// The memory of the node that was backed up, in MiB, if the caller knows it.
     pub source_memory_mib: Option<u64>,
 }
 
 impl Capacity {
-    /// The size of a node with this configuration.
+    /// Returns the memory size of a node with this configuration.
     pub fn of(node: &config::Node) -> Capacity {
         Capacity {
             memory_mib: node.memory_mib,
@@ -41,7 +44,8 @@ impl Capacity {
         }
     }
 
-    /// Refuses data that the node would have to evict.
+    /// Fails if the restored data exceeds the node's `maxmemory` by more than a full cache
+    /// plausibly could. A smaller excess is reported in `installed.notes`.
     pub(super) fn check(self, data: &EngineState, installed: &mut Installed) -> anyhow::Result<()> {
         let keyspace = &data.ks;
         let used = data.memory();
@@ -52,8 +56,8 @@ impl Capacity {
             return Ok(());
         }
 
-        // Earlier releases counted less memory for some types. Allow for the difference, because it
-        // causes no eviction.
+        // Earlier releases counted less memory for some data types. Allow for the difference,
+        // because the newly counted bytes do not cause eviction.
         let newly_counted = keyspace.bytes().saturating_sub(keyspace.classic_bytes());
         let keys = (0..keyspace.databases()).flat_map(|db| keyspace.keys(db));
         let largest_key = keys.map(|key| key.bytes()).max().unwrap_or(0);
@@ -103,7 +107,9 @@ impl Capacity {
         }
     }
 
-    /// The most bytes that a full cache with this `limit` could plausibly hold.
+    /// Returns the maximum bytes of data that a restore accepts when `maxmemory` is `limit`. This
+    /// allows for the overshoot of a full cache, unless the node is smaller than the one that was
+    /// backed up.
     fn accepted(self, limit: u64, largest_key: u64, newly_counted: u64) -> u64 {
         let percent = limit / 100;
         let last_write = largest_key.min(percent * LARGE_KEY_PERCENT_MAX);

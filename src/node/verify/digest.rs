@@ -4,7 +4,8 @@
 //! collection. One pass reads the keys and sorts those with elements by generation. A second pass
 //! reads the elements, which are stored in that order.
 //!
-//! Invariant: every row is read, including those that a load would ignore.
+//! Invariant: every row is read and checked for corruption, including orphaned element rows, which
+//! a node ignores when it loads its data.
 
 use std::io;
 

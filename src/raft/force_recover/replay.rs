@@ -1,8 +1,9 @@
 //! Applies log entries to the store of a stopped node, and then replaces its rules (users and
 //! settings).
 //!
-//! The node then starts from the store alone and never passes through earlier rules. The data is
-//! loaded into memory for this, because the store's digest covers keys and rules together.
+//! The node then starts from the store without replaying the log, so outdated users and settings
+//! are never in effect, even briefly. The whole data set must be loaded into memory here, because
+//! the store's digest covers the keys as well as the users and settings.
 //!
 //! Invariant: entries go through the same state machine as in a running node.
 
@@ -27,11 +28,12 @@ use super::DataCheck;
 use crate::state_machine::StateMachine;
 use crate::types::Entry;
 
-/// Applies `entries` to the store of `data_dir`, which is at `position`, installs the rules, and
-/// closes the store. Returns the last entry that the store holds. Blocks.
+/// Applies `entries` to the store of `data_dir`, which is at `position`, installs the users and
+/// settings in `rules`, and closes the store. Returns the id of the last applied entry, and the
+/// users and settings now in effect. Blocks.
 ///
-/// The caller must purge the log up to that entry. The rules change without a log entry, so a node
-/// that joins later must get a new snapshot instead of the log.
+/// The caller must purge the log up to that entry. The users and settings change without a log
+/// entry, so a node that joins later must get a new snapshot instead of the log.
 pub(super) fn replay(
     data_dir: &Path,
     (store, position): (Store, Option<Position>),

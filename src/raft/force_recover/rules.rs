@@ -1,6 +1,6 @@
 //! Reads a service's rules (users and settings) from a node's store and log.
 //!
-//! Invariant: no keys are loaded for this.
+//! Invariant: reading the users and settings does not load the data set into memory.
 
 use openraft::EntryPayload;
 
@@ -36,8 +36,8 @@ pub(super) fn after(
         time_ms: at.service_time_ms,
     });
 
-    // A batch may span several entries. These hold the number of its entries seen so far, and their
-    // mutations.
+    // A batch may span several log entries. `parts` counts the entries of the current batch seen so
+    // far, and `batch` accumulates their mutations.
     let mut parts = 0;
     let mut batch = Vec::new();
     for next in entries {

@@ -1,6 +1,7 @@
 //! The proposer: takes each executed batch from the engine and hands it to Raft.
 //!
-//! Invariants: batches are proposed in order. If Raft rejects an entry, its epoch is closed.
+//! Invariants: batches are proposed in the order of their execution. If Raft rejects an entry, the
+//! engine closes the epoch in which the batch was executed, and undoes its uncommitted writes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,12 +30,12 @@ const READY_TURNS_MAX: u32 = 2;
 const READY_CHANGES_MAX: u64 = 128;
 
 impl Group {
-    /// Proposes batches. Returns when Raft stops, or when the cluster changes between one node and
-    /// several and the proposer must move to another thread.
+    /// Proposes the engine's batches to Raft. Returns when Raft stops, or when the cluster grows
+    /// beyond one node or shrinks to one, because the proposer must then move to another thread.
     ///
-    /// `among_clients` is true if this runs on a client thread, as in a single-node cluster. There
-    /// it wakes no other thread, does not wait for the engine's lock, and lets requests that have
-    /// already arrived join the batch.
+    /// `among_clients` is true if the proposer runs on a client thread, which it does in a
+    /// single-node cluster. That avoids waking another thread and contending for the engine's lock,
+    /// and lets requests that have already arrived join the batch.
     pub async fn propose(self: Arc<Self>, among_clients: bool) {
         while self.is_alone() == among_clients {
             self.engine.propose.notified().await;
@@ -153,8 +154,9 @@ impl Group {
         self.reopen.notify_one();
     }
 
-    /// Waits while the followers' replies are late, at most until they may have elected another
-    /// leader. Raft would reject a batch meanwhile, which disconnects every waiting client.
+    /// Waits for the followers to renew an expired lease, for at most `election_timeout_max`, after
+    /// which they may have elected another leader. Raft would reject a batch that is proposed
+    /// meanwhile, which would disconnect every waiting client.
     async fn wait_for_majority(&self) {
         let deadline = Instant::now() + self.options.election_timeout_max;
         while self.lease.late() && self.engine.leading() && Instant::now() < deadline {

@@ -75,7 +75,8 @@ impl Group {
             is_disk_low: self.log.space() != Space::Ok,
         };
 
-        // An old snapshot pins compacted files, and leaves its receiver a long log to replay.
+        // Replace an old snapshot: its hard links keep obsolete SST files on disk, and a follower
+        // that receives it has a long log to replay.
         let is_old = bounds.durable > snapshot
             && pontoon_wal::bytes_after(&self.log, snapshot) >= bounds.keep;
         if is_old || bounds.wants_snapshot(snapshot) {

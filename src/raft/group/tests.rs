@@ -248,7 +248,8 @@ fn a_restarted_voter_among_others_does_not_vote_at_once() {
     }
 }
 
-/// The learner may have been promoted meanwhile, so the leader's lease may depend on it.
+/// The learner may have been promoted to a voter while it was down, so the leader's lease may
+/// depend on its not voting for another node.
 #[test]
 fn a_restarted_learner_of_a_single_voter_does_not_vote_at_once() {
     let dir = TempDir::new().unwrap();
@@ -292,7 +293,8 @@ async fn wait_until(what: &str, test: impl Fn() -> bool) {
         .unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
-/// Writes a key, and returns the era and batch number that identify the write.
+/// Writes a key, and returns the `(Engine::era, batch number)` pair with which `Engine::outcome`
+/// reports whether the write has committed.
 fn set(group: &Group, key: &str, value: &str) -> (u64, u64) {
     let mut core = group.engine.lock();
     let era = core.era();
@@ -559,7 +561,7 @@ fn a_node_that_is_elected_before_it_has_loaded_a_snapshot_serves_once_it_has() {
 
         group.raft.trigger().elect(false).await.unwrap();
         wait_until("the election", || group.leads()).await;
-        // Give the role task time to react. There is no signal to wait for.
+        // Give the `follow_raft_role` task time to react. There is no signal to wait for.
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert_eq!(group.engine.lock().role, Role::Loading);
         let joins = group.check_member_version(3, None).await;

@@ -25,13 +25,14 @@ use crate::{limits, wire};
 
 /// How often a stream without replies is checked for [`APPEND_TIMEOUT`].
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a commit notification may wait to be sent with the next entries: the longest time for
-/// which a batch gathers writes, plus one timer tick. A standby applies the commit that much later.
+/// The maximum time that a commit notification is held back, so that it can be sent together with
+/// the next entries. It equals the longest time that the engine waits to fill a batch, plus one
+/// timer tick. A standby may apply the commit that much later.
 const COMMIT_WAIT: Duration = Duration::from_millis(4);
-/// The stream is busy if entries follow each other within this time, which allows for large
-/// batches. Otherwise commit notifications are sent at once.
+/// The stream counts as busy if two requests with entries are less than this far apart; the gap is
+/// long enough for large batches. Commit notifications are held back only on a busy stream.
 const BUSY_ENTRY_GAP: Duration = Duration::from_millis(10);
-/// The send window, in KiB.
+/// The size of the send window: the maximum KiB of unacknowledged appends to one follower.
 const WINDOW_KIB: usize = limits::APPEND_INFLIGHT_BYTES / 1024;
 /// The minimum KiB of the send window that one append uses. This also limits the number of appends
 /// in flight.
@@ -171,7 +172,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> RequestSender<S> {
     }
 }
 
-/// Raft's requests in order, without the commit notifications that the next entries make redundant.
+/// Yields Raft's append requests in order. Under load, it drops a request that only announces a
+/// commit if another request follows within [`COMMIT_WAIT`].
 ///
 /// Raft notifies a follower of each commit at once. The clients that were waiting for that commit
 /// write again within milliseconds, so under load each batch would cost two round trips per

@@ -14,7 +14,8 @@ use pontoon_common::clock::Clock;
 
 use crate::types::NodeId;
 
-/// Withholds a node's votes after a restart, or until the node is admitted.
+/// Keeps a node from voting for a while after a restart, or, if its log is empty, until it is
+/// confirmed to be a new member.
 ///
 /// Raft keeps a voter's promise not to elect another leader only in memory. A restarted voter has
 /// forgotten it, but a leader's lease may still depend on it. The gate is therefore *closed* for
@@ -28,7 +29,8 @@ pub struct VoteGate {
     clock: Clock,
     opens_at: Arc<AtomicU64>,
     opened: Arc<Notify>,
-    /// A node that knows this node as a former member; 0 = none.
+    /// The id of the last node whose message showed that it knows this node as an existing member,
+    /// or 0 if there is none.
     remembered_by: Arc<AtomicU64>,
 }
 
@@ -76,24 +78,25 @@ impl VoteGate {
         self.opens_at.load(Ordering::Relaxed) == u64::MAX
     }
 
-    /// A node whose vote request or heartbeat showed that this node's log was not always empty.
+    /// Returns a node whose vote request or heartbeat showed that this node is an existing member.
+    /// If this node's log is empty, the log must then have been lost.
     pub fn remembered_by(&self) -> Option<NodeId> {
         Some(self.remembered_by.load(Ordering::Relaxed)).filter(|id| *id != 0)
     }
 
-    /// Sets [`VoteGate::remembered_by`].
+    /// Records that `node` knows this node as an existing member; see [`VoteGate::remembered_by`].
     pub fn note_remembered_by(&self, node: NodeId) {
         self.remembered_by.store(node, Ordering::Relaxed);
     }
 
-    /// Opens a shut gate, so that the node may vote. The caller must know that no leader's lease
-    /// depends on this node.
+    /// Lets the node vote and accept entries from now on. The caller must know that no leader's
+    /// lease depends on this node.
     pub fn open_now(&self) {
         self.opens_at.store(0, Ordering::Relaxed);
         self.opened.notify_waiters();
     }
 
-    /// Waits until the gate is open.
+    /// Waits until the node is allowed to vote.
     pub async fn opened(&self) {
         loop {
             let opened = self.opened.notified();

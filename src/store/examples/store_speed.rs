@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use pontoon_store::{Options, Position, Store, WriteBatch};
 
-/// A row key shaped like those of the keyspace: a kind, a database, a hash and the key itself.
+/// Builds a row key like those of the keyspace: a row type, a database number, a hash and the Redis
+/// key.
 fn key(number: u64) -> Vec<u8> {
     let hash = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let mut key = vec![1, 0, 0];

@@ -1,6 +1,7 @@
 //! RocksDB's encodings of numbers, strings and keys.
 //!
-//! Invariant: memory is allocated for bytes that were read, never for a declared length.
+//! Invariant: buffers grow only as bytes are actually read, so a corrupt length field cannot cause
+//! a huge allocation.
 
 use std::io::{self, Read};
 

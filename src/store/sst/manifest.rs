@@ -41,7 +41,7 @@ pub(super) struct TableFile {
     pub first_sequence: u64,
 }
 
-/// The files by level and number.
+/// The live SST files, keyed by LSM level and file number.
 type LiveFiles = BTreeMap<(u64, u64), TableFile>;
 
 /// Groups the live files into sorted runs: one for each file of level 0, and one for each other

@@ -1,7 +1,8 @@
 //! Merges the sorted runs of a checkpoint into its rows.
 //!
-//! Invariant: a key's row is its entry with the highest sequence number, unless that entry is a
-//! delete or lies in a newer deleted range.
+//! Invariant: of all SST entries for a key, the one with the highest sequence number gives the
+//! key's value. The key is omitted if that entry is a tombstone or is covered by a newer range
+//! tombstone.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::binary_heap::PeekMut;
@@ -13,7 +14,7 @@ use super::encoding::corrupt;
 use super::manifest::TableFile;
 use super::table::{DeletedRange, DeletedRanges, Entries, Table};
 
-/// The files of a run that have not been opened.
+/// An iterator over the SST files of one sorted run, which opens them one at a time.
 #[derive(Clone)]
 struct Tables<'a> {
     files: &'a dyn Files,
@@ -26,7 +27,7 @@ impl<'a> Tables<'a> {
         file.map(|file| Table::open(self.files, file)).transpose()
     }
 
-    /// The first entry of these files whose key is not below `from`.
+    /// Returns a cursor at the first entry of the remaining files whose key is at least `from`.
     fn first_entry(&mut self, from: &[u8]) -> io::Result<Option<Box<Entries<'a>>>> {
         while let Some(table) = self.open_next()? {
             let mut entries = table.into_entries()?;
@@ -65,11 +66,11 @@ impl PartialEq for Run<'_> {
 
 impl Eq for Run<'_> {}
 
-/// The deleted ranges of all runs, which are read as the keys ascend.
+/// The range tombstones of all sorted runs, which are read incrementally as the cursor advances.
 #[derive(Default)]
 struct Deletions<'a> {
     runs: Vec<(Tables<'a>, Option<DeletedRanges<'a>>)>,
-    /// The next range of each run, with the run's index.
+    /// A min-heap of the next range tombstone of each run, paired with the run's index in `runs`.
     upcoming: BinaryHeap<Reverse<(DeletedRange, usize)>>,
     /// The ends of the ranges that cover the current key, by sequence number.
     covering: BTreeMap<u64, Vec<u8>>,

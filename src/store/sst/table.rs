@@ -1,4 +1,5 @@
-//! Reads one block-based table file from front to back: its entries, and its deleted ranges.
+//! Reads one SST file in RocksDB's block-based table format sequentially: its entries and its range
+//! tombstones.
 //!
 //! RocksDB defines the format in `table/format.cc` and `table/block_based/block_builder.cc`.
 
@@ -105,7 +106,8 @@ fn entries_len(block_len: u64, restarts: u32) -> io::Result<u64> {
 pub(super) struct Table<'a> {
     files: &'a dyn Files,
     file: &'a TableFile,
-    /// Makes each checksum depend on the file and on the block's offset.
+    /// A per-file number that is mixed into each block's checksum, together with the block's
+    /// offset.
     salt: u32,
     index: Handle,
     deleted_ranges: Option<Handle>,
@@ -255,7 +257,7 @@ impl<'a> Table<'a> {
     }
 }
 
-/// A cursor over a file's puts and deletes. It starts before the first.
+/// A cursor over the puts and deletes in an SST file. It starts before the first entry.
 pub(super) struct Entries<'a> {
     table: Table<'a>,
     index: Block,
@@ -314,7 +316,7 @@ pub(super) struct DeletedRange {
     pub sequence: u64,
 }
 
-/// The deleted ranges of a file that have not been read.
+/// A cursor over the range tombstones in an SST file.
 pub(super) struct DeletedRanges<'a> {
     file: &'a TableFile,
     input: io::Take<Box<dyn Read + 'a>>,

@@ -1,4 +1,5 @@
-//! Tests of exact checkpoints and of their reader.
+//! Tests of `Store::begin_exact_checkpoint`, whose checkpoint must exclude later entries, and of
+//! the checkpoint `Reader`.
 
 use super::*;
 

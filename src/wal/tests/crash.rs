@@ -1,5 +1,6 @@
-//! Random histories with power failures: the log keeps everything that it reported as durable, and
-//! contains nothing that was not submitted. Set `PONTOON_SEED` to repeat a history.
+//! Runs random sequences of operations with power failures. The log must keep everything that it
+//! reported as durable, and contain nothing that was not submitted. Set `PONTOON_SEED` to repeat a
+//! run.
 
 use super::*;
 use rand::rngs::StdRng;
