@@ -35,12 +35,12 @@ pub struct Applied {
     pub complete: bool,
     /// Digest of the committed data after the entry.
     pub digest: u128,
-    /// Large values that the caller should free in the background, so that freeing them does not
-    /// delay the next entry.
+    /// Large deleted or overwritten values. The caller should free them in the background, so that
+    /// freeing them does not delay the next log entry.
     pub garbage: Garbage,
 }
 
-/// A committed entry cannot be applied, so the node must stop.
+/// The reason why a committed log entry cannot be applied. The node must stop on this error.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error(transparent)]
@@ -129,8 +129,8 @@ impl EngineState {
         }
 
         let is_own = self.role == Role::Opening { epoch };
-        // A node in `Role::Opening` has executed no commands yet, so it keeps that role while it
-        // applies the entries that precede its own `Entry::Open`.
+        // A newly elected leader (`Role::Opening`) has executed no commands yet, so another epoch's
+        // `Entry::Open` does not affect it. Only a node that is executing commands must roll back.
         if !is_own && self.leading_role() {
             self.end_epoch();
         }
@@ -158,7 +158,8 @@ impl EngineState {
         let ignore_gap = pontoon_common::fault_injection::is("apply-over-gap")
             && header.sequence > self.sequence.number;
         if !self.sequence.accepts(header) && !ignore_gap {
-            // The decision depends only on the log, so every node skips this entry.
+            // The batch is not the next one of the current epoch. That test depends only on the
+            // log, so every node skips this entry.
             return Ok(self.unchanged());
         }
 
@@ -177,8 +178,8 @@ impl EngineState {
         let oldest_in_flight = self.in_flight.front().map(|in_flight| in_flight.batch);
         let is_own = leads_epoch && oldest_in_flight == Some(header.sequence);
         if header.more {
-            // The leader keeps the parts too. If it loses its role before the last one, it applies
-            // them as a standby does.
+            // Buffer this part until the batch's last part commits. The leader does so too: if it
+            // loses leadership before then, it must apply the parts as a standby does.
             self.parts.push(payload.clone());
             return Ok(Applied::default());
         }
@@ -300,8 +301,8 @@ impl EngineState {
         })
     }
 
-    /// Whether a multi-part batch has started and its last part has not arrived. The batch takes
-    /// effect only with that part.
+    /// Whether some, but not all, log entries of a multi-part batch have been applied. The batch
+    /// takes effect only with its last entry.
     pub fn within_batch(&self) -> bool {
         !self.parts.is_empty()
     }
@@ -345,8 +346,8 @@ impl EngineState {
         self.leading_role() && !self.runs_early()
     }
 
-    /// Injected bug: whether the engine executes commands before its epoch's first entry is
-    /// applied.
+    /// Injected bug for tests: whether this node is executing commands although the log entry that
+    /// opens its epoch has not been applied.
     fn runs_early(&self) -> bool {
         pontoon_common::fault_injection::is("early-execution")
             && matches!(self.role, Role::Leading { epoch } if epoch != self.sequence.epoch)
@@ -424,7 +425,8 @@ impl EngineState {
         }
 
         let applied = self.ks.apply(mutation, effects);
-        // Stopping at a failed mutation would hide an injected bug's effect on the data.
+        // When a test has injected a bug, ignore failed mutations. Stopping the node would hide the
+        // bug's effect on the data.
         if !pontoon_common::fault_injection::any() {
             applied?;
         }

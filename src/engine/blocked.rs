@@ -1,8 +1,10 @@
 //! Serves clients that are blocked on a key, as soon as the key changes.
 //!
-//! Invariants: a waiter is dequeued before its command is rerun, so it is served at most once. Its
-//! reply waits for the commit like any other. A client that receives UNBLOCKED was not served: no
-//! batch contains any part of its request.
+//! Invariants:
+//! - A blocked client is dequeued before its command is rerun, so it is served at most once.
+//! - The client's reply waits for the commit, like any other reply.
+//! - A client that receives the UNBLOCKED error was not served: no batch contains any part of its
+//!   request.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -198,9 +200,9 @@ impl EngineState {
         self.release_all(|_| false);
     }
 
-    /// Releases all blocked clients when this node stops leading or its data is replaced. A client
-    /// may block again on the next leader, unless its request depended on a batch after
-    /// `committed`, which was rolled back.
+    /// Unblocks all clients when this node stops leading or its data is replaced. `committed` is
+    /// the number of the last committed batch. A client's request may be retried on the next
+    /// leader, unless its arguments depend on a later batch, which was rolled back.
     pub(super) fn release_blocked_for_retry(&mut self, committed: u64) {
         self.release_all(|waiter| waiter.wait <= committed);
     }

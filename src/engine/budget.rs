@@ -8,13 +8,15 @@ use pontoon_common::memory::{self, Freeing, STEP, pressure};
 use crate::Engine;
 use crate::command::table::{CommandId, Flags, Spec};
 
-/// Whether a command removes data or changes when it expires.
+/// Whether a command is exempt from the memory budget, because it only removes data or changes
+/// expiry times.
 #[inline]
 pub fn frees_memory(spec: &Spec) -> bool {
     use CommandId::*;
     match spec.id {
         ScriptFlush => true,
-        // Redis also runs these above maxmemory, but they move or add data.
+        // These commands lack the DENYOOM flag, as in Redis, but they move or add data rather than
+        // free it.
         Move | Rename | Renamenx | Smove | Swapdb | Xautoclaim | Xclaim | XgroupSetid | Xnack
         | Xreadgroup => false,
         _ => spec.has(Flags::WRITE) && !spec.has(Flags::DENYOOM),

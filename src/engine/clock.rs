@@ -1,10 +1,12 @@
 //! Cluster time: the clock that expiry and restores use.
 //!
-//! It never goes back. On the primary it tracks the wall clock at 0.5 to 1.5 times the rate of the
-//! boot clock, so a jump of the wall clock moves it gradually. A new primary continues, within the
-//! same rates, from what it or another voter observed of earlier primaries (`raft/clock_sync.rs`).
-//! Wall clocks set it only if no voter observed a primary, and never to a time earlier than the
-//! log's.
+//! Cluster time never goes back. On the primary it follows the wall clock, but always advances at
+//! 0.5 to 1.5 times the rate of the boot clock (the monotonic time since boot). A jump of the wall
+//! clock therefore moves it only gradually.
+//!
+//! A new primary continues, within the same rates, from the last time that it or another voter
+//! observed from an earlier primary (`raft/clock_sync.rs`). If no voter has such an observation,
+//! cluster time is set from the wall clocks, but never to before the log's last timestamp.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +41,9 @@ impl ServiceClock {
     }
 }
 
-/// Relates the cluster time in entries from live leaders to this node's boot clock.
+/// This node's observations of cluster time. It pairs the timestamps of applied log entries with
+/// the local monotonic (boot) clock, so that the node can continue cluster time if it becomes
+/// leader.
 ///
 /// Two kinds of timestamp are not trusted. Timestamps seen during a log replay advance faster than
 /// a leader's clock can, and timestamps of old entries that commit late lag behind that clock.
@@ -52,11 +56,12 @@ pub struct ClockAnchor {
     last: (u64, u64),
 }
 
-/// Maximum lag of an entry's timestamp behind the earliest expected cluster time. An older
-/// timestamp is ignored.
+/// Maximum number of microseconds by which a log entry's timestamp may be behind the earliest
+/// expected cluster time. An older timestamp is ignored.
 const LAG_TOLERANCE_US: u64 = 1_000_000;
-/// Maximum lead of an entry's timestamp over the latest expected cluster time. A small lead is
-/// normal while a node catches up; a larger one discards the earlier observations.
+/// Maximum number of microseconds by which a log entry's timestamp may be ahead of the latest
+/// expected cluster time. Being slightly ahead is normal while a node catches up; a larger jump
+/// makes the node discard its earlier observations.
 const LEAD_TOLERANCE_US: u64 = 10_000_000;
 /// How long a node must observe live leaders before it prefers their time to its wall clock.
 const OBSERVATION_MIN_US: u64 = 3_000_000;
@@ -73,7 +78,8 @@ impl ClockAnchor {
             (time_us.saturating_sub(time), min, max)
         };
 
-        // Compare with the first observation, so that many small steps cannot evade the limit.
+        // Compare with the first observation rather than the latest, so that many small jumps
+        // cannot add up to more than `LEAD_TOLERANCE_US`.
         let (advance, _, max) = advance_since(self.since);
         if self.since.0 == 0 || advance > max + LEAD_TOLERANCE_US {
             self.since = (time_us, boot_us);
@@ -114,8 +120,8 @@ impl ClockAnchor {
         self.last.1.saturating_sub(self.since.1)
     }
 
-    /// The cluster time from which a new leader continues. It is never before `last_ms`, the latest
-    /// applied timestamp.
+    /// Returns the cluster time from which a new leader continues. It is never before `last_ms`,
+    /// the latest applied timestamp.
     pub fn resume_ms(&self, last_ms: u64, wall_us: u64, boot_us: u64) -> u64 {
         let mut time_us = wall_us;
         if self.observed_for_us() >= OBSERVATION_MIN_US {

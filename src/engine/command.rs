@@ -1,4 +1,5 @@
-//! The data commands: the command table and the families that implement it.
+//! The data commands: the command table, and one module for each family of commands (strings,
+//! hashes, lists and so on).
 //!
 //! A command reads through [`Ctx`] and changes data only with [`Ctx::apply`], so everything it does
 //! is in the log. It runs once, on the primary; reads can also run on a standby. Time, randomness
@@ -31,7 +32,8 @@ pub mod stream;
 pub mod string;
 pub mod table;
 pub mod uncommitted;
-// Always compiled: the server's tests use it too, and a feature would build this crate twice.
+// Not `#[cfg(test)]`, because the `server` crate's tests use this module too. Gating it with a
+// Cargo feature would build this crate twice.
 #[doc(hidden)]
 pub mod testing;
 pub mod tracking;

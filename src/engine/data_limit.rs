@@ -1,10 +1,12 @@
-//! The size above which data is evicted or writes are refused. Normally that is `maxmemory`.
+//! Computes the data size above which keys are evicted or writes are refused. It is `maxmemory`,
+//! except around an upgrade or under memory pressure.
 //!
 //! Releases before cluster version 3 account for memory differently: they need more for small keys,
 //! and undercount a few kinds of value, such as small streams.
 //!
-//! Invariants: while a node of such a release may be a member, the primary accepts as much data as
-//! that node would. After the upgrade, no key is evicted only because the accounting has changed.
+//! Invariants: while the cluster may still contain a node of an older release, the primary accepts
+//! only as much data as that node would. After the upgrade, no key is evicted merely because the
+//! accounting has changed.
 
 use pontoon_common::memory::pressure;
 use pontoon_keyspace::Keys;
@@ -13,8 +15,8 @@ use pontoon_keyspace::mutation::version::COMPACT_LAYOUT;
 use crate::EngineState;
 
 impl EngineState {
-    /// The limit for [`EngineState::memory`]. It is lower while the node is about to exceed its
-    /// cgroup's limit.
+    /// Returns the data size in bytes above which keys are evicted or writes are refused. It is
+    /// normally maxmemory, but lower while the node is close to its cgroup's memory limit.
     #[inline]
     pub(crate) fn data_limit(&mut self) -> u64 {
         pressure::data_limit(match self.upgrade_allowance {

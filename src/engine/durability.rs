@@ -4,9 +4,9 @@
 //! differs.
 //!
 //! Invariants:
-//! - A reply is sent early only while the lease is valid and the uncommitted batches are within the
-//!   limits on age and size. Batches commit in order, so only the newest writes, within those
-//!   limits, can be lost.
+//! - A reply is sent early only while the leader's lease is valid, the oldest uncommitted batch is
+//!   younger than `async-lag-ms`, and the uncommitted batches fit in `ASYNC_BYTES_MAX`. Batches
+//!   commit in order, so only the newest writes, within those limits, can be lost.
 //! - No reply is sent early while a change of users or settings is uncommitted.
 //! - Replies are sent early only after a marker row (`ASYNC_MARKER`) has been committed to a system
 //!   table, and until that row is deleted. A new primary that does not find the row therefore knows
@@ -36,7 +36,7 @@ const DEFAULT_LAG_LIMIT_MS: u64 = 100;
 /// when no client waits for its commit.
 const DEFERRAL_MAX_US: u64 = 10_000;
 
-/// When a connection gets its replies.
+/// Whether a connection's replies wait for the commit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Durability {
     /// Replies are sent after the write has committed.
@@ -120,7 +120,8 @@ impl AsyncWrites {
         Duration::from_micros(due_us.saturating_sub(now_us))
     }
 
-    /// Notes that the pending batch was proposed, and returns the time of its first write.
+    /// Records that the pending batch was proposed to Raft. Returns the time of its first write, in
+    /// microseconds of the boot clock.
     pub(crate) fn proposed(&mut self) -> Option<u64> {
         self.era.is_due = false;
         self.era.started_us.take()
@@ -160,7 +161,9 @@ impl EngineState {
             && self.uncommitted_bytes() <= ASYNC_BYTES_MAX
     }
 
-    /// At the start of an epoch, records whether the previous one may have lost writes.
+    /// Called when this node becomes the primary. If the `ASYNC_MARKER` row still exists, the
+    /// previous primary may have lost acknowledged writes; this deletes the row and reports the
+    /// possible loss.
     pub(crate) fn detect_async_loss(&mut self, last_commit_ms: u64) {
         if close_window(self).is_none() {
             return;
@@ -202,9 +205,10 @@ pub fn is_window_open(state: &EngineState) -> bool {
     state.ks.system.get(Table::Source, ASYNC_MARKER).is_some()
 }
 
-/// Writes the `ASYNC_MARKER` row, which must commit before any reply is sent early, and returns the
-/// number of its batch. Returns `None` if the row exists or this node may not reply early. Must be
-/// called between requests, where no rollback can remove the row.
+/// Enables replies before the commit by writing the `ASYNC_MARKER` row. Returns the number of the
+/// row's batch, which must commit before the first such reply. Returns `None` if the row is already
+/// written, the cluster version is too old, or `is_steady` is false. Must be called between
+/// requests, so that a request's rollback cannot remove the row.
 pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
     if state.async_writes.era.marker.is_some() || !is_supported(state) || !is_steady(engine, state)
     {
@@ -221,8 +225,9 @@ pub fn open_window(engine: &Engine, state: &mut EngineState) -> Option<u64> {
     Some(state.batch())
 }
 
-/// Deletes the `ASYNC_MARKER` row, which stops early replies, if this node is the primary and the
-/// row exists. Once the returned batch is committed, so is every acknowledged write.
+/// Disables replies before the commit by deleting the `ASYNC_MARKER` row. Returns a batch number:
+/// once that batch has committed, so has every acknowledged write. Returns `None` if this node is
+/// not the primary or the row does not exist.
 pub fn close_window(state: &mut EngineState) -> Option<u64> {
     if !state.leading_role() || !is_window_open(state) {
         return None;
@@ -249,7 +254,8 @@ pub fn stop_early_replies(engine: &Engine) {
     engine.stopping.store(true, Ordering::SeqCst);
 }
 
-/// Whether this node is the primary, and is neither switching over nor shutting down.
+/// Whether this node is the primary, holds a valid lease, is not paused for a switchover or a data
+/// reload, and is not shutting down.
 fn is_steady(engine: &Engine, state: &EngineState) -> bool {
     state.leading_role()
         && !engine.pause.active()
@@ -257,9 +263,9 @@ fn is_steady(engine: &Engine, state: &EngineState) -> bool {
         && engine.lease_valid()
 }
 
-/// Decides whether an asynchronous connection may send its replies, which depend on batches up to
-/// `batch`, before the commit. If so, the caller must close the connection if that batch is later
-/// rolled back. `replies` is their number, for the statistics.
+/// Returns whether an asynchronous connection may send its replies now, although they depend on
+/// uncommitted batches up to `batch`. If so, the caller must close the connection if that batch is
+/// later rolled back. `replies` is the number of replies, for the statistics.
 pub fn acknowledge(engine: &Engine, state: &mut EngineState, batch: u64, replies: u64) -> bool {
     state.note_first_write();
     let marker = state.async_writes.era.marker;
@@ -297,8 +303,9 @@ pub fn take_barrier(state: &mut EngineState) -> bool {
     std::mem::take(&mut state.async_writes.era.is_barrier)
 }
 
-/// Takes the invalidations since `start` that are for asynchronous clients. If they waited for the
-/// commit, a client could find the old value in its cache after its own write was acknowledged.
+/// Removes and returns the cache invalidations queued since `start` for clients with asynchronous
+/// durability, so that they can be sent at once. If they waited for the commit, a client could find
+/// the old value in its cache after its own write was acknowledged.
 pub fn take_invalidations(
     state: &mut EngineState,
     start: &Savepoint,

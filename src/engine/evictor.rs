@@ -7,11 +7,12 @@ use super::state::{EngineState, Role};
 use crate::command::settings::notify;
 use crate::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
 
-/// Maximum number of bytes that one command must evict to offset the data written since the
-/// previous, unfinished eviction.
+/// Maximum number of bytes that a command must evict to catch up with recent writes, when the
+/// previous command's eviction stopped above maxmemory.
 const CATCH_UP_MAX: u64 = 2 << 20;
 
-/// Adapts the hit-ratio estimator and the other eviction state to the settings and the role.
+/// Updates the eviction state, including the hit-ratio estimator, to match the current settings and
+/// whether this node is the primary.
 pub fn maintain(state: &mut EngineState) {
     let primary = state.leading_role();
     let now_ms = state.now_ms();
@@ -27,8 +28,9 @@ pub fn maintain(state: &mut EngineState) {
 }
 
 impl EngineState {
-    /// Evicts keys until the data fits in maxmemory or the policy finds no victim. Returns whether
-    /// a write may proceed. During REPLICAOF, eviction is left to the source.
+    /// Evicts keys while the data exceeds maxmemory, up to a per-command limit. Returns whether a
+    /// write may proceed, which is false if the data is still too large and no key can be evicted.
+    /// During REPLICAOF, eviction is left to the external primary.
     pub fn make_room(&mut self) -> bool {
         let max = self.data_limit();
         if self.memory() <= max || !self.may_evict() {
@@ -68,9 +70,10 @@ impl EngineState {
         self.evicted_to > 0
     }
 
-    /// Evicts some keys for a request that needs `bytes` more than the node has free, as Redis does
-    /// for its query buffers, but not below half of maxmemory. Returns true if memory was freed, or
-    /// if eviction must wait because the pending batch is full.
+    /// Evicts some keys to make room for a large request that needs `bytes` more memory than the
+    /// node has free. Redis does the same for its query buffers. Eviction stops once the data is
+    /// down to half of maxmemory. Returns true if memory was freed, or if eviction must wait
+    /// because the pending batch is full.
     pub fn evict_ahead(&mut self, bytes: usize) -> bool {
         let max = self.settings.maxmemory;
         let before = self.memory();
@@ -150,7 +153,8 @@ impl EngineState {
         (!suspended).then_some(now)
     }
 
-    /// Deletes a bounded number of expired keys. Returns whether more may be due.
+    /// Deletes up to `EXPIRE_PER_TICK_MAX` expired keys. Returns whether it reached that limit, in
+    /// which case more may remain.
     pub fn expire_due(&mut self) -> bool {
         let now = self.expiry_time();
         maintain(self);

@@ -1,8 +1,9 @@
-//! Active expiry of hash fields, its counter, and its effect on WATCH.
+//! Background deletion of expired hash fields, the INFO counter of expired fields, and the effect
+//! of field expiry on WATCH.
 //!
-//! Invariants: fields are deleted in bounded slices, and the engine's lock is released between
-//! them. Expiry adds to a batch about as many deletions as clients have made changes, plus one
-//! slice, so commits stay short and expiry still keeps up with writers.
+//! Invariants: at most `EXPIRE_FIELDS_PER_SLICE_MAX` fields (a "slice") are deleted before the
+//! engine's lock is released. Each batch gets one slice, plus about one deletion for each change
+//! that clients have made. Commits therefore stay short, and expiry still keeps up with writers.
 
 #[cfg(test)]
 mod tests;

@@ -1,13 +1,15 @@
 //! Group commit: decides whether to propose the next batch now or wait for more writes.
 //!
 //! Clients that wait for each reply tend to split into two alternating groups. One group's batch is
-//! being committed while the other's is forming, and each costs a log entry. So after a commit, the
-//! pending batch waits until it has about as many changes as both groups together. This applies
-//! only to replicated services: on a single node, a sync is faster than most clients' round trip.
+//! being committed while the other's is forming, and each batch costs a log entry. So after a
+//! commit, the pending batch waits until it has about as many changes as both groups together. This
+//! applies only to replicated services: on a single node, an fsync is faster than most clients'
+//! round trip.
 //!
-//! Invariants: this wait, called a hold, lasts no longer than the expected requests take to arrive,
-//! and at most [`HOLD_MAX`]. A hold fails if too few changes arrive, or if it takes far longer than
-//! the previous commit. Failed holds cause an exponential backoff.
+//! This wait is called a hold. Its timeout is the estimated time for the expected requests to
+//! arrive, and at most [`HOLD_MAX`]. A hold fails if too few changes arrive, or if it takes far
+//! longer than the previous commit did. After a failure, holds are suspended for an exponentially
+//! growing number of commits.
 
 use std::time::Duration;
 
@@ -26,15 +28,17 @@ const BACKOFF_MAX: u32 = 4096;
 /// commit's latency. The factor exceeds 1 because merging two batches saves every node the work of
 /// one log entry.
 const BREAK_EVEN_FACTOR: u64 = 4;
-/// Minimum number of clients that a commit must have answered for the next batch to be held back
-/// even though it is still empty. Otherwise the first of them to write again would get a log entry
-/// of its own, and the rest would wait for that commit.
+/// Minimum number of clients that must have waited for a commit in order for the next batch to be
+/// delayed while it is still empty. These clients will probably write again soon. Without the
+/// delay, the first to write would get a log entry of its own, and the rest would wait for its
+/// commit.
 const RETURNING_CLIENTS_MIN: usize = 8;
-/// Maximum number of changes in a commit after which an empty batch is held back. With more
-/// changes, it is better to execute the next requests while a commit is in progress.
+/// An empty batch is delayed for more writes only if the previous commit had at most this many
+/// changes. Under heavier load, it is better to execute the next requests while a commit is in
+/// progress.
 const RETURNING_CHANGES_MAX: u64 = 128;
-/// Maximum backoff, in commits, when a commit meets the two limits above and its clients are
-/// expected to write again.
+/// A lower cap than `BACKOFF_MAX` on the number of commits for which no batch is delayed. It
+/// applies after a commit that meets `RETURNING_CLIENTS_MIN` and `RETURNING_CHANGES_MAX`.
 const RETURNING_SKIP_MAX: u32 = 256;
 
 /// Group commit state: the current hold (a delay of the pending batch to collect more writes), and
@@ -44,19 +48,19 @@ pub(crate) struct GroupCommit {
     /// Set when the log is replicated to other nodes.
     enabled: bool,
     hold: Option<Hold>,
-    /// The number of commits to skip before the next hold.
+    /// The number of commits that remain before a batch may be delayed again.
     skip: u32,
-    /// The last initial value of `skip`. It doubles after a failed hold and halves after a
-    /// successful one.
+    /// The length of the backoff in commits, from which `skip` counts down. It doubles when
+    /// delaying a batch did not pay off, and halves when it did.
     backoff: u32,
 }
 
 #[derive(Debug)]
 struct Hold {
-    /// The number of changes at which the hold ends.
+    /// The number of changes that the pending batch must reach to end the delay.
     wanted: u64,
     started_us: u64,
-    /// The longest duration for which the hold counts as a success.
+    /// The maximum delay, in microseconds, that still counts as having paid off.
     break_even_us: u64,
 }
 
@@ -112,7 +116,8 @@ impl GroupCommit {
         true
     }
 
-    /// The time limit for holding a batch of `pending` changes, or `None` if it may be proposed.
+    /// Returns the maximum time for which a batch with `pending` changes waits for more writes, or
+    /// `None` if it may be proposed now.
     pub(crate) fn hold_time(&self, pending: u64) -> Option<Duration> {
         let hold = self.hold.as_ref().filter(|hold| pending < hold.wanted)?;
         let wanted = hold.wanted.min(1000) as u32;
@@ -124,7 +129,8 @@ impl GroupCommit {
         self.hold_time(pending).is_none()
     }
 
-    /// Ends the hold, because the batch was proposed or timed out, and updates the backoff.
+    /// Stops delaying the pending batch, because it was proposed or the delay timed out. Shortens
+    /// the backoff if enough changes arrived in time, and lengthens it otherwise.
     pub(crate) fn finish_hold(&mut self, now_us: u64, pending: u64) {
         let Some(hold) = self.hold.take() else {
             return;

@@ -1,18 +1,22 @@
-//! Command execution for one shard, without I/O. The primary runs commands in memory ahead of the
-//! log and replies when they commit.
+//! Command execution for one shard, without I/O. The primary executes commands in memory before
+//! their changes are in the Raft log, and sends the replies once those changes commit.
 //!
 //! The commands themselves are in `command`.
 //!
 //! One lock guards all state (`Engine::lock`). A session holds it while it runs the commands it has
-//! read, which makes transactions atomic. The commands between two proposals form one
-//! `PendingBatch`. The proposer takes the batch, Raft commits it, and `EngineState::apply` releases
-//! the replies that wait for it. If a different entry commits first, `apply` rolls back the
-//! uncommitted batches.
+//! read, which makes transactions atomic. The commands' changes accumulate in a `PendingBatch`. The
+//! proposer task (in the `raft` crate) submits the batch to Raft, and after the commit
+//! `EngineState::apply` releases the replies that wait for it. If a different log entry commits
+//! first, `apply` rolls back the uncommitted batches.
 //!
-//! Invariants: nothing is executed until the entry that opens the epoch has been applied. A reply
-//! is released only when the batch it waits for is committed, unless `durability` lets it leave
-//! early. After `end_epoch`, memory equals the committed state. The engine depends on neither Raft
-//! nor the store; it only produces batches and rows.
+//! Invariants:
+//! - A new primary executes nothing until it has applied the log entry that opens its epoch (its
+//!   period as primary).
+//! - A reply is sent only after the batch that it depends on has committed, unless the connection
+//!   uses asynchronous durability (see `durability`).
+//! - After `end_epoch`, the data in memory equals the committed state.
+//! - The engine depends on neither Raft nor the store. It only produces log entries and RocksDB
+//!   rows for them.
 
 pub mod apply;
 pub mod blocked;
@@ -77,12 +81,15 @@ type LeaseCheck = Box<dyn Fn() -> bool + Send + Sync>;
 /// Called to load the replicated settings after they have changed.
 pub type SettingsSink = Box<dyn FnMut(&mut EngineState) + Send + Sync>;
 
-/// The engine of one node, shared by its sessions, its proposer and its state machine.
+/// The command execution engine of one node. It is shared by the client sessions, the task that
+/// proposes batches to Raft, and the Raft state machine.
 pub struct Engine {
     state: Mutex<EngineState>,
-    /// Notified when a batch is ready to propose, or is being held back and needs a timer.
+    /// Wakes the task that proposes batches to Raft, when a batch is ready, or is being delayed for
+    /// more writes and needs a timeout.
     pub propose: Notify,
-    /// Whether a batch was ready or being held back when the lock was last released.
+    /// Whether, when the lock was last released, a batch was ready to propose or was being delayed
+    /// for more writes.
     proposable: AtomicBool,
     /// Pauses sessions during a switchover or while the data is replaced.
     pub pause: Pause,
@@ -109,7 +116,7 @@ pub struct Engine {
     leading: AtomicBool,
     /// The node is shutting down, so every reply waits for its commit.
     stopping: AtomicBool,
-    /// Active while the node has no valid data.
+    /// Active while the node is loading its data, so that tasks can wait for the load to finish.
     loading: Pause,
     /// Broadcasts each change of `leading`.
     leading_sender: watch::Sender<bool>,
@@ -142,7 +149,8 @@ pub enum Outcome {
 }
 
 impl Engine {
-    /// Creates an engine, which serves no commands until it is given data and a role.
+    /// Creates an engine in the `Role::Loading` state. It serves no commands until
+    /// [`EngineState::reset`] installs its data.
     pub fn new(ks: Keyspace, settings: crate::command::Settings) -> Arc<Engine> {
         Engine::with_clock(ks, settings, Clock::system())
     }
@@ -178,7 +186,8 @@ impl Engine {
         })
     }
 
-    /// Installs the lease check. Must be called at most once; until then the lease is invalid.
+    /// Sets the callback that checks the leader's lease. Must be called at most once; until then
+    /// the lease counts as invalid.
     pub fn set_lease(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
         let set = self.lease.set(Box::new(check));
         debug_assert!(set.is_ok(), "the lease check is already installed");
@@ -228,8 +237,8 @@ impl Engine {
             .ok()
     }
 
-    /// Ends the current epoch, if any. The rollback can be slow, so the thread's other tasks, which
-    /// respond to other nodes, keep running meanwhile.
+    /// Stops executing commands as primary and rolls back the uncommitted batches. The rollback can
+    /// be slow, so the thread's other tasks, which respond to other nodes, keep running meanwhile.
     pub async fn end_epoch(&self) {
         let mut state = self.locked().await;
         background::in_place(|| state.end_epoch());
@@ -244,7 +253,8 @@ impl Engine {
         }
     }
 
-    /// Whether sessions are paused. If so, `waker` is woken when the pause ends.
+    /// Whether sessions are paused for a switchover, a data reload or the start of a slow script.
+    /// If so, `waker` is woken when the pause ends.
     pub fn holds_up(&self, waker: &Waker) -> bool {
         self.pause.holds(waker) || self.settling.holds(waker)
     }
@@ -315,8 +325,9 @@ impl Engine {
         self.loading.over().await;
     }
 
-    /// Whether the proposer has work. Reads an atomic instead of taking the lock, because the
-    /// proposer is notified for every request and would otherwise block Raft's thread each time.
+    /// Whether a batch is ready to propose or is being delayed for more writes. This reads an
+    /// atomic instead of taking the lock, because the proposer task is woken for every request and
+    /// would otherwise block Raft's thread each time.
     pub fn proposable(&self) -> bool {
         self.proposable.load(Ordering::Acquire)
     }
@@ -333,7 +344,8 @@ impl Engine {
             || self.era.load(Ordering::Acquire) == era
                 && batch <= self.committed.load(Ordering::Acquire)
         {
-            // Check the era again, because `committed` may already belong to the next one.
+            // Check `era` again: if it has just changed, batch numbers have restarted, and the
+            // value read from `committed` may refer to a different batch.
             if batch == 0 || self.era.load(Ordering::Acquire) == era {
                 return Outcome::Committed;
             }
@@ -343,13 +355,15 @@ impl Engine {
             return Outcome::Pending;
         }
 
-        // If a slow script holds the lock, the caller is woken when it ends and retries.
+        // If a slow script holds the lock, report `Pending`. The caller is woken when the script
+        // ends, and asks again.
         self.try_lock()
             .map_or(Outcome::Pending, |state| state.outcome(era, batch))
     }
 }
 
-/// Holds the engine's lock. Dropping it publishes state changes and wakes waiting tasks.
+/// Holds the engine's lock. Dropping it copies the role and commit progress to `Engine`'s atomic
+/// fields, and wakes waiting tasks.
 pub struct Guard<'a> {
     engine: &'a Engine,
     /// The mutex guard; `None` only during `drop`.
@@ -385,8 +399,9 @@ impl std::ops::DerefMut for Guard<'_> {
     }
 }
 
-/// Sets a flag, under the engine's lock. Other threads read it for each request, so a redundant
-/// store would needlessly invalidate their cache lines.
+/// Sets a flag only if its value differs. The caller must hold the engine's lock. Other threads
+/// read the flag for each request, so a redundant store would needlessly invalidate their cache
+/// lines.
 fn store_if_changed(flag: &AtomicBool, value: bool) {
     if flag.load(Ordering::Relaxed) != value {
         flag.store(value, Ordering::Release);

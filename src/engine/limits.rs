@@ -11,8 +11,9 @@ pub const IN_FLIGHT_ENTRIES_MAX: usize = 32;
 /// Maximum total bytes of proposed but uncommitted batches, if there are several. A pending batch
 /// that would exceed the limit waits for earlier batches to commit.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Number of past eras (see `state/epoch.rs`) whose last committed batch is remembered, to resolve
-/// replies that are still pending. The outcome of an older batch is reported as unknown.
+/// Number of past role changes (see `Engine::era`) for which the last committed batch is
+/// remembered, to determine the outcome of replies that were still waiting. The outcome of an older
+/// batch is reported as unknown.
 pub const ERAS_REMEMBERED: usize = 64;
 /// Number of recent log entries whose digest a node can report, so that nodes can be compared
 /// during writes.
@@ -26,8 +27,8 @@ pub const EXPIRE_PER_TICK_MAX: usize = 200;
 /// Maximum number of expired hash fields that background expiry deletes in one slice, that is,
 /// before releasing the engine's lock.
 pub const EXPIRE_FIELDS_PER_SLICE_MAX: usize = 256;
-/// Maximum number of slices of hash field expiry that may run in a row, without waiting for a
-/// commit, to keep up with client writes.
+/// Maximum number of rounds, of `EXPIRE_FIELDS_PER_SLICE_MAX` deletions each, that hash field
+/// expiry may run without waiting for a commit in order to catch up with client writes.
 pub const EXPIRE_SLICES_PER_BATCH_MAX: usize = 64;
 /// Maximum number of expired fields that one lookup of a hash deletes. The rest stay hidden until a
 /// later lookup or background expiry deletes them.
@@ -44,8 +45,8 @@ pub const TRACKING_FORGET_PER_COMMAND_MAX: usize = 1000;
 /// starts anyway, and the replies to those commands wait until it has finished.
 pub const SETTLE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Maximum bytes of uncommitted batches, including their rows and undo steps, at which replies are
-/// still sent early. Above it, asynchronous connections wait for the commit.
+/// Maximum total bytes of uncommitted batches, including their store rows and undo records, at
+/// which asynchronous connections still get their replies before the commit. Above it, they wait.
 pub const ASYNC_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Size in bytes at which a batch of asynchronous writes is proposed without waiting for more
 /// writes.

@@ -2,10 +2,11 @@
 //!
 //! On a low-latency link, one batch in flight is best: a second would halve the batch size and
 //! double the number of disk syncs. On a high-latency link, a single batch in flight would make a
-//! write wait for two round trips, so the pipeline's depth grows with the round-trip time. A
-//! further batch is proposed only once it has about 1/depth as many changes as are already in
-//! flight. That spreads batches over the round trip without a timer, and lets them grow with the
-//! load.
+//! write wait for two round trips, so the pipeline's depth grows with the round-trip time.
+//!
+//! A further batch is proposed only once its number of changes reaches about the number already in
+//! flight divided by the depth. That spreads batches over the round trip without a timer, and lets
+//! them grow with the load.
 //!
 //! Invariant: overlapping batches stay within `IN_FLIGHT_ENTRIES_MAX` and `IN_FLIGHT_BYTES_MAX`.
 
@@ -13,8 +14,8 @@ use std::time::Duration;
 
 use crate::limits::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_ENTRIES_MAX};
 
-/// The approximate CPU and sync time of one entry. Each multiple of it in the round-trip time
-/// allows one more batch in flight.
+/// The approximate CPU and fsync time of one log entry. One more batch may be in flight for each
+/// `ENTRY_TIME` of network round-trip time.
 const ENTRY_TIME: Duration = Duration::from_millis(1);
 
 /// The size of one batch.
@@ -56,7 +57,8 @@ impl Pipeline {
         let (changes, bytes) = in_flight.fold((0, next.bytes), |(changes, bytes), batch| {
             (changes + batch.changes.max(1), bytes + batch.bytes)
         });
-        // Adding 1 lets infrequent writes be proposed one at a time.
+        // The `+ 1` relaxes the threshold under light load, so that a batch with a single write
+        // need not wait for a second one.
         (next.changes + 1) * self.extra >= changes
             && batches < IN_FLIGHT_ENTRIES_MAX
             && bytes <= IN_FLIGHT_BYTES_MAX

@@ -10,7 +10,9 @@ use crate::command::propagate::Done;
 use crate::command::table::Spec;
 
 impl EngineState {
-    /// Starts recording a command. Returns `None` if this node produces no replication stream.
+    /// Starts recording a command for external Redis replicas, and returns the savepoint to pass to
+    /// [`Self::record_done`]. Returns `None` if no replica needs the stream or this node is not the
+    /// primary.
     pub fn begin_record(&mut self) -> Option<Savepoint> {
         if !self.record.on || !self.leading_role() {
             return None;
@@ -51,8 +53,8 @@ impl EngineState {
         self.record.add(&done);
     }
 
-    /// Queues the commands recorded since the last call as one unit. If `atomic` is set, replicas
-    /// must apply them atomically.
+    /// Queues the commands recorded since the last call, to be sent to Redis replicas after the
+    /// commit. If `atomic` is set, several commands are wrapped in MULTI and EXEC.
     pub fn end_unit(&mut self, atomic: bool) {
         if let Some(unit) = self.record.end(atomic) {
             self.pending.events.push(Event::Propagate(unit));

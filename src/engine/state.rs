@@ -1,5 +1,5 @@
-//! The state under the engine lock: the data, the pending batch, the batches in flight, and the
-//! role.
+//! The state that the engine lock protects: the data, the batch being built, the batches proposed
+//! to Raft but not yet committed, and whether this node is the primary.
 
 mod epoch;
 mod events;
@@ -60,8 +60,9 @@ pub(super) struct InFlight {
     pub batch: u64,
     pub effects: Effects,
     pub events: Vec<Event>,
-    /// Events from commands that ran after the proposal and changed no data. This batch's commit
-    /// does not prove that the node was still the leader when they ran.
+    /// Events, such as PUBLISH messages, from commands that ran after this batch was proposed and
+    /// changed no data. They need a separate leadership check before delivery, because this batch's
+    /// commit does not prove that the node was still the leader when those commands ran.
     pub later_events: Vec<Event>,
     pub next_gen_before: u64,
     pub size: BatchSize,
@@ -116,7 +117,8 @@ pub struct EngineState {
     reported_settings_version: u64,
     on_settings: Option<SettingsSink>,
     pub(super) on_latency: Option<LatencySink>,
-    /// Set by [`EngineState::without_data`]. Users and settings are not read from the keyspace.
+    /// Whether this is the empty stand-in that [`EngineState::without_data`] creates. If so, users
+    /// and settings are never reloaded from its keyspace.
     is_placeholder: bool,
     /// Events that can be delivered as soon as leadership is confirmed.
     ready_events: Vec<Event>,
@@ -127,8 +129,8 @@ pub struct EngineState {
     digests: VecDeque<(u64, u128)>,
     pub(super) committed_gen: u64,
     waiters: BTreeMap<u64, Vec<Waker>>,
-    /// Recent values of `era`, each with the number of its last committed batch. They resolve
-    /// replies that were still waiting when the role changed.
+    /// Recent values of `era`, each with the number of its last committed batch. They determine the
+    /// outcome of replies that were still waiting when this node stopped leading.
     past_eras: VecDeque<(u64, u64)>,
     /// The machine's clocks.
     pub(super) time: Clock,
@@ -138,7 +140,8 @@ pub struct EngineState {
     now_ms: u64,
     pending_next_gen: u64,
     epochs_opened: u64,
-    /// The CLIENT PAUSE of the previous epoch: its term, its deadline, and whether its mode is ALL.
+    /// The CLIENT PAUSE that was in effect when the previous epoch ended, as (Raft term, deadline,
+    /// whether its mode is ALL).
     saved_pause: (u64, u64, bool),
     /// The pending batch must be proposed even if it is empty, because a reply waits for it.
     force_proposal: bool,
@@ -147,15 +150,17 @@ pub struct EngineState {
     pub(super) async_writes: AsyncWrites,
     /// The maximum bytes of mutations in one log entry.
     piece_len: usize,
-    /// The pending batch is being held back, and the proposer must be woken to start its timer.
+    /// Whether the proposer task must be woken to start a timeout, because the pending batch is
+    /// being delayed for more writes.
     pub(super) needs_hold_timer: bool,
-    /// Large values that were removed, and are freed by another thread.
+    /// INFO's lazyfree counters, which count the deleted values that a background thread frees.
     pub freed: Arc<Freed>,
     /// The number of keys that had already expired when this node became the leader.
     pub expired_before: u64,
     /// The number of proposed batches that were rolled back because their epoch ended.
     pub undone: u64,
-    /// The number of digest mismatches. A node continues after one only if a bug is injected.
+    /// The number of batches after which this node's digest differed from the primary's. A mismatch
+    /// stops the node, unless a test has injected a bug.
     pub differed: u64,
     /// The number of mutations executed before the pending batch.
     changes: u64,
@@ -271,8 +276,8 @@ impl EngineState {
         self.saved = self.executed();
     }
 
-    /// Installs data loaded from the store. The node continues as a standby from position
-    /// `applied`.
+    /// Installs data loaded from the store, and makes this node a standby. `applied` is the index
+    /// and term of the last log entry that the data includes.
     pub fn reset(&mut self, mut ks: Keyspace, sequence: Sequence, applied: (u64, u64)) {
         self.end_epoch();
         evict::inherit(&mut ks, &self.ks);
@@ -290,8 +295,8 @@ impl EngineState {
         self.next_era();
     }
 
-    /// Stops serving until [`Self::reset`]. Returns the old data, which can take seconds to free
-    /// and should be dropped outside the lock.
+    /// Enters `Role::Loading`, in which the node serves no data until [`Self::reset`]. Returns the
+    /// old data, which can take seconds to free and should be dropped outside the lock.
     pub fn begin_loading(&mut self) -> Keyspace {
         self.end_epoch();
         self.role = Role::Loading;
@@ -312,8 +317,8 @@ impl EngineState {
         self.committed_gen
     }
 
-    /// The applied index and the digest of the committed data, which is equal on all nodes at that
-    /// index.
+    /// Returns the index of the last applied log entry and the digest (checksum) of the committed
+    /// data. All nodes have the same digest at the same index.
     pub fn committed_digest(&self) -> (u64, u128) {
         (self.applied.0, self.committed_digest)
     }
@@ -352,7 +357,8 @@ impl EngineState {
         self.reported_users = self.users.clone();
     }
 
-    /// Sets the callback for changes to users. It runs in any role, before the lock is released.
+    /// Sets the callback for changes to ACL users. It runs on primaries and standbys alike, before
+    /// the engine lock is released.
     pub fn set_users_sink(&mut self, sink: UsersSink) {
         self.on_users = Some(sink);
     }
@@ -387,8 +393,8 @@ impl EngineState {
         self.time.boottime_us()
     }
 
-    /// Calls the settings sink if the settings table has changed. The old settings remain while
-    /// data is loading.
+    /// Calls the `on_settings` callback if the replicated settings have changed. The old settings
+    /// remain in effect while data is loading.
     #[inline]
     pub fn take_settings(&mut self) {
         let version = self.ks.system.version(Table::Settings);
@@ -407,7 +413,7 @@ impl EngineState {
         memory::follow_maxmemory(self.settings.maxmemory);
     }
 
-    /// Calls the users sink if the users have changed.
+    /// Calls the `on_users` callback if the ACL users have changed.
     #[inline]
     pub(super) fn report_user_changes(&mut self) {
         self.refresh_users();
@@ -457,7 +463,8 @@ impl EngineState {
         self.in_flight.len()
     }
 
-    /// The last batch that is executed and not committed, if there is one.
+    /// Returns the number of the latest batch that is executed but not yet committed, if there is
+    /// one.
     pub fn unsettled(&self) -> Option<u64> {
         if self.pending.is_empty() && !self.force_proposal {
             self.in_flight.back().map(|b| b.batch)
@@ -514,8 +521,8 @@ impl EngineState {
         result
     }
 
-    /// Whether a mutation was refused for needing a newer cluster version since the last call. The
-    /// caller then rolls back the earlier changes of the same command.
+    /// Returns whether, since the last call, a mutation was refused because it needs a newer
+    /// cluster version. If so, the caller must roll back the earlier changes of the same command.
     pub fn take_version_refused(&mut self) -> bool {
         std::mem::take(&mut self.pending.mutations.version_refused)
     }
@@ -534,8 +541,9 @@ impl EngineState {
         self.record.truncate(savepoint.said);
         self.pending.count = savepoint.count;
 
-        // `gate` still lists the keys as changed by this batch. Their readers will wait for it, so
-        // it must be proposed even if it is now empty.
+        // `gate` still lists the rolled-back keys as changed by this batch, so replies that read
+        // them will wait for its commit. The batch must therefore be proposed even if it is now
+        // empty.
         self.force_proposal |= self.leading_role();
         // The discarded events may have included invalidations, so invalidate all client caches.
         self.tracking.touch_all();
@@ -616,7 +624,7 @@ impl EngineState {
         }
     }
 
-    /// Whether this node executes commands.
+    /// Whether this node executes commands as the primary.
     pub fn leading_role(&self) -> bool {
         matches!(self.role, Role::Leading { .. })
     }

@@ -582,7 +582,7 @@ async fn other_tasks_run_during_a_rollback() {
     let (engine, _) = leader(1);
     let (ran, other) = std::sync::mpsc::channel();
     let other = Mutex::new(other);
-    // The sink runs inside `end_epoch`, and blocks it until the other task has run.
+    // This callback runs inside `end_epoch`, and blocks the rollback until the other task has run.
     engine.lock().set_sink(Box::new(move |_| {
         let ran = other.lock().recv_timeout(Duration::from_secs(10));
         ran.expect("another task runs meanwhile");

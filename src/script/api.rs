@@ -63,7 +63,7 @@ pub(crate) fn push_library(lua: &Lua) -> Result<()> {
     set_constants(lua, REPLICATION_FLAGS)
 }
 
-/// Pushes the table `redis` as a function library sees it while it is loaded.
+/// Pushes the restricted `redis` table that a library's code sees during FUNCTION LOAD.
 pub(crate) fn push_loading_library(lua: &Lua) -> Result<()> {
     lua.push_library(&[("log", log), ("register_function", register_function)])?;
     set_constants(lua, &[])
@@ -118,8 +118,8 @@ fn acl_check_cmd(lua: &Lua) -> Result<()> {
     }
 }
 
-/// Converts the Lua call's arguments to a command, and passes it to `f` with the host. Strings are
-/// not copied, and numbers are formatted at full precision.
+/// Converts the Lua call's arguments to Redis command arguments, and calls `f` with them and the
+/// [`Host`]. Strings are not copied, and numbers are formatted at full precision.
 fn with_command<T>(
     lua: &Lua,
     f: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T,

@@ -1,9 +1,9 @@
 //! Rebuilds Lua's string table so that it hashes every byte of a string.
 //!
-//! Lua 5.1 samples at most 32 bytes, so similar values collide and reading them takes quadratic
-//! time. This script patches `lstring.c` from the `lua-src` crate and links it ahead of the library
-//! that `mlua` builds from the same crate. It defines every symbol of the original object file, so
-//! the linker never loads that one.
+//! Lua 5.1 hashes at most 32 bytes of a string, so similar strings collide, and interning many of
+//! them takes quadratic time. This script patches `lstring.c` from the `lua-src` crate and links it
+//! ahead of the library that `mlua` builds from the same crate. The patched object file defines
+//! every symbol of the original, so the linker never loads the original.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -14,7 +14,7 @@ pub(crate) struct Context {
     pub watchdog: Watchdog,
     /// Whether the script has called `redis.setresp(3)`.
     pub resp3: Cell<bool>,
-    /// The functions of the library that is being loaded.
+    /// The functions registered so far by the running FUNCTION LOAD; `None` at other times.
     pub loading: RefCell<Option<Vec<Registered>>>,
     /// The state of `math.random`.
     pub random: Cell<u64>,

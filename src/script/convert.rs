@@ -13,12 +13,12 @@ fn malformed() -> Error {
     error::table("internal error: the reply cannot be read")
 }
 
-/// Takes `len` bytes and the line ending after them.
+/// Consumes `len` bytes and the CRLF after them, and returns the bytes.
 fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
     Ok(&input.split_off(..len + 2).ok_or_else(malformed)?[..len])
 }
 
-/// Takes one encoded reply from `input` and pushes its Lua value.
+/// Consumes one RESP reply from `input`, and pushes the equivalent Lua value.
 pub(crate) fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()> {
     let kind = *input.split_off_first().ok_or_else(malformed)?;
     let end = input.iter().position(|byte| *byte == b'\r');
@@ -175,8 +175,9 @@ fn write_table(lua: &Lua, table: Table<'_>, out: &mut ReplyBuffer, depth: usize)
     Ok(())
 }
 
-/// Writes the reply that one of the `TYPE_FIELDS` stands for. Returns false if its value has the
-/// wrong type.
+/// Writes the reply for a Lua table such as `{err = ...}` or `{map = ...}`, where `name` is the
+/// field and `value` its value. Returns false, without writing, if the value has the wrong type for
+/// that field.
 fn write_typed(
     lua: &Lua,
     name: &str,

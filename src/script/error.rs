@@ -1,8 +1,10 @@
-//! The errors of native functions, and the Lua values that a script sees for them.
+//! The errors of native functions (Lua functions implemented in Rust), and the Lua values that a
+//! script sees for them.
 
 use crate::lua::Lua;
 
-/// The chunk name of `sandbox.lua`. Its frames are skipped when locating an error.
+/// The Lua chunk name of `sandbox.lua`. Its stack frames are skipped when finding the script line
+/// to report in an error.
 pub(crate) const SANDBOX: &str = "@sandbox";
 /// The field that marks an error table as already counted in the error statistics.
 pub(crate) const COUNTED: &str = "ignore_error_stats_update";
@@ -94,7 +96,8 @@ pub(crate) fn message(lua: &Lua, error: &Raised) -> String {
     }
 }
 
-/// Pushes the chunk and the line of the innermost frame that belongs to a script.
+/// Pushes the chunk name and line number of the innermost stack frame that belongs to the user's
+/// script.
 pub(crate) fn push_location(lua: &Lua) -> Result<()> {
     // Level 0 is this function, and level 1 the error handler.
     for frame in (2..u16::MAX).map_while(|level| lua.frame(level)) {

@@ -1,7 +1,8 @@
 //! Interrupts the running script at its deadline or when it is killed.
 //!
-//! Invariant: no native function runs for long without checking here. Functions whose work depends
-//! on the script's data report it with [`spend`], and the interpreter checks between instructions.
+//! Invariant: a script never runs for long without a check of its deadline and the kill flag. Lua's
+//! interpreter checks between instructions. Rust library functions whose running time depends on
+//! the script's data must call [`spend`].
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ const SLOW_GAP: Duration = Duration::from_millis(5);
 /// Decides when the running script must stop.
 pub(crate) struct Watchdog {
     kill: Arc<AtomicBool>,
-    /// The deadline, and the error for missing it. `None` between runs.
+    /// The running script's deadline, and the error message to raise when it passes. `None` while
+    /// no script is running.
     deadline: Cell<Option<(Instant, &'static str)>>,
     /// The error with which the script is being stopped.
     stopping: Cell<Option<&'static str>>,
@@ -53,14 +55,15 @@ impl Watchdog {
         }
     }
 
-    /// Starts a run, which fails with the message `timeout_error` after `until`.
+    /// Arms the watchdog for one script, which fails with the message `timeout_error` if it is
+    /// still running at `until`.
     pub(crate) fn start(&self, until: Instant, timeout_error: &'static str) {
         self.finish();
         self.deadline.set(Some((until, timeout_error)));
         self.checked_at.set(Instant::now());
     }
 
-    /// Discards a kill that was meant for an earlier run.
+    /// Clears the kill flag, which may be left over from a SCRIPT KILL of an earlier script.
     pub(crate) fn clear_kill(&self) {
         self.kill.store(false, Relaxed);
     }
@@ -72,7 +75,7 @@ impl Watchdog {
         self.stopping.take()
     }
 
-    /// The number of instructions until the next check.
+    /// Returns the number of Lua instructions to run between two deadline checks.
     pub(crate) fn interval(&self) -> u16 {
         self.interval.get()
     }
@@ -99,7 +102,8 @@ impl Watchdog {
     }
 }
 
-/// Reports work on `steps` bytes or items. Fails if the script must stop.
+/// Records that a library function has processed `steps` bytes or items, and periodically checks
+/// whether the script was killed or has passed its deadline. If so, fails.
 #[inline]
 pub(crate) fn spend(lua: &Lua, steps: usize) -> Result<()> {
     let watchdog = &lua.context().watchdog;

@@ -1,6 +1,8 @@
-//! The library `cjson`: JSON as lua-cjson 2.1 reads and writes it. This file has its settings.
+//! The `cjson` library, compatible with lua-cjson 2.1. This file has its function table and
+//! settings.
 //!
-//! Each instance keeps its settings in its functions' upvalue. As in Redis, they outlast a script.
+//! Each `cjson` instance keeps its settings in a table that is its functions' upvalue. As in Redis,
+//! a setting that one script changes stays in effect for later scripts.
 
 mod decode;
 mod encode;
@@ -59,7 +61,7 @@ const FUNCTIONS: &[(&str, Native)] = &[
     }),
 ];
 
-/// Pushes a table `cjson` with settings of its own.
+/// Pushes a new instance of the `cjson` library, with its own settings.
 pub(crate) fn push_library(lua: &Lua) -> Result<()> {
     lua.with_new_table(|settings| {
         lua.push_record("null", || lua.push_null())?;

@@ -1,8 +1,8 @@
 //! The Lua 5.1 environment that Redis 7.2 provides to scripts and functions.
 //!
-//! Invariants: a script reaches the outside only through a [`Host`]. It cannot modify any table
-//! that outlives it, and cannot load bytecode. Memory and reply sizes are bounded. `sandbox.lua`
-//! builds the globals that a script sees.
+//! Invariants: a script can access the server only through a [`Host`]. It cannot modify the globals
+//! or the built-in libraries, which all scripts share, and cannot load bytecode. Memory use and
+//! reply sizes are bounded. `sandbox.lua` builds the globals that a script sees.
 
 mod api;
 mod bits;

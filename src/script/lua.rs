@@ -11,10 +11,11 @@
 //! 3. **Invalid keys.** A key is checked before it is stored, and no table changes during a
 //!    traversal.
 //!
-//! A native function returns its error as a value. The error is thrown afterwards, from a frame
-//! that owns nothing. A panic is caught there too, and resumes once Lua has returned.
+//! A native (Rust) function returns its error as a value. The Lua error is thrown afterwards, from
+//! a stack frame that has no destructors to run. A Rust panic is caught at the same boundary, and
+//! resumed once Lua has returned.
 //!
-//! `stack` adds the rules for stack slots and borrowed strings.
+//! The `stack` module documents the invariants for stack slots and borrowed strings.
 
 #![allow(unsafe_code)]
 
@@ -42,8 +43,8 @@ pub(crate) type Native = fn(&Lua) -> Result<()>;
 
 /// The alignment of Lua's widest types: pointers and doubles.
 const ALIGN: usize = 8;
-/// Error messages that Lua creates outside any protected call. Keeping them interned ensures that
-/// this needs no allocation.
+/// Error messages that Lua creates outside any protected call. They are kept interned, so that
+/// creating them needs no allocation and cannot fail.
 const PINNED_MESSAGES: [&CStr; 3] = [
     c"error in error handling",
     c"C stack overflow",
@@ -65,12 +66,14 @@ struct Shared {
     /// [`State::enter`], and is taken out of the cell while it is in use.
     host: Cell<Option<NonNull<dyn Host>>>,
     panic: RefCell<Option<Box<dyn Any + Send>>>,
-    /// The registry indexes of dropped references.
+    /// The Lua registry indexes of dropped [`Reference`]s, which [`State::release`] has yet to
+    /// free.
     dropped: Arc<Mutex<Vec<c_int>>>,
     context: Context,
 }
 
-/// Keeps a Lua value alive. After it is dropped, [`State::release`] frees the value.
+/// A handle that keeps a Lua value alive in the registry. After the handle is dropped, the next
+/// [`State::release`] lets the garbage collector free the value.
 pub(crate) struct Reference {
     index: c_int,
     dropped: Arc<Mutex<Vec<c_int>>>,
@@ -153,7 +156,8 @@ impl State {
         self.shared().used.get()
     }
 
-    /// A wrapping count of allocated bytes, which the collector does not reduce.
+    /// Returns the total number of bytes ever allocated, wrapping on overflow. Freeing memory does
+    /// not reduce it.
     pub(crate) fn allocated(&self) -> usize {
         self.shared().allocated.get()
     }
@@ -162,7 +166,8 @@ impl State {
         self.shared().limit.set(bytes);
     }
 
-    /// Runs `f` with an empty stack. Native functions can reach `host` meanwhile.
+    /// Runs `f` with an empty Lua stack. While `f` runs, functions such as `redis.call` send their
+    /// commands to `host`.
     pub(crate) fn enter<T>(&mut self, host: Option<&mut dyn Host>, f: impl FnOnce(&Lua) -> T) -> T {
         let shared = self.shared();
         // SAFETY: only the lifetime changes. The pointer is read only under `f`, and every call
@@ -252,8 +257,8 @@ unsafe extern "C" fn allocate(
     block.cast()
 }
 
-/// Runs Rust code that Lua has called. Returns the number of its results, or `None` with an error
-/// value on top of the stack.
+/// Runs a Rust function that Lua has called, and returns its number of results. On failure, returns
+/// `None` and leaves the error value on top of the Lua stack.
 #[inline(never)]
 fn call_rust(lua: &Lua, f: Native) -> Option<c_int> {
     let shared = lua.shared();
@@ -310,7 +315,8 @@ unsafe extern "C-unwind" fn run_operation(state: *mut lua_State) -> c_int {
     1
 }
 
-/// Makes a thread call [`hook`] after every `interval` instructions. New coroutines inherit that.
+/// Makes a Lua thread call [`hook`] after every `interval` instructions. New coroutines inherit the
+/// hook.
 unsafe fn set_hook(state: *mut lua_State, interval: u16) {
     // SAFETY: the caller passes a live thread.
     unsafe { ffi::lua_sethook(state, Some(hook), ffi::LUA_MASKCOUNT, interval.into()) };

@@ -18,10 +18,12 @@ pub(crate) fn limit(used: usize) -> usize {
     SCRIPT_MEMORY_MAX.min(used.saturating_add(allowance))
 }
 
-/// Whether a VM that has grown from `live` to `used` bytes needs a full collection.
+/// Whether the VM needs a full garbage collection. `live` is its size in bytes after the previous
+/// full collection, and `used` its size now.
 ///
-/// A collection takes time in proportion to `live`. It therefore waits for a proportional amount of
-/// garbage, however little memory is free, so that each script pays only for what it allocated.
+/// A collection takes time in proportion to `live`, so it is delayed until a proportional amount of
+/// garbage has accumulated, however little memory is free. The amortized cost to each script then
+/// depends only on what that script allocated.
 pub(crate) fn needs_collection(live: usize, used: usize, limit: usize) -> bool {
     let tolerated = (limit.saturating_sub(live) / 2).max(live / 2);
     let near_maximum = SCRIPT_MEMORY_MAX.saturating_sub(live) / 2;
@@ -31,8 +33,9 @@ pub(crate) fn needs_collection(live: usize, used: usize, limit: usize) -> bool {
             .min(near_maximum)
 }
 
-/// After a garbage collection has freed many bytes on a node that is short of memory, returns them
-/// to the OS and remeasures the free memory, so that the next script's limit includes them.
+/// Returns freed memory to the OS and remeasures the node's free memory, so that the next script's
+/// limit reflects it. Does so only if a garbage collection has freed many bytes and the node is
+/// short of memory.
 pub(crate) fn release_freed(freed: usize, limit: usize) {
     if limit < SCRIPT_MEMORY_MAX && freed > 2 * ALLOWANCE_MIN {
         let _ = memory::purge();

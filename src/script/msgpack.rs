@@ -37,8 +37,9 @@ fn pack_arguments(lua: &Lua) -> Result<()> {
     lua.push_written(|out| (0..lua.count()).try_for_each(|at| pack(lua, lua.argument(at), out, 0)))
 }
 
-/// Pushes the next offset and up to `limit` values. If `limit` and `offset` are both 0, pushes all
-/// values and no offset.
+/// Decodes up to `limit` MessagePack values, starting at byte `offset`. Pushes the offset of the
+/// next value (-1 at the end of the input), and then the values. If `limit` and `offset` are both
+/// 0, pushes all values and no offset.
 fn unpack(lua: &Lua, limit: i64, offset: i64) -> Result<()> {
     let bytes = &*lua.string(0)?;
     let length = bytes.len();

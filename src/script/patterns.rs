@@ -14,7 +14,7 @@ use crate::lua::{Lua, Value};
 
 /// The maximum number of captures in a pattern.
 const CAPTURES_MAX: usize = 32;
-/// The number of matching steps that are reported to the deadline check at a time.
+/// Number of matching steps between two calls of `spend`, which checks the script's deadline.
 const DEADLINE_CHECK_STEPS: usize = 4096;
 
 #[derive(Clone, Copy)]
@@ -87,8 +87,8 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Returns the range within the pattern of the character or class that the first byte of every
-    /// match must satisfy, if there is one.
+    /// If every match must start with a particular character or class, returns the start and end
+    /// index of that item in the pattern.
     fn required_item(&self) -> Option<(usize, usize)> {
         let p = usize::from(self.byte(0) == b'(');
         match (self.byte(p), self.byte(p + 1)) {

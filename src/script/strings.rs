@@ -1,5 +1,5 @@
-//! Replacements for the functions of Lua's `string` library whose time or stack use in C is
-//! unbounded. These versions are bounded and can be interrupted.
+//! Replacements for the functions of Lua's `string` library whose C implementations have unbounded
+//! running time or stack use. These versions are bounded and can be interrupted.
 
 use crate::error::{self, Result};
 use crate::interrupt::{check_string_len, spend};
@@ -104,7 +104,8 @@ fn search(lua: &Lua, find: bool) -> Result<()> {
     matcher.push_captures((!find).then_some(found)).map(drop)
 }
 
-/// Returns an iterator whose upvalue holds the text, the pattern and the next position.
+/// `string.gmatch`. Pushes an iterator function whose upvalue holds the text, the pattern and the
+/// next search position.
 fn gmatch(lua: &Lua) -> Result<()> {
     lua.push_table(3, 0)?;
     for at in 0..2 {

@@ -1,7 +1,7 @@
-//! Replacements for `unpack` and for the functions of Lua's `table` library whose time in C depends
-//! on the table's size. These versions check the script's deadline.
+//! Replacements for `unpack` and for the functions of Lua's `table` library whose running time
+//! depends on the table's size. Unlike the C originals, these versions check the script's deadline.
 //!
-//! Their upvalue is the sandbox's set of read-only tables.
+//! Each function's upvalue is a table whose keys are the sandbox's read-only tables.
 
 use std::cmp::Ordering;
 

@@ -223,7 +223,8 @@ fn the_sandbox_is_closed() {
         ":3|"
     );
 
-    // Bytecode is rejected at its first piece, so the endless reader is not called again.
+    // `load` rejects bytecode as soon as the reader function returns its first string, so this
+    // endless reader is not called again.
     let endless = "return load(function() return '\\27LuaQ' end) == nil";
     assert_eq!(eval(&vm, endless), eval(&vm, "return true"));
     assert_eq!(

@@ -44,7 +44,7 @@ impl Script {
         })))
     }
 
-    /// Records that a run was slow, as a hint for scheduling the next one.
+    /// Records that the script ran slowly, as a hint for scheduling its next execution.
     pub fn note_slow(&self) {
         self.0.was_slow.store(true, Relaxed);
     }
@@ -187,7 +187,8 @@ impl Vm {
     /// Compiles a script.
     ///
     /// # Errors
-    /// Returns Lua's error message.
+    /// Fails with Lua's error message if the script has a syntax error, is too large, or does not
+    /// fit in memory.
     pub fn compile(&self, code: &[u8]) -> Result<Script, String> {
         self.with_memory_limit(|state| compile(state, code, SCRIPT_CHUNK))
     }
@@ -195,7 +196,8 @@ impl Vm {
     /// Compiles a library and runs it, for at most `time`, to register its functions.
     ///
     /// # Errors
-    /// Returns the error message of Lua or of `redis.register_function`.
+    /// Fails if the library does not compile, raises an error (including one from
+    /// `redis.register_function`), or runs longer than `time`.
     pub fn load_library(&self, code: &[u8], time: Duration) -> Result<Vec<Registered>, String> {
         self.with_memory_limit(|state| {
             let main = compile(state, code, LIBRARY_CHUNK)

@@ -1,7 +1,7 @@
 //! Access control: users, their permissions, and the check of a request against them.
 //!
-//! A user is represented as ACL SETUSER rules: in the system table `Users` (`keyspace::system`), in
-//! replies, and between nodes.
+//! A user is always represented as a list of ACL SETUSER rules, whether it is stored in the system
+//! table `Users` (`keyspace::system`), shown in a reply, or sent to another node.
 //!
 //! Invariant: all user state here is derived from the `Users` table and from the configured
 //! password of the `default` user. A user whose row this node cannot parse is denied everything.
@@ -21,7 +21,7 @@ pub use users::Users;
 use super::args::is;
 use super::{CommandError, quoted};
 
-/// Why a rule was refused.
+/// The reason why ACL SETUSER rejects a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleError {
     UnknownCommand,
@@ -64,7 +64,8 @@ pub fn has_spaces(text: &[u8]) -> bool {
         .any(|&b| b == 0 || b == 0x0b || b.is_ascii_whitespace())
 }
 
-/// Returns one element per rule, joining each parenthesized selector that spans several arguments.
+/// Splits ACL SETUSER's arguments into rules. Each argument is one rule, except that a
+/// parenthesized selector such as `(~a +get)` is joined into one.
 ///
 /// # Errors
 /// Fails if a parenthesis is not closed.

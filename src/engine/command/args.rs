@@ -1,4 +1,5 @@
-//! Parsing of command arguments: a cursor for options, and conversions with Redis's errors.
+//! Parses command arguments: a cursor for reading options, and number parsers that fail with the
+//! same error messages as Redis.
 
 use pontoon_resp::number;
 

@@ -1,5 +1,5 @@
-//! The pending batch: everything executed since the last proposal, which becomes the next log
-//! entry.
+//! The pending batch: the changes of all commands executed since the previous batch was proposed to
+//! Raft. It becomes the next log entry.
 
 use bytes::Bytes;
 
@@ -46,7 +46,8 @@ pub struct PendingBatch {
     pub events: Vec<Event>,
     /// The batch's sequence number within its epoch.
     pub batch: u64,
-    /// The number of changes, normally one per mutation.
+    /// The number of changes as Redis counts them (`rdb_changes_since_last_save`), normally one per
+    /// mutation.
     pub count: u64,
 }
 
@@ -74,7 +75,7 @@ impl PendingBatch {
     }
 
     /// Creates the next, empty batch. Under load it will be about as large as this one, so its
-    /// buffers are preallocated at that size instead of being copied as they double.
+    /// buffers are preallocated at that size to avoid repeated reallocation.
     pub(crate) fn successor(&self) -> Self {
         let mut next = PendingBatch::new(self.batch + 1);
         if self.bytes() <= PRESIZED_MAX {

@@ -1,13 +1,15 @@
 //! Clients that block on keys: BLPOP and related commands, and XREAD BLOCK.
 //!
-//! A command that finds nothing declares what it waits for ([`Ctx::block`](super::Ctx::block)), and
-//! its session is queued here. A change to such a key marks the key as ready. After the command or
-//! transaction that made the change, the queued clients rerun their commands in arrival order,
-//! under the same hold of the engine lock. As in Redis, no other client can run in between.
-//! XREADGROUP CLAIM also waits for time to pass: [`Blocking::touch_claimable`] marks its keys.
+//! A command that finds no data declares the keys that it waits for
+//! ([`Ctx::block`](super::Ctx::block)), and its client is queued here. A change to such a key marks
+//! the key as ready. After the command or transaction that made the change, and before the engine
+//! lock is released, the queued clients rerun their commands in arrival order. As in Redis, no
+//! other client can run in between. XREADGROUP CLAIM can also be unblocked by time passing: see
+//! [`Blocking::touch_claimable`].
 //!
-//! Invariants: a waiter is in `waiters` exactly while it is queued on each of its keys. The code
-//! that dequeues it fills its reply slot, exactly once.
+//! Invariants: a blocked client is in `Blocking::waiters` if and only if it is in the queue of each
+//! of its keys. The code that dequeues a client must either queue it again or deliver exactly one
+//! reply to its [`ReplySlot`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -59,9 +61,11 @@ pub struct Block {
     pub timeout_at: usize,
     /// Also rerun the command if a key is deleted or changes type (XREADGROUP).
     pub on_gone: bool,
-    /// Reply with a null array, rather than a null, where blocking is not allowed.
+    /// Whether the command replies with a null array, rather than a plain null, in a transaction or
+    /// script, where it cannot block.
     pub null_array: bool,
-    /// The arguments for the rerun, if they differ from the original ones (XREAD's resolved `$`).
+    /// The arguments with which the command is rerun when a key is ready, if they differ from the
+    /// original ones. XREAD replaces `$` with the stream's last ID.
     pub args: Option<Vec<Bytes>>,
 }
 
@@ -80,15 +84,16 @@ impl Block {
 #[derive(Debug)]
 pub struct BlockedReply {
     pub reply: BytesMut,
-    /// The engine's era (see `state/epoch.rs`) in which the reply was produced. Batch numbers are
-    /// only meaningful within one era.
+    /// The value of [`crate::Engine::era`] when the reply was produced. Batch numbers restart when
+    /// that counter increases, so `wait` identifies a batch only together with it.
     pub era: u64,
     /// The number of the batch that must commit before the reply is sent; 0 if none.
     pub wait: u64,
     /// Details for the slow log and statistics. `None` if the wait ended because the node lost
     /// leadership or its data was replaced.
     pub ran: Option<Ran>,
-    /// Set if the session can block again on the next leader instead of sending `reply`.
+    /// The original request, if the session may retry it on the next leader instead of sending
+    /// `reply`.
     pub unserved: Option<UnservedRequest>,
 }
 
@@ -168,7 +173,8 @@ pub struct Waiter {
     /// The user's name, so that permissions can be checked again before the rerun.
     pub user: Bytes,
     pub block: Block,
-    /// The batch on which the rewritten arguments (`Block::args`) depend; 0 if none.
+    /// The number of the uncommitted batch whose data was used to rewrite `args` (XREAD's `$`); 0
+    /// if none. If that batch is rolled back, the request cannot be retried.
     pub wait: u64,
     /// Set when the client is disconnected, so that no element is popped for it before its task
     /// exits.
@@ -260,7 +266,7 @@ impl Blocking {
         self.queues.len()
     }
 
-    /// The number of keys whose deletion would unblock a client.
+    /// Returns the number of keys whose deletion would unblock a client (XREADGROUP).
     pub fn keys_on_gone(&self) -> usize {
         let on_gone = |queue: &&Queue| {
             queue.values().any(|c| {
@@ -323,7 +329,7 @@ impl Blocking {
         all.into_iter().map(|(_, waiter)| waiter).collect()
     }
 
-    /// Marks a changed key as ready, if it has waiters.
+    /// Queues a changed key for [`Self::next_ready`], if any client is blocked on it.
     pub fn touch(&mut self, db: u32, key: &[u8]) {
         if self.queues.is_empty() {
             return;
@@ -352,7 +358,8 @@ impl Blocking {
         }
     }
 
-    /// Marks all of a database's keys that have waiters as ready, longest wait first.
+    /// Calls [`Self::touch`] for every key of database `db` on which a client is blocked, starting
+    /// with the key whose client has waited longest.
     pub fn touch_db(&mut self, db: u32) {
         let mut touched: Vec<_> = self
             .queues

@@ -1,8 +1,9 @@
 //! A command's view of the data set, and its only way to change it.
 //!
-//! Every key lookup goes through here. A lookup deletes the key if it has expired (by a mutation,
-//! on the primary), records the access for eviction, and raises the batch number that the reply
-//! must wait for. `fields` does the same for the fields of a hash.
+//! Every key lookup goes through here. A lookup deletes the key if it has expired (on the primary
+//! only), and records the access for eviction. If the key has uncommitted changes, the lookup also
+//! makes the reply wait for their commit. The `fields` module does the same for the fields of a
+//! hash.
 
 mod budget;
 mod fields;
@@ -42,12 +43,12 @@ pub struct Ctx<'a> {
     pub ks: &'a mut Keyspace,
     /// The batch that receives the command's mutations.
     pub turn: &'a mut PendingBatch,
-    /// The keys with uncommitted changes, which determine `wait`.
+    /// The keys with uncommitted changes. A reply that reads one of them must wait for the commit.
     pub gate: &'a mut UncommittedKeys,
     pub watches: &'a mut Watches,
-    /// Keys that clients may have cached.
+    /// The CLIENT TRACKING state: the keys that clients may have cached.
     pub tracking: &'a mut Tracking,
-    /// Commands recorded for the replication stream.
+    /// The commands recorded for sending to external Redis replicas.
     pub record: &'a mut Record,
     /// The clients that are blocked on keys.
     pub blocking: &'a mut Blocking,
@@ -79,7 +80,8 @@ pub struct Ctx<'a> {
     pub wait: u64,
     /// Set by a command that blocks instead of replying.
     pub block: Option<Block>,
-    /// The last key that this command deleted. Tracked only if `new` notifications are enabled.
+    /// The database and name of the last key that this command deleted, so that recreating it
+    /// raises no `new` keyspace notification. Set only if those notifications are enabled.
     pub deleted: Option<(u32, Box<[u8]>)>,
 }
 
@@ -99,9 +101,10 @@ impl Audience {
         waiters: false,
     };
 
-    /// Returns the clients that `mutation` must notify. Changes to consumer groups do not notify
-    /// watchers. Waiters are woken only by changes that could unblock them, because rerunning
-    /// XREADGROUP itself changes the group.
+    /// Returns the kinds of client to notify of `mutation`. Changes to stream consumer groups do
+    /// not affect WATCH or client tracking. Blocked clients are woken only by changes that could
+    /// unblock them; otherwise a rerun of XREADGROUP, which changes its group, would wake them
+    /// again.
     fn of(mutation: &Mutation<'_>) -> Audience {
         use Mutation::*;
         let (watchers, waiters) = match mutation {
@@ -202,19 +205,20 @@ impl Ctx<'_> {
         self.record.replace_by_changes();
     }
 
-    /// Sends Redis replicas `words` in place of the command. Each call adds one command, after
-    /// those of [`Ctx::propagate_changes`].
+    /// Sends Redis replicas the command `words` instead of the running command. Each call adds one
+    /// command. If [`Ctx::propagate_changes`] was called too, the mutations are sent first.
     pub fn propagate_as(&mut self, words: &[&[u8]]) {
         self.record.replace_by(self.db, words);
     }
 
-    /// Counts the last two mutations as one change, because together they moved one element.
+    /// Counts the last two mutations (a pop and a push) as one change in the statistics, because
+    /// together they moved one element.
     pub fn moved(&mut self) {
         self.turn.count -= 1;
     }
 
-    /// Flags the watched keys that a flush or swap of databases will change. Must run before the
-    /// mutation is applied.
+    /// Triggers WATCH on the keys that a FLUSHDB or SWAPDB mutation will change. Must run before
+    /// the mutation is applied.
     fn touch_watched_databases(&mut self, mutation: &Mutation<'_>) {
         let ks = &*self.ks;
         let now = self.now;
@@ -285,8 +289,8 @@ impl Ctx<'_> {
         self.blocking.touch_db(db);
     }
 
-    /// Notifies a key's watchers without a mutation. Commands call this where Redis counts a write
-    /// even though the data is unchanged.
+    /// Triggers WATCH and client tracking for a key, without changing it. Commands call this where
+    /// Redis counts a write even though the data is unchanged.
     pub fn touched(&mut self, db: u32, key: &[u8]) {
         self.record.touched();
         self.notify_watchers(db, key);
@@ -314,14 +318,14 @@ impl Ctx<'_> {
         self.block = Some(block);
     }
 
-    /// Whether an expiry time has passed; 0 means no expiry. Always false during an import and for
-    /// commands from a replication source.
+    /// Whether an expiry time has passed; 0 means no expiry. Always false during an import, and for
+    /// commands replicated from an external Redis server (REPLICAOF).
     pub fn is_past(&self, expire_at: u64) -> bool {
         self.ks.is_past(expire_at, self.now) && !self.source
     }
 
-    /// Whether the key, or every one of its hash fields, has expired. Always false during an import
-    /// and for commands from a replication source.
+    /// Whether the key, or every one of its hash fields, has expired. Always false during an
+    /// import, and for commands replicated from an external Redis server (REPLICAOF).
     #[inline]
     pub fn is_gone(&self, entry: &Entry) -> bool {
         self.has_expired(KeyRef::Entry(entry))
@@ -344,11 +348,12 @@ impl Ctx<'_> {
         }
     }
 
-    /// Deletes an expired key, or some expired fields of a hash, unless deletion is suspended.
+    /// Deletes an expired key, or some expired fields of a hash. Does nothing on a standby, during
+    /// CLIENT PAUSE, or while the service replicates an external server.
     ///
-    /// The deletion also makes the reply wait for a batch that carries the current time. A later
-    /// primary's clock never starts before that time, so a key that the reply treated as expired
-    /// cannot reappear after a failover.
+    /// The deletion also makes the reply wait for the commit of a batch stamped with the current
+    /// time. A later primary's clock never starts before that time, so a key that the reply treated
+    /// as expired cannot reappear after a failover.
     #[cold]
     fn delete_due(&mut self, db: u32, key: &[u8]) {
         let is_paused = self.now < self.settings.paused_until;
@@ -423,7 +428,8 @@ impl Ctx<'_> {
         position
     }
 
-    /// Like [`Ctx::lookup`], but does not unpack a compact record into an `Entry`.
+    /// Like [`Ctx::lookup`], but cheaper: a small key stored in packed form is read in place
+    /// instead of being decoded into an `Entry`.
     #[inline]
     pub(crate) fn find(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
         let position = self.locate_for_read(key)?;
@@ -445,7 +451,8 @@ impl Ctx<'_> {
         self.ks.key(db, key).filter(|key| !self.has_expired(*key))
     }
 
-    /// Finds a live key. Also performs lazy expiry, records the access and updates `wait`.
+    /// Returns the position of a key, unless it is missing or expired. Also deletes the key if it
+    /// has expired, records the access, and makes the reply wait for the key's uncommitted changes.
     fn locate(&mut self, key: &[u8]) -> Option<Position> {
         self.ks.drop_unpacked();
         let (hash, position) = self.ks.seek(self.db, key);

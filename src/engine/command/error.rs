@@ -8,7 +8,8 @@ use pontoon_resp::ReplyBuffer;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandError(pub Cow<'static, str>);
 
-/// The start of the error for a mutation that not every member supports yet.
+/// The prefix of the error message for a command that some node of the cluster is too old to
+/// support.
 const NEEDS_NEWER_VERSION: &str = "ERR this command needs a newer cluster version";
 
 /// The error for a reply longer than `REPLY_LEN_MAX`.
@@ -102,8 +103,8 @@ impl CommandError {
     pub const UNBLOCKED: CommandError = CommandError::new(
         "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
     );
-    /// The primary lost its role while the write was in flight. No client library automatically
-    /// retries an error with this prefix.
+    /// The node stopped being the primary before the write committed, so the write may or may not
+    /// take effect. No client library automatically retries an error with this prefix.
     pub const UNKNOWN_OUTCOME: CommandError = CommandError::new(
         "UNKNOWNOUTCOME the primary changed while this command was in flight; it may or may not have taken effect",
     );
@@ -171,8 +172,8 @@ impl CommandError {
         })
     }
 
-    /// Whether this error has the text of [`CommandError::vocabulary`]. Where possible, use
-    /// `EngineState::take_version_refused`, which does not depend on the text.
+    /// Whether this is the "needs a newer cluster version" error, judging by its text. Where
+    /// possible, use `EngineState::take_version_refused`, which does not depend on the text.
     #[doc(hidden)]
     pub fn is_vocabulary(&self) -> bool {
         self.0.starts_with(NEEDS_NEWER_VERSION)

@@ -1,8 +1,8 @@
 //! The hash commands.
 //!
-//! Writing a field's existing value needs no mutation but still counts as a write: as in Redis,
-//! watchers and subscribers are notified. No command sees an expired field. Where Redis and Valkey
-//! disagree about field expiry, these commands follow Valkey.
+//! Setting a field to its current value needs no mutation but still counts as a write: as in Redis,
+//! it triggers WATCH and keyspace notifications. No command sees an expired field. Where Redis and
+//! Valkey disagree about field expiry, these commands follow Valkey.
 
 mod combined;
 mod expire;

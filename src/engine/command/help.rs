@@ -3,7 +3,8 @@
 
 use pontoon_resp::ReplyBuffer;
 
-/// Writes a container command's help from pairs of syntax and description.
+/// Writes the HELP reply for a command with subcommands, such as OBJECT. `subcommands` holds the
+/// syntax and description of each.
 pub fn reply(out: &mut ReplyBuffer, container: &str, subcommands: &[(&str, &str)]) {
     out.array(subcommands.len() * 2 + 3);
     out.simple(&format!(

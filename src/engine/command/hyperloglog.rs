@@ -2,8 +2,8 @@
 //!
 //! A HyperLogLog is a string in Redis's own format, so values can be exchanged byte for byte.
 //!
-//! Invariant: a string is validated before use. Whatever it holds, a command replies with an error
-//! or a number and never panics.
+//! Invariant: a key's value is validated before use. Even for a corrupt or forged value, a command
+//! replies with an error or a number and never panics.
 
 mod debug;
 mod dense;
@@ -30,7 +30,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("pfselftest", debug::pfselftest),
 ];
 
-/// Maximum gap, in bytes, between two changed bytes that are written by one mutation.
+/// Changed bytes that are at most this many bytes apart are written by a single mutation.
 const GAP_MAX: usize = 256;
 /// The size of the blocks that are compared to find changed bytes.
 const DIFF_BLOCK_LEN: usize = 128;
@@ -74,8 +74,8 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// PFCOUNT key [key ...]. A single key caches its count in its value. For several keys, the count
-/// of their union is computed each time.
+/// PFCOUNT key [key ...]. For a single key, the count is cached in the HyperLogLog's header. For
+/// several keys, the count of their union is computed each time.
 fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 2 {
         let mut union = Union::new();

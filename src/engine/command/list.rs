@@ -154,8 +154,8 @@ fn notify_removed(ctx: &mut Ctx<'_>, event: &'static str, key: &[u8]) {
     }
 }
 
-/// Resolves the indexes of LRANGE and LTRIM to a first index and a count. Negative indexes count
-/// from the end.
+/// Converts the `start` and `stop` arguments of LRANGE or LTRIM to a first index and a number of
+/// elements. Negative indexes count from the end.
 fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { len + index } else { index };

@@ -2,11 +2,13 @@
 //! runs to get the same data. They are recorded on the primary, only while a replica is connected,
 //! and sent at commit.
 //!
-//! Invariants: a command that depends on time, randomness or blocking is recorded by its outcome,
-//! with the times, members and IDs that were chosen. A transaction or script is one [`Unit`].
-//! Nothing here changes data, and rolling back a command also removes its record. The stream's
-//! offset counts a unit's bytes when it is executed, so it covers every write that can still be
-//! acknowledged.
+//! Invariants:
+//! - A command that depends on time, randomness or blocking is recorded in a deterministic form,
+//!   with the times, members and IDs that the primary chose.
+//! - The commands of a transaction or script are sent together, as one [`Unit`].
+//! - Recording changes no data, and rolling back a command also discards what was recorded for it.
+//! - The replication offset advances when a command is executed, not when it commits, so it
+//!   includes every write that may be acknowledged to a client.
 
 mod changes;
 mod rewrite;
@@ -31,7 +33,8 @@ pub struct Op {
 /// transaction or script.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unit {
-    /// A sequence number, by which a replica skips the units that precede its snapshot.
+    /// The unit's sequence number. It is used to skip the units that a replica's initial snapshot
+    /// already includes.
     pub number: u64,
     pub ops: Vec<Op>,
     /// Whether the commands are wrapped in MULTI and EXEC.
@@ -39,7 +42,7 @@ pub struct Unit {
 }
 
 impl Unit {
-    /// Passes each request of the unit to `send`, in the order of the stream.
+    /// Calls `send` with each command in order, including MULTI and EXEC if `together` is set.
     pub fn requests(&self, mut send: impl FnMut(&[Bytes])) {
         if self.together {
             send(&[Bytes::from_static(b"MULTI")]);
@@ -65,8 +68,8 @@ pub struct Record {
     /// Whether recording is enabled, because a replica is connected.
     pub on: bool,
     ops: Vec<Op>,
-    /// The keys and hash fields that expired during the command, in order. Their deletion is
-    /// already recorded.
+    /// The (database, key, hash field) of everything that expired during the current command, in
+    /// order. A DEL or HDEL is already recorded for each, so `add` skips their mutations.
     expired: VecDeque<(u32, Bytes, Option<Bytes>)>,
     /// Whether replicas receive the current command's mutations instead of the command itself.
     by_changes: bool,
@@ -78,7 +81,7 @@ pub struct Record {
     /// Whether the current command counts as a write even if it made no mutation.
     touched: bool,
     number: u64,
-    /// The stream's offset after the last unit, in bytes.
+    /// The replication offset: the length in bytes of the replication stream so far.
     pub offset: u64,
     /// The database of the last SELECT in the replication stream. `None` makes the next unit send a
     /// SELECT.
@@ -91,7 +94,7 @@ impl Record {
         self.ops.len()
     }
 
-    /// Whether nothing was recorded since the last unit.
+    /// Whether no command was recorded since the last call of [`Record::end`].
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
@@ -202,7 +205,8 @@ impl Record {
             return None;
         }
 
-        // Background expiry runs outside any command, so `begin` does not clear its entries.
+        // Clear `expired` here too: background expiry adds to it outside any command, where `begin`
+        // is not called.
         self.expired.clear();
         self.number += 1;
         let mut unit = Unit {
@@ -246,7 +250,7 @@ pub struct Done<'a> {
     pub unlink_expired: bool,
     /// lazyfree-lazy-server-del: send UNLINK instead of DEL for an implicitly deleted key.
     pub unlink_replaced: bool,
-    /// The length of the command's first key, if that is a stream.
+    /// The number of entries in the command's first key if that is a stream, and otherwise 0.
     pub stream_len: usize,
     /// The expiry time of the command's first key.
     pub expire_at: u64,

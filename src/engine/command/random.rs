@@ -45,8 +45,9 @@ impl Count {
         })
     }
 
-    /// Parses `count [option]`, starting at index 2, and also returns whether the option was given.
-    /// The option doubles the reply's length, so it halves the maximum count.
+    /// Parses `count [option]` from argument 2 onwards, where `option` is WITHVALUES or WITHSCORES.
+    /// Also returns whether the option was given. The option doubles the reply's length, so it
+    /// halves the maximum count.
     pub fn with_option(line: Args<'_>, option: &str) -> Result<(Count, bool), CommandError> {
         let count = Count::parse(line[2])?;
         match line[3..] {

@@ -1,8 +1,8 @@
 //! The arguments of the SCAN family, and the collection scan that HSCAN, SSCAN and ZSCAN share.
 //!
-//! A cursor is a position in hash order, so it stays valid after a resize, a restart or a failover.
-//! As in Redis, the cursor is parsed before the key is looked up and the options after, so a
-//! missing key gets its reply even if an option is invalid.
+//! A cursor is a position in the order of the elements' hash values, so it stays valid after a
+//! resize, a restart or a failover. As in Redis, options are parsed only after the key is found, so
+//! scanning a missing key returns an empty result even if an option is invalid.
 
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;

@@ -23,8 +23,8 @@ pub(crate) fn check_table<T>(count: usize) -> Result<(), CommandError> {
     check::<u8>(buckets.saturating_mul(size_of::<T>() + 1))
 }
 
-/// Fails unless the memory budget has room to read `count` source keys at once. Each small
-/// collection must be unpacked from its compact record to be read.
+/// Fails unless the memory budget has room to read `count` input keys at once. Reading needs memory
+/// because small collections are stored packed, and each is decoded into a temporary copy.
 pub(crate) fn check_sources(count: usize) -> Result<(), CommandError> {
     const UNPACKED_BYTES: usize = 1024;
     check::<[u8; UNPACKED_BYTES]>(count)

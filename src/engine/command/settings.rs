@@ -1,4 +1,5 @@
-//! Live settings that commands read; CONFIG SET and the service's settings change them.
+//! The runtime settings that commands read. They are changed by CONFIG SET or through the service's
+//! settings.
 
 use pontoon_keyspace::evict;
 
@@ -54,7 +55,8 @@ pub struct Settings {
     pub follows: bool,
     /// Whether the current CLIENT PAUSE applies to all commands, not only to writes.
     pub pause_all: bool,
-    /// Each member's ID and the newest cluster version that it supports; 0 if it did not respond.
+    /// Each cluster member's node ID and the newest cluster version that it supports. The version
+    /// is 0 if the node did not respond.
     pub known: Vec<(u64, u32)>,
     /// Settings without a field of their own, as text. Most are only stored for CONFIG GET.
     pub shown: std::collections::BTreeMap<String, String>,

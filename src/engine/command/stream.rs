@@ -4,9 +4,10 @@
 //! `range`, `read` (XREAD and XREADGROUP), `group`, `pending` (delivered but unacknowledged
 //! entries), `release` (XNACK), `position` (how many entries a group has read), `info`.
 //!
-//! Invariants: an entry's fields are alternating length-prefixed names and values, as in the
-//! mutation. All group state changes through mutations, including times. Redis does not replicate
-//! when a consumer was last seen; here that survives a failover.
+//! Invariants: an entry's fields are stored as alternating length-prefixed names and values, the
+//! same encoding as in `Mutation::StreamAdd`. Every change to a consumer group, including its
+//! timestamps, is a mutation. A consumer's last-seen time therefore survives a failover, unlike in
+//! Redis.
 
 mod add;
 mod delete;
@@ -124,8 +125,8 @@ fn peek_group<'a>(
     Ok((stream, group))
 }
 
-/// Updates a consumer's seen time and, if `active`, its active time. Creates the consumer if it is
-/// missing. The group must exist.
+/// Sets a consumer's `seen-time` to now and, if `active` is set, also its `active-time` (see
+/// XINFO). Creates the consumer if it is missing. The group must exist.
 fn touch_consumer(
     ctx: &mut Ctx<'_>,
     key: &[u8],

@@ -1,7 +1,7 @@
 //! The string commands. Commands that share options share a file.
 //!
-//! Invariant: a value is replaced by one mutation with its final bytes and absolute expiry. A
-//! partial change is logged as a mutation of that part only.
+//! Invariant: replacing a value logs one mutation, which holds the new value and its absolute
+//! expiry time. A partial change, such as APPEND or SETRANGE, logs only the changed bytes.
 
 mod compare;
 pub(crate) mod expiry;

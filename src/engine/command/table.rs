@@ -1,9 +1,13 @@
 //! The command table: the metadata of every command, for clients, dispatch checks and tools.
 //!
-//! Invariants: each command has one line in `data`, the single source of its metadata, and one in
-//! `docs`. Derived facts (implied ACL categories, the legacy key range, movable keys, the name
-//! index) are computed at compile time. Subcommands follow their container.
-//! `tests/command_table.rs` compares every entry with what Redis or Valkey reports.
+//! Invariants:
+//! - Each command has one row in `table/data.rs`, the single source of its metadata, and one in
+//!   `table/docs.rs`.
+//! - Derived metadata (implied ACL categories, the legacy key range, the `movablekeys` flag and the
+//!   index by name) is computed at compile time.
+//! - The rows of subcommands directly follow the row of their container (parent) command.
+//!
+//! `tests/command_table.rs` compares every row with what Redis or Valkey reports.
 
 mod arguments;
 mod data;
@@ -30,7 +34,8 @@ pub static SPECS: [Spec; COUNT] = data::TABLE;
 pub struct Spec {
     /// The command's index in the table.
     pub id: CommandId,
-    /// The lowercase name. A subcommand's includes its container, as in `config|get`.
+    /// The lowercase command name. For a subcommand it includes the parent command, as in
+    /// `config|get`.
     pub full_name: &'static str,
     /// The command that this is a subcommand of.
     pub container: Option<CommandId>,
@@ -79,7 +84,7 @@ impl Spec {
         self.flags.intersects(flags)
     }
 
-    /// The subcommands in name order; empty unless the command is a container.
+    /// Returns the command's subcommands, if it has any, in name order.
     pub fn subcommands(&self) -> &'static [Spec] {
         if self.is_extension() {
             return &[];
@@ -107,7 +112,7 @@ impl Spec {
         arguments::parse(self.docs().2).expect("a test validates every syntax string")
     }
 
-    /// The first cluster version whose nodes all know this command's name.
+    /// Returns the lowest cluster version in which every node recognizes this command's name.
     pub fn cluster_version(&self) -> u32 {
         if self.is_extension() {
             return pontoon_keyspace::mutation::version::ASYNC_WRITES;
@@ -129,7 +134,8 @@ impl CommandId {
     }
 }
 
-/// The number of subcommands of each command, indexed by command ID. They follow it in the table.
+/// The number of subcommands of each command, indexed by command ID. In `SPECS`, subcommands
+/// directly follow their parent command.
 static SUBCOMMAND_COUNTS: [u8; COUNT] = {
     let mut counts = [0; COUNT];
     let mut i = 0;
@@ -171,7 +177,8 @@ impl Group {
     }
 }
 
-/// Defines a bit set with named bits. They must be listed in the order of Redis's replies.
+/// Defines a bit set type with named bits. List the bits in the order in which Redis's COMMAND INFO
+/// reports them.
 macro_rules! bits {
     ($(#[$doc:meta])* $set:ident($int:ty) { $($(#[$bit_doc:meta])* $bit:ident $name:literal,)* }) => {
         $(#[$doc])*
@@ -202,7 +209,8 @@ macro_rules! bits {
                 Self(!self.0)
             }
 
-            /// The names of the bits, in Redis's order. Bits that Redis hides are left out.
+            /// Iterates over the names of the set bits, in Redis's order. Bits with an empty name,
+            /// which Redis does not report, are skipped.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
                 Self::NAMED
                     .iter()
@@ -326,7 +334,7 @@ pub mod key {
     pub const DELETE: u16 = 1 << 7;
     /// Not a key, but routed by slot as if it were (a shard channel).
     pub const NOT_KEY: u16 = 1 << 8;
-    /// The spec may miss keys.
+    /// This key specification may not find all of the command's keys.
     pub const INCOMPLETE: u16 = 1 << 9;
     /// The flags depend on the request's other arguments; see `keys`.
     pub const VARIABLE_FLAGS: u16 = 1 << 10;
@@ -426,7 +434,8 @@ const fn derive(mut spec: Spec) -> Spec {
         return spec;
     }
 
-    // With several key specs, the legacy range covers only the adjacent ranges of step 1.
+    // The command has several key specs. `first_key` and `last_key` cover only those that form one
+    // contiguous range with step 1; any other spec sets `MOVABLEKEYS`.
     let mut i = 0;
     while i < specs.len() {
         let mut is_contiguous = false;

@@ -5,8 +5,9 @@
 //! broadcasting mode are notified of every change under their prefixes. As in Redis, keys are
 //! tracked by name regardless of the database.
 //!
-//! Invariant: `pending` holds the invalidations for the changes made so far. The code that drains
-//! it sends them when those changes commit, never earlier.
+//! Invariant: invalidations are queued as soon as a change is executed, which may be before it
+//! commits. The caller of [`Tracking::drain`] must hold them back until the commit, except for
+//! clients with asynchronous durability.
 
 mod reads;
 
@@ -42,13 +43,14 @@ pub struct Options {
     pub opt_out: bool,
     /// The client is not notified of its own changes.
     pub no_loop: bool,
-    /// The client that receives the invalidations instead; 0 for none.
+    /// REDIRECT: the ID of the client that receives this client's invalidations; 0 for none.
     pub redirect: u64,
     /// The key prefixes that the client tracks in broadcasting mode.
     pub prefixes: BTreeSet<Vec<u8>>,
 }
 
-/// A tracking client's ID, and the ID to which it redirects (0 for none).
+/// A tracking client's ID, and the ID of the client to which it redirects its invalidations (0 for
+/// none).
 pub type Recipient = (u64, u64);
 
 /// Keys that some clients must drop from their caches.
@@ -59,7 +61,8 @@ pub struct Invalidation {
     pub to: Vec<Recipient>,
 }
 
-/// A broadcast prefix: its subscribers, and the changed keys with the last writer of each.
+/// The state of one BCAST key prefix: the clients that track it, and the keys changed since the
+/// last broadcast, each with the ID of the client that last wrote it.
 #[derive(Default)]
 struct Prefix {
     clients: BTreeSet<u64>,
@@ -182,16 +185,16 @@ impl Tracking {
         let bytes_max = (self.bytes_max)();
         for key in table::keys(spec, args) {
             self.reads.insert(args[key.at], client, |readers| {
-                // Remove readers that no longer track. A key that never changes would otherwise
-                // keep them forever.
+                // Remove the clients that have disconnected or disabled tracking. Otherwise they
+                // would stay listed forever under a key that never changes.
                 if readers.len() > 2 * self.clients.len() {
                     readers.retain(|id| self.clients.contains_key(id));
                 }
             });
 
             // The table is far over its limit. Invalidating that many keys by name would take more
-            // memory than tracking them, so invalidate all keys. That message follows the reply,
-            // and so also covers the command's remaining keys.
+            // memory than tracking them, so invalidate all keys. The client gets that invalidation
+            // after this command's reply, so the command's remaining keys need not be tracked.
             if self.reads.bytes > bytes_max + bytes_max / 8 {
                 return self.touch_all();
             }
@@ -288,8 +291,9 @@ impl Tracking {
         self.pending.is_empty() && !self.changed
     }
 
-    /// Takes the pending invalidations. Broadcasts are normally left until the batch is proposed,
-    /// so that one message carries many keys.
+    /// Removes and returns the pending invalidations. Those for BCAST clients are included only if
+    /// `include_broadcasts` is set. Callers normally set it once per batch, so that one message
+    /// carries many keys.
     pub fn drain(&mut self, include_broadcasts: bool) -> Vec<Invalidation> {
         if include_broadcasts && self.changed {
             self.broadcast();
@@ -298,7 +302,8 @@ impl Tracking {
         std::mem::take(&mut self.pending)
     }
 
-    /// Takes the pending key invalidations for `client`, unless it redirects them.
+    /// Removes `client` from the pending invalidations, and returns the keys that it must drop from
+    /// its cache. Returns no keys if the client uses REDIRECT.
     pub fn take_own(&mut self, client: u64) -> Vec<Bytes> {
         let mut own = Vec::new();
         self.pending.retain_mut(|invalidation| {

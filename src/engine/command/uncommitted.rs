@@ -14,7 +14,7 @@ type Keys = HashSet<(u32, u64)>;
 /// Maximum capacity of a committed batch's key set that is kept for reuse. A larger set is freed.
 const SPARE_CAPACITY_MAX: usize = 16 * 1024;
 
-/// The uncommitted changes by key. Batch numbers count within the current epoch.
+/// Tracks which keys each uncommitted batch has changed. Batch numbers restart in each epoch.
 #[derive(Default)]
 pub struct UncommittedKeys {
     /// Each uncommitted batch and the keys that it changed, oldest first.
@@ -65,7 +65,8 @@ impl UncommittedKeys {
         }
     }
 
-    /// The batch that a read of a key must wait for, or 0.
+    /// Returns the number of the batch that must commit before a read of this key is answered, or 0
+    /// if the key has no uncommitted change.
     pub fn key(&self, db: u32, hash: u64) -> u64 {
         if self.last <= self.committed || pontoon_common::fault_injection::is("open-gate") {
             return 0;
@@ -78,7 +79,8 @@ impl UncommittedKeys {
         if batch > self.committed { batch } else { 0 }
     }
 
-    /// The batch that a read of a whole database must wait for, or 0.
+    /// Returns the number of the latest uncommitted batch that changed anything, or 0. A read of a
+    /// whole database must wait for its commit.
     pub fn all(&self) -> u64 {
         if self.last > self.committed {
             self.last
@@ -87,7 +89,8 @@ impl UncommittedKeys {
         }
     }
 
-    /// Drops the changes of all batches up to `batch`, which has committed.
+    /// Records that all batches up to and including `batch` have committed, and stops tracking
+    /// their keys.
     pub fn commit(&mut self, batch: u64) {
         self.committed = batch;
         while self
@@ -104,7 +107,7 @@ impl UncommittedKeys {
         self.databases.retain(|_, &mut db_batch| db_batch > batch);
     }
 
-    /// Drops all changes, at the end of an epoch.
+    /// Stops tracking all batches. Called when batch numbers restart.
     pub fn clear(&mut self) {
         *self = UncommittedKeys::default();
     }

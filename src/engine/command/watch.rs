@@ -1,15 +1,18 @@
-//! The keys that sessions watch, and which changes abort a transaction. The rules are Redis's.
+//! WATCH: tracks the keys that sessions watch, and decides, as Redis does, which changes abort a
+//! transaction.
 //!
 //! A key that had already expired when it was watched counts as absent: deleting it is not a
-//! change, but any later write is. A flush or swap changes only the keys that exist before or after
-//! it. Likewise a hash field changes its key by expiring, unless it had expired before the watch.
+//! change, but any later write is. FLUSHDB and SWAPDB change only the keys that exist before or
+//! after the command. The expiry of a hash field counts as a change to its key, unless the field
+//! had expired before WATCH.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
 
-/// The number of watched keys that triggers the first sweep for watchers of closed sessions.
+/// Minimum number of watched keys at which the table is swept to remove the watches of closed
+/// sessions.
 const SWEEP_MIN: usize = 1024;
 
 /// Minimum total length of newly watched key names that triggers a sweep for closed sessions.
@@ -120,7 +123,8 @@ impl Watches {
         self.find_watcher(db, key, dirty).is_some_and(|w| w.expired)
     }
 
-    /// The time up to which hash fields had expired when a session's watch began.
+    /// Returns the cutoff time of the session's WATCH on this key: hash fields that expire at or
+    /// before it had already expired when WATCH ran.
     pub(crate) fn since(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> u64 {
         self.find_watcher(db, key, dirty).map_or(0, |w| w.since)
     }
@@ -139,8 +143,8 @@ impl Watches {
         self.retain_watchers(db, key, |w| w.observe(State::Present, after));
     }
 
-    /// Notifies watchers that expired hash fields were deleted. `latest` is their latest expiry
-    /// time.
+    /// Triggers WATCH on a hash whose expired fields were deleted. `latest` is the latest expiry
+    /// time of those fields; watches that started at or after that time are not triggered.
     pub(crate) fn fields_expired(&mut self, db: u32, key: &[u8], latest: u64) {
         self.retain_watchers(db, key, |w| {
             latest <= w.since || w.observe(State::Present, State::Present)

@@ -3,8 +3,9 @@
 //! Reading order: `range` (which members a command selects), `query` (the ZRANGE family), then
 //! `add`, `remove`, `read`, `random` and `algebra`.
 //!
-//! Invariants: every form of range is a [`range::Range`], and every list of members is written by a
-//! [`Shape`]. A mutation carries the score that will be read back: see [`put`].
+//! Invariants: all commands parse their ranges into a [`range::Range`], and format their lists of
+//! members with a [`Shape`]. A mutation holds exactly the score that later reads return, including
+//! the sign of zero: see [`put`].
 
 pub mod add;
 mod algebra;
@@ -165,8 +166,8 @@ fn is_skiplist_with(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, Co
     Ok(!is_listpack || !(fits || exists))
 }
 
-/// Replaces a key of any type with these members, and raises `event`. If there are no members,
-/// deletes the key instead.
+/// Replaces a key of any type with a sorted set of `members`, and raises the keyspace notification
+/// `event`. If there are no members, deletes the key instead.
 pub fn replace(
     ctx: &mut Ctx<'_>,
     key: &[u8],

@@ -9,7 +9,7 @@ const PEAK_PERIOD_US: u64 = 10_000_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Status {
-    /// The service's mode. It is `Sync` until every member supports `Async`.
+    /// The service's durability mode. It is reported as `Sync` until every node supports `Async`.
     pub mode: Durability,
     pub lag_limit_ms: u64,
     /// The age of the oldest uncommitted batch; 0 if all acknowledged writes are committed.
@@ -24,7 +24,8 @@ pub struct Status {
     pub waits: u64,
     /// The number of connections that were closed because they saw writes that were rolled back.
     pub closed_clients: u64,
-    /// The last term in which this node succeeded a primary that may have lost writes; 0 if none.
+    /// The last Raft term in which this node took over from a primary that may have lost
+    /// acknowledged writes; 0 if none.
     pub loss_term: u64,
     /// The cluster time of the last commit before `loss_term`. Later writes of the previous primary
     /// may be lost.

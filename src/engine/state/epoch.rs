@@ -1,7 +1,8 @@
 //! Starts and ends epochs, the periods in which one leader executes commands.
 //!
-//! An epoch is recorded in the log. An era is its local counterpart: a counter that increases
-//! whenever this node's batch numbers restart.
+//! Epochs are recorded in the log, so all nodes agree on them. Each node also has a local counter,
+//! the era, which increases whenever its batch numbers restart: when it starts or stops leading, or
+//! its data is replaced.
 //!
 //! Invariant: after `end_epoch`, the data in memory equals the committed state.
 
@@ -27,7 +28,8 @@ impl EngineState {
         }
 
         self.epochs_opened += 1;
-        // The epoch is unique because a term has one leader, which numbers its attempts.
+        // The epoch number is unique: each Raft term has only one leader, and the low bits count
+        // the epochs that this node has opened.
         let epoch = (term << 16) | (self.epochs_opened & 0xffff);
         self.role = Role::Opening { epoch };
 
@@ -79,8 +81,9 @@ impl EngineState {
         self.next_era();
     }
 
-    /// Starts a new era, in which batch numbers restart at 1. The old era's last committed batch is
-    /// remembered, to resolve the replies that still wait for that era.
+    /// Increments `era`, restarts batch numbers at 1, and resets all state that refers to the old
+    /// batches. The last committed batch number is remembered, to determine the outcome of replies
+    /// that are still waiting.
     pub(super) fn next_era(&mut self) {
         self.past_eras.push_back((self.era, self.committed));
         if self.past_eras.len() > ERAS_REMEMBERED {

@@ -1,4 +1,5 @@
-//! Schedules the delivery of events: messages, notifications and cache invalidations.
+//! Schedules the delivery of events: pub/sub messages, keyspace notifications and client cache
+//! invalidations.
 //!
 //! Invariant: a leader delivers an event only after the writes before it have committed, and after
 //! the lease or a later commit has confirmed its leadership.
@@ -18,8 +19,8 @@ impl EngineState {
         self.pending.events.push(event);
     }
 
-    /// Schedules the pending events, and returns the batch that their command's reply must wait for
-    /// (0 for none).
+    /// Schedules the delivery of the events that a command has queued. Returns the number of the
+    /// batch that must commit before the command's reply is sent (0 for none).
     ///
     /// Events without mutations need no log entry. They are delivered after the last batch in
     /// flight or, if there is none, when the lock is released and the lease is valid.
@@ -84,8 +85,8 @@ impl EngineState {
         self.ready_events.extend(events);
     }
 
-    /// Delivers the ready events if the lease is valid. Otherwise they wait for the next commit,
-    /// which confirms leadership.
+    /// Delivers `ready_events` if the leader's lease is valid. Otherwise attaches them to the next
+    /// batch to commit, because that commit confirms leadership.
     pub(crate) fn release_ready(&mut self, lease: impl Fn() -> bool) {
         if self.ready_events.is_empty() {
             return;

@@ -1,7 +1,7 @@
 //! Decides when the pending batch is proposed, and encodes it for the log.
 //!
-//! Invariant: while a batch is held back for more writes, `gathers` gives the proposer a time
-//! limit.
+//! Invariant: a batch is never delayed indefinitely. While it waits for more writes,
+//! [`EngineState::gathers`] returns a timeout for the proposer task.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ impl EngineState {
         self.pending.bytes() + self.published
     }
 
-    /// Whether the pending batch must be proposed before more commands execute.
+    /// Whether the pending batch has exceeded its size limit, and so must be proposed before more
+    /// commands execute.
     #[inline]
     pub fn is_turn_full(&self) -> bool {
         self.turn_len() > memory::turn_len_max()
@@ -57,7 +58,8 @@ impl EngineState {
 
     fn has_room_in_flight(&self) -> bool {
         let in_flight = self.in_flight.iter().map(|batch| batch.size);
-        // This failpoint needs two batches in flight to create a gap in the sequence.
+        // The `refused-proposal` failpoint allows a second batch in flight, which it needs to
+        // create a gap in the batch numbers.
         self.pipeline.admits(in_flight, self.pending_size())
             || self.in_flight.len() == 1
                 && pontoon_common::fault_injection::staged("refused-proposal")
@@ -70,7 +72,8 @@ impl EngineState {
         }
     }
 
-    /// Sets the network round trip that a commit takes, which decides how many batches overlap.
+    /// Sets the network round-trip time of a commit, which determines how many batches may be in
+    /// flight at once.
     pub fn set_round_trip(&mut self, round_trip: Duration) {
         self.pipeline.set_round_trip(round_trip);
     }

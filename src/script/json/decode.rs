@@ -173,7 +173,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Peeks at a number and returns its value and length, or the token's description for an error.
+    /// Parses the number at the current position without consuming it. Returns its value and its
+    /// length in bytes. On failure, returns a description of the token for the error message.
     fn number(&self) -> Result<(f64, usize), &'static str> {
         let rest = &self.bytes[self.at..];
         let length = number_len(rest);

@@ -1,10 +1,12 @@
-//! The stack of one call from Lua to Rust. The parent module explains why nothing here throws.
+//! Safe access to the Lua stack during one call from Lua to Rust. The parent module explains why no
+//! operation here throws a Lua error.
 //!
 //! Invariants:
 //!
-//! - `top` is Lua's own top, and every push is preceded by `reserve`.
-//! - Slots up to `floor` are never popped or replaced. A [`Value`] refers only to such a slot: an
-//!   argument, or one that is lent to a closure. Its string or table therefore stays alive.
+//! - `Lua::top` always equals `lua_gettop`, and every push is preceded by `reserve`.
+//! - Stack slots up to `Lua::floor` are never popped or replaced. A [`Value`] refers only to such a
+//!   slot: either an argument, or a value that a running closure borrows. The string or table that
+//!   it refers to therefore cannot be garbage-collected.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -58,7 +60,7 @@ pub(crate) struct Function<'a>(&'a Lua, c_int);
 
 /// One level of the call stack.
 pub(crate) struct Frame {
-    /// The chunk's name, and the form of it that error messages use.
+    /// The Lua chunk name. `short_source` is the shortened form that error messages use.
     pub source: String,
     pub short_source: String,
     pub line: Option<u32>,
@@ -164,7 +166,8 @@ impl Lua {
         }
     }
 
-    /// The number of values that can be popped.
+    /// Returns the number of values that may be popped: those above the arguments and any borrowed
+    /// values.
     #[inline]
     pub(crate) fn pushed(&self) -> usize {
         (self.top.get() - self.floor.get()) as usize
@@ -191,8 +194,8 @@ impl Lua {
         self.truncate(self.floor.get());
     }
 
-    /// Lends the top value to `f`, and pops it and whatever `f` has pushed. After an error nothing
-    /// is popped, because the error's value may be on top.
+    /// Calls `f` with the top value, and then pops that value and whatever `f` has pushed. If `f`
+    /// fails, nothing is popped, because the error value may be on top of the stack.
     #[inline]
     pub(crate) fn pop<T>(&self, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
         let slot = self.slot(1);
@@ -219,7 +222,7 @@ impl Lua {
         result
     }
 
-    /// Moves the top value below the `count` values under it.
+    /// Moves the top value `count` positions down the stack.
     pub(crate) fn sink(&self, count: usize) {
         // SAFETY: none of these slots is borrowed.
         unsafe { ffi::lua_insert(self.state, self.slot(count + 1)) };
@@ -261,7 +264,8 @@ impl Lua {
         shared.used.get().saturating_add(bytes) > shared.limit.get() / GROWTH_MAX
     }
 
-    /// Like `push_with` for a value that allocates about `bytes`.
+    /// Like `push_with`, for a value that allocates about `bytes` bytes. Near the memory limit, the
+    /// push runs in a protected call, because the allocation may fail.
     #[inline]
     fn push_new(&self, bytes: usize, push: impl Fn(*mut lua_State)) -> Result<()> {
         if self.is_near_limit(bytes) {
@@ -408,7 +412,7 @@ impl Lua {
         }
     }
 
-    /// Pops a value into the registry.
+    /// Pops a value, stores it in the Lua registry, and returns a reference that keeps it alive.
     pub(crate) fn pop_reference(&self) -> Result<Reference> {
         let slot = self.slot(1);
         self.reserve(1)?;
@@ -517,14 +521,16 @@ impl Table<'_> {
         }
     }
 
-    /// Lends the value at `index` to `f`, as [`Lua::pop`] does.
+    /// Calls `f` with the table's value at `index`, and then restores the stack as [`Lua::pop`]
+    /// does.
     #[inline]
     pub(crate) fn index<T>(self, index: i64, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
         self.push_index(index)?;
         self.0.pop(f)
     }
 
-    /// Lends a field's value to `f`, as [`Lua::pop`] does.
+    /// Calls `f` with the value of the field `name`, and then restores the stack as [`Lua::pop`]
+    /// does.
     pub(crate) fn field<T>(self, name: &str, f: impl FnOnce(Value<'_>) -> Result<T>) -> Result<T> {
         self.0.push_string(name.as_bytes())?;
         self.get();
@@ -576,11 +582,11 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Lends each key and value to `f` until it returns false. Returns whether the traversal
+    /// Calls `f` with each key and value until `f` returns false. Returns whether the traversal
     /// finished.
     ///
     /// # Panics
-    /// If `f` calls a function or changes a table.
+    /// Panics if `f` calls a Lua function or modifies a table.
     #[inline]
     pub(crate) fn all(
         self,

@@ -94,7 +94,8 @@ fn a_script_cannot_catch_a_panic() {
     assert_eq!(run(&mut state, &[], ""), Ok(()));
 }
 
-/// Fails each allocation in turn. A `longjmp` over the native function would leave it unfinished.
+/// Raises the memory limit in small steps, so that each allocation fails in turn. If Lua's
+/// `longjmp` skipped the Rust function `fill`, `UNFINISHED` would stay above 0.
 #[test]
 fn running_out_of_memory_anywhere_skips_no_rust_frame() {
     thread_local!(static UNFINISHED: Cell<u32> = const { Cell::new(0) });

@@ -6,8 +6,8 @@ use super::selector::{READ, Selector, WRITE};
 use super::user::User;
 use crate::command::table::{self, Keys, Spec, key};
 
-/// The part of a request that was denied. If a user's selectors deny different parts, the variant
-/// that is declared last is reported.
+/// The part of a request that failed the ACL check. If a user's selectors fail on different parts,
+/// the error names `Channel` in preference to `Key`, and `Key` in preference to `Command`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Why {
     Command,
@@ -168,7 +168,7 @@ impl User {
         selectors.any(|s| s.allows_channel(name, is_pattern))
     }
 
-    /// Whether any channel permission that `before` had has been revoked.
+    /// Whether this user lacks any channel permission that its earlier version, `before`, had.
     pub fn lost_channels(&self, before: &User) -> bool {
         if self.selectors.iter().any(|s| s.all_channels) {
             return false;

@@ -1,5 +1,6 @@
-//! A selector: a set of commands, keys and channels that may be used together. Every user has a
-//! root selector and may have more.
+//! ACL selectors. A selector is one set of permissions on commands, keys and channels, and a
+//! request must be allowed entirely by a single selector. Every user has a root selector and may
+//! have more.
 //!
 //! Invariant: parsing the rules that a selector prints yields the same selector.
 
@@ -21,7 +22,7 @@ pub(super) const WRITE: u8 = 2;
 
 const BITMAP_WORDS: usize = COUNT.div_ceil(64);
 
-/// Commands, keys and channels that may be used together.
+/// One set of ACL permissions on commands, keys and channels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Selector {
     pub all_keys: bool,
@@ -32,7 +33,8 @@ pub struct Selector {
     from_all: bool,
     /// A bitmap of the allowed commands, indexed by command ID.
     allowed: [u64; BITMAP_WORDS],
-    /// For an otherwise denied command, the first arguments with which it is allowed.
+    /// Maps the ID of an otherwise denied command to the first arguments with which it is allowed,
+    /// as set by a rule such as `+select|0`.
     first_args: BTreeMap<u16, BTreeSet<Vec<u8>>>,
     pub patterns: Vec<KeyPattern>,
     pub channels: Vec<Vec<u8>>,
@@ -65,7 +67,7 @@ impl Selector {
         self.all_commands && self.all_keys && self.all_channels
     }
 
-    /// Applies one rule.
+    /// Applies one ACL rule, such as `+get` or `~cache:*`, to the selector.
     pub fn set(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match rule {
             _ if is(rule, "allkeys") || is(rule, "~*") => {
@@ -255,7 +257,8 @@ impl Selector {
         }
     }
 
-    /// The cluster version that a node needs to parse these rules.
+    /// Returns the lowest cluster version whose nodes know every command that this selector's ACL
+    /// rules name.
     pub fn cluster_version(&self) -> u32 {
         let named = self.rules.iter().filter_map(|(_, rule)| {
             // A rule may also be `command|first-argument`, or a category.

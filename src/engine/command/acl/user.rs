@@ -38,7 +38,8 @@ pub struct User {
     pub skip_sanitize: bool,
     /// The SHA-256 hash of each password, in lowercase hexadecimal.
     pub passwords: Vec<String>,
-    /// Set if one of `passwords`, or `no_password`, comes from the node's configuration.
+    /// The password setting from the node's configuration, if it is the origin of `no_password` or
+    /// of one of `passwords`.
     operator: Option<Operator>,
     /// The user's permission sets. The first element is the root selector.
     pub selectors: Vec<Selector>,
@@ -103,7 +104,7 @@ impl User {
     /// Parses a row of the `Users` table.
     ///
     /// # Errors
-    /// Fails on a rule that this node does not support.
+    /// Fails if the row contains an ACL rule that is malformed or unknown to this node.
     pub fn parse(name: &[u8], row: &[u8], operator: &Operator) -> Result<User, RuleError> {
         let mut user = User::new(name, false);
         let words: Vec<&[u8]> = row.split(|&b| b == b' ').collect();
@@ -118,7 +119,8 @@ impl User {
         Ok(user)
     }
 
-    /// Applies one ACL SETUSER rule. `all_channels` is the default for new selectors.
+    /// Applies one ACL SETUSER rule. `all_channels` is whether new selectors allow all pub/sub
+    /// channels by default.
     ///
     /// # Errors
     /// Fails if the rule is invalid, and leaves the user unchanged.

@@ -32,7 +32,8 @@ impl Default for Users {
 }
 
 impl Users {
-    /// Creates only the `default` user, with the configured password.
+    /// Creates a user list that contains only the `default` user, with the password from the node's
+    /// configuration.
     pub fn new(operator: Operator) -> Users {
         let mut users = Users {
             version: 0,

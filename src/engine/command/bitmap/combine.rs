@@ -61,7 +61,7 @@ pub(crate) fn bitop(
     }
 
     if matches!(op, Op::Diff | Op::Diff1 | Op::AndOr | Op::One) {
-        // Older replicas do not know these operations.
+        // Older Redis replicas do not support these operations, so send them the result instead.
         ctx.propagate_changes();
     }
 

@@ -14,8 +14,9 @@ use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::bit::field_offset;
 
-/// Maximum gap, in bytes, between two changed bytes that are written by one mutation. Each mutation
-/// rewrites a much larger row in the store, and one command can have very many operations.
+/// Changed bytes that are at most this many bytes apart are written by a single mutation. Merging
+/// them pays off because each mutation rewrites a much larger RocksDB row, and one BITFIELD can
+/// have very many operations.
 const GAP_MAX: usize = 1024;
 
 /// The handling of a value that does not fit in its field.
@@ -163,7 +164,8 @@ fn read(
     Ok(())
 }
 
-/// Runs operations that include a write. `end` is the string length that the writes require.
+/// Runs a BITFIELD that includes a SET or INCRBY. `end` is the string length in bytes that those
+/// writes require.
 fn write(
     ctx: &mut Ctx<'_>,
     key: &[u8],

@@ -1,7 +1,8 @@
 //! Checks the node's memory budget before a command's changes grow large.
 //!
-//! A small request can change a lot (SETRANGE far beyond the end, COPY, SUNIONSTORE, a script), so
-//! the check is made where data changes, once per `memory::STEP` bytes.
+//! A small request can change a lot of data (SETRANGE at a large offset, COPY, SUNIONSTORE, a
+//! script). The budget is therefore checked as mutations are applied, about once per `memory::STEP`
+//! bytes of changes.
 //!
 //! Invariant: a refused mutation has changed nothing. The caller undoes the rest of the request.
 
@@ -61,7 +62,8 @@ impl Ctx<'_> {
         let len = payload_len(mutation);
         let size = |db, key| self.ks.entry(db, key).map_or(0, Entry::bytes) as usize;
         match *mutation {
-            // Two copies instead of three: a large string's store rows share its buffer.
+            // Count only the copies in the keyspace and the log entry: the store's rows share a
+            // large string's buffer.
             Mutation::StrSet { .. } => 2 * len,
             Mutation::StrRange {
                 db, key, offset, ..
@@ -86,8 +88,8 @@ impl Ctx<'_> {
         // writes and deletions could fall on a deletion, which is never refused.
         let next_check = Some(batch_bytes + self.rng.random_range(STEP * 7 / 8..=STEP));
 
-        // Key deletion and expiry are always allowed. Other removals are exempted by
-        // `memory::Freeing`.
+        // Deleting or expiring a key is allowed even without free memory. Commands that remove
+        // elements are exempted separately, by the `memory::Freeing` guard.
         let frees =
             self.expires || matches!(mutation, Mutation::Del { .. } | Mutation::FlushDb { .. });
         if frees {
@@ -98,7 +100,8 @@ impl Ctx<'_> {
 
         let log = &mut self.turn.mutations;
         let needed = payload_len(mutation) + STEP;
-        // Growing a buffer copies it, but only one buffer grows at a time.
+        // Reallocating a buffer briefly needs a second copy of it. Only one of the batch's buffers
+        // grows at a time, so count the largest.
         let copied = log.copied_by(needed).max(self.turn.effects.weight());
         // A small mutation reaches this check only once per `STEP` bytes of changes, so request
         // enough memory for all mutations until the next check.

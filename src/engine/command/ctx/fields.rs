@@ -1,9 +1,11 @@
 //! Lookups and expiry of hash fields.
 //!
-//! Invariants: an expired field stays stored, but hidden, until a mutation deletes it. One call
-//! deletes a bounded number of fields, or the whole key with one mutation if no field is live. An
-//! expired field is deleted before it is written again, so a Redis replica never applies a write to
-//! the expired value.
+//! Invariants:
+//! - An expired field stays stored, but hidden from commands, until a mutation deletes it.
+//! - Each lookup or expiry step deletes a bounded number of fields. If all fields have expired, it
+//!   deletes the whole key with one mutation.
+//! - An expired field is deleted before it is written again, so a Redis replica never applies a
+//!   write to the expired value.
 
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
@@ -16,7 +18,8 @@ use crate::command::settings::notify;
 
 impl Ctx<'_> {
     /// Returns the cutoff time: this command treats hash fields that expire at or before it as
-    /// missing. Returns 0 during an import and for the commands of a replication source.
+    /// missing. Returns 0 during an import, and for commands replicated from an external Redis
+    /// server.
     pub fn expired_until(&self) -> u64 {
         if self.is_past(self.now) { self.now } else { 0 }
     }

@@ -197,8 +197,8 @@ fn propagate_portably(ctx: &mut Ctx<'_>, key: &[u8], value: ValueRef<'_>, expire
     ctx.propagate_as(&[b"RESTORE", key, at, &payload, b"REPLACE", b"ABSTTL"]);
 }
 
-/// Passes to `apply` the mutations that create a key, which must not exist yet. An `expire_at` of 0
-/// means no expiry.
+/// Calls `apply` with each of the mutations that create `key` with the given value. The key must
+/// not exist yet. An `expire_at` of 0 means no expiry.
 ///
 /// # Errors
 /// Returns the first error from `apply`.
@@ -267,9 +267,9 @@ pub fn build<E>(
     Ok(())
 }
 
-/// Passes to `apply` the mutations that create a stream and its consumer groups. The header is set
-/// after the entries, because adding entries changes it. Setting the header also creates a stream
-/// that has no entries.
+/// Calls `apply` with each of the mutations that create a stream and its consumer groups.
+/// `StreamSet`, which sets the last ID and the counters, follows the entries because adding entries
+/// changes those values. It also creates the stream if there are no entries.
 fn build_stream<E>(
     (db, key): (u32, &[u8]),
     stream: &Stream,

@@ -16,7 +16,7 @@ pub(super) fn keys(
     let pattern = args[1];
     ctx.look_at_all();
     let db = ctx.db;
-    // As in Redis, `*` matches the empty key, although other patterns of stars do not.
+    // As in Redis, the pattern `*` matches a key whose name is empty, although `**` does not.
     let all = pattern == b"*";
 
     let header = out.deferred();
@@ -90,8 +90,8 @@ pub(super) fn scan(
     Ok(())
 }
 
-/// After this many attempts, RANDOMKEY may return an expired key that it cannot delete, on a
-/// standby or during CLIENT PAUSE.
+/// Number of random keys that RANDOMKEY draws before it may return an expired one. This bounds the
+/// loop when expired keys cannot be deleted, as on a standby or during CLIENT PAUSE.
 const DRAWS_MAX: usize = 100;
 
 pub(super) fn randomkey(

@@ -1,7 +1,8 @@
 //! SORT and SORT_RO.
 //!
-//! Every key that BY and GET name is read through the context, so the reply waits for uncommitted
-//! changes to it. Large values are not copied, because many elements may refer to one large value.
+//! The keys that the BY and GET patterns refer to are read through `Ctx`, so the reply waits for
+//! any uncommitted changes to them. Large values are not copied, because many elements may refer to
+//! one large value.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -214,8 +215,9 @@ fn for_each_result(
 
 type Element = Box<[u8]>;
 
-/// Returns the elements in stored order, and whether the key is a set. For an unsorted list or
-/// sorted set, LIMIT is applied here, so that only the requested range is copied.
+/// Returns copies of the key's elements in stored order, and whether the key is a set. If BY
+/// disables sorting and the key is a list or sorted set, LIMIT and DESC are applied here, so that
+/// only the requested range is copied.
 fn load_elements(
     ctx: &mut Ctx<'_>,
     key: &[u8],

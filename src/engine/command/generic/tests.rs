@@ -62,8 +62,9 @@ fn sort_reads_numbers_up_to_a_zero_byte() {
     }
 }
 
-/// Metadata commands do not count as accesses. The keys start unused, because `Shell` reapplies
-/// their creation without recording an access.
+/// Reading or writing a key protects it from eviction, but metadata commands such as EXISTS and TTL
+/// do not. The initial MSET does not count as an access, because `Shell` undoes and reapplies it
+/// without recording one.
 #[test]
 fn reads_and_writes_delay_eviction() {
     for policy in [Policy::AllKeysLru, Policy::AllKeysLfu] {

@@ -64,7 +64,8 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// Decodes a score. Every score is accepted, even one that GEOADD cannot produce.
+    /// Decodes a sorted set score into a position. Every score is accepted, even one that GEOADD
+    /// cannot produce.
     pub(crate) fn from_score(score: f64) -> Position {
         // Match C's conversion on x86-64: a negative score wraps, and one that is too large becomes
         // 0.
@@ -150,7 +151,8 @@ impl Cell {
         next.first_score()
     }
 
-    /// The adjacent cell at the given offsets (-1, 0 or 1). The map wraps around.
+    /// Returns the adjacent cell in the direction given by `east` and `north`, each -1, 0 or 1. The
+    /// map wraps around at its edges.
     pub(super) fn neighbor(&self, east: i32, north: i32) -> Cell {
         let unused = 64 - 2 * self.step;
         Cell {
@@ -161,7 +163,9 @@ impl Cell {
     }
 }
 
-/// Adds `by` (-1, 0 or 1) to the coordinate that `mask` selects, wrapping within the used bits.
+/// Adds `by` (-1, 0 or 1) to one of the two coordinates interleaved in `bits`, selected by `mask`,
+/// and returns that coordinate's bits. It wraps around instead of carrying into the top `unused`
+/// bits.
 fn step_coordinate(bits: u64, mask: u64, unused: u32, by: i32) -> u64 {
     let own = bits & mask;
     let others = !mask >> unused;

@@ -1,8 +1,8 @@
 //! The search area of GEOSEARCH BYPOLYGON.
 //!
 //! Invariants: edges are straight lines in the plane of longitude and latitude, and never cross the
-//! antimeridian. Results, distances and their order equal those of Valkey 9.1, which depends on the
-//! order of the floating-point operations here.
+//! antimeridian. The matching members, their order and their distances are the same as in Valkey
+//! 9.1. Reordering the floating-point operations here would break that.
 
 use super::cell::{Cell, LATITUDE, Position, Span};
 use super::shape::{DEGREE, cover, distance};
@@ -11,7 +11,8 @@ use super::shape::{DEGREE, cover, distance};
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Polygon {
     vertices: Vec<Position>,
-    /// The mean direction of the vertices from the earth's center. Distances are measured from it.
+    /// The centroid of the vertices, projected onto the earth's surface. Distances in replies are
+    /// measured from it.
     center: Position,
 }
 
@@ -65,7 +66,8 @@ impl Polygon {
             }
         }
 
-        // The center of a polygon around a pole lies beyond the latitudes that have cells.
+        // Clamp the latitude: the center of a polygon around a pole is outside the range that
+        // geohash cells cover.
         let limit = LATITUDE.max - 1e-9;
         let center = Position {
             latitude: self.center.latitude.clamp(-limit, limit),

@@ -55,7 +55,7 @@ struct Query<'a> {
     /// The center of the search area. `None` for a polygon, or if the center is a member of a
     /// missing key.
     center: Option<Position>,
-    /// The size of the area, and its unit in metres.
+    /// The dimensions of the search area in the request's unit, and the number of metres per unit.
     size: Option<(Size, f64)>,
     /// The BYPOLYGON search area. Mutually exclusive with `center` and `size`.
     polygon: Option<Polygon>,

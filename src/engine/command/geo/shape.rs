@@ -1,8 +1,8 @@
 //! Distances and search areas.
 //!
-//! Invariants: the earth is modelled as a sphere, and every floating-point result is computed in
-//! the same order as in Redis 7.2. [`Shape::cells`] covers the shape; only [`Shape::distance`]
-//! decides what is inside it.
+//! Invariants: the earth is modelled as a sphere, and floating-point operations run in the same
+//! order as in Redis 7.2. The geohash cells from [`Shape::cells`] cover more than the search area,
+//! so each candidate must be checked with [`Shape::distance`].
 
 use super::cell::{Cell, Position, STEP_MAX, Span};
 
@@ -159,7 +159,8 @@ pub(super) fn cover(middle: Position, across: Span, along: Span, reach: f64) -> 
     cells
 }
 
-/// Estimates the precision at which a cell and its eight neighbors cover a radius of `metres`.
+/// Estimates the geohash precision, in bits per coordinate, at which a cell and its eight neighbors
+/// cover a radius of `metres`.
 fn step_for(mut metres: f64, latitude: f64) -> u32 {
     if metres == 0.0 {
         return STEP_MAX;

@@ -1,7 +1,7 @@
 //! The HEXPIRE and HTTL command families, and HPERSIST.
 //!
 //! Relative times are converted using the cluster time, so the log and Redis replicas get only
-//! absolute times. A time that has passed deletes the field, except during an import.
+//! absolute times. Setting an expiry time in the past deletes the field, except during an import.
 
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_resp::ReplyBuffer;
@@ -30,7 +30,8 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// Converts an expiry time to a change. Fails before cluster version 2.
+    /// Returns `ExpireAt(at)`, or `Delete` if `at` has already passed. Fails if the cluster version
+    /// is below 2, which introduced field expiry.
     pub(super) fn to(ctx: &mut Ctx<'_>, at: u64) -> Result<Change, CommandError> {
         ctx.require_cluster_version(version::FIELD_EXPIRY)?;
         Ok(if at == 0 || ctx.is_past(at) {
@@ -80,7 +81,8 @@ impl Change {
         }
     }
 
-    /// Applies the change to each of `fields` whose expiry time `allows` accepts, and replies.
+    /// Applies the change to each of `fields` for which `allows(current expiry time)` is true, and
+    /// replies with one code per field.
     fn apply_to_all(
         self,
         ctx: &mut Ctx<'_>,

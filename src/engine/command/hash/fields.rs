@@ -1,6 +1,7 @@
 //! The arguments that the field expiry commands share: `FIELDS numfields field...` and times.
 //!
-//! Invariant: a request with several errors fails with the same one as in Valkey.
+//! Invariant: if a request has several invalid arguments, the error reported is the one that Valkey
+//! reports.
 
 use crate::command::args::{int, is};
 use crate::command::string::expiry::Unit;

@@ -35,7 +35,7 @@ impl<'a> LiveHash<'a> {
         at == 0 || at > self.until
     }
 
-    /// The number of live fields.
+    /// Returns the number of unexpired fields.
     pub fn len(self) -> usize {
         if self.has_expired() {
             self.hash.len() - self.hash.count_due(self.until)
@@ -55,7 +55,7 @@ impl<'a> LiveHash<'a> {
         }
     }
 
-    /// Whether no field is live.
+    /// Whether the hash has no unexpired field.
     pub fn is_empty(self) -> bool {
         self.hash.is_empty() || self.hash.all_due(self.until)
     }
@@ -99,8 +99,8 @@ impl<'a> LiveHash<'a> {
 
     /// Returns a uniformly random unexpired field and its value.
     pub fn random(self, rng: &mut impl RngCore) -> Option<(&'a [u8], &'a [u8])> {
-        // A random draw costs several iteration steps, so fall back to iterating if few fields are
-        // live.
+        // Draw random fields until one is unexpired. A draw costs as much as iterating over several
+        // fields, so limit the attempts and then fall back to iterating.
         for _ in 0..=self.hash.len() / 8 {
             let (field, value, at) = self.hash.random_with_expiry(rng)?;
             if self.is_live(at) {

@@ -14,7 +14,7 @@ pub(super) enum Expiry {
     Keep,
 }
 
-/// Sets a field of a key that [`Ctx::hash_for_update`] has prepared. Returns whether it is new.
+/// Sets a hash field, and returns whether the field is new. Call [`Ctx::hash_for_update`] first.
 pub(super) fn set_field(
     ctx: &mut Ctx<'_>,
     key: &[u8],

@@ -163,7 +163,8 @@ impl Sketch {
         Ok(higher)
     }
 
-    /// Sets all registers. No new value may be lower than the current one.
+    /// Sets every register to the corresponding element of `values`, which must not be lower than
+    /// the register's current value.
     pub(crate) fn raise_to(
         &mut self,
         values: &[u8],

@@ -131,11 +131,12 @@ fn find_matches(list: &List, value: &[u8], count: i64) -> Vec<usize> {
 /// one position. Pushing it back costs more because the element is written to the log again.
 const MOVES_PER_REWRITE: usize = 4;
 
-/// Removes the elements at these ascending indexes. Matches at either end are popped.
+/// Removes the list elements at `indexes`, which are in ascending order. Those at either end of the
+/// list are popped.
 ///
-/// Before cluster version 3, each removal from the middle rewrites the shorter side of the list. If
-/// that would take quadratic time, one end is popped up to the furthest match, and the popped
-/// elements that do not match are pushed back.
+/// Before cluster version 3, each removal from the middle rewrites the shorter side of the list in
+/// the store. If that would take quadratic time, this function instead pops from one end through
+/// the furthest index, and pushes back the elements that must stay.
 fn remove(
     ctx: &mut Ctx<'_>,
     key: &[u8],

@@ -1,7 +1,7 @@
 //! The blocking list commands: BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
 //!
-//! Each first tries its non-blocking form. If that finds nothing, it declares the keys it waits for
-//! and is rerun when one of them is ready (see `blocked.rs`).
+//! Each command first tries its non-blocking form. If all of its lists are empty, it blocks the
+//! client, and is rerun when one of those keys changes (see `blocked.rs`).
 
 use pontoon_resp::ReplyBuffer;
 

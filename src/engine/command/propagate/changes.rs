@@ -1,7 +1,7 @@
 //! Translates mutations into commands, for requests that a Redis replica cannot run unchanged.
 //!
-//! Invariant: the commands exist in Redis 7.2, except HPEXPIREAT and HPERSIST, which Redis 7.4 and
-//! Valkey 9 both accept in this form.
+//! Invariant: every generated command exists in Redis 7.2, except HPEXPIREAT and HPERSIST. Those
+//! two use a syntax that both Redis 7.4 and Valkey 9 accept.
 
 use bytes::Bytes;
 

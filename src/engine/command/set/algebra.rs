@@ -1,7 +1,7 @@
 //! Intersections, unions and differences of sets, returned or stored.
 //!
-//! Invariant: sources are read in place. Only a result that is stored is copied, before the
-//! destination (which may be a source) is replaced.
+//! Invariant: the input sets are never copied. The STORE commands copy their result before they
+//! replace the destination, because the destination may also be an input.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::{Set, View};
@@ -167,8 +167,8 @@ fn reply(
 
     let header = out.deferred();
     let mut count = 0;
-    // Redis builds a union or difference as an intset until it meets another kind of member, so the
-    // leading integers come out sorted.
+    // Redis builds a union or difference as an intset, which is sorted, until it reaches the first
+    // non-integer member. To match its order, buffer the leading integers and sort them.
     let mut ints = Vec::new();
     let mut in_integer_prefix = !matches!(op, Op::Inter);
     op.visit(&sets, |member| {

@@ -35,8 +35,7 @@ const TOO_LARGE: CommandError = CommandError::new("ERR Elements are too large to
 
 /// The maximum total length of an entry's field names and values.
 const ENTRY_LEN_MAX: usize = 1 << 30;
-/// The default LIMIT of an approximate trim, as a number of chunks of stream-node-max-entries
-/// entries each.
+/// The default LIMIT of an approximate trim (`~`) is this number times stream-node-max-entries.
 const DEFAULT_LIMIT_CHUNKS: usize = 100;
 /// The default LIMIT of an approximate trim, in entries, if stream-node-max-entries is 0.
 const DEFAULT_LIMIT_ENTRIES: usize = 10_000;
@@ -110,8 +109,8 @@ impl Options {
         if bound.is_none() && !is_xadd {
             return Err(NO_BOUND);
         }
-        // Accept LIMIT without `~` from a replication source: Redis rewrites an approximate trim as
-        // an exact one for its replicas but keeps the LIMIT, which they ignore.
+        // Accept LIMIT without `~` from an external Redis primary. Redis rewrites an approximate
+        // trim as an exact one for its replicas but keeps the LIMIT, which replicas ignore.
         if limit.is_some() && !approx && !ctx.source {
             return Err(LIMIT_WITHOUT_APPROX);
         }
@@ -148,9 +147,9 @@ impl Options {
 }
 
 impl Trim {
-    /// Returns the IDs that a DELREF or ACKED trim deletes, in order. As in Redis, `~` does not
-    /// round down to whole chunks with these policies: it only stops before a chunk that could
-    /// exceed the limit.
+    /// Returns the IDs that a trim with DELREF or ACKED deletes, in order. As in Redis, these
+    /// policies can delete part of a chunk (a node of entries) even with `~`. The `~` only stops
+    /// the trim before a chunk that could exceed LIMIT.
     fn select(&self, stream: &Stream) -> Vec<Id> {
         let acked = self.policy == Policy::Acked;
         let delivered = stream.groups().map(|(_, group)| group.last).min();
@@ -199,8 +198,9 @@ fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, CommandError
         if trim.policy == Policy::DelRef {
             remove_references(ctx, key, &ids)?;
         }
-        // Delete the entries outside the prefix first, because Redis replicas receive the prefix
-        // trim as an XTRIM to the stream's final length.
+        // The first `prefix_len` IDs are the stream's oldest entries, which one `StreamTrim`
+        // deletes below. Delete the other IDs first, because Redis replicas receive that trim as an
+        // XTRIM to the stream's final length.
         for &id in &ids[prefix_len..] {
             ctx.apply(Mutation::StreamDel { db, key, id })?;
         }

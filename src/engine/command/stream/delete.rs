@@ -1,8 +1,8 @@
 //! Deleting entries by ID (XDEL, XDELEX, XACKDEL), and the policies for entries that consumer
 //! groups still refer to.
 //!
-//! Invariant: a group refers to an entry while the entry is pending in it or has not been delivered
-//! to it yet.
+//! A group "refers to" an entry if the entry is in the group's pending entries list (PEL), or has
+//! not been delivered to the group yet.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Stream;
@@ -164,7 +164,7 @@ pub(super) fn xdel(
     Ok(())
 }
 
-/// Reads the policy and the IDS block, which may come in either order.
+/// Parses `[KEEPREF | DELREF | ACKED]` and `IDS numids id...`, which may come in either order.
 fn parse_options(mut cursor: Cursor<'_>) -> Result<(Policy, Args<'_>), CommandError> {
     let mut policy = None;
     let mut ids = None;

@@ -1,4 +1,4 @@
-//! XGROUP: consumer groups and their positions.
+//! XGROUP: creates, changes and deletes consumer groups and their consumers.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
@@ -14,7 +14,8 @@ const BUSY_GROUP: CommandError = CommandError::new("BUSYGROUP Consumer Group nam
 const NEGATIVE_READ: CommandError =
     CommandError::new("ERR value for ENTRIESREAD must be positive or -1");
 
-/// Parses the options of CREATE and SETID. Returns MKSTREAM and ENTRIESREAD.
+/// Parses the options of XGROUP CREATE and SETID. Returns whether MKSTREAM was given, and the value
+/// of ENTRIESREAD.
 fn parse_options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), CommandError> {
     let mut options = Cursor::from(args, 5);
     let mut mkstream = false;

@@ -35,8 +35,9 @@ pub(super) fn text(id: Id) -> String {
     format!("{}-{}", ms(id), id as u64)
 }
 
-/// Parses one part of an ID as Redis does with `strtoull`. Leading whitespace, a sign and zeros are
-/// allowed. A canonical negative number is rejected, but one such as `-01` wraps around.
+/// Parses the timestamp or sequence number of an ID as Redis does with `strtoull`. Leading
+/// whitespace, a sign and leading zeros are allowed. `-1` is rejected, but a non-canonical negative
+/// number such as `-01` wraps around.
 fn parse_part(text: &[u8]) -> Option<u64> {
     match text.trim_ascii_start() {
         [b'-', digits @ ..]
@@ -71,7 +72,7 @@ pub(super) fn list(args: Args<'_>) -> Result<Vec<Id>, CommandError> {
     args.iter().map(|arg| parse(arg, 0)).collect()
 }
 
-/// Takes the count that follows IDS and that many arguments, without parsing them as IDs yet.
+/// Consumes the `numids id...` that follows the IDS keyword, and returns the ID arguments unparsed.
 pub(super) fn counted<'a>(
     cursor: &mut Cursor<'a>,
     invalid_count: CommandError,
@@ -92,8 +93,8 @@ pub(super) fn parse_bound(arg: &[u8], default_seq: u64) -> Result<Id, CommandErr
     }
 }
 
-/// Parses the ID argument of XADD. The flag is false for `ms-*`, whose sequence number must be
-/// generated.
+/// Parses the ID argument of XADD. Returns the ID and whether it is complete, which is false for
+/// `ms-*`, whose sequence number must be generated.
 pub(crate) fn parse_for_xadd(arg: &[u8]) -> Result<(Id, bool), CommandError> {
     match arg.strip_suffix(b"-*") {
         // The first dash ends the timestamp, so it cannot be a minus sign.

@@ -105,7 +105,8 @@ fn is_idle_for(now: u64, pending: &Pending, min: i64) -> bool {
     min <= 0 || now.wrapping_sub(pending.time) as i64 >= min
 }
 
-/// Whether a pending entry has no consumer. Such an entry satisfies any minimum idle time.
+/// Whether a pending entry was released by XNACK, and so has no consumer. Such an entry satisfies
+/// any minimum idle time.
 fn is_released(stream: &Stream, group: &[u8], id: Id, pending: &Pending) -> bool {
     pending.time == 0 && stream.is_released(group, id)
 }

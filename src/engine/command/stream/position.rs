@@ -1,5 +1,5 @@
-//! How many entries of a stream a group has read and has yet to read. This is not always known,
-//! because deleted entries cannot be counted.
+//! Computes a consumer group's `entries-read` and `lag`: the number of stream entries that it has
+//! read, and has yet to read. They are not always known, because deleted entries cannot be counted.
 
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Group, Id};
@@ -36,7 +36,8 @@ fn count_up_to(stream: &Stream, id: Id) -> Option<u64> {
     }
 }
 
-/// Returns a group's position after the entry `id` is delivered to it.
+/// Returns a group's last delivered ID and `entries-read` count after entry `id` is delivered to
+/// it.
 pub(super) fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
     if id <= last {
         return (last, read);

@@ -153,8 +153,9 @@ impl<'a> Request<'a> {
         Ok(starts)
     }
 
-    /// Replaces each `$` with the ID that it means now, for a rerun after blocking. Returns `None`
-    /// if the request has no `$`.
+    /// Returns the arguments with each `$` replaced by its stream's current last ID, so that a
+    /// rerun after blocking reads the entries added since. Returns `None` if the request has no
+    /// `$`.
     fn resolved_args(&self, args: Args<'_>, starts: &[Id]) -> Option<Vec<Bytes>> {
         let mut args = own(args);
         let first = args.len() - starts.len();

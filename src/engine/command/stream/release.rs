@@ -1,4 +1,5 @@
-//! XNACK: takes pending entries from their consumers, so that any consumer can claim them at once.
+//! XNACK: releases pending entries from their consumers, so that any consumer can claim them at
+//! once.
 //!
 //! Invariant: the command changes nothing unless the cluster version supports entries without a
 //! consumer.

@@ -1,7 +1,8 @@
 //! Commands that depend on a string's current value: DELIFEQ, DELEX and DIGEST, and the comparisons
 //! that DELEX shares with SET.
 //!
-//! Invariant: Redis replicas are sent the outcome, never the comparison, which Redis 7.2 lacks.
+//! Invariant: Redis replicas receive the resulting SET or DEL, never the conditional command, which
+//! Redis 7.2 does not support.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,7 +25,7 @@ pub(super) struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// Takes the next two arguments if they are a comparison.
+    /// Consumes the next two arguments if they are IFEQ, IFNE, IFDEQ or IFDNE and its operand.
     pub(super) fn take(cursor: &mut Cursor<'a>) -> Result<Option<Self>, CommandError> {
         for (word, by_digest, wants_equal) in [
             ("IFEQ", false, true),

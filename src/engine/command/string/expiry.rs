@@ -1,6 +1,7 @@
 //! The expiry options of SET and GETEX: EX, PX, EXAT, PXAT, KEEPTTL and PERSIST.
 //!
-//! Invariant: a resolved expiry is a positive Unix time in milliseconds. It may be in the past.
+//! Invariant: `resolve` converts every time argument to a positive Unix time in milliseconds, which
+//! may be in the past.
 
 use super::super::args::int;
 use super::super::{CommandError, Cursor};
@@ -19,7 +20,7 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
-    /// Takes the next argument if it names a unit.
+    /// Consumes the next argument if it is EX, PX, EXAT or PXAT.
     pub(crate) fn take(cursor: &mut Cursor<'_>) -> Option<Unit> {
         let units = [
             ("EX", Unit::Ex),

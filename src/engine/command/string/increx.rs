@@ -239,8 +239,8 @@ fn add<N: Number>(
     Ok(())
 }
 
-/// Stores the counter. `old_expiry` is `None` for a missing key, and `new_expiry` the requested
-/// expiry.
+/// Stores the counter and its expiry. `old_expiry` is the key's current expiry time (0 for none),
+/// or `None` if the key is missing. `new_expiry` is the time that the request gives, if any.
 fn write<N: Number>(
     ctx: &mut Ctx<'_>,
     key: &[u8],

@@ -22,7 +22,7 @@ pub fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
     (start <= end).then_some(start..end + 1)
 }
 
-/// Returns a key's string value without unpacking its compact record into an `Entry`. Fails if the
+/// Borrows a key's string value in place, without decoding the key into an `Entry`. Fails if the
 /// key has another type.
 pub(crate) fn bytes_of(key: Option<KeyRef<'_>>) -> Result<Option<View<'_>>, CommandError> {
     key.map(|key| key.string().ok_or(CommandError::WRONG_TYPE))

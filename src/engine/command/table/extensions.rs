@@ -1,8 +1,8 @@
 //! Pontoon's own subcommand, CLIENT DURABILITY.
 //!
 //! The subcommand has no row in the command table, because adding one would change `CommandId` and
-//! the table's length, which are public API. Instead it uses the ID of CLIENT, which never runs by
-//! itself, for its handler, its ACL bit and its statistics.
+//! the table's length, which are public API. Instead its handler, ACL permission and statistics use
+//! the ID of CLIENT. That ID is free because CLIENT never runs without a subcommand.
 
 use super::{Categories, CommandId, Flags, Group, Spec, derive};
 

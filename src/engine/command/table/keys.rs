@@ -1,5 +1,5 @@
-//! Which arguments of a request are keys or channels: for routing, ACL checks, tracking, and
-//! COMMAND GETKEYS.
+//! Finds which arguments of a request are keys or channels, for cluster routing, ACL checks, client
+//! tracking and COMMAND GETKEYS.
 //!
 //! Invariants: every returned index is within the request's arguments. A request with malformed key
 //! arguments or the wrong arity yields no keys, and the command itself reports the error. The work
@@ -30,7 +30,8 @@ pub fn keys(spec: &Spec, args: &[&[u8]]) -> Keys {
     find(spec, args, false)
 }
 
-/// The arguments that route a request to a slot: its keys, and the channels of sharded pub/sub.
+/// Finds the arguments that determine a request's hash slot: its keys, and the channels of sharded
+/// pub/sub.
 pub fn routed_keys(spec: &Spec, args: &[&[u8]]) -> Keys {
     find(spec, args, true)
 }

@@ -111,11 +111,11 @@ pub enum Unknown {
     Subcommand,
 }
 
-/// Finds a request's command or subcommand. A container without a subcommand (`CONFIG`) resolves to
-/// itself and then fails the arity check.
+/// Finds a request's command or subcommand. If the subcommand is omitted (a bare `CONFIG`), returns
+/// the parent command, and leaves the error to the caller's arity check.
 ///
 /// # Errors
-/// Fails if there is no such command.
+/// Fails if the command or subcommand is unknown.
 ///
 /// # Panics
 /// Panics if `args` is empty.

@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sorted sets and sets.
 //!
-//! Invariant: as in Redis, scores are summed from the smallest source to the largest, so that sums
-//! are rounded identically.
+//! Invariant: as in Redis, a member's scores are added in order of input size, smallest set first,
+//! so that floating-point sums are rounded identically.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -36,7 +36,7 @@ enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The sum with every score taken as 1.
+    /// Like `Sum`, but every score counts as 1 before it is weighted.
     Count,
 }
 
@@ -344,7 +344,8 @@ fn inter<'c>(sources: &[Source<'c>], aggregate: Aggregate) -> impl Iterator<Item
     })
 }
 
-/// The members of the first source that are in no other, with unweighted scores.
+/// Returns the members of the first input set that are in none of the others, with their original
+/// scores.
 fn diff(mut sources: Vec<Source<'_>>) -> Result<Vec<Scored<'_>>, CommandError> {
     let others = sources.split_off(1);
     let Some(first) = sources.pop() else {

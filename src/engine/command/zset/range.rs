@@ -1,4 +1,5 @@
-//! Resolves a range by rank, score or member bytes to ranks within one sorted set.
+//! Parses sorted set ranges (by rank, by score or lexicographic), and converts them to ranges of
+//! ranks.
 //!
 //! Invariants: resolving a range is O(log n) regardless of its size, and the resulting span lies
 //! within the set.
@@ -89,7 +90,8 @@ impl<'a> Range<'a> {
         Ok(Range::Lex { min, max })
     }
 
-    /// Resolves the range within a set. With `rev`, requested ranks count from the highest member.
+    /// Returns the ranks of the members of `zset` that lie in this range, counted from the lowest
+    /// member. If `rev` is set, the bounds of a `Range::Rank` count from the highest member.
     pub fn span(&self, zset: &ZSet, rev: bool) -> Span {
         let len = zset.len();
         match *self {
@@ -131,8 +133,8 @@ impl<'a> Range<'a> {
     }
 }
 
-/// Applies LIMIT to a span, from its end if `rev`. A negative offset selects nothing, and a
-/// negative count selects all remaining members.
+/// Applies `LIMIT offset count` to a range of ranks, starting from its high end if `rev` is set. A
+/// negative offset selects nothing, and a negative count selects all remaining members.
 pub fn limit(span: Span, rev: bool, offset: i64, count: i64) -> Span {
     let Ok(skip) = usize::try_from(offset) else {
         return 0..0;

@@ -179,7 +179,8 @@ pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64),
     Ok((keys, end, count))
 }
 
-/// Pops up to `count` members from one end, outermost first. A missing key yields none.
+/// Pops up to `count` members, starting with the lowest or highest score as `end` selects. Returns
+/// no members if the key is missing.
 pub fn pop(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -236,8 +237,9 @@ fn remove_span(
     Ok(())
 }
 
-/// Removes a large span by deleting the key and adding back the other members, if those are few.
-/// Returns the number of members removed, counted from the end of the span.
+/// Removes a large range of ranks by deleting the key and adding back the other members, if those
+/// are few. Returns the number of members removed, which may be 0. They are the last ones of
+/// `span`; the caller must remove the rest.
 fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize, CommandError> {
     let db = ctx.db;
     let Some(zset) = ctx.peek_zset(key)? else {
@@ -289,7 +291,8 @@ fn remove_member(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), Com
     })
 }
 
-/// Raises `event` if members were removed, and `del` if the sorted set is now empty.
+/// Raises the keyspace notification `event` if members were removed, and also `del` if the sorted
+/// set is now empty.
 fn notify_removed(ctx: &mut Ctx<'_>, key: &[u8], removed: usize, event: &'static str) {
     if removed == 0 {
         return;
