@@ -1,7 +1,7 @@
 //! ACL LOG: this node's denied requests, newest first. The log is lost when the node stops.
 //!
-//! Invariants: entries and bytes are bounded. Identical denials within a minute share one entry
-//! with a count.
+//! Invariants: the number of entries and their total size are bounded. Identical denials within a
+//! minute share one entry with a count.
 
 use std::collections::VecDeque;
 
@@ -82,7 +82,8 @@ pub struct AclLog {
 impl AclLog {
     /// Records a denial and assigns its id. Keeps at most `max` entries.
     pub fn add(&mut self, mut new: Entry, max: usize) {
-        // Copy the prefix, because truncating would keep the whole allocation of up to 512 MB.
+        // Copy the start of an overlong name instead of truncating the name in place, which would
+        // keep its whole allocation of up to 512 MB.
         if new.object.len() > ACL_LOG_OBJECT_LEN_MAX {
             new.object = new.object[..ACL_LOG_OBJECT_LEN_MAX].to_vec();
         }

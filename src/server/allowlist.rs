@@ -14,7 +14,8 @@ use pontoon_net::allowlist::Allow;
 use super::Server;
 
 impl Server {
-    /// Enforces the allow-list and the users of `rules` while the data is still loading.
+    /// Applies the allow-list and the ACL users from `rules` (the service's stored users and
+    /// settings), so that both are enforced while the data is still loading.
     pub fn enforce_while_loading(&self, rules: &Rules) -> anyhow::Result<()> {
         let allow = Allow::parse(&rules.allow_list()).unwrap_or_default();
         self.live.allow.store(Arc::new(allow));

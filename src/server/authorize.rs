@@ -1,4 +1,4 @@
-//! ACL enforcement: each request is checked against its user's current rules.
+//! ACL enforcement: each request is checked against the current ACL rules of the session's user.
 //!
 //! Invariant: a session refers to its user by name, and looks the rules up again whenever the users
 //! have changed. For an unrestricted user the cost is one comparison per request.
@@ -27,7 +27,7 @@ const NO_VERSION: u64 = u64::MAX;
 /// The user that a session runs as.
 pub struct Identity {
     user: Bytes,
-    /// The user's rules, cached from version `rules_version` of the user table.
+    /// The user's ACL rules, cached from version `rules_version` of the user table.
     rules: Option<Arc<User>>,
     rules_version: u64,
     /// The version of the user table in which this user was found to be unrestricted.
@@ -56,8 +56,8 @@ impl Identity {
         &self.user
     }
 
-    /// Returns the rules for commands that check permissions themselves, such as SORT. Returns
-    /// `None` if the user is unrestricted.
+    /// Returns the user's ACL rules, for commands that check permissions themselves, such as SORT.
+    /// Returns `None` if the user is unrestricted.
     pub fn rules(&self) -> Option<Arc<User>> {
         if self.unrestricted_version == self.rules_version {
             return None;
@@ -65,7 +65,7 @@ impl Identity {
         self.rules.clone()
     }
 
-    /// Checks a request against the user's current rules.
+    /// Checks a request against the user's current ACL rules.
     #[inline]
     pub fn check(&mut self, users: &Users, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
         if self.unrestricted_version == users.version() {
@@ -74,7 +74,7 @@ impl Identity {
         self.check_rules(users, spec, args)
     }
 
-    /// Returns the user's current rules; `None` if the user was deleted.
+    /// Returns the user's current ACL rules, or `None` if the user was deleted.
     pub(crate) fn current(&mut self, users: &Users) -> Option<&User> {
         if self.rules_version != users.version() {
             self.rules = users.get(&self.user).cloned();
@@ -159,7 +159,8 @@ pub fn note_denied(
     note(server, core, session, reason, object, user);
 }
 
-/// Counts a denial and records it in ACL LOG, unless a restarted script is merely repeating it.
+/// Counts a denial and records it in ACL LOG. Does nothing if the denial was already recorded
+/// before a slow script or transaction restarted on the worker thread.
 pub fn note(
     server: &Server,
     core: &EngineState,
@@ -275,8 +276,9 @@ impl Server {
         }
     }
 
-    /// Disconnects the clients whose user `matches`, except the client `spared`. Clients that are
-    /// closing still get their replies, and forwarded clients are left to the primary.
+    /// Disconnects every client whose user name satisfies `matches`. Skips the client with the id
+    /// `spared`, clients that are already closing (so that they get their last replies), and
+    /// clients that this node forwards (the primary disconnects those).
     pub fn disconnect(&self, matches: impl Fn(&Bytes) -> bool, spared: Option<u64>) {
         for client in self.clients.list() {
             let about = client.about.lock();

@@ -1,9 +1,10 @@
-//! Client eviction. It disconnects subscribers that leave messages unread for too long, and the
-//! largest clients while all together exceed `maxmemory-clients` (Redis documentation, "Client
-//! Eviction"). `memory_guard` closes clients when the node itself runs out of memory.
+//! Client eviction. It disconnects subscribers that leave messages unread for too long. While the
+//! total memory of all clients exceeds `maxmemory-clients`, it also disconnects the clients that
+//! use the most (Redis documentation, "Client Eviction"). `memory_guard` closes clients when the
+//! node itself runs out of memory.
 //!
-//! Invariant: a background task does the checks, so requests do not pay for them. Between two
-//! checks, each client's own limits apply.
+//! Invariant: a background task does the checks, so they add no cost to requests. Between two
+//! checks, only the per-client buffer limits apply.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -81,7 +82,8 @@ fn candidates(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
     (total, evictable)
 }
 
-/// Disconnects the largest clients until the total is below `limit` bytes. Returns their number.
+/// Disconnects the clients that use the most memory, until all clients together use less than
+/// `limit` bytes. Returns the number of clients disconnected.
 fn evict(clients: &Clients, limit: usize) -> u64 {
     let (mut total, mut evictable) = candidates(clients);
     let mut evicted = 0;

@@ -1,4 +1,5 @@
-//! The registry of connected clients, with the state of each that other connections can access.
+//! The registry of connected clients. It holds the part of each client's state that other
+//! connections can access.
 
 pub(crate) mod footprint;
 mod names;
@@ -24,10 +25,10 @@ pub struct Client {
     pub id: u64,
     pub addr: String,
     pub laddr: String,
-    /// Whether this is an admin session or the source of REPLICAOF. The allow-list does not apply
-    /// to either.
+    /// Whether this is an admin session, or the pseudo-client for the Redis server that this
+    /// service replicates with REPLICAOF. The allow-list does not apply to either.
     pub operator: bool,
-    /// The socket's file descriptor, or -1 for a forwarded session.
+    /// The socket's file descriptor, or -1 for a forwarded, admin, simulated or REPLICAOF session.
     pub fd: i32,
     pub since: Instant,
     /// The RESP version: 2 or 3.
@@ -126,7 +127,7 @@ pub struct About {
     pub monitor: bool,
     /// The client is a Redis replica of this service.
     pub replica: bool,
-    /// The client represents the source of REPLICAOF.
+    /// The client represents the Redis server that this service replicates with REPLICAOF.
     pub source: bool,
     pub readonly: bool,
     /// Bytes queued in MULTI.
@@ -234,12 +235,13 @@ impl Client {
         message
     }
 
-    /// Registers `waker` to be woken when the client is killed, without taking a message.
+    /// Registers `waker` to be woken when the client is killed or a message arrives. Unlike
+    /// [`Client::receive`], this leaves the messages in the inbox.
     pub fn wake_at_end(&self, waker: &Waker) {
         self.register_waker(&mut self.inbox.lock(), waker);
     }
 
-    /// Registers `waker` for the next message or kill.
+    /// Registers `waker` to be woken when the next message arrives or the client is killed.
     fn register_waker(&self, inbox: &mut Inbox, waker: &Waker) {
         if !inbox.waker.as_ref().is_some_and(|w| w.will_wake(waker)) {
             inbox.waker = Some(waker.clone());
@@ -276,7 +278,8 @@ impl Client {
         FIXED_BYTES + buffers + self.unread().1 + self.names.bytes()
     }
 
-    /// Whether the inbox has been above the soft limit for too long.
+    /// Whether the client's unread messages have exceeded the soft output buffer limit for the
+    /// configured number of seconds.
     fn is_overdue(&self) -> bool {
         let soft = self.bounds.soft.load(Ordering::Relaxed);
         let seconds = self.bounds.seconds.load(Ordering::Relaxed);
@@ -320,7 +323,7 @@ impl Clients {
         }
     }
 
-    /// Admits a client, unless there are `max` already.
+    /// Registers a new client. Returns `None` if there are `max` clients already.
     pub fn add(&self, addr: String, laddr: String, fd: i32, max: usize) -> Option<Arc<Client>> {
         self.insert(self.allocate_id(), (addr, laddr), fd, false, max)
     }
@@ -336,7 +339,8 @@ impl Clients {
         }
     }
 
-    /// Admits an admin session, which does not count toward maxclients.
+    /// Registers an admin session, which does not count toward maxclients. Returns `None` if there
+    /// are `OPERATORS_MAX` admin sessions already.
     pub fn add_operator(&self, addr: String) -> Option<Arc<Client>> {
         let operators = self.all.lock().values().filter(|c| c.operator).count();
         if operators >= OPERATORS_MAX {
@@ -346,8 +350,8 @@ impl Clients {
         self.insert(id, (addr, String::new()), -1, true, usize::MAX)
     }
 
-    /// Adds the client that represents the source of REPLICAOF. No limit or allow-list applies to
-    /// it.
+    /// Registers the pseudo-client for the Redis server that this service replicates with
+    /// REPLICAOF. Neither maxclients nor the allow-list applies to it.
     pub fn add_source(&self, addr: String) -> Arc<Client> {
         loop {
             let id = self.allocate_id();
@@ -415,7 +419,7 @@ impl Clients {
         Some(client)
     }
 
-    /// Wakes every client's task, after a change that they may be waiting for.
+    /// Wakes every client's task, so that it notices a change such as CLIENT UNPAUSE or a failover.
     pub fn wake_all(&self) {
         let mut all: Vec<_> = self.all.lock().values().cloned().collect();
         // A fixed order keeps simulations deterministic.
@@ -423,8 +427,8 @@ impl Clients {
         all.iter().for_each(|c| c.wake());
     }
 
-    /// Disconnects the clients that have been above the soft limit for too long, even if they get
-    /// no further messages.
+    /// Disconnects the clients whose unread messages have exceeded the soft output buffer limit for
+    /// too long. This catches clients that get no further message, which would trigger the check.
     pub fn end_late(&self) {
         let all = self.all.lock();
         let overdue: Vec<_> = all.values().filter(|c| c.is_overdue()).cloned().collect();

@@ -62,8 +62,8 @@ pub fn handler(id: table::CommandId) -> Option<Handler> {
     HANDLERS[id as usize]
 }
 
-/// Whether a command sets up or ends a session: its user, protocol or read mode. A standby runs
-/// these itself instead of forwarding the session.
+/// Whether a command closes the connection or only sets its user, protocol or read mode. A standby
+/// runs these commands itself instead of forwarding the session.
 pub fn is_of_handshake(name: &str) -> bool {
     matches!(
         name,
@@ -71,8 +71,8 @@ pub fn is_of_handshake(name: &str) -> bool {
     )
 }
 
-/// Whether a standby can run a command itself, because it concerns the connection or node, not
-/// data.
+/// Whether a standby can run a command without the primary. Such commands concern the connection or
+/// the node rather than the data.
 pub fn is_local(name: &str) -> bool {
     let top = name.split('|').next().unwrap_or(name);
     // Settings belong to the whole service, so they go through the primary's log.

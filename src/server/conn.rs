@@ -1,5 +1,6 @@
-//! One client connection: reads requests, runs them, and sends each reply after its commit,
-//! or earlier if the connection is asynchronous (`early_replies`).
+//! One client connection. It reads requests, runs them, and sends each reply once the writes that
+//! the reply depends on are committed. With `async` durability, replies may be sent before the
+//! commit (`early_replies`).
 
 mod buffer_limits;
 mod busy;
@@ -50,7 +51,7 @@ thread_local! {
 /// Why `drive` returned.
 enum Event {
     Closed,
-    /// The session cannot continue without another node.
+    /// The session must be forwarded or handed back to another node, or needs a read index.
     Needs(Need),
 }
 
@@ -59,7 +60,8 @@ enum Event {
 enum Need {
     /// The next request can run only at the primary.
     Primary,
-    /// The next request should run at the primary, but runs here if that is unreachable.
+    /// The next request should run at the primary, but runs on this node if the primary is
+    /// unreachable.
     PrimaryOrHere,
     /// An idle session lost its primary, and moves to the new one if that is reachable.
     Rejoin,
@@ -84,27 +86,28 @@ pub struct Conn<S> {
     eof: bool,
     /// The input has requests that could not run when they were read.
     has_backlog: bool,
-    /// The input has not been examined, because the engine was locked or paused.
+    /// The buffered requests have not been tried yet, because the engine was locked or paused.
     input_unexamined: bool,
     flushing: bool,
     /// The request that is blocked, such as BLPOP or WAIT.
     blocked: Option<BlockedRequest>,
     /// A blocked request that was put back at the front of the input when its primary stepped down.
     requeued: Option<RequeuedRequest>,
-    /// The result and length of the request that the slow-script worker is running. The worker owns
-    /// the session meanwhile.
+    /// Set while the worker thread for slow scripts runs a request of this client: the receiver for
+    /// its result, and the request's length in `input`. The worker owns the session meanwhile.
     worker_job: Option<(oneshot::Receiver<worker::Done>, usize)>,
     /// Set if `sync_with_engine` could not get the engine lock and must be called again.
     needs_engine_sync: bool,
     /// Blocked commands that have their reply, but are not in the statistics yet.
     uncounted: Vec<(CommandId, BlockedReply)>,
-    /// When the next request is tried again; see [`dispatch::DispatchResult::Held`].
+    /// The time at which to retry a postponed request, for example at the end of CLIENT PAUSE; see
+    /// [`dispatch::DispatchResult::Held`].
     paused_until: Option<Instant>,
     /// The client is included in the gauge of blocked clients.
     counted_as_blocked: bool,
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
-    /// The timer that closes an admin or departed client's connection if it waits too long for the
-    /// log; see the `stall` module.
+    /// The timer that closes an admin session, or a connection whose client has left, if it waits
+    /// too long for a commit; see the `stall` module.
     stall: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The time of the last read or write, unless `active` is set.
     active_at: Instant,
@@ -112,8 +115,9 @@ pub struct Conn<S> {
     active: bool,
     /// Why the session cannot continue on this node for now.
     need: Option<Need>,
-    /// The number of input bytes that arrived before the last read index was requested, and that
-    /// index. The index covers only those bytes.
+    /// A byte count and the last Raft read index that the primary returned. The index is valid only
+    /// for the requests in that many leading bytes of `input`, which arrived before it was
+    /// requested.
     read_index: (usize, u64),
     /// The total number of input bytes received.
     bytes_received: u64,
@@ -131,7 +135,8 @@ struct BlockedRequest {
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
-/// A blocked request that is back at the front of the input, to block again at the next primary.
+/// A blocking request that was put back at the front of the input buffer when its primary stepped
+/// down, so that it runs again at the next primary.
 struct RequeuedRequest {
     request: UnservedRequest,
     until: Option<tokio::time::Instant>,
@@ -203,8 +208,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 Event::Closed => break,
                 Event::Needs(Need::ReadIndex) => {
                     self.need = None;
-                    // A request that arrives later may follow a write that this read index does not
-                    // cover.
+                    // Use the read index only for the requests that have already arrived. A later
+                    // request must see writes that may commit after this index.
                     let covered_len = self.input.len();
                     match staleness::ask(&self.server).await {
                         Ok(index) => self.read_index = (covered_len, index),
@@ -336,7 +341,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 return Poll::Pending;
             }
 
-            // While the memory guard makes room, replies are still sent, because that frees memory.
+            // While connections are paused for lack of memory, run no requests but keep sending
+            // replies, because sending them frees memory.
             let lacks_memory = pressure::is_paused(cx.waker());
             let mut progress = !lacks_memory && self.push_messages(cx);
             if self.pushing.is_empty() {
@@ -408,8 +414,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 && self.replies.is_empty()
                 && !self.flushing
             {
-                // Close instead of moving the session if a refused request is partly discarded:
-                // another node would parse the rest of that request as commands.
+                // If an oversized request was refused and its remaining bytes are still being
+                // skipped, close the connection instead of moving the session. Another node would
+                // parse those bytes as commands.
                 return Poll::Ready(if self.intake.is_discarding() {
                     Event::Closed
                 } else {
@@ -500,7 +507,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 let Some(message) = self.session.client.receive(cx.waker()) else {
                     break;
                 };
-                // A blocked request's reply must precede the messages of the commit that served it.
+                // Collect a finished request's reply first. It must reach the client before any
+                // pushed message that the same commit produced.
                 self.poll_blocked(cx);
                 self.poll_worker(cx);
                 self.pushing = message;
@@ -599,8 +607,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     self.replies.ready.advance(n);
                     if self.replies.ready.is_empty() {
                         self.replies.sent();
-                        // Update the published size, or the client could be evicted for a reply
-                        // that it has read.
+                        // Update the output buffer size that client eviction sees. Otherwise the
+                        // client could be evicted for a large reply that it has already read.
                         if self.session.memory.output > READ_LEN {
                             self.session.memory.output = self.replies.len();
                             self.session.show();
@@ -646,7 +654,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     self.input.extend_from_slice(filled);
                     Poll::Ready(Ok(filled.len()))
                 }
-                // A half-close without TLS's close_notify: pending replies are still delivered.
+                // The client closed its sending side without a TLS close_notify. Treat that as a
+                // normal EOF, so that pending replies are still delivered.
                 Poll::Ready(Err(e)) if e.kind() == std::io::ErrorKind::UnexpectedEof => {
                     Poll::Ready(Ok(0))
                 }
@@ -674,8 +683,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 return false;
             };
             self.server.end_wait(&mut core, self.session.client.id);
-            // The slot is filled now, by the timeout or by a client that has just served the
-            // request.
+            // The reply slot now holds either the timeout reply, or a real reply if another
+            // client's write served the request just before the timeout.
             delivery = blocked.reply_slot.take(cx.waker());
         }
 
@@ -714,8 +723,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             _ => {}
         }
 
-        // On an asynchronous connection, only a data command such as BLPOP may reply before its
-        // commit. Server commands such as WAIT and MIGRATE always wait.
+        // With `async` durability, only a data command such as BLPOP may reply before its commit.
+        // Server commands such as WAIT and MIGRATE always wait.
         let may_leave_early =
             self.early.was_async() && pontoon_engine::command::handler(command).is_some();
         self.replies
@@ -726,8 +735,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         true
     }
 
-    /// Registers this task for the commits that its replies wait for, and counts the unblocked
-    /// commands. Both need the engine lock, so they are postponed while a slow script holds it.
+    /// Asks the engine to wake this task when the batches that its replies wait for commit. Also
+    /// releases replies that may be sent early, and adds unblocked commands to the statistics. All
+    /// this needs the engine lock, so it is postponed while a slow script holds the lock.
     fn sync_with_engine(&mut self, cx: &mut Context<'_>) {
         self.needs_engine_sync = false;
         let Some(mut core) = self.server.engine.try_lock() else {

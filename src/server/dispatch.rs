@@ -36,7 +36,8 @@ use crate::limits::QUEUED_COMMANDS_MAX;
 /// The outcome of dispatching a request.
 #[derive(Debug, Clone)]
 pub enum DispatchResult {
-    /// The reply is in `out`, and waits for the commit of batch `wait` unless that is 0.
+    /// The reply has been written to the reply buffer. It may be sent once batch number `wait` is
+    /// committed, or at once if `wait` is 0.
     Replied { wait: u64 },
     /// Not executed: only the primary can run the command.
     NeedsPrimary,
@@ -45,7 +46,8 @@ pub enum DispatchResult {
     WantsPrimary,
     /// The command has blocked. Its reply will arrive in the reply slot.
     Blocked(Blocked),
-    /// Not executed: try again at `until`, or earlier if the pause is lifted.
+    /// Not executed, because of CLIENT PAUSE, DEBUG SLEEP or a temporary lack of memory. The
+    /// connection retries the command at `until`, or earlier if it is woken.
     Held { until: Instant },
     /// Not executed: this standby first needs a read index from the primary.
     NeedsReadIndex,
@@ -68,11 +70,13 @@ pub struct Exec<'a> {
     pub server: &'a Server,
     pub core: &'a mut EngineState,
     pub session: &'a mut Session,
-    /// The batch that the reply waits for.
+    /// The number of the batch that must commit before the reply is sent, or 0 for none.
     pub wait: u64,
-    /// Set instead of writing a reply: the slot in which a background task delivers it.
+    /// A handler sets this instead of writing a reply, if a background task will deliver the reply
+    /// to this slot later.
     pub parcel: Option<Arc<ReplySlot>>,
-    /// Set instead of writing a reply: the acknowledgements that WAIT or WAITAOF needs first.
+    /// WAIT and WAITAOF set this instead of writing a reply, if they must block until more standbys
+    /// have acknowledged the writes.
     pub acks: Option<wait::WaitTarget>,
 }
 
@@ -82,7 +86,8 @@ const DISK_FULL: CommandError =
 
 /// How often a write is tried again while the cgroup has no memory for it.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A user or setting of up to this many bytes is accepted however little memory is free.
+/// Maximum size in bytes of a stored ACL user or setting that is still accepted while memory is
+/// low.
 const SMALL_ENTRY_LEN: usize = 4096;
 
 impl Exec<'_> {
@@ -107,7 +112,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Whether this node executes writes.
+    /// Whether this node is the primary and is ready to execute writes.
     pub fn leading(&self) -> bool {
         matches!(self.core.role, Role::Leading { .. })
     }
@@ -250,8 +255,8 @@ pub fn refuse(
     REPLIED
 }
 
-/// Returns a command's effective flags. EXEC adds those of its queued commands, and a script call
-/// has those that the script declares.
+/// Returns the command flags to check a request against. For EXEC they include the flags of all
+/// queued commands. For a script or function call they are derived from the flags that it declares.
 fn effective_flags(
     server: &Server,
     core: &EngineState,
@@ -488,8 +493,8 @@ fn queue(
         return REPLIED;
     };
 
-    // EXEC is certain to fail. Do not store the command, or its flags, which could change EXEC's
-    // error.
+    // EXEC is already certain to fail, so reply QUEUED without storing the command. Do not record
+    // its flags either, because they could make EXEC fail with a different error, such as OOM.
     if multi.aborted || session.watch.dirty() {
         out.simple("QUEUED");
         return REPLIED;
@@ -526,8 +531,10 @@ fn queue(
     REPLIED
 }
 
-/// Whether a standby should forward a command that it could run itself. The session then appears
-/// among the primary's clients, and gets its notifications from there. READONLY sessions stay here.
+/// Whether a standby should forward a command that it could run itself, so that the session appears
+/// among the primary's clients and gets its notifications from there. This is false for READONLY
+/// and admin sessions, in redirect mode, for handshake commands such as AUTH, and while no other
+/// node is known to be the primary.
 fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
     let stays_here = session.readonly || session.operator || server.live.redirects();
     let view = server.view.borrow();
@@ -535,7 +542,8 @@ fn should_forward(server: &Server, session: &Session, spec: &Spec) -> bool {
     !stays_here && has_other_primary && !commands::is_of_handshake(spec.full_name)
 }
 
-/// Routes a command at a node that is not the primary. `None` means that it runs here.
+/// Decides whether a command at a node that is not the primary must be forwarded, be redirected, or
+/// wait for a read index. Returns `None` if the command can run on this node now.
 fn route_at_standby(
     server: &Server,
     core: &mut EngineState,
@@ -554,7 +562,8 @@ fn route_at_standby(
             return Some(DispatchResult::WantsPrimary);
         }
 
-        // A new user or password may not have been replicated to this node yet.
+        // Before rejecting a login, catch up with the primary: a new user or password may not have
+        // been replicated to this node yet.
         core.refresh_users();
         let stale = session.read_index.is_none_or(|i| core.applied.0 < i);
         let login_fails = commands::connection::credentials(spec.full_name, args)
@@ -562,7 +571,8 @@ fn route_at_standby(
         return (login_fails && stale).then_some(DispatchResult::NeedsReadIndex);
     }
 
-    // Only the primary can reach the target of a tracking redirect.
+    // A session with CLIENT TRACKING REDIRECT must read at the primary, because the client that
+    // receives its invalidations is served there.
     let redirects = session.tracking.redirects;
     let reads = !redirects
         && spec.has(Flags::READONLY)
@@ -615,8 +625,8 @@ fn route_at_standby(
     }
 }
 
-/// Returns the error for a restricted command, which is also recorded in ACL LOG. Admin sessions
-/// are exempt.
+/// Returns a NOPERM error, and records it in ACL LOG, if the configuration denies the command to
+/// all users. Admin sessions are exempt.
 pub fn restricted(
     server: &Server,
     core: &EngineState,

@@ -1,6 +1,8 @@
-//! Which durability a connection has: its own choice, or else its user's, or else the service's.
+//! Decides whether a connection has `sync` or `async` durability. CLIENT DURABILITY takes
+//! precedence over the ACL user's mode, which takes precedence over the service's setting.
 //!
-//! Invariant: admin sessions inherit no mode, and Redis replicas are always synchronous.
+//! Invariants: an admin session is synchronous unless it chooses otherwise with CLIENT DURABILITY.
+//! Redis replicas are always synchronous.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +18,7 @@ use pontoon_engine::durability::{self, Durability};
 use crate::clients::Client;
 use crate::{Server, Session};
 
-/// How often a primary checks whether it still has asynchronous connections.
+/// How often a primary checks whether any connection still uses `async` durability.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The argument of CLIENT DURABILITY.
@@ -48,7 +50,8 @@ impl ClientDurability {
         self.choice.store(choice as u8, Relaxed);
     }
 
-    /// Whether the client may have seen writes that would be lost with this primary.
+    /// Whether the client may have seen uncommitted writes, which would be lost if this primary
+    /// failed.
     pub(crate) fn is_exposed(&self) -> bool {
         self.exposed.load(Relaxed)
     }
@@ -86,9 +89,9 @@ impl Session {
     }
 }
 
-/// Periodically deletes the marker row, which records that replies may precede their commit, once
-/// no client uses asynchronous durability. A later failover then does not report a possible loss of
-/// writes.
+/// Checks periodically whether any client still uses `async` durability, and deletes the
+/// `ASYNC_MARKER` row if none does. That row makes the next primary report a possible loss of
+/// acknowledged writes after a failover.
 pub async fn close_unused_window(server: Weak<Server>) {
     let mut early_replies = 0;
     loop {
@@ -102,9 +105,10 @@ pub async fn close_unused_window(server: Weak<Server>) {
     }
 }
 
-/// Deletes the marker row if asynchronous durability is no longer in use. `replies_before` is the
-/// number of early replies at the previous check; the current number is returned. Comparing the two
-/// detects asynchronous connections that opened and closed between the checks.
+/// Deletes the `ASYNC_MARKER` row if `async` durability is no longer in use. Returns the total
+/// number of replies that were sent before their commit, which the next call takes as
+/// `replies_before`. A change in that number reveals `async` connections that opened and closed
+/// between two calls.
 pub(crate) fn review_window(server: &Server, core: &mut EngineState, replies_before: u64) -> u64 {
     let status = durability::status(core);
     let is_unused = core.leading_role()

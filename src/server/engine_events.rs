@@ -12,7 +12,8 @@ use pontoon_engine::command::batch::Event;
 use crate::dispatch::wall_us;
 use crate::{Server, commands};
 
-/// How long committed events are delivered before this thread's other tasks move to another thread.
+/// Maximum time that delivering committed events may block the async runtime's thread. If it takes
+/// longer, the runtime's other tasks are moved to another thread.
 const INLINE_DELIVERY_MAX: Duration = Duration::from_millis(1);
 
 impl Server {

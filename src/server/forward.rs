@@ -72,16 +72,17 @@ pub async fn primary(server: &Server) -> Primary {
             if server.engine.leading() {
                 return Primary::Here;
             }
-            // Hold one borrow at a time: a second one deadlocks with a writer that waits for the
-            // first.
+            // Do not keep this borrow of the watch channel: taking a second one would deadlock with
+            // a sender that is waiting for the first to end.
             let leader = view.borrow_and_update().leader.as_ref().map(|l| l.id);
             if let Some(id) = leader.filter(|&id| id != own_id)
                 && let Some(stream) = dial_primary(server, id).await
             {
                 return Primary::At(id, stream);
             }
-            // Wait for a change of primary. The timeout covers a primary that is not reachable yet,
-            // and this node while it opens its epoch.
+            // Wait for a change of primary, but retry after 20 ms anyway. The view does not change
+            // when a known primary becomes reachable, or when this node, already elected, becomes
+            // ready to execute commands.
             let _ = tokio::time::timeout(Duration::from_millis(20), view.changed()).await;
         }
     };
@@ -91,7 +92,8 @@ pub async fn primary(server: &Server) -> Primary {
         .unwrap_or(Primary::None)
 }
 
-/// Connects to the primary. Gives up when it is replaced: a hung node never finishes a handshake.
+/// Connects to node `id`, the current primary. Aborts if that node stops being the primary, because
+/// the handshake with a hung node would never finish.
 async fn dial_primary(server: &Server, id: u64) -> Option<Stream> {
     let mut view = server.view.clone();
     let replaced = async {
@@ -120,7 +122,8 @@ pub async fn primary_now(server: &Server) -> Primary {
     }
 }
 
-/// Wakes all connections when this node's role changes, so that subscribers move to the primary.
+/// Wakes all connections whenever this node becomes or stops being the primary, so that subscribers
+/// are forwarded to the new primary.
 pub async fn wake_on_change(server: Weak<Server>) {
     let Some(mut role) = server.upgrade().map(|s| s.engine.follow_role()) else {
         return;
@@ -143,7 +146,7 @@ pub struct Preamble {
     pub addr: String,
     pub laddr: String,
     pub authenticated: bool,
-    /// The user's name. The primary looks up its rules.
+    /// The ACL user's name. The primary looks up the user's permissions itself.
     pub user: Vec<u8>,
     pub db: u32,
     pub resp3: bool,
@@ -152,15 +155,17 @@ pub struct Preamble {
     pub lib_name: String,
     pub lib_ver: String,
     pub no_touch: bool,
-    /// The session watches keys. Changes during the move would be missed, so its next EXEC fails.
+    /// The session has watched keys. Changes to them would be missed while the session moves
+    /// between nodes, so its next EXEC fails.
     pub watching: bool,
     /// A MULTI is open. Its queue is not transferred, so its EXEC fails.
     pub multi: bool,
     /// The options of CLIENT TRACKING.
     pub tracking: Option<Options>,
-    /// The sender expects the replies in frames, with state updates.
+    /// The forwarding node expects the replies in frames, with updates of the session's state.
     pub framed: bool,
-    /// The sender can take back a blocked request and resume it at the next primary.
+    /// If the primary steps down, it may return a blocked request to the forwarding node, which
+    /// resumes the request at the next primary.
     pub takes_back: bool,
     /// CLIENT REPLY OFF is in effect.
     pub silent: bool,
@@ -372,8 +377,8 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         return refuse(stream, preamble.framed, super::listener::TOO_MANY).await;
     };
 
-    // Check the allow-list again, because the forwarding node's copy may be out of date. The client
-    // is already registered, so later changes to the list reach it too.
+    // Check the allow-list again, because the forwarding node's copy may be out of date. Do so
+    // after registering the client, so that a concurrent change of the list cannot miss it.
     if !server.live.allow.load().holds_client(&client.addr) {
         clients.remove(client.id);
         tracing::debug!(
@@ -459,8 +464,9 @@ impl Session {
         self.leave_unless_welcome(server);
     }
 
-    /// Disconnects the client if its user was deleted, or lost one of its channels, while the
-    /// session had no primary. Only the primary checks: a standby's users may be out of date.
+    /// Disconnects the client if, while the session had no primary, its ACL user was deleted or
+    /// lost access to a subscribed channel. Only the primary checks, because a standby's users may
+    /// be out of date.
     pub fn leave_unless_welcome(&self, server: &Server) {
         if self.operator || !server.engine.leading() {
             return;

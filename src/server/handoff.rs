@@ -17,7 +17,8 @@ use pontoon_net::fd_passing;
 
 use super::listener::{Job, Pool};
 
-/// A connection's slot at the gateway that passed it here. Dropping it notifies the gateway.
+/// Represents a client connection that a gateway has passed to this node. Dropping it tells the
+/// gateway that the connection has closed.
 pub struct GatewayPermit {
     number: u64,
     // The channel can be unbounded, because it holds at most one number per connection.

@@ -1,7 +1,7 @@
 //! Sends invalidation messages for client-side caching.
 //!
-//! Changes arrive here after their commit, or earlier for asynchronous clients. A message goes to
-//! the client's inbox and is sent after the pending replies, so a client receives a value before
+//! Invalidations are sent after the change commits, or earlier to clients with `async` durability.
+//! Each message is queued behind the client's pending replies, so a client receives a value before
 //! the invalidation of that value.
 
 use bytes::Bytes;
@@ -134,7 +134,8 @@ impl Session {
             Some(options) => core.tracking.enable(id, options),
             None => core.tracking.disable(id),
         }
-        // The engine has merged these options with the client's earlier prefixes.
+        // Read the options back from the engine, which has merged them with the prefixes from the
+        // client's earlier CLIENT TRACKING commands.
         self.tracked = core.tracking.options(id).cloned();
 
         let prefixes = self.tracked.iter().flat_map(|options| &options.prefixes);

@@ -1,11 +1,12 @@
 //! The Redis-protocol server: connections, sessions, subscriptions, and the commands about them.
 //!
 //! A connection is a task on one of a few single-threaded runtimes. It reads the available
-//! requests, runs them under one hold of the engine lock, and holds each reply until the batch it
+//! requests, takes the engine lock once to run them, and holds each reply until the batch it
 //! depends on is committed.
 //!
-//! Invariant: replies are sent in request order and, unless the connection is asynchronous, never
-//! before their batch is committed. If a batch's outcome is unknown, the connection is closed.
+//! Invariant: replies are sent in request order and, unless the connection has `async` durability,
+//! never before their batch is committed. If a batch's outcome is unknown, the connection is
+//! closed.
 //!
 //! Reading order: `listener`, `conn` (one connection), `dispatch` (the checks before a command),
 //! `session`, `pending_replies`, `commands`; then `forward` (clients of a standby) and `scripts`.
@@ -122,7 +123,7 @@ pub struct Server {
     pub monitors: Monitors,
     /// The state of REPLICAOF, with which this service replicates a Redis server.
     pub follow: replicaof::Follow,
-    /// Clients that read the replication stream.
+    /// The Redis replicas of this service: clients that have sent SYNC or PSYNC.
     pub replicas: replicas::Replicas,
     /// A copy of the engine's users that can be read while a script holds the engine lock.
     pub users: arc_swap::ArcSwap<pontoon_engine::command::acl::Users>,
@@ -219,7 +220,7 @@ pub struct RaftStats {
     pub sync_us: Option<hdrhistogram::Histogram<u64>>,
     /// Free space on the log's disk, in bytes.
     pub disk_free: u64,
-    /// The minimum number of standbys that have any committed log entry.
+    /// The number of standbys that are guaranteed to have a log entry once it is committed.
     pub sure: usize,
     /// For each other member: its announced address, the last log index that it has replicated, and
     /// whether it is reachable.

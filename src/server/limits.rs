@@ -27,9 +27,9 @@ pub const LOGIN_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 /// Maximum number of connections to a node's metrics endpoint. Further connections wait in the
 /// listen backlog.
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
-/// Maximum seconds that a command at a standby waits for a primary to be forwarded to. The command
-/// then fails with CLUSTERDOWN or, if the session has lost an earlier primary, the connection is
-/// closed.
+/// Maximum seconds that a standby waits to find a primary to which it can forward a command. The
+/// command then fails with CLUSTERDOWN or, if the session has lost an earlier primary, the
+/// connection is closed.
 pub const RELAY_WAIT_SECONDS_MAX: u64 = 5;
 /// How long a standby tries to reach the primary for a command that it can also run itself. After
 /// that time, the standby runs the command.
@@ -66,11 +66,12 @@ pub const REPLICAS_MAX: usize = 16;
 /// Maximum unread bytes of the replication stream in memory, per replica. A replica with more is
 /// disconnected and must sync again.
 pub const REPLICA_BACKLOG_MAX: usize = 256 * 1024 * 1024;
-/// Maximum size in bytes of a data set that a server without a store copies under the engine lock.
-/// With more data, SYNC and PSYNC are refused. A server with a store streams the copy from it and
-/// has no such limit.
+/// Maximum size in bytes of a data set that is copied for a replica in memory, under the engine
+/// lock. With more data, SYNC and PSYNC are refused. This applies only to a server without a
+/// RocksDB store; other servers stream the copy from a checkpoint.
 pub const REPLICA_DATA_MAX: u64 = 1024 * 1024 * 1024;
-/// Maximum number of full copies that are sent at the same time. Further replicas wait.
+/// Maximum number of RDB files that are sent to Redis replicas at the same time. Further replicas
+/// wait.
 pub const REPLICA_COPIES_MAX: usize = 4;
 /// Maximum bytes of the replication stream that are buffered in memory during a replica's full
 /// copy. A buffer that reaches this size is moved to disk.
@@ -78,9 +79,10 @@ pub const REPLICA_HELD_MAX: usize = 4 * 1024 * 1024;
 /// Maximum bytes of the replication stream that are buffered on disk, per replica. If the limit is
 /// exceeded or the disk is nearly full, the replica is disconnected and must sync again.
 pub const REPLICA_SPILL_MAX: u64 = 16 * 1024 * 1024 * 1024;
-/// Maximum bytes of keys that a full copy sorts in memory. More keys are sorted on disk.
+/// Maximum bytes of keys that are sorted in memory while an RDB file is written for a replica. More
+/// keys are sorted on disk.
 pub const REPLICA_SORT_MAX: usize = 4 * 1024 * 1024;
-/// Maximum number of replication threads per node, counting the active one and any that are still
+/// Maximum number of REPLICAOF threads per node, counting the active one and any that are still
 /// connecting to a former source. At the limit, a new REPLICAOF takes effect when a thread exits.
 pub const FOLLOWER_THREADS_MAX: usize = 4;
 /// The delay before reconnecting to a replication source, as in Redis.

@@ -33,7 +33,7 @@ use crate::memory_guard;
 /// The reply to a client that exceeds maxclients.
 pub const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// Counts an open client socket toward the file limit until it is dropped.
+/// Counts an open client socket toward the open file limit until it is dropped.
 pub type ConnectionPermit = OwnedSemaphorePermit;
 
 /// Work for a thread that serves connections.
@@ -75,8 +75,8 @@ impl Pool {
     pub fn start(threads: usize, server: Arc<Server>, tls: TlsAcceptor) -> std::io::Result<Pool> {
         let mut senders = Vec::new();
         for i in 0..threads.max(1) {
-            // A job is a connection, so the limits on sockets and forwarded sessions bound this
-            // channel.
+            // The channel can be unbounded: it carries connections, whose number is already limited
+            // by the permits for sockets and forwarded sessions.
             let (tx, rx) = mpsc::unbounded_channel();
             let server = server.clone();
             let tls = tls.clone();
@@ -164,8 +164,9 @@ async fn run_worker(
 ) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(job) = jobs.recv().await {
-        // Sockets in their handshake take memory too. Each task holds a clone of `handshakes`, so
-        // its reference count is the number of connections.
+        // Refuse a connection before its TLS handshake if memory is short, because the handshake
+        // takes memory too. Each task holds a clone of `handshakes`, so its reference count is the
+        // number of connections on this thread.
         pressure::note_growth(CONNECTION_BYTES);
         if matches!(job, Job::Client(..) | Job::Plain(..))
             && pressure::headroom() < pressure::CRITICAL
@@ -337,7 +338,8 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     Conn::new(stream, server, session).run().await;
 }
 
-/// A forwarded stream that holds its permit until it is dropped.
+/// A session's stream from the peer port, bundled with the permit that counts it toward the limit
+/// on forwarded sessions.
 struct PermitStream {
     stream: Stream,
     _permit: tokio::sync::OwnedSemaphorePermit,

@@ -1,10 +1,12 @@
-//! Keeps a node within its memory when many small allocations add up.
+//! The memory guard: a background task that frees memory when many small allocations together bring
+//! the node close to its limit.
 //!
-//! Near the limit the guard gives up what costs least first: unused pages, then the tracking table
-//! and compiled scripts, then the clients with the largest buffers, and last data.
+//! The guard takes the least disruptive steps first. It returns unused pages to the kernel, then
+//! drops the CLIENT TRACKING table and the compiled scripts, then closes the clients with the
+//! largest buffers. As a last resort it limits the size of the data.
 //!
-//! Invariant: data is limited below `maxmemory` only while a cgroup's limit is about to be reached,
-//! which would kill the node.
+//! Invariant: the guard limits the data to less than `maxmemory` only while the node is close to
+//! its cgroup's memory limit, at which the kernel would kill it.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -20,19 +22,22 @@ use crate::clients::footprint::CONNECTION_BYTES;
 use crate::clients::{Client, Clients};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long connections stay paused while replies are sent and the store writes its backlog.
+/// Maximum time that the guard waits, before it closes clients, for memory to be freed by sending
+/// replies and by writing the store's backlog. Connections run no requests meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Minimum time between two reductions of the data limit, which lets the memory of evicted keys be
 /// released first.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes that all connections together may use even when memory is short. The allowance applies
-/// once to their fixed overhead and once to their small buffers.
+/// Bytes that all connections together may use even when memory is short. New connections are
+/// refused only if their total fixed overhead exceeds this. Clients with small buffers are closed
+/// only if the total size of the closable clients exceeds it.
 const CLIENT_ALLOWANCE: usize = 16 * STEP;
 /// Minimum bytes that a client must hold for the guard to close it. Idle clients stay below this.
 const CLOSABLE_BYTES_MIN: usize = 32 * 1024;
 
-/// Whether this many connections are a likely cause of a lack of memory.
+/// Whether the fixed overhead of this many connections exceeds `CLIENT_ALLOWANCE`, which makes them
+/// a likely cause of a memory shortage.
 pub(crate) fn are_many(connections: usize) -> bool {
     connections * CONNECTION_BYTES > CLIENT_ALLOWANCE
 }
@@ -62,7 +67,8 @@ pub(crate) async fn run(server: Weak<Server>) {
     }
 }
 
-/// Releases unused pages, and returns the bytes that must still be freed.
+/// Returns the allocator's unused pages to the kernel. The result is the number of bytes that must
+/// still be freed.
 async fn shortage(round: &Round) -> usize {
     // Use a blocking thread: releasing pages takes milliseconds, and the caller's thread also sends
     // Raft's heartbeats.
@@ -141,7 +147,8 @@ fn closable(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
     (found.iter().map(|(bytes, _)| bytes).sum(), found)
 }
 
-/// Closes clients, the largest first, to free at least `missing` bytes. Returns how many.
+/// Tries to free `missing` bytes by closing the clients that hold the most memory. Returns the
+/// number of clients closed.
 fn close_largest(clients: &Clients, missing: usize) -> u64 {
     let (mut held, mut candidates) = closable(clients);
     // Free at least a quarter of what the clients hold. Freeing only the missing bytes would pause

@@ -42,7 +42,7 @@ const BOUNDS_US: [u64; 15] = [
 /// Serves `/metrics` in a background task.
 ///
 /// # Errors
-/// When the address cannot be bound.
+/// Fails if `addr` cannot be bound.
 pub async fn listen(addr: SocketAddr, server: Arc<Server>) -> std::io::Result<()> {
     let listener = TcpListener::bind(addr).await?;
     let previous = Arc::new(Mutex::default());
@@ -64,7 +64,8 @@ async fn scrape(server: Arc<Server>, previous: Arc<Mutex<Option<DataSet>>>) -> R
         .into_response()
 }
 
-/// Encodes all metrics. Without `core`, the data set's metrics are taken from `previous`.
+/// Encodes all metrics. `core` is `None` if the engine lock was unavailable; the data set's metrics
+/// are then repeated from the `previous` scrape.
 fn text(
     server: &Arc<Server>,
     core: Option<Guard<'_>>,
@@ -99,7 +100,7 @@ fn text(
     text.replace("le=\"5e-05\"", "le=\"0.00005\"")
 }
 
-/// Encodes one metric family per call.
+/// A wrapper around the Prometheus encoder. Each of its methods encodes one metric family.
 struct Families<'a>(DescriptorEncoder<'a>);
 
 impl Families<'_> {

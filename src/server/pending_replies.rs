@@ -1,9 +1,10 @@
 //! Replies that wait for their commit.
 //!
-//! Replies are kept in one buffer in request order, and each span is marked with the batch it waits
-//! for. A span is sent when its batch is committed and all earlier spans have been sent. If a
-//! batch's era ends first, its outcome is unknown: nothing more is sent, and the connection is
-//! closed as if the primary had crashed. An asynchronous connection can release a span early.
+//! Replies are kept in one buffer in request order. The buffer is divided into spans of consecutive
+//! replies, each marked with the batch that it waits for. A span is sent when its batch is
+//! committed and all earlier spans have been sent. If the node stops being the primary first, the
+//! batch's outcome is unknown: nothing more is sent, and the connection is closed as if the primary
+//! had crashed. With `async` durability, a span can be released before its commit.
 
 use std::collections::VecDeque;
 
@@ -18,13 +19,15 @@ use pontoon_resp::{Proto, ReplyBuffer};
 const CAPACITY_MIN: usize = 1024;
 const CAPACITY_MAX: usize = 16 * 1024;
 
-/// Consecutive replies that wait for the same era and batch.
+/// Consecutive replies that wait for the commit of the same batch. `era` is needed to identify the
+/// batch, because batch numbers restart whenever `Engine::era` increases.
 #[derive(Debug)]
 struct Span {
     len: usize,
     era: u64,
     batch: u64,
-    /// The replies may be sent before the commit, if `release_early` agrees.
+    /// The replies are eligible to be sent before their commit; `release_early` decides whether
+    /// they are.
     may_leave_early: bool,
 }
 
@@ -63,8 +66,8 @@ impl PendingReplies {
         self.mark_as(era, batch, false);
     }
 
-    /// Like [`PendingReplies::mark`], for a reply that [`PendingReplies::release_early`] may
-    /// release.
+    /// Like [`PendingReplies::mark`]. If `may_leave_early` is true,
+    /// [`PendingReplies::release_early`] may also release the reply before its commit.
     pub(crate) fn mark_as(&mut self, era: u64, batch: u64, may_leave_early: bool) {
         if self.cut {
             return self.drop_all();
@@ -128,8 +131,9 @@ impl PendingReplies {
         }
     }
 
-    /// Starts a run: the replies that are written while the engine lock is held once. Returns the
-    /// index of its first span, for [`PendingReplies::unproven`] and [`PendingReplies::hold_back`].
+    /// Starts a new span for the replies that the caller is about to write under the engine lock.
+    /// Returns the span's index, for [`PendingReplies::unproven`] and
+    /// [`PendingReplies::hold_back`].
     pub fn begin_run(&mut self) -> usize {
         self.starts_span = true;
         if self.out.buffer_mut().capacity() == 0 {
@@ -148,8 +152,8 @@ impl PendingReplies {
     }
 
     /// Whether any reply from span index `from` onward could be sent before the current batch,
-    /// `batch`, commits. The commit of an earlier batch does not prove leadership, because another
-    /// leader may have committed it.
+    /// `batch`, commits. A primary without a lease must hold such replies back: the commit of an
+    /// earlier batch does not confirm its leadership, because another leader may have committed it.
     pub fn unproven(&self, from: usize, batch: u64) -> bool {
         self.spans.iter().skip(from).any(|span| span.batch < batch)
     }
@@ -189,7 +193,8 @@ impl PendingReplies {
         self.out.len() > 2 * STEP && !self.ready.is_empty()
     }
 
-    /// Whether a reply was lost because its outcome is unknown. Nothing after `ready` is sent then.
+    /// Whether a reply was dropped because it is unknown whether its batch committed. If so, only
+    /// the replies that are already in `ready` are sent, and the connection then closes.
     pub fn is_cut(&self) -> bool {
         self.cut
     }
@@ -259,7 +264,8 @@ impl PendingReplies {
         self.len() == 0
     }
 
-    /// Returns the batches of `era` that pending replies wait for.
+    /// Returns the numbers of the batches that pending replies wait for. Replies from an
+    /// `Engine::era` other than `era` are skipped.
     pub fn waits_for(&self, era: u64) -> impl Iterator<Item = u64> {
         self.spans
             .iter()

@@ -1,13 +1,14 @@
 //! REPLICAOF: the service acts as a replica of a Redis server.
 //!
-//! The source is a service setting, so it survives failovers and restarts. The primary connects to
-//! it (`follower`), copies its data (`full_sync`), and applies each later change through the engine
-//! like a client's command. The replication state is kept in a system table ([`Table::Source`]).
+//! That server is called the source. Its address is a service setting, so it survives failovers and
+//! restarts. The primary connects to the source (`follower`), copies its data (`full_sync`), and
+//! applies each later change through the engine like a client's command. The replication state is
+//! kept in a system table ([`Table::Source`]).
 //!
-//! Invariants: a change and the offset after it are in the same batch, so each change is applied
-//! exactly once, whichever node is the primary. While the service replicates, only the source
-//! changes its data: client writes are refused, and keys are neither expired nor evicted locally. A
-//! partial copy is never visible.
+//! Invariants: each change is committed in the same batch as the updated replication offset, so it
+//! is applied exactly once, whichever node is the primary. While the service replicates, only the
+//! source changes its data: client writes are refused, and keys are neither expired nor evicted
+//! locally. Clients never see the data of an unfinished full sync.
 
 mod follower;
 mod full_sync;
@@ -96,7 +97,7 @@ pub struct Link {
     pub replication_id: String,
     /// Why the last attempt failed.
     pub error: String,
-    /// The number of the replication thread that may update this status.
+    /// The id of the only replication thread that may update this status.
     thread: u64,
 }
 
@@ -105,7 +106,8 @@ pub struct Link {
 pub struct Follow {
     upstream: watch::Sender<Upstream>,
     link: Mutex<Link>,
-    /// The number of the latest replication thread.
+    /// The id of the most recently started replication thread. Ids are assigned in increasing
+    /// order.
     threads: AtomicU64,
     /// The number of the source's changes that could not be applied.
     pub refused: AtomicU64,
@@ -163,8 +165,8 @@ impl Follow {
         self.upstream.borrow().generation == upstream.generation
     }
 
-    /// Resets the status and returns a new thread number. Updates from earlier threads are then
-    /// ignored.
+    /// Resets the connection status and returns a new replication thread id. Status updates with
+    /// earlier ids are then ignored.
     fn reset_link(&self) -> u64 {
         let thread = 1 + self.threads.fetch_add(1, Relaxed);
         *self.link.lock() = Link {
@@ -174,7 +176,8 @@ impl Follow {
         thread
     }
 
-    /// Updates the status, unless `thread` has been superseded.
+    /// Applies `change` to the connection status, unless a newer replication thread has replaced
+    /// `thread`.
     fn update_link(&self, thread: u64, change: impl FnOnce(&mut Link)) {
         let mut link = self.link.lock();
         if link.thread == thread {
@@ -209,8 +212,8 @@ pub fn refusal(
         .then_some(CommandError::LOADING)
 }
 
-/// Whether the link is down and replica-serve-stale-data forbids reads. Always false at a standby,
-/// which has no link to the source.
+/// Whether reads must be refused because the connection to the REPLICAOF source is down and
+/// replica-serve-stale-data is `no`. Always false at a standby, which never connects to the source.
 pub fn stale(server: &Server, core: &EngineState) -> bool {
     let shown = &core.settings.shown;
     core.settings.follows
@@ -268,7 +271,7 @@ fn delete_data(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     clear_sync_state(ctx)
 }
 
-/// Deletes the replication offset and the mark of an incomplete copy.
+/// Deletes the rows that store the replication offset and that mark a full sync as unfinished.
 fn clear_sync_state(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     remove_row(ctx, OFFSET_ROW)?;
     remove_row(ctx, COPYING_ROW)
@@ -285,7 +288,7 @@ fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {
 /// Cleans up after REPLICAOF NO ONE. The data is kept, unless it is an incomplete copy.
 ///
 /// # Errors
-/// Only if this node is not the primary.
+/// Fails only if this node is not the primary.
 pub fn end(core: &mut EngineState) -> Result<(), CommandError> {
     let is_partial = is_partial_copy(core);
     let mut ctx = core.ctx(0);

@@ -7,9 +7,9 @@
 //!
 //! The stream consists of units: the replicated commands of one request, transaction or script.
 //!
-//! Invariants: a client receives, in order, exactly the units that its copy does not hold, or it is
-//! disconnected. The stream ends when its node stops being the primary. All readers get the same
-//! bytes, so one offset describes them all, and each new stream has a new replication ID.
+//! Invariants: a replica receives, in order, exactly the writes that are not in its copy, or else
+//! it is disconnected. The stream ends when this node stops being the primary. All replicas get the
+//! same bytes, so they share one replication offset. Each new stream has a new replication ID.
 
 mod dump;
 mod full_sync;
@@ -51,7 +51,8 @@ use super::clients::Client;
 use super::{Server, Session, commands};
 use crate::limits::REPLICAS_MAX;
 
-/// How long a node that stops waits for its full copies to close and remove their checkpoints.
+/// How long a node waits at shutdown for its full-sync threads to exit and remove their
+/// checkpoints.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default of repl-timeout, in seconds.
 const TIMEOUT_DEFAULT: u64 = 60;
@@ -131,8 +132,9 @@ impl Position {
 }
 
 impl Replicas {
-    /// Makes the server stream its full copies from `checkpoints`. Their files go below `dir`,
-    /// where leftovers of a crash are deleted. Call this once, before clients connect. It blocks.
+    /// Makes the server build the RDB files for full syncs from `checkpoints`. Temporary files are
+    /// kept under `dir`, and any that a crash left there are deleted now. This blocks on file I/O.
+    /// Call it once, before clients connect.
     pub fn serve_from(server: &Arc<Server>, checkpoints: Box<dyn Checkpoints>, dir: PathBuf) {
         scratch::clear(&dir);
         let copies = CopySource {
@@ -158,8 +160,8 @@ impl Replicas {
         }
     }
 
-    /// Adds a replica whose copy is up to date, and starts recording the stream. Returns false if
-    /// there are too many replicas.
+    /// Adds a replica whose RDB file already includes every executed write, and starts recording
+    /// later writes for it. Returns false if there are too many replicas.
     pub fn add(&self, core: &mut EngineState, client: &Arc<Client>, port: u16) -> bool {
         let Some(replica) = self.insert(core, client, port, true) else {
             return false;
@@ -199,8 +201,8 @@ impl Replicas {
         Some(replica)
     }
 
-    /// Starts to stream a copy to the session's client. Returns the slot for the reply's last
-    /// bytes, or `None` if this server has no store.
+    /// Starts a thread that streams an RDB file to the session's client. Returns the reply slot in
+    /// which the thread delivers the file's last bytes, or `None` if this server has no store.
     pub(crate) fn start_full_sync(
         &self,
         core: &mut EngineState,
@@ -260,7 +262,8 @@ impl Replicas {
         (stream.id.clone(), offset)
     }
 
-    /// Removes a disconnected replica. Recording stops when no replica needs the stream.
+    /// Removes a disconnected replica. The engine stops recording commands for the replication
+    /// stream when no replica needs them.
     pub fn remove(&self, core: &mut EngineState, id: u64) {
         let mut all = self.all.lock();
         if let Some(replica) = all.remove(&id) {
@@ -317,7 +320,7 @@ impl Replicas {
     }
 }
 
-/// Returns the reply to a request whose copy failed before its first byte.
+/// Returns the error reply to a SYNC or PSYNC that failed before any of the RDB file was sent.
 pub(crate) fn copy_failed(error: &io::Error) -> CommandError {
     let text = error.to_string().replace(['\r', '\n'], " ");
     CommandError::text(format!("ERR the data could not be copied: {text}"))
@@ -350,11 +353,11 @@ pub async fn ping(server: Weak<Server>) {
     }
 }
 
-/// Encodes all data, including uncommitted writes, as an RDB file. With `only` set, keys are left
-/// out, and functions are included only if it is true.
+/// Encodes all data, including uncommitted writes, as an RDB file. `only` limits its content:
+/// `Some(true)` writes only the function libraries, and `Some(false)` neither keys nor libraries.
 ///
 /// # Errors
-/// When the RDB writer fails. It writes to memory, so there are no I/O errors.
+/// Fails if the RDB writer fails. It writes to memory, so no I/O error can occur.
 pub fn copy(core: &EngineState, only: Option<bool>) -> io::Result<Vec<u8>> {
     let announced = ReplicaCapabilities {
         pontoon: true,

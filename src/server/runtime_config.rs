@@ -21,8 +21,9 @@ use super::tls_policy::TlsPolicy;
 pub struct Restricted {
     /// The configured names, in lower case.
     names: Mutex<BTreeSet<String>>,
-    /// For each command id, whether the command or its container is restricted. Every request
-    /// checks this, and an atomic flag is cheaper to read than a replaceable table.
+    /// For each command id, whether the command or its parent (CONFIG for CONFIG GET) is
+    /// restricted. Every request checks this, and an atomic flag is cheaper to read than a table
+    /// behind an `ArcSwap`.
     ids: Vec<AtomicBool>,
 }
 
@@ -142,7 +143,7 @@ impl RuntimeConfig {
     /// Stalls all commands until `deadline`, for DEBUG SLEEP. Raft and the log continue.
     pub fn sleep_until(&self, deadline: Instant) {
         let ms = deadline.saturating_duration_since(self.started).as_millis() as u64;
-        // Rounded up, so that no client resumes before the one that sleeps.
+        // Round up, so that no other client resumes before the client that sent DEBUG SLEEP.
         self.asleep_until.fetch_max(ms + 1, Relaxed);
     }
 

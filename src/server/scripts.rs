@@ -1,11 +1,11 @@
 //! Runs scripts and functions, caches their compiled form, and handles other clients meanwhile.
 //!
-//! A script runs inside the command that called it, under the connection's hold of the engine lock,
-//! so all its changes are in one batch.
+//! A script runs inside the command that called it, and the engine lock is held throughout, so all
+//! its changes are in one batch.
 //!
-//! Invariant: a slow script does not run on a connection's thread. It is stopped there, rolled
-//! back, and restarted on a dedicated thread (`worker`). No other command runs until it finishes,
-//! and after a delay other clients get BUSY (`busy`).
+//! Invariant: a slow script does not occupy a connection's thread. After `SCRIPT_INLINE_MAX` it is
+//! stopped, rolled back, and restarted on a dedicated thread (`worker`). No other command runs
+//! until it finishes, and after a delay other clients get BUSY (`busy`).
 
 pub mod busy;
 mod cache;
@@ -150,7 +150,8 @@ impl Scripts {
     /// Stops the running script for SCRIPT KILL or, if `function` is true, for FUNCTION KILL.
     ///
     /// # Errors
-    /// When no script is running, it has already written, or it needs the other KILL command.
+    /// Fails if no script is running, if the script has already written, or if SCRIPT KILL is used
+    /// on a function or FUNCTION KILL on a script.
     pub fn kill(
         &self,
         function: bool,

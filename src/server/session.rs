@@ -48,10 +48,11 @@ pub struct Watch {
     pub dirty: Arc<AtomicBool>,
     /// The database number and name of each watched key.
     pub keys: Vec<(u32, Bytes)>,
-    /// The engine's era at the first WATCH. EXEC fails if the era has changed since, so a watch
-    /// does not survive a failover.
+    /// The value of `Engine::era` at the first WATCH. A failover or reload changes that value,
+    /// which makes EXEC fail.
     pub era: u64,
-    /// The batch that the keys' state depended on when they were watched.
+    /// The number of the last uncommitted batch that had changed one of the keys when it was
+    /// watched. EXEC's reply waits for its commit.
     pub wait: u64,
 }
 
@@ -61,7 +62,8 @@ impl Watch {
     }
 }
 
-/// The tracking flags that every command checks. The rest of the tracking state is in the engine.
+/// The CLIENT TRACKING flags that every command checks. The rest of the tracking state is in the
+/// engine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tracks {
     pub on: bool,
@@ -81,7 +83,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether the next command runs for the first time.
+    /// Whether the next command runs for the first time, rather than being repeated after a
+    /// restart.
     pub fn is_new(self) -> bool {
         self.done >= self.done_before
     }
@@ -133,19 +136,21 @@ pub struct Session {
     /// block while it is set.
     pub in_exec: bool,
     pub tracking: Tracks,
-    /// Tracked keys that were evicted before the current command. Their invalidations precede its
-    /// reply.
+    /// Keys in the client's cache (CLIENT TRACKING) that were evicted just before the current
+    /// command. Their invalidations are sent ahead of that command's reply.
     pub told_ahead: Vec<Bytes>,
     /// A copy of the client's tracking options in the engine.
     pub tracked: Option<Options>,
     /// Set while a script or function runs.
     pub in_script: bool,
-    /// The deadline for slow scripts. Set only on a thread where they may run, such as the worker.
+    /// The deadline for the current request's scripts on the worker or REPLICAOF thread. It is
+    /// `None` on a connection's thread, where scripts are limited to `SCRIPT_INLINE_MAX`.
     pub patient: Option<Instant>,
     /// The number of errors in the current command's reply that a script has already added to the
     /// statistics.
     pub errors_counted: u64,
-    /// A script exceeded its inline time limit, so the command must restart on the worker thread.
+    /// The command's script is too slow for the connection's thread, so the command must restart on
+    /// the worker thread.
     pub overran: bool,
     pub progress: Progress,
     /// Memory was still full after eviction when the request started.
@@ -158,10 +163,10 @@ pub struct Session {
     pub source: bool,
     /// The port that a replica announced with REPLCONF listening-port.
     pub listening_port: u16,
-    /// Set by REPLCONF rdb-filter-only: the copy has no keys, and has functions only if this is
-    /// true.
+    /// Set by REPLCONF rdb-filter-only, which asks for an RDB file without keys. The value says
+    /// whether the file includes the function libraries.
     pub only: Option<bool>,
-    /// REPLCONF rdb-only: the client wants the copy without the replication stream.
+    /// Set by REPLCONF rdb-only: the client wants an RDB file without the replication stream.
     pub copy_alone: bool,
     /// The client is running MONITOR.
     pub monitor: bool,
@@ -241,12 +246,14 @@ impl Session {
         !self.in_exec || self.progress.is_new()
     }
 
-    /// Whether the session must be at the primary, for its subscriptions or its tracking redirect.
+    /// Whether the session must be served by the primary, because it has subscriptions or uses
+    /// CLIENT TRACKING REDIRECT.
     pub fn tied(&self) -> bool {
         self.subscriptions() > 0 || self.tracking.redirects
     }
 
-    /// Whether the session has state that cannot move to another primary.
+    /// Whether the session cannot move to another primary: it is a monitor, a replica or an admin
+    /// session, or has a pending CLIENT REPLY SKIP.
     pub fn stays(&self) -> bool {
         let skips = matches!(self.reply, ReplyMode::Skip | ReplyMode::SkipNext);
         self.monitor || self.replica || self.operator || skips

@@ -1,4 +1,5 @@
-//! Bounded staleness: the proven age of a standby's data, which `standby_staleness_ms` limits.
+//! Bounded staleness: computes an upper bound on the age of a standby's data. READONLY reads
+//! require that bound to be within `standby_staleness_ms`.
 //!
 //! The standby asks the primary for its read index and records when it asked. Once that index is
 //! applied, the data includes everything acknowledged before that moment. Only this node's boot
@@ -6,7 +7,8 @@
 //! advance while the machine is suspended.
 //!
 //! Invariant: the reported age is never less than the true age, regardless of message delays and
-//! changes of primary, because it counts from the request and not from the response.
+//! changes of primary. The age is measured from when the read index was requested, not from when
+//! the response arrived.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -60,7 +62,8 @@ impl Freshness {
         }
     }
 
-    /// Records that the read index requested at `requested` was `index`, and has been applied here.
+    /// Records that the primary answered the request sent at `requested` with the read index
+    /// `index`, and that this node has applied the log up to that index.
     pub fn confirm(&self, index: u64, requested: Asked) {
         let mut last = self.last.lock();
         if last.is_none_or(|(_, before)| before.at < requested.at) {
@@ -68,8 +71,8 @@ impl Freshness {
         }
     }
 
-    /// Returns an upper bound on the age of data that is applied up to `applied`, or `u64::MAX` if
-    /// unknown.
+    /// Returns an upper bound on the age of this node's data in milliseconds, or `u64::MAX` if none
+    /// is known. `applied` is the node's applied log index.
     pub fn age_ms(&self, applied: u64) -> u64 {
         if pontoon_common::fault_injection::is("stale-standby") {
             return 0;
@@ -115,7 +118,8 @@ pub async fn renew(server: Weak<Server>) {
         // a time when there may be no primary yet.
         if renewal.is_ok() || failed {
             failed = ask(&server).await.is_err();
-            // This read index also satisfies the requests that arrived meanwhile.
+            // Discard the `want` calls that arrived during the request, so that they do not trigger
+            // another one at once.
             freshness.renewal.notified().now_or_never();
         }
     }
@@ -127,7 +131,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Requests a read index from the primary, and waits until it is applied here.
 ///
 /// # Errors
-/// When the primary does not confirm an index.
+/// Fails if no primary confirms a read index.
 pub async fn ask(server: &Arc<Server>) -> Result<u64, String> {
     let requested = server.freshness.now();
     let index = server.relay.read_index().await?;

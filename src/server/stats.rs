@@ -15,7 +15,8 @@ use pontoon_engine::command::table::{COUNT, CommandId};
 use crate::commands::commandlog::SizeLog;
 use crate::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
 
-/// Rates are taken over this many samples, `SAMPLE_INTERVAL` apart, as Redis does.
+/// Number of samples, `SAMPLE_INTERVAL` apart, over which INFO's instantaneous rates are averaged,
+/// as in Redis.
 const SAMPLES: usize = 16;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The highest latency that is recorded: one second, as in Redis.
@@ -164,7 +165,8 @@ impl Stats {
         self.samples.lock().ring.clear();
     }
 
-    /// Takes a sample if one is due. `bytes` returns the size of the data.
+    /// Records the counters for INFO's instantaneous rates and updates the memory peak, at most
+    /// once per `SAMPLE_INTERVAL`. `bytes` returns the current size of the data.
     pub fn sample(&self, now: Instant, counts: Counts, bytes: impl FnOnce() -> u64) {
         let Some(mut samples) = self.samples.try_lock() else {
             return;
@@ -184,8 +186,8 @@ impl Stats {
         self.peak.fetch_max(bytes(), Relaxed);
     }
 
-    /// Returns the rates since the oldest sample in the window, or since the latest one if all are
-    /// older.
+    /// Returns the rates per second from the oldest sample of the last `SAMPLES` intervals up to
+    /// the current `counts`. If all samples are older than that, the newest one is the baseline.
     pub fn rates(&self, counts: Counts) -> Rates {
         let samples = self.samples.lock();
         let now = Instant::now();

@@ -110,7 +110,7 @@ pub(crate) fn server_with_raft_stats(
     server
 }
 
-/// A client of a server.
+/// A test client that runs command lines directly against a server, without a connection.
 pub(crate) struct Shell {
     pub server: Arc<Server>,
     pub session: Session,
@@ -202,7 +202,8 @@ impl Shell {
         Self::render(out.as_slice())
     }
 
-    /// Runs a command inline, and returns whether it must restart on the worker thread.
+    /// Runs a command with the script time limit of a connection's thread, and returns whether it
+    /// must restart on the worker thread.
     pub(crate) fn is_long(&mut self, name: &str) -> bool {
         let mut out = ReplyBuffer::new(self.proto);
         let mut core = self.server.engine.lock();

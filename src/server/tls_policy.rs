@@ -1,7 +1,8 @@
 //! The `tls-protocols` setting: which TLS versions clients may use.
 //!
-//! A new value applies to new connections. As in Redis, established ones stay, except those that
-//! were accepted while the node was loading: it did not know the service's setting yet.
+//! A new value applies to new connections. As in Redis, established connections stay open. The
+//! exception is a connection with a disallowed version that was accepted while the node was still
+//! loading, and so did not know the service's setting yet.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};

@@ -1,9 +1,10 @@
-//! WAIT and WAITAOF. A client gets its reply when enough standbys have logged everything executed
-//! before its request or, at its timeout, with the number that have.
+//! WAIT and WAITAOF. A client blocks until enough standbys have logged every write that was
+//! executed before its request, or until its timeout. The reply is the number of standbys that have
+//! logged those writes.
 //!
-//! Invariant: a waiting client is also queued in the engine, on no key and with the same reply
-//! slot. CLIENT UNBLOCK, loss of leadership and disconnection therefore end this wait like any
-//! other. The leftover entry here is dropped at the next poll.
+//! Invariant: a waiting client is also in the engine's queue of blocked clients, with no keys and
+//! the same reply slot. CLIENT UNBLOCK, loss of leadership and disconnection therefore end a WAIT
+//! like any other blocking command. `serve_acks` later removes the stale entry from `Acks`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -51,8 +52,8 @@ impl WaitTarget {
         }
     }
 
-    /// Writes the reply. The local count of WAITAOF is always 1, because committed writes are
-    /// synced here.
+    /// Writes the reply to WAIT or WAITAOF. WAITAOF's first number, for the local fsync, is always
+    /// 1, because the primary has synced every committed write.
     pub fn write(&self, out: &mut ReplyBuffer, standbys: usize) {
         if self.aof {
             out.array(2);
@@ -75,7 +76,8 @@ impl Waiter {
     }
 }
 
-/// The clients in WAIT or WAITAOF, including those that have left since the last poll.
+/// The clients that are blocked in WAIT or WAITAOF. A client that was unblocked in another way
+/// stays listed until the next `serve_acks`.
 #[derive(Default)]
 pub struct Acks {
     waiting: Mutex<Vec<Waiter>>,

@@ -1,7 +1,8 @@
-//! The memory that a client makes its node hold, for `used_memory` and the memory guard.
+//! Measures the memory that a node uses for each client. INFO's `used_memory` includes it, and
+//! `memory_guard` uses it to choose which clients to close.
 //!
-//! `tot-mem` and `maxmemory-clients` count less: as in Redis, they leave out TLS state and the
-//! node's tables.
+//! `tot-mem` of CLIENT LIST and `maxmemory-clients` use a smaller figure. As in Redis, it leaves
+//! out TLS state and the engine's indexes of blocked commands and tracking prefixes.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ pub(crate) const CONNECTION_BYTES: usize = 20 * 1024;
 pub(crate) const TLS_BACKLOG_BYTES: usize = 64 * 1024;
 /// Bytes that a message in an inbox takes apart from its text.
 pub(super) const MESSAGE_OVERHEAD: usize = 96;
-/// How long a client gets to finish a large request that frees memory, and to read its reply.
+/// How long the memory guard avoids closing a client after a large request that frees memory, such
+/// as an LPOP of many elements. The client needs this time to finish and to read the reply.
 const SPARE_TIME: Duration = Duration::from_secs(30);
 
 /// A byte count that only one thread updates at a time. Each increase is reported to the memory

@@ -1,7 +1,7 @@
-//! Memory accounting for the names that clients subscribe to or watch.
+//! Memory accounting for the names of subscribed channels, subscribed patterns and watched keys.
 //!
-//! Invariant: a name is charged to its client and to the node for as long as the session holds it,
-//! however the session lets go of it. The charge is released when the name is dropped.
+//! Invariant: a name's memory is charged to its client and to the node for as long as the session
+//! holds the name. `Drop` releases the charge, so no code path can forget to release it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -11,7 +11,8 @@ use bytes::Bytes;
 use pontoon_common::memory;
 use pontoon_engine::command::CommandError;
 
-/// Bytes that one name takes in the session's and the node's tables, apart from its text.
+/// Estimated bytes that one subscription or watched key uses in the session's and the node's
+/// tables, in addition to its name.
 const NAME_OVERHEAD: usize = 512;
 /// Maximum bytes for the subscriptions and watched keys of all clients together, on a node that has
 /// no memory budget.
@@ -45,8 +46,8 @@ impl Names {
         self.own.load(Relaxed)
     }
 
-    /// Checks that the client may add these names. All clients together may use a quarter of the
-    /// plan's memory, and one client half of that.
+    /// Checks that there is memory for the client to subscribe to or watch `names`. The names of
+    /// all clients may use a quarter of the plan's memory, and those of one client an eighth.
     pub(crate) fn admit<'a>(
         &self,
         names: impl Iterator<Item = &'a [u8]>,

@@ -390,8 +390,9 @@ fn durability(
     let was_async = exec.session.is_async(exec.core);
     exec.session.client.durability.choose(choice);
 
-    // If the connection was synchronous or is now, this reply waits until all earlier writes are
-    // committed. A transaction that was synchronous for any part therefore waits as a whole.
+    // Unless the connection is asynchronous both before and after this command, make the reply wait
+    // until all earlier writes are committed. As a result, EXEC waits for the commit if any part of
+    // its transaction ran in synchronous mode.
     if !was_async || !exec.session.is_async(exec.core) {
         exec.wait = exec.wait.max(exec.core.gate.all());
         require_commit(exec.core);

@@ -1,7 +1,8 @@
 //! The filters of CLIENT LIST and CLIENT KILL, which are those of Valkey 9.1.
 //!
 //! Invariants: a client must match every filter. A repeated filter replaces the earlier one, except
-//! that IDs accumulate. Where Redis 7.2 has the same form, its errors and its order are kept.
+//! that IDs accumulate. Syntax that Redis 7.2 also supports gets Redis 7.2's error messages and
+//! order of results.
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
@@ -36,7 +37,7 @@ enum Kind {
     Pubsub,
     /// A Redis replica of this service.
     Replica,
-    /// The source of REPLICAOF.
+    /// The Redis server that this service replicates with REPLICAOF.
     Master,
 }
 
@@ -187,7 +188,7 @@ impl<'a> Condition<'a> {
     }
 }
 
-/// The clients that a request selects.
+/// The parsed filters of one CLIENT LIST or CLIENT KILL request.
 #[derive(Default)]
 pub(super) struct Filter<'a> {
     /// The only clients to consider, in this order; empty means all.
@@ -207,7 +208,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Reads the arguments after the subcommand.
+    /// Parses the filter arguments that follow CLIENT LIST or CLIENT KILL.
     pub(super) fn parse(
         exec: &mut Exec<'_>,
         args: Args<'a>,

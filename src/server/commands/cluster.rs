@@ -1,5 +1,6 @@
-//! The CLUSTER command. In redirect mode the service appears as a cluster with one shard, whose
-//! master is the primary. Otherwise it replies like Redis without cluster mode.
+//! The CLUSTER command. In redirect mode, where standbys reply with `-MOVED`, the service appears
+//! as a Redis cluster with one shard, whose master is the primary. Otherwise CLUSTER fails as it
+//! does on a standalone Redis.
 
 use sha2::{Digest, Sha256};
 

@@ -228,8 +228,9 @@ fn docs(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     Ok(())
 }
 
-/// Writes the arguments for COMMAND DOCS. The nth key belongs to the nth key spec, and any further
-/// keys to the last one. `keys` counts the keys written so far.
+/// Writes a command's argument descriptions for COMMAND DOCS. The nth key argument refers to the
+/// nth key spec, or to the last key spec if there are fewer than n. `keys` counts the key arguments
+/// written so far.
 fn write_arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut ReplyBuffer) {
     out.array(list.len());
     for argument in list {

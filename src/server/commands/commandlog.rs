@@ -31,7 +31,8 @@ const FRAMING_LEN_MAX: usize = 15;
 
 /// The log of large requests or of large replies, with its settings.
 pub(crate) struct SizeLog {
-    /// The size from which a command is logged, in bytes. The setting -1 is stored as `u64::MAX`.
+    /// The minimum size in bytes of a request or reply that is logged. The setting -1, which
+    /// disables the log, is stored as `u64::MAX`.
     threshold: AtomicU64,
     len_max: AtomicUsize,
     entries: Mutex<Slowlog>,

@@ -190,7 +190,8 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         if parameter.traits & IMMUTABLE != 0 {
             return Err(set_error(&given, "can't set immutable config"));
         }
-        // A parameter that the node's configuration fixes may be set to its current value.
+        // A read-only parameter accepts its current value. Any other value is refused, unless the
+        // parameter is one that CONFIG SET ignores.
         if !settable && !is_current(exec, parameter, pair[1]) && !is_ignored(parameter.name) {
             return Err(set_error(&given, security::refusal(parameter.name)));
         }
@@ -228,7 +229,8 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
         parsed.push((parameter, value));
     }
 
-    // Only the primary can store settings. Another node gets here only while it is loading.
+    // Only the primary can store settings. A standby forwards or redirects CONFIG SET, so a node
+    // that is not the primary reaches this line only while it is loading its data.
     if !exec.leading() {
         return Err(CommandError::LOADING);
     }
@@ -251,7 +253,7 @@ fn set(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
-/// Whether `text` is the parameter's current value, however it is spelled.
+/// Whether `text` equals the parameter's current value after parsing, so that `YES` matches `yes`.
 fn is_current(exec: &Exec<'_>, parameter: &Parameter, text: &[u8]) -> bool {
     let current = value(exec, parameter);
     parameter.kind.parse(text, &current).as_ref() == Ok(&current)

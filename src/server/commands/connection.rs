@@ -30,8 +30,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 const WRONG_PASS: CommandError =
     CommandError::new("WRONGPASS invalid username-password pair or user is disabled.");
 
-/// Returns the user and password of a well-formed AUTH or HELLO. If HELLO has several, the last
-/// pair counts.
+/// Returns the user name and password of a well-formed AUTH or HELLO. If HELLO has several AUTH
+/// options, the last one is used.
 pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     match (name, args) {
         ("auth", [_, password]) => Some((b"default", password)),
@@ -178,7 +178,8 @@ fn hello(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         b"standalone"
     });
     out.bulk(b"role");
-    // With forwarding, every node appears to clients as the primary.
+    // Unless redirect mode is on, every node reports itself as the master, because standbys forward
+    // commands to the primary.
     let primary = leading || !exec.server.live.redirects();
     out.bulk(if primary && !exec.core.settings.follows {
         b"master"
@@ -222,7 +223,8 @@ fn select(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     let exists = |db: &u32| *db < exec.core.ks.selectable();
     exec.session.db = match u32::try_from(db).ok().filter(exists) {
         Some(db) => db,
-        // The number of databases is stored with the data, so it is not known yet.
+        // While the node is loading, the index may still turn out to be valid: the number of
+        // databases is a setting that is loaded with the data.
         None if exec.core.role == Role::Loading => return Err(CommandError::LOADING),
         None => return Err(CommandError::DB_INDEX),
     };

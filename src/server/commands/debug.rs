@@ -38,9 +38,9 @@ fn parse_sleep(arg: &[u8]) -> Duration {
     Duration::from_secs_f64(s.clamp(0.0, SLEEP_SECONDS_MAX))
 }
 
-/// Starts a DEBUG SLEEP, which stalls all clients while Raft and the log continue. Returns its
-/// deadline, or `None` if the command is not a sleep or the sleep is over. The command's handler
-/// runs only afterwards.
+/// Starts or continues a DEBUG SLEEP, which stalls all clients while Raft and the log keep running.
+/// Returns the time at which the sleep ends, or `None` if the command is not DEBUG SLEEP or the
+/// sleep is over. The DEBUG handler runs only after the sleep.
 pub fn falls_asleep(
     server: &Server,
     session: &mut Session,
@@ -276,7 +276,8 @@ fn object(exec: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), 
         _ => String::new(),
     };
 
-    // The address is left out, because it would reveal the process's memory layout.
+    // Report the value's memory address as 0x0. The real one would reveal the process's memory
+    // layout.
     let text = format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}{extra}",
         found.value.encoding(),

@@ -44,8 +44,8 @@ const TABLE: u8 = Table::Libraries as u8;
 const NO_LIBRARY: CommandError = CommandError::new("ERR Library not found");
 const NO_FUNCTION: CommandError = CommandError::new("ERR Function not found");
 
-/// Calls `f` with the VM, synchronized with the library table. The reply waits for uncommitted
-/// changes to that table.
+/// Calls `f` with the Lua VM, after updating the VM's functions from the stored libraries. Makes
+/// the command's reply wait until any pending change to the system tables is committed.
 fn with_vm<R>(exec: &mut Exec<'_>, f: impl FnOnce(&mut CachedVm) -> R) -> Result<R, CommandError> {
     exec.wait = exec.wait.max(exec.core.gate.system());
     exec.server

@@ -1,7 +1,7 @@
 //! LATENCY: events that took longer than latency-monitor-threshold, and latencies by command.
 //!
 //! The events are `command`, `fast-command`, `expire-cycle` and `eviction-cycle`. Redis's fork and
-//! AOF events have no counterpart here; the log's syncs are in INFO pontoon.
+//! AOF events have no counterpart here. `INFO pontoon` reports the log's fsync times instead.
 
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, SPECS, Spec};

@@ -184,7 +184,8 @@ struct Job {
     replace: bool,
     limits: Limits,
     db: u32,
-    /// The era and number of the batch that must commit before anything is sent.
+    /// The engine's era (see [`Engine::era`]) and the batch number, which together identify the
+    /// batch that must commit before any key is sent.
     era: u64,
     batch: u64,
 }
@@ -285,9 +286,9 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             }
             Err(error) => {
                 reply.error(error.as_str());
-                // After a failover, make the reply wait for a batch number that was never
-                // committed. That closes the connection, as happens for any other write with an
-                // unknown outcome.
+                // After a failover, make the reply wait for a batch number that can never commit.
+                // The connection is then closed without a reply, as it is for any other write with
+                // an unknown outcome.
                 if error == CommandError::UNKNOWN_OUTCOME {
                     (era, u64::MAX)
                 } else {
@@ -313,7 +314,8 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 }
 
 impl Job {
-    /// Migrates the keys. Returns the era and batch that the OK reply waits for.
+    /// Migrates the keys. Returns the batch that must commit before the client gets OK, as an
+    /// [`Engine::era`] and a batch number.
     async fn run(self) -> Result<(u64, u64), CommandError> {
         if !durability::committed(&self.engine, self.era, self.batch).await {
             return Err(CommandError::UNKNOWN_OUTCOME);
@@ -398,7 +400,8 @@ impl Job {
             return Err(READ_FAILED);
         };
 
-        // Any other reply must not count as an acknowledgement, which would delete the key here.
+        // Accept only a status or an error reply. Mistaking anything else for an acknowledgement
+        // would delete a key that the target may not have.
         match line.split_at_checked(1) {
             Some(("+", _)) => Ok(None),
             Some(("-", error)) => Ok(Some(error.into())),
@@ -413,7 +416,8 @@ impl Job {
             return Err(CommandError::UNKNOWN_OUTCOME);
         }
         if core.settings.follows {
-            // REPLICAOF was turned on meanwhile, so only the source may delete keys.
+            // REPLICAOF was turned on during the migration, so the service is now a read-only
+            // replica and must not delete keys itself.
             return Err(CommandError::READONLY);
         }
 

@@ -1,7 +1,7 @@
 //! The EVAL family and SCRIPT.
 //!
-//! Scripts for EVALSHA are stored in a replicated system table, from which the compiled cache is
-//! derived.
+//! The source of each script for EVALSHA is stored in a replicated system table. Each node compiles
+//! scripts from that table on demand, and caches the result.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,5 +1,5 @@
-//! TIME, ROLE, WAIT, MONITOR and other server commands. Commands that Pontoon does not support are
-//! refused with an alternative.
+//! TIME, ROLE, WAIT, MONITOR and other server commands. SHUTDOWN and FAILOVER are not supported,
+//! and their error messages say what to use instead.
 
 use pontoon_engine::command::blocking::timeout_ms;
 use pontoon_engine::command::help;
@@ -53,7 +53,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     }),
 ];
 
-/// Waits until every earlier write is on disk.
+/// Handles SAVE. No RDB file is written: the reply just waits until all earlier writes are
+/// committed.
 fn save(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     exec.wait = exec.wait.max(exec.core.unsettled().unwrap_or(0));
     durability::require_commit(exec.core);
@@ -195,8 +196,9 @@ const NO_WAITAOF: CommandError = CommandError::new(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
-/// Replies with the number of standbys that have all earlier writes, or blocks until `standbys` of
-/// them do.
+/// Handles WAIT and WAITAOF. Replies with the number of standbys that have replicated all earlier
+/// writes. If that is fewer than `standbys`, the client blocks first, except in a transaction or
+/// script.
 fn wait_for_standbys(
     exec: &mut Exec<'_>,
     out: &mut ReplyBuffer,
@@ -211,7 +213,8 @@ fn wait_for_standbys(
     let batch = exec.core.gate.all();
     let (target, acknowledged) = match batch {
         0 => (Target::Index(applied), exec.server.standbys_with(applied)),
-        // The reply waits for the batch's commit, so a majority has the batch by then.
+        // The reply is sent only after the batch commits, so report the number of standbys that any
+        // commit is guaranteed to have reached.
         _ => (Target::Batch { era, batch }, (exec.server.facts)().sure),
     };
     // No standby can have a script's writes before the script ends.

@@ -1,5 +1,5 @@
-//! SLOWLOG: the latest slow commands, up to slowlog-max-len. The logs of COMMANDLOG have the same
-//! form.
+//! SLOWLOG: the latest slow commands, up to slowlog-max-len. COMMANDLOG reuses the `Slowlog` type
+//! for its logs of large requests and replies.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! EXEC runs under its connection's hold of the engine lock, so its commands are in one batch and
-//! commit together or not at all.
+//! EXEC holds the engine lock while it runs all queued commands, so their writes are in one batch
+//! and commit together or not at all.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -124,8 +124,9 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     core.tick();
 
     if must_restart {
-        // The transaction restarts on the worker thread. Its own writes have triggered its watches
-        // and will be rolled back, so watch the keys again for other clients' changes.
+        // The transaction has a slow script, so it will be rolled back and restarted on the worker
+        // thread. Its own writes may have marked its watched keys as changed. Register the watches
+        // afresh, so that only other clients' writes can abort the second attempt.
         session.db = db;
         watch.dirty = Arc::default();
         for ((db, key), had_expired) in watch.keys.iter().zip(had_expired) {
@@ -161,11 +162,12 @@ fn crosses_slots(queue: &[Vec<Bytes>]) -> bool {
     })
 }
 
-/// Returns the batch that the watched keys' state depends on. A watch from before a failover is
-/// marked dirty.
+/// Returns the number of the last batch that changed a watched key, whose commit EXEC's reply must
+/// wait for. If a failover or reload has happened since WATCH, marks the watch as dirty so that
+/// EXEC fails.
 fn check_watch(exec: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> {
-    // Batch numbers restart in each era, for example after a failover, so ignore a batch number
-    // that was recorded in an earlier era.
+    // Batch numbers restart whenever the engine's `era` counter increases, for example at a
+    // failover, so ignore a batch number that was recorded before that.
     let mut wait = if watch.era == exec.core.era() {
         watch.wait
     } else {

@@ -1,7 +1,7 @@
-//! A connection while a slow script holds the engine, whether that is its own script on the worker
-//! thread or another client's.
+//! Serves a connection while a slow script holds the engine lock on the worker thread. The script
+//! may belong to this client or to another one.
 //!
-//! Invariant: a request that needs the engine stays in the input buffer.
+//! Invariant: a request that must wait for the engine lock stays in the input buffer.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,8 +17,8 @@ use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::busy;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Takes the session and reply back from the slow-script worker. Returns whether it had
-    /// finished.
+    /// Takes the session and the reply back from the slow-script worker, if the worker has finished
+    /// the request. Returns whether it has.
     pub(super) fn poll_worker(&mut self, cx: &mut Context<'_>) -> bool {
         let Some((receiver, len)) = &mut self.worker_job else {
             return false;

@@ -1,7 +1,9 @@
-//! Sends an asynchronous connection's replies before their commit.
+//! Early replies: on a connection with `async` durability, replies are sent before the writes that
+//! they depend on are committed.
 //!
-//! Invariant: a connection that was shown a batch which is then undone runs no further request, and
-//! is closed. It moves to another node only when everything that it was shown is committed.
+//! Invariants: if a client has seen uncommitted writes that are then rolled back, its connection
+//! runs no further request and is closed. A session moves to another node only after all writes
+//! that its client has seen are committed.
 
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::durability::{self, Durability};
@@ -13,9 +15,9 @@ use crate::{Server, Session};
 
 #[derive(Default)]
 pub(super) struct EarlyReplies {
-    /// The era and number of the last batch whose writes the client saw before their commit. It
-    /// stays set after that batch commits, so that a forwarding node does not need a state update
-    /// for every batch.
+    /// The last batch whose writes the client saw before their commit, as an `Engine::era` and a
+    /// batch number. It stays set after that batch commits, so that a forwarding node does not need
+    /// a state update for every batch.
     shown: Option<(u64, u64)>,
     was_async: bool,
 }
@@ -26,13 +28,13 @@ impl EarlyReplies {
         self.shown.is_some()
     }
 
-    /// Whether the connection was asynchronous when it last held the engine's lock.
+    /// Whether the connection had `async` durability when it last held the engine lock.
     pub(super) fn was_async(&self) -> bool {
         self.was_async
     }
 
-    /// Releases the replies that may be sent early, if the engine allows it. Otherwise they wait
-    /// for their commit. Returns whether any was released.
+    /// Releases eligible replies for sending before their commit, if the session has `async`
+    /// durability and the engine's limits allow it. Returns whether any reply was released.
     pub(super) fn release(
         &mut self,
         server: &Server,
@@ -85,9 +87,9 @@ impl EarlyReplies {
     }
 }
 
-/// If the service or this session is asynchronous, writes the marker row that must be committed
-/// before any reply is sent early. Returns the batch that writes the row, or `None` if nothing was
-/// written. After that batch commits, the connection's next write can be acknowledged at once.
+/// If the service or this session has `async` durability, writes the `ASYNC_MARKER` row to a system
+/// table. That row must commit before any reply is sent ahead of its commit. Returns the number of
+/// the batch that writes the row, or `None` if nothing was written.
 pub(super) fn open_window(
     server: &Server,
     core: &mut EngineState,
@@ -99,7 +101,8 @@ pub(super) fn open_window(
     durability::open_window(&server.engine, core)
 }
 
-/// Notifies asynchronous clients at once of the tracked keys that have changed since `start`.
+/// Sends clients with `async` durability the invalidations for tracked keys that have changed since
+/// `start`, without waiting for the commit.
 pub(super) fn invalidate_caches(server: &Server, core: &mut EngineState, start: &Savepoint) {
     let is_async = |core: &EngineState, id| {
         server
@@ -114,8 +117,8 @@ pub(super) fn invalidate_caches(server: &Server, core: &mut EngineState, start: 
 
 impl<S> Conn<S> {
     /// Whether the connection must close because the client has seen writes that were rolled back.
-    /// This takes the engine lock only after an era has ended, or to clear `shown` once the
-    /// connection is synchronous again.
+    /// Usually this takes no lock. It needs the engine lock only after a change of primary or a
+    /// reload, or to clear `shown` once the connection has `sync` durability again.
     pub(super) fn saw_undone_writes(&mut self) -> bool {
         let engine = &self.server.engine;
         let is_unchanged = |(era, _)| era == engine.era() && self.early.was_async;

@@ -20,8 +20,8 @@ use crate::limits::COMMANDS_PER_TURN_MAX;
 use crate::scripts::worker;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
-    /// Runs the buffered requests under one hold of the engine lock. Returns whether it made
-    /// progress.
+    /// Takes the engine lock once and runs buffered requests, up to `COMMANDS_PER_TURN_MAX`.
+    /// Returns whether it made progress.
     pub(super) fn execute(&mut self, cx: &mut Context<'_>) -> bool {
         let live = &self.server.live;
         self.parser.bulk_len_max = live.bulk_len_max.load(Relaxed);
@@ -50,9 +50,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return true;
         }
 
-        // Treat input that has not been examined as a backlog. `drive` clears `has_backlog` when
-        // nothing runs, so the connection still closes if that input is an incomplete request
-        // followed by EOF.
+        // If an earlier call could not try the buffered requests, keep the connection open for them
+        // by setting `has_backlog`. `drive` clears that flag when nothing runs, so the connection
+        // still closes if the input is an incomplete request followed by EOF.
         self.has_backlog |= std::mem::take(&mut self.input_unexamined);
         core.tick();
         // Discard the previous command's timestamps: it may have run long ago on the worker thread.
@@ -159,8 +159,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
         prefetcher.finish(&mut self.parser, consumed);
 
-        // Check the lease after the reads: if it is valid now, they saw current data. Without a
-        // lease, only the commit of a new batch proves that. A batch already in flight does not:
+        // Check the leader lease after running the reads: if it is still valid, they saw current
+        // data. Without a lease, hold the replies until a new batch commits, which confirms that
+        // this node is still the leader. A batch that was already proposed cannot confirm that:
         // while this process was paused, the next leader may have committed it and then overwritten
         // its keys.
         if core.leading_role()

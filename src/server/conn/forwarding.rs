@@ -1,4 +1,5 @@
-//! A connection and the primary: forwarding its session there, taking it back, and closing it.
+//! Forwards a connection's session to the primary, resumes the session when it comes back, and
+//! closes the connection.
 //!
 //! Invariant: a session that has lost its primary either continues at the next one or is
 //! disconnected. It never gets an error about the failover, because drivers take an error for the
@@ -22,8 +23,9 @@ use crate::forward::{self, Primary};
 use crate::invalidation;
 use crate::limits::{RELAY_TAIL_MAX, REPLY_BACKLOG_MAX};
 
-/// How many primaries in a row may be lost without answering a session before it is disconnected.
-/// This keeps a request that crashes a node from being repeated forever.
+/// Maximum number of times in a row that a session's requests are sent again because the primary
+/// was lost before it answered any. The client is then disconnected, so that a request that crashes
+/// a node is not repeated forever.
 const RETRIES_MAX: u32 = 3;
 /// How long an idle session that has lost its primary waits before it is forwarded to the new one.
 const REJOIN_DELAY: Duration = Duration::from_millis(100);
@@ -36,7 +38,7 @@ const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try ag
 /// The state that a connection keeps from one primary to the next.
 #[derive(Default)]
 pub(super) struct State {
-    /// The session has been at a primary: this node or another.
+    /// The session has been served by a primary before, either directly or through forwarding.
     had_primary: bool,
     /// The number of consecutive primaries that were lost before they answered any request.
     retries: u32,
@@ -148,13 +150,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.eof
     }
 
-    /// Whether this is a subscriber to disconnect after a failover, so that its driver knows that
-    /// messages may be lost.
+    /// Whether the client has subscriptions and `close-subscribers-on-failover` is on. Such a
+    /// client is disconnected after a failover, so that its driver knows that it may have missed
+    /// messages.
     fn has_missed_messages(&self) -> bool {
         self.session.subscriptions() > 0 && self.server.live.closes_subscribers()
     }
 
-    /// Whether the node that forwards the session here can continue it.
+    /// Whether the session can be returned to the node that forwards it here. It must be a
+    /// forwarded session, its unanswered input must fit in `RELAY_TAIL_MAX`, and it must have no
+    /// state that cannot move (`Session::stays`).
     fn can_hand_back(&self) -> bool {
         self.state_sender.is_some() && self.input.len() <= RELAY_TAIL_MAX && !self.session.stays()
     }
@@ -190,7 +195,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.requeued = Some(requeued);
     }
 
-    /// Whether the client has just sent READONLY, and the standby that forwards it can take over.
+    /// Whether to return the session to its forwarding standby because the client has just sent
+    /// READONLY. A session with a transaction, watched keys, subscriptions or a tracking redirect
+    /// stays here.
     pub(super) fn standby_can_take_over(&self) -> bool {
         let session = &self.session;
         let is_free =
@@ -198,8 +205,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.can_hand_back() && session.last_command == "readonly" && is_free()
     }
 
-    /// Reports the session's progress to the node that forwards it, if no reply is outstanding. The
-    /// report is sent with the next flush.
+    /// Tells the forwarding node the session's state and how much of its input has been answered.
+    /// Does nothing while a reply is outstanding. The report is sent with the next flush.
     pub(super) fn report_state(&mut self) {
         // Send no report while a refused request is partly discarded or a pushed message is partly
         // sent.
@@ -223,7 +230,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
     }
 
-    /// Forwards the session to the primary. Returns whether the session came back.
+    /// Forwards the session to the primary until the connection closes, or the primary is lost or
+    /// returns the session. Returns whether the session continues on this node.
     async fn forward_session(&mut self, node: u64, stream: Stream) -> bool {
         let preamble = forward::Preamble::of(&self.session, self.replies.out.proto());
         if self.session.tracking.on {
@@ -256,8 +264,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         state.had_primary = true;
         state.retries = if unanswered { state.retries + 1 } else { 0 };
 
-        // If another node forwards the session here, close it: that node does not know which
-        // requests were answered meanwhile, and would send them again.
+        // Close the session after too many retries. Also close it if it reached this node by
+        // forwarding: the first node does not know which requests the primary has answered, and
+        // would send them again.
         if state.retries > RETRIES_MAX || self.state_sender.is_some() {
             return false;
         }
@@ -290,7 +299,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         !self.has_missed_messages()
     }
 
-    /// Invalidates a tracking client's whole cache, because for a moment no node tracked its keys.
+    /// Invalidates the whole client-side cache of a RESP3 client with CLIENT TRACKING, because its
+    /// tracked keys are lost when the session moves between nodes.
     async fn invalidate_all(&mut self, session: &forward::Preamble) -> std::io::Result<()> {
         if session.resp3 && session.tracking.as_ref().is_some_and(|o| o.redirect == 0) {
             let all = invalidation::forget_all(Proto::Resp3);
@@ -315,7 +325,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
 
         let noticed = forward::close(&mut self.stream).await;
-        // After QUIT or a half-close the client may take its time to read the last replies.
+        // Force the forwarding node to close the client's socket only if the client did not ask to
+        // close. After QUIT or a half-close, it may take its time to read the last replies.
         let is_forced = client.killed() || !(self.session.closing || self.eof);
         if !noticed && is_forced && !self.forwarding.handed_back && self.server.engine.leading() {
             forward::disconnect(&self.server, client).await;

@@ -1,10 +1,12 @@
-//! Admission of large input: memory is reserved before it is read.
+//! Admission control for large requests and pipelines: the memory budget is checked before their
+//! bytes are read from the socket.
 //!
-//! A request that does not fit waits in its socket. If it is above the plan's limit or has waited
-//! too long, it is discarded as it arrives and answered with an OOM error.
+//! A request that does not fit in memory is left unread in the socket. If it exceeds a quarter of
+//! the plan's memory or has waited too long, it is discarded as it arrives and answered with an OOM
+//! error.
 //!
-//! Invariant: the input buffer grows beyond `UNCHECKED_LEN` only with the budget's consent, or for
-//! one request of less than `memory::STEP` bytes at a time.
+//! Invariant: the input buffer grows beyond `UNCHECKED_LEN` only if the memory budget allows it. As
+//! an exception, one request of less than `memory::STEP` bytes at a time is always admitted.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -45,7 +47,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// again when more of its input arrives.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The state of a connection's large input. An ordinary connection has none.
+/// The memory reservation and admission state of a large request or pipeline that is being
+/// received. It is `None` while the input is small.
 #[derive(Default)]
 pub(super) struct Intake(Option<Box<State>>);
 
@@ -65,9 +68,9 @@ struct State {
 #[derive(Clone, Copy)]
 struct Wait {
     since: Instant,
-    /// When another request last held a reservation.
+    /// When this request last saw another request holding a memory reservation.
     contended_at: Instant,
-    /// The later of `contended_at` and the last eviction for this request.
+    /// The later of `contended_at` and the last time that keys were evicted for this request.
     progress_at: Instant,
 }
 
@@ -111,7 +114,8 @@ impl Intake {
         self.0.as_ref().map(|state| state.reservation.credit())
     }
 
-    /// Called when the socket has no more bytes. Cancels the reservation after `STALL_TIMEOUT`.
+    /// Called when the socket has no more bytes to read. Releases the request's memory reservation
+    /// once the client has sent nothing for `STALL_TIMEOUT`.
     pub(super) fn stalled(&mut self, cx: &mut Context<'_>, buffered: usize) {
         let Some(state) = self.0.as_mut().filter(|s| !s.reservation.is_empty()) else {
             return;
@@ -187,7 +191,8 @@ impl<S> Conn<S> {
             return Admission::Read;
         }
 
-        // The error reply of a refused request must not overtake an earlier command's reply.
+        // While an earlier command is still waiting, treat the input as a pipeline, which is never
+        // refused. An error reply to this request would overtake the earlier command's reply.
         let partial = (backlog != Backlog::Command).then(|| self.partial_request());
         match partial.flatten() {
             Some(request) => self.admit_request(cx, request, limit),
@@ -225,9 +230,9 @@ impl<S> Conn<S> {
         let state = self.intake.0.get_or_insert_default();
         let cost = |len: usize| len * copies + READ_LEN - buffered;
 
-        // Reserve for the estimated length of the whole request. If requests with many arguments
-        // reserved only the lengths declared so far, several of them could fill the budget
-        // together, and none could finish.
+        // Reserve memory for the estimated length of the whole request, not just for the arguments
+        // whose headers have arrived. Otherwise several requests with many arguments could fill the
+        // budget together, and none could finish.
         let likely = request.likely_len().clamp(known, limit);
 
         // A request that frees memory, such as a large DEL, also waits for other requests'
@@ -276,7 +281,8 @@ impl<S> Conn<S> {
     fn admit_pipeline(&mut self, cx: &mut Context<'_>, backlog: Backlog) -> Admission {
         let buffered = self.input.len();
         let state = self.intake.0.get_or_insert_default();
-        // The buffer is copied when it grows, and the requests in it need memory to run.
+        // Require free memory for a second copy of the buffer, because growing the buffer copies it
+        // and its requests need memory to run.
         if memory::fits(buffered + STEP) {
             return state.grant(buffered + buffered.min(STEP));
         }
@@ -354,7 +360,8 @@ impl<S> Conn<S> {
         self.intake.release();
     }
 
-    /// Frees the buffer of a large request, of which `len` bytes were just consumed.
+    /// Releases the memory reservation after `len` bytes of input were consumed. If that was a
+    /// large amount, also frees the large buffer by moving the remaining input to a new one.
     #[inline]
     pub(super) fn release_input(&mut self, len: usize) {
         if len >= UNCHECKED_LEN && len > self.input.len() {

@@ -1,11 +1,11 @@
-//! Pipeline prefetch: parses requests ahead of execution so that their keys' memory is fetched
-//! together.
+//! Pipeline prefetch: parses several requests ahead of execution, so that their keys can be
+//! prefetched into the CPU cache together.
 //!
 //! The keys of a pipeline are scattered in memory, and each request would otherwise wait for its
 //! own cache miss.
 //!
-//! Invariant: a request that was parsed but not run is parsed again later, under the rules that
-//! apply then.
+//! Invariant: a request that was parsed but not run is parsed again later, with the size limits and
+//! authentication state that apply then.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ const KEY_LEN_MAX: usize = 256;
 pub(super) struct Prefetcher {
     requests: SmallVec<[ParsedRequest; REQUESTS_MAX]>,
     spans: SmallVec<[Span; 4 * REQUESTS_MAX]>,
-    /// One hint for each request that has a `key`.
+    /// One prefetch hint for each request that has a `key`.
     hints: Hints,
     /// The index of the running request.
     current: usize,
@@ -60,7 +60,7 @@ impl Prefetcher {
     /// Advances to the request at offset `at` of the buffer. Returns whether it is complete.
     ///
     /// # Errors
-    /// As [`Parser::next`].
+    /// Fails if the request violates the protocol; see [`Parser::next`].
     pub(super) fn step(
         &mut self,
         parser: &mut Parser,
@@ -104,7 +104,8 @@ impl Prefetcher {
                 Ok(Some(request)) => request,
                 Ok(None) => break,
                 Err(e) if self.requests.is_empty() => return Err(e),
-                // The earlier requests run first, and may change the limits that caused the error.
+                // Do not report the error yet. The earlier requests run first, and one of them,
+                // such as AUTH, may raise the size limit that this request exceeds.
                 Err(_) => {
                     parser.restart();
                     break;

@@ -1,4 +1,5 @@
-//! Releases connections that wait at a primary without a majority.
+//! Closes admin sessions and abandoned connections that wait for a commit at a primary that has
+//! lost its quorum.
 //!
 //! Such a primary can hold its replies for hours. Admin sessions, and clients that have given up,
 //! would meanwhile use up the node's connection limits.
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use super::Conn;
 
-/// How long an admin session, or a client that has quit or disconnected, may wait for the log at a
+/// How long an admin session, or a client that has quit or disconnected, may wait for a commit at a
 /// primary without a lease before its connection is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -39,7 +40,8 @@ impl<S> Conn<S> {
         Poll::Pending
     }
 
-    /// Whether a reply is waiting for its commit, or a request is waiting for room in the log.
+    /// Whether this node is the primary and the connection, with nothing ready to send, is waiting
+    /// for a reply's commit or for room in the log to run its next request.
     fn waits_for_log(&self) -> bool {
         let is_blocked =
             self.blocked.is_some() || self.worker_job.is_some() || self.paused_until.is_some();

@@ -23,8 +23,8 @@ use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, wait};
 
-/// How often a read is retried while its reply does not fit because the store is temporarily
-/// holding memory.
+/// The delay before a read command is retried, if there was no memory for its reply because the
+/// store is temporarily using it.
 const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a command that has passed all checks.
@@ -37,8 +37,8 @@ pub fn execute(
     out: &mut ReplyBuffer,
 ) -> DispatchResult {
     let from = out.len();
-    // Commands inside a transaction or script do not count as the client's last command. Those of
-    // the replication source do, although its session always has `in_exec` set.
+    // Update the last command that CLIENT LIST shows, except for commands inside a transaction or
+    // script. The REPLICAOF source's session always has `in_exec` set, but is updated too.
     if !session.in_exec || session.source {
         session.last_command = spec.full_name;
     }
@@ -55,13 +55,14 @@ pub fn execute(
     let errors = out.error_count();
     let savepoint = core.mark();
     let stats = core.stats.clone();
-    // The commands inside EXEC or a script make their own nested records for the replication
-    // stream.
+    // Start recording this command for the stream that is sent to Redis replicas. Each command
+    // inside EXEC or a script gets its own nested record.
     let record = core.begin_record();
     let nested = session.in_exec;
 
-    // Clear the flag for a mutation that needed a newer cluster version. It may have been set
-    // outside any command, for example while a blocked client was served.
+    // Clear the engine's flag that a mutation was refused for needing a newer cluster version, so
+    // that the check below reflects only this command. The flag may have been set outside any
+    // command, for example while a blocked client was served.
     core.take_version_refused();
     let exempt = budget::exempt(spec);
     let mut run = |core: &mut EngineState| call_handler(server, core, session, spec, args, out);
@@ -87,7 +88,8 @@ pub fn execute(
     };
 
     if std::mem::take(&mut session.overran) {
-        // An enclosing transaction must restart too.
+        // Keep the flag set inside EXEC, so that the whole transaction restarts on the worker
+        // thread.
         session.overran = session.in_exec;
         core.rollback(savepoint);
         core.stats = stats;
@@ -178,7 +180,7 @@ pub fn execute(
 
 /// The outcome of a handler, apart from the reply in `out`.
 struct HandlerOutcome {
-    /// The batch that the reply waits for.
+    /// The number of the batch that must commit before the reply is sent, or 0 for none.
     wait: u64,
     result: Result<(), CommandError>,
     /// Set if the command must wait before it can reply. It is boxed because it is large and rare,
@@ -186,7 +188,7 @@ struct HandlerOutcome {
     pending: Option<Box<Pending>>,
 }
 
-/// The event that a command without a reply is waiting for.
+/// What a blocked command is waiting for before it can reply.
 enum Pending {
     Keys(Block),
     Standbys(wait::WaitTarget),
@@ -235,7 +237,8 @@ fn call_handler(
             track_reads(core, session, spec, args);
         }
 
-        // If `save` is configured, Redis saves after FLUSHALL.
+        // Redis saves after FLUSHALL if `save` is configured, so reset
+        // `rdb_changes_since_last_save` in the same case.
         let shown = &core.settings.shown;
         if spec.id == CommandId::Flushall
             && result.is_ok()
@@ -422,7 +425,7 @@ fn feed_monitors(server: &Server, session: &Session, spec: &Spec, args: Args<'_>
     } else {
         &session.client.addr
     };
-    // This is the database after the command, so SELECT shows the new one.
+    // The command has already run, so for SELECT the monitors see the newly selected database.
     server.monitors.tell(wall_us(), session.db, origin, shown);
 }
 

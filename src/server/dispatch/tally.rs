@@ -1,5 +1,6 @@
-//! Counts executed commands. A pipeline's counts are collected on its thread and published
-//! together, because each update of a shared counter makes the processor wait for all its stores.
+//! Counts executed commands. A pipeline's counts are collected in a thread-local buffer and added
+//! to the shared counters together, because each atomic update stalls the CPU until its store
+//! buffer has drained.
 //!
 //! Invariant: a command is counted before its reply is sent, and before a later command of the same
 //! pipeline can read or reset the statistics.
@@ -21,7 +22,8 @@ thread_local! {
     static CALLS: RefCell<Vec<(CommandId, u64)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Collects this thread's counts until it is dropped. It must not be held across an `await`.
+/// A guard that makes this thread buffer its command counts, and publishes them when it is dropped.
+/// It must not be held across an `await`.
 pub(crate) struct Tally<'a>(&'a Server);
 
 impl Tally<'_> {

@@ -1,4 +1,4 @@
-//! Closing a forwarded session so that the other node learns of it.
+//! Closes a forwarded session cleanly, so that the node at the other end releases it too.
 //!
 //! Invariant: each step has a timeout, and its failure only delays the other node's cleanup.
 
@@ -33,7 +33,7 @@ pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> 
 pub(super) struct Disconnect {
     /// The client's id.
     disconnect: u64,
-    /// The client's address, because a restarted node reuses ids.
+    /// The client's address. It must match too, because a restarted node reuses client ids.
     addr: String,
 }
 
@@ -50,7 +50,7 @@ impl Disconnect {
 /// not reading, that node does not read the session's stream either, so it would not notice that
 /// the stream was closed.
 pub(crate) async fn disconnect(server: &Server, client: &Client) {
-    // The high bits of an id are the node that accepted the client.
+    // The high bits of a client id hold the id of the node that accepted the connection.
     let node = client.id >> 40;
     let message = super::length_prefixed(&Disconnect {
         disconnect: client.id,

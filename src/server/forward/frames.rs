@@ -2,9 +2,9 @@
 //! the session's state and how much input has been answered. With these, another primary can take
 //! the session over.
 //!
-//! Invariant: a state update follows all replies to the input that it counts and precedes any reply
-//! to later input, so at each update no reply is partially sent. Towards the primary, the client's
-//! bytes pass unchanged.
+//! Invariants: a state update reports a number of input bytes as answered. It is sent after all
+//! replies to those bytes and before any reply to later input, so it never falls inside a reply.
+//! Requests to the primary are not framed: the client's bytes pass unchanged.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -54,8 +54,9 @@ pub(super) enum Frame {
     Answered(u64, bool),
     /// The session ended.
     Bye,
-    /// The node returns the session, and has not run the input beyond `consumed`. The payload is
-    /// the blocked request to resume at the next primary, or empty.
+    /// The primary hands the session back to the forwarding node, and has run no input beyond the
+    /// last reported `consumed`. The payload is the blocked request to resume at the next primary,
+    /// or empty.
     Back(Bytes),
 }
 
@@ -82,16 +83,18 @@ pub struct StateSender {
     out: Arc<Mutex<BytesMut>>,
     /// The last reported state.
     last: Option<SessionState>,
-    /// [`Session::names_changed`] at the time of that report.
+    /// The value of the subscription change counter, [`Session::names_changed`], at the last
+    /// report.
     names_changed: u64,
     /// The forwarding node can take back a blocked request.
     pub takes_back: bool,
 }
 
 impl StateSender {
-    /// Reports the session's progress, and its full state if that has changed. `force` repeats an
-    /// unchanged report, which is needed after more bytes were sent. Returns whether there is
-    /// something to flush.
+    /// Reports how many input bytes have been answered and whether a request is blocked. Includes
+    /// the session's full state if that has changed. `force` sends the report even if nothing has
+    /// changed, which tells the forwarding node that the replies sent since the last report are
+    /// complete. Returns whether there is something to flush.
     pub fn tell(
         &mut self,
         (consumed, blocked): (u64, bool),
@@ -265,7 +268,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Returns the next frame, or `None` at the end of the stream. This is cancel safe.
     ///
     /// # Errors
-    /// When the read fails or a frame is invalid.
+    /// Fails if reading from the stream fails or a frame is invalid.
     pub(super) async fn next(&mut self) -> std::io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.parse()? {

@@ -1,10 +1,13 @@
 //! The standby's side of a forwarded session: copies bytes in both directions and tracks which
 //! requests have been answered.
 //!
-//! Invariants: a request that one primary may have run is sent to another only if it is a read
-//! (`retry`) or the first primary returned it unserved. Otherwise the connection closes when its
-//! primary is lost, as a direct one would. So does a connection that may have seen uncommitted
-//! writes. This node never invents a reply.
+//! Invariants:
+//! - An unanswered request is sent to the next primary only if it is safe to repeat (`retry`), or
+//!   if the former primary handed it back without running it. Otherwise the connection closes when
+//!   its primary is lost, as a direct connection would.
+//! - A connection whose client may have seen uncommitted writes also closes when its primary is
+//!   lost.
+//! - The standby never makes up a reply to a forwarded request.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -48,7 +51,8 @@ pub struct Returned {
     pub session: Preamble,
     /// Input that no primary has run, or that is safe to run again.
     pub input: BytesMut,
-    /// Always false: a session with a request of unknown outcome is closed instead.
+    /// Whether a request has an unknown outcome. This is always false, because such a session is
+    /// closed instead of being returned.
     pub unknown: bool,
 }
 
@@ -148,7 +152,8 @@ impl Pipe {
         self.accepted && !self.mid_reply && !self.state.blocked && self.state.consumed == self.sent
     }
 
-    /// Whether the primary has made no progress with the session.
+    /// Whether the primary has answered none of the session's input. An idle session that the
+    /// primary has accepted does not count.
     fn is_unanswered(&self) -> bool {
         self.state.consumed == 0 && !self.is_settled()
     }
@@ -197,7 +202,8 @@ enum StopReason {
 }
 
 /// Copies bytes between a client and the primary until the session ends or the primary is lost.
-/// Also returns whether the primary was lost before it answered anything.
+/// Returns what happens to the session next, and whether the primary was lost before it answered
+/// any request.
 pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     server: &Server,
     (socket, client): (&mut C, &Arc<Client>),
@@ -269,7 +275,7 @@ async fn copy_requests<C: AsyncRead + AsyncWrite + Unpin>(
         let len = match from.read(&mut buffer).await {
             Ok(0) => break,
             Ok(len) => len,
-            // A half-close without TLS's close_notify.
+            // The client closed its sending side without a TLS close_notify. Treat that as EOF.
             Err(e) if e.kind() == ErrorKind::UnexpectedEof => break,
             Err(_) => return StopReason::Client,
         };
@@ -283,7 +289,7 @@ async fn copy_requests<C: AsyncRead + AsyncWrite + Unpin>(
     }
 
     pipe.lock().client_closed = true;
-    // Half-close: the remaining replies still arrive.
+    // Close only the sending side, so that the primary's remaining replies still arrive.
     let _ = to.shutdown().await;
     std::future::pending().await
 }

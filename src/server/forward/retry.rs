@@ -107,8 +107,8 @@ fn changes_only_the_session(spec: &Spec) -> bool {
         )
 }
 
-/// An XREAD BLOCK that is waiting at the primary. It is the only blocking command that consumes no
-/// data.
+/// An XREAD BLOCK that is waiting at the primary. Unlike a blocking pop, it removes no data, so it
+/// can be sent again after a failover.
 pub(super) struct BlockedRead {
     args: Vec<Vec<u8>>,
     since: Instant,

@@ -28,7 +28,8 @@ use super::{
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
 use crate::{Session, dispatch};
 
-/// The offset is saved after this many bytes of the stream, even if they contain no change.
+/// Number of bytes of the replication stream after which the offset is saved even if no data has
+/// changed, for example because the source sent only PINGs.
 const SAVE_OFFSET_INTERVAL_BYTES: u64 = 4096;
 /// Maximum number of characters recorded for each of an unapplied change's command name, key and
 /// error.
@@ -37,10 +38,11 @@ const SHOWN_LEN_MAX: usize = 120;
 /// that the source's deletes still arrive when memory is short.
 const UNCHECKED_LEN: usize = 4 * memory::STEP;
 
-/// An event from the source, with the stream's offset and database after it.
+/// An event from the source, with the replication offset and the selected database after that
+/// event.
 type Step = (ReplEvent, (u64, u32));
 
-/// Replicates one source.
+/// The state of the thread that replicates a Redis server (the source) for REPLICAOF.
 pub(super) struct Follower {
     pub access: EngineAccess,
     /// The directory for the temporary file of a full sync.
@@ -49,7 +51,7 @@ pub(super) struct Follower {
     session: Session,
     /// How long the source may send nothing: repl-timeout.
     timeout: Duration,
-    /// This attempt has started a full sync and not finished it.
+    /// The current connection attempt has started a full sync and not finished it.
     in_full_sync: bool,
     /// The kinds of unsupported source state for which `log_dropped` has already logged a warning.
     logged: Vec<&'static str>,
@@ -139,7 +141,8 @@ impl Follower {
         self.apply_stream(&mut source)
     }
 
-    /// Starts an attempt. Returns the source's URI, its CA file, and the offset to resume from.
+    /// Prepares a new connection attempt. Returns the source's URI, its CA file, and the
+    /// replication offset to resume from.
     fn prepare(&mut self) -> anyhow::Result<(Uri, Option<PathBuf>, Option<ReplOffset>)> {
         self.access.server.clients.remove(self.session.client.id);
         self.session = new_session(&self.access);
@@ -195,8 +198,8 @@ impl Follower {
             }
             ensure!(heard_at.elapsed() < self.timeout, "the source timed out");
 
-            // Wait for three times the received bytes, because a change is copied into the
-            // keyspace, the log and the store's rows.
+            // Wait until there is free memory for three times the received bytes, because each
+            // change is copied into the keyspace, the log and the store's rows.
             let before = std::mem::replace(&mut received, len + unparsed_len(source));
             if received > UNCHECKED_LEN && memory::crosses_step(before, received) {
                 self.access.wait_for_memory(3 * received)?;
@@ -256,7 +259,8 @@ impl Follower {
         rewrite(&mut change.words);
     }
 
-    /// Warns, once for each kind, that the source has state that Pontoon does not keep.
+    /// Logs a warning that the source has data of a kind that Pontoon does not store. Each kind,
+    /// named by `what`, is logged only once.
     pub(super) fn log_dropped(&mut self, what: &'static str) {
         if !self.logged.contains(&what) {
             self.logged.push(what);
@@ -264,8 +268,8 @@ impl Follower {
         }
     }
 
-    /// Applies changes, saves the offset after them, and waits for the commit. They go into one
-    /// batch if they fit.
+    /// Applies the changes in `steps`, saves `position` as the new replication offset, and waits
+    /// for the commit. The changes are split into several batches only if they do not fit in one.
     fn apply(&mut self, steps: &[Step], position: &ReplOffset) -> anyhow::Result<()> {
         let access = self.access.clone();
         let has_scripts = steps.iter().any(|(event, _)| match event {
@@ -347,7 +351,8 @@ impl Follower {
             }
 
             core.end_unit(true);
-            // Serve blocked clients only now, or they could read changes that are rolled back.
+            // Serve blocked clients only after the size check above. Otherwise they could read
+            // changes that are then rolled back.
             core.serve_blocked();
             count = at + 1;
             unit_start = core.mark();
@@ -371,8 +376,8 @@ impl Follower {
     /// recorded as unapplied.
     ///
     /// # Errors
-    /// When the change needs a newer cluster version or more memory. It is not lost: replication
-    /// stops before it, and tries again.
+    /// Fails if the change needs a newer cluster version or more memory. The change is not lost:
+    /// replication stops before it, and later retries from the same offset.
     pub(super) fn apply_change(
         &mut self,
         core: &mut EngineState,
@@ -478,7 +483,8 @@ fn put_row(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<
     core.ctx(0).apply(row).map_err(to_anyhow)
 }
 
-/// Returns the command of a change, if it is one that Redis sends to its replicas.
+/// Looks up a change's command in the command table. Returns `None` if the command is unknown, has
+/// the wrong number of arguments, or is not one that Redis sends to its replicas.
 fn spec_of(change: &Change) -> Option<&'static Spec> {
     let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
     if args.is_empty() {

@@ -28,7 +28,8 @@ use crate::limits::FOLLOW_PIECE_LEN;
 
 /// The buffer size for reading and writing the temporary file.
 const FILE_BUFFER_LEN: usize = 1024 * 1024;
-/// The interval at which progress is reported and free disk space is checked.
+/// Number of bytes received between two progress updates, each of which also checks the free disk
+/// space.
 const PROGRESS_INTERVAL_BYTES: u64 = 256 * 1024;
 
 impl Follower {
@@ -195,7 +196,8 @@ impl<'a> BatchWriter<'a> {
         }
     }
 
-    /// Locks the engine unless it is locked already, after checking for memory and disk space.
+    /// Returns the locked engine state. If this writer does not hold the lock yet, it takes the
+    /// lock and checks that there is enough memory and disk space.
     fn core(&mut self) -> anyhow::Result<&mut EngineState> {
         if self.core.is_none() {
             self.access.wait_for_memory(3 * FOLLOW_PIECE_LEN)?;

@@ -1,7 +1,8 @@
 //! Guards the replication thread's access to the engine.
 //!
-//! Invariant: the thread gets the engine only while this node is still the primary in the same era,
-//! and the source is the same, as when the attempt started. Both change only under the engine lock.
+//! Invariant: the thread gets the engine lock only if, since its connection attempt started, this
+//! node has remained the primary (`Engine::era` is unchanged) and the configured source has not
+//! changed. Neither can change while the lock is held.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -19,7 +20,8 @@ use super::{Link, Upstream};
 use crate::limits::FOLLOW_EXCESS_PERCENT;
 use crate::{Server, dispatch};
 
-/// How long a read from the source, or any other wait, blocks before it checks for a halt.
+/// How long a read from the source, or any other wait, blocks before the thread checks whether it
+/// must stop.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the replication thread waits for free memory before the attempt fails and is retried.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +38,8 @@ pub(super) struct EngineAccess {
     pub halt: Arc<AtomicBool>,
     /// The thread's number, which identifies its status updates.
     thread: u64,
-    /// The era in which the current attempt started.
+    /// The value of `Engine::era` when the current connection attempt started. A different value
+    /// means that leadership has changed or the data was reloaded.
     era: u64,
 }
 
@@ -59,7 +62,8 @@ impl EngineAccess {
         self.halt.load(Relaxed)
     }
 
-    /// Records the current era at the start of an attempt.
+    /// Records `Engine::era` at the start of a connection attempt, so that a later change of
+    /// leadership is detected.
     pub(super) fn start_attempt(&mut self) {
         self.era = self.server.engine.lock().era();
     }
@@ -69,10 +73,12 @@ impl EngineAccess {
         self.server.follow.update_link(self.thread, change);
     }
 
-    /// Locks the engine. Like a client's write, this first waits for any pause to end.
+    /// Locks the engine. Like a client's write, this first waits for the end of any CLIENT PAUSE,
+    /// DEBUG SLEEP, switchover or reload.
     ///
     /// # Errors
-    /// When this node is no longer the primary, or the source has changed.
+    /// Fails if the thread must stop, or if leadership or the configured source has changed since
+    /// the connection attempt started.
     pub(super) fn engine(&self) -> anyhow::Result<Guard<'_>> {
         loop {
             ensure!(!self.halted(), "halted");
@@ -100,7 +106,8 @@ impl EngineAccess {
     /// Checks that the service has memory and disk space for more data.
     ///
     /// # Errors
-    /// When the data is far above maxmemory, or the disk is nearly full.
+    /// Fails if the data exceeds maxmemory by more than `FOLLOW_EXCESS_PERCENT`, or the disk is
+    /// nearly full.
     pub(super) fn check_capacity(&self, core: &EngineState) -> anyhow::Result<()> {
         let max = core.settings.maxmemory;
         let limit = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
@@ -115,7 +122,7 @@ impl EngineAccess {
     /// Waits until `bytes` of memory are free. The engine must not be locked.
     ///
     /// # Errors
-    /// When the memory is not free within [`MEMORY_TIMEOUT`], or the thread is halted.
+    /// Fails if the memory is not free within [`MEMORY_TIMEOUT`], or the thread must stop.
     pub(super) fn wait_for_memory(&self, bytes: usize) -> anyhow::Result<()> {
         let since = std::time::Instant::now();
         while !memory::fits(bytes) {
@@ -136,7 +143,8 @@ impl EngineAccess {
     /// Waits until a batch is committed.
     ///
     /// # Errors
-    /// When this node stops being the primary before the outcome is known.
+    /// Fails if this node stops being the primary before the batch commits, or the thread must
+    /// stop.
     pub(super) fn wait_for_commit(&self, batch: u64) -> anyhow::Result<()> {
         let engine = &self.server.engine;
         let waker = engine::unparks();

@@ -1,8 +1,8 @@
 //! The lease that `pontoon import` holds while it follows a live source: `REPLCONF IMPORT`.
 //!
-//! The lease keeps a second import out and can suspend key expiry, because the source may have
-//! extended a key's life by a change that has not arrived yet. It is replicated, so it survives a
-//! switchover.
+//! The lease prevents a second import from starting. It can also suspend key expiry, because the
+//! source may have extended a key's TTL with a command that has not arrived yet. The lease is
+//! replicated, so it survives a switchover.
 //!
 //! **Invariants.** The lease ends when its holder releases it, disconnects, or does not renew it
 //! within [`LEASE_TTL`]. A lease that has ended cannot be renewed: a successful renewal proves that
@@ -26,7 +26,7 @@ use crate::dispatch::Exec;
 pub const LEASE_TTL: Duration = Duration::from_secs(10);
 /// The error code with which a second import is refused.
 pub const BUSY: &str = "IMPORTBUSY";
-/// How often the primary checks that the holder is still connected.
+/// How often the primary checks that the importer that holds the lease is still connected.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The lease of the current or the most recent import.

@@ -1,8 +1,9 @@
 //! Translates the replication streams and append-only files of servers newer than Redis 7.2 into
 //! commands that Pontoon accepts. REPLICAOF and `pontoon import` share it.
 //!
-//! **Invariant**: a rewritten change has the same effect on the data, apart from what [`dropped`]
-//! names. Anything else is left as it is, so that it fails and is counted as unapplied.
+//! **Invariant**: a rewritten command has the same effect on the data as the original, except for
+//! the unsupported state that [`dropped`] reports. A command that cannot be translated is left
+//! unchanged, so that it fails and is counted as unapplied.
 
 use std::ops::Range;
 
@@ -47,8 +48,8 @@ pub fn has_no_effect(words: &[Vec<u8>]) -> bool {
     }
 }
 
-/// Returns a description of the state in a change that Pontoon does not store, if there is any.
-/// Call this before [`rewrite`].
+/// If a replicated command carries state that Pontoon does not store, such as a stream's idempotent
+/// producer IDs, returns a description of that state. Call this before [`rewrite`].
 pub fn dropped(words: &[Vec<u8>]) -> Option<&'static str> {
     match words {
         [name, ..] if is(name, "xadd") => producer_option(words).map(|_| PRODUCER_STATE),

@@ -1,12 +1,14 @@
 //! Writes the rows of a checkpoint as an RDB file.
 //!
-//! No value is built in memory. A collection's length precedes its elements, so one cursor counts
-//! them and a second one follows and writes them. They are written in the plain encodings, which a
-//! server converts to compact ones as it loads them. Strings come first, and then the other keys in
-//! the order of their element rows (`owners`), so every cursor only moves forward.
+//! No whole value is built in memory. In RDB, a collection's length precedes its elements, so one
+//! cursor counts the elements and a second one follows and writes them. Collections use RDB's plain
+//! encodings, which the loading server converts to compact ones. Short strings are written first.
+//! The other keys follow in the order in which their elements are stored (see `owners`), so every
+//! cursor only moves forward.
 //!
-//! Invariants: the same checkpoint and format always give the same bytes. Memory does not grow with
-//! the data, except for one element and the consumer groups of one stream, which ask the budget.
+//! Invariants: the same checkpoint and format always give the same bytes. Memory use does not grow
+//! with the data set. Only one element and one stream's consumer groups are held at a time, and the
+//! groups are checked against the memory budget.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -38,13 +40,14 @@ const PIECE_LEN: usize = 16 * 1024;
 /// read in every sorted run of the store.
 const STEPS_BEFORE_SEEK: usize = 16;
 
-/// The destination of a copy.
+/// The destination of an RDB file that is being written.
 pub(super) trait Output: Write {
-    /// Called for each row that is read. It may pause, and an error ends the copy.
+    /// Called for each row that is read from the checkpoint. It may sleep to throttle the dump, and
+    /// returning an error aborts the dump.
     fn step(&mut self) -> io::Result<()>;
 }
 
-/// How a copy is written.
+/// The options for writing an RDB file.
 pub(super) struct Format {
     pub dialect: Dialect,
     /// Whether strings are compressed.
@@ -53,7 +56,8 @@ pub(super) struct Format {
     pub limits: Limits,
 }
 
-/// Returns the header fields of a copy made at this time, for [`Writer::with_dialect`].
+/// Returns the AUX header fields of an RDB file created at the Unix time `seconds`, for
+/// [`Writer::with_dialect`].
 pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
     [
         ("redis-ver", REDIS_VERSION),
@@ -63,7 +67,7 @@ pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
     ]
 }
 
-/// A checkpoint, with the information that is needed before its first byte can be written.
+/// A checkpoint to write as an RDB file, with the key counts and key order from a first scan.
 pub(super) struct Dump<'a> {
     checkpoint: &'a dyn Checkpoint,
     /// Maps a storage slot (the database prefix of a key's row) to its database number. Only slots
@@ -316,8 +320,8 @@ impl<'a> Scan<'a> {
         self.cursor.seek(&[&self.prefix[..], name].concat())
     }
 
-    /// Returns the current row's name after the prefix, and its value; `None` after the prefix's
-    /// last row.
+    /// Returns the current row's key without the prefix, and its value. Returns `None` once the
+    /// cursor has passed the last row with the prefix.
     fn row(&self) -> Option<(&[u8], &[u8])> {
         let (key, value) = self.cursor.row()?;
         Some((key.strip_prefix(&self.prefix[..])?, value))
@@ -553,8 +557,9 @@ impl Elements<'_> {
     }
 }
 
-/// Reads a stream's rows, and passes its entries to `take` a few at a time, with the file's
-/// buffer. Returns a stream with its header and groups.
+/// Reads a stream's rows, and calls `take` with a few entries at a time and the buffer to encode
+/// them into. The returned `Stream` has the header and consumer groups, but only the last few
+/// entries.
 fn read_stream(
     rows: &mut Scan<'_>,
     file: &mut Encoder<'_, '_>,

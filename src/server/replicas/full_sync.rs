@@ -1,12 +1,15 @@
-//! The thread that sends one replica its full copy, and then the writes that were made meanwhile.
+//! The thread that performs a full sync for one Redis replica. It sends an RDB file (the copy), and
+//! then the writes that were made meanwhile.
 //!
-//! The state machine releases a batch's units of the stream and submits its rows to the store under
-//! one hold of the engine's lock. Under that lock, therefore, a checkpoint of exactly what was
-//! submitted holds exactly the units that were released, and the replica gets all later ones.
+//! When a batch commits, the state machine passes its commands to the replicas and submits its rows
+//! to the store without releasing the engine lock in between. A checkpoint that is started under
+//! that lock therefore contains exactly the writes that the replication stream has already carried,
+//! and the replica gets all later writes from the stream.
 //!
-//! Invariants: the engine's lock is held only to start the checkpoint, at normal priority. The
-//! client's request counts as blocked until the copy has been sent, so no other reply gets into the
-//! middle of it. After any failure the client is disconnected.
+//! Invariants: this thread holds the engine lock only to start the checkpoint, and lowers its own
+//! priority only afterwards. The client's SYNC or PSYNC stays blocked until the copy has been sent,
+//! so no other reply can land in the middle of the copy. After any failure the client is
+//! disconnected.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -40,7 +43,7 @@ const ERROR_DELAY: Duration = Duration::from_secs(1);
 /// buffered replication stream.
 const COPY_MEMORY: usize = 24 << 20;
 
-/// Where a node's full copies come from.
+/// The state that all full syncs of a node share: its checkpoints, scratch directory and counters.
 pub(super) struct CopySource {
     pub checkpoints: Box<dyn Checkpoints>,
     /// The parent of the copies' scratch directories.
@@ -76,9 +79,10 @@ pub(super) struct FullSync {
     /// The replica used PSYNC, so it gets the replication ID and offset.
     pub is_psync: bool,
     pub timeout: Duration,
-    /// The era and number of a batch that was proposed after the SYNC or PSYNC request. Its commit
-    /// proves that this node was still the primary, and that all writes from before the stream's
-    /// recording started are committed, so that the copy includes them.
+    /// A batch that was proposed after the SYNC or PSYNC request, as an `Engine::era` and a batch
+    /// number. The checkpoint waits for its commit. That confirms that this node is still the
+    /// primary, and ensures that the copy includes all writes from before the request, which are
+    /// not in this replica's stream.
     pub batch: (u64, u64),
     pub reply: Arc<ReplySlot>,
 }
@@ -152,7 +156,8 @@ impl FullSync {
         let scratch = link.scratch;
         let checkpoint = self.copies.checkpoints.open(&scratch.checkpoint())?;
         let dump = Dump::survey(&*checkpoint, scratch, REPLICA_SORT_MAX, link)?;
-        // The copy has now allocated its memory, so the budget sees it without the reservation.
+        // Release the reservation: the memory is now actually allocated, so the budget would count
+        // it twice.
         drop(reservation);
 
         let dialect = self.announced.dialect(dump.additions);
@@ -226,8 +231,8 @@ impl FullSync {
         }
     }
 
-    /// Creates the checkpoint. Returns the reply to PSYNC and the format, whose dialect is chosen
-    /// later.
+    /// Creates the checkpoint. Returns the FULLRESYNC reply for PSYNC and the RDB format options,
+    /// in which the caller must still set the dialect.
     fn checkpoint(&self, link: &mut Link<'_>) -> io::Result<(String, Format)> {
         let mut core = loop {
             if let Some(core) = self.server.engine.try_lock() {

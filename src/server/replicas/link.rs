@@ -1,9 +1,9 @@
-//! The connection to a replica, as the thread that sends its full copy uses it: flow control,
-//! keep-alives, and the stream that waits on disk until the copy has been loaded.
+//! The full-sync thread's side of the connection to a replica. It does flow control, sends
+//! keep-alives, and buffers the replication stream on disk until the replica has the RDB file.
 //!
-//! Invariants: the client's inbox holds little more than [`WINDOW`] bytes. Every wait notices a
-//! disconnect and keeps moving the stream from memory to disk. The stream is sent in the order in
-//! which it was committed: the files first, then what is in memory.
+//! Invariants: little more than [`WINDOW`] bytes are queued for the connection at a time. While the
+//! thread waits, it keeps checking for a disconnect and moving the buffered stream from memory to
+//! disk. The stream is sent in commit order: first the part on disk, then the part in memory.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -35,7 +35,7 @@ const WINDOW: usize = 8 * CHUNK;
 /// elements of a huge value are being counted.
 const RESERVE: usize = 4096;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a waiting thread checks the replica.
+/// How often a waiting full-sync thread checks for progress or a disconnect.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The number of queued bytes that the connection has not consumed yet, and the thread to wake when
@@ -126,7 +126,8 @@ impl<'a> Link<'a> {
         self.send(bytes);
     }
 
-    /// Checks for a disconnect and a full disk, spills the buffered stream, and sends keep-alives.
+    /// Fails if the replica has disconnected or the disk has filled up. Otherwise moves the
+    /// buffered replication stream to disk if it is large, and sends a keep-alive if one is due.
     /// Must be called many times a second.
     pub(super) fn maintain(&mut self) -> io::Result<()> {
         if self.replica.is_gone() {

@@ -1,9 +1,8 @@
-//! One client that reads a copy of the data or the replication stream: its capabilities and its
-//! progress.
+//! The state of one Redis replica of this service: its capabilities and the progress of its sync.
 //!
-//! Invariant: a unit of the stream is dropped before the replica's copy is fixed, held while the
-//! copy is under way, and sent directly afterwards. Nothing here waits for I/O, because units
-//! arrive under the engine's lock.
+//! Invariants: writes that commit before the replica's checkpoint are not sent, because its RDB
+//! file includes them. Later writes are buffered while that file is being sent, and sent directly
+//! afterwards. Nothing here waits for I/O, because writes are passed in under the engine lock.
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,8 +42,9 @@ pub(super) struct Additions {
 }
 
 impl ReplicaCapabilities {
-    /// Returns the oldest format that can transfer the data to this client. Redis does not announce
-    /// its version, so it gets no format that only Redis 8.8 can load.
+    /// Returns the oldest RDB format that can represent the data and that this client can load.
+    /// Redis does not announce its version, so the Redis 8.8 format is used only for Pontoon
+    /// clients.
     pub(super) fn dialect(self, additions: Additions) -> Result<Dialect, String> {
         match self.valkey {
             _ if self.pontoon && additions.released_entries => Ok(Dialect::Redis88),
@@ -70,7 +70,7 @@ enum Feed {
 /// A replica's sync state, with Redis's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// The replica waits for its turn, or its copy is being prepared.
+    /// The replica waits for other full syncs to finish, or its RDB file is being prepared.
     WaitBgsave,
     SendBulk,
     Online,
@@ -81,7 +81,7 @@ pub(super) struct Replica {
     pub client: Arc<Client>,
     /// The port from REPLCONF listening-port.
     pub port: u16,
-    /// False if the client wants only the copy.
+    /// False if the client sent REPLCONF rdb-only, and so wants only the RDB file.
     pub wants_stream: bool,
     /// The sequence number of the last unit (replicated request or transaction) that was executed
     /// before the SYNC or PSYNC. The replica gets only later units.
@@ -92,9 +92,9 @@ pub(super) struct Replica {
     pub state: Mutex<State>,
     /// The offset from the last REPLCONF ACK, if there was one.
     pub acknowledged: Mutex<Option<u64>>,
-    /// Bytes of the copy that were sent.
+    /// The number of bytes of the RDB file that have been sent.
     pub copied: AtomicU64,
-    /// Bytes of the stream that wait on disk.
+    /// The number of bytes of the replication stream that are buffered on disk.
     pub spilled: AtomicU64,
     /// The connection has closed.
     pub disconnected: AtomicBool,
@@ -121,9 +121,9 @@ impl Replica {
         self.disconnected.load(Relaxed) || self.client.killed()
     }
 
-    /// Adds `len` to the bytes fed, and returns the maximum bytes of the stream that may now be
-    /// buffered in memory. The limit is much lower while memory is short, so that only a replica
-    /// that keeps up stays connected.
+    /// Adds `len` to the counter `fed`, and returns the maximum bytes of the replication stream
+    /// that may now be buffered in memory. The limit is much lower while memory is short, so that
+    /// only a replica that keeps up stays connected.
     fn backlog_max(&self, len: usize) -> usize {
         let before = self.fed.fetch_add(len as u64, Relaxed) as usize;
         if memory::crosses_step(before, before + len) && !memory::fits(memory::STEP) {
@@ -158,7 +158,8 @@ impl Replica {
         *self.feed.lock() = Feed::Held(first);
     }
 
-    /// Takes the stream that is held in memory, if that is at least `len` bytes.
+    /// Removes and returns the part of the replication stream that is buffered in memory, if it has
+    /// at least `len` bytes.
     pub(super) fn take_held(&self, len: usize) -> Option<Vec<u8>> {
         match &mut *self.feed.lock() {
             Feed::Held(held) if held.len() >= len => Some(std::mem::take(held)),
@@ -196,7 +197,7 @@ impl Replica {
     }
 }
 
-/// A replica as INFO shows it. It is displayed as the fields that follow `ip`.
+/// A replica's status for INFO. `Display` writes the fields of its `slaveN` line that follow `ip`.
 pub(crate) struct ReplicaStatus {
     pub addr: String,
     pub port: u16,

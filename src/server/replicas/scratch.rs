@@ -1,7 +1,7 @@
-//! The directory of one full copy: its checkpoint and its temporary files.
+//! The temporary directory of one full sync, which holds its checkpoint and its other files.
 //!
-//! Invariants: the directory is removed when the copy ends, or else when the node starts again. A
-//! copy fails before it would take the disk space that clients' writes need.
+//! Invariants: the directory is removed when the sync ends or, after a crash, when the node
+//! restarts. A sync fails rather than use up the disk space that clients' writes need.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -12,8 +12,8 @@ use pontoon_common::delete_scheduler;
 use pontoon_common::disk_space::{DiskSpace, Space};
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
 
-/// Number of bytes written to a temporary file between two syncs. If the kernel flushed the whole
-/// file at once later, the log's syncs would have to wait for it.
+/// Number of bytes written to a temporary file between two fsyncs. If the kernel flushed the whole
+/// file at once later, the log's fsyncs would have to wait for it.
 const SYNC_BYTES: u64 = 1024 * 1024;
 /// Bytes that temporary files must leave free above the threshold for a nearly full disk. The
 /// margin is needed because free space is measured only periodically.
@@ -47,7 +47,8 @@ impl Scratch {
         self.dir.join(CHECKPOINT)
     }
 
-    /// Removes the checkpoint, which holds on to files that the store has replaced since.
+    /// Removes the checkpoint. Its hard links use disk space for files that the store no longer
+    /// needs.
     pub(super) fn remove_checkpoint(&self) {
         remove(&self.checkpoint());
     }

@@ -152,8 +152,8 @@ impl Primary {
         self.server.engine.lock().take_proposal()
     }
 
-    /// Applies a proposal to the engine and the store under one hold of the lock, like the state
-    /// machine.
+    /// Applies a proposal to the engine and the store without releasing the engine lock in between,
+    /// as the Raft state machine does.
     fn apply(&self, proposal: &Proposal) {
         let mut core = self.server.engine.lock();
         let store = &mut *self.store.lock();
@@ -180,7 +180,7 @@ impl Primary {
         }
     }
 
-    /// Creates a client that has sent these lines, the last of which asks for a copy.
+    /// Creates a client that has sent these commands, the last of which must be SYNC or PSYNC.
     fn replica(&self, lines: &[&str]) -> Replica {
         let mut session = Shell::of(&self.server).session;
         let mut reply = None;
@@ -248,7 +248,8 @@ impl Replica {
         messages.flatten().collect()
     }
 
-    /// Returns the whole reply, without the newlines before it.
+    /// Waits for the whole reply to SYNC or PSYNC, and returns it without the leading keep-alive
+    /// newlines.
     fn copy(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         wait_until("the copy", || {
@@ -331,7 +332,8 @@ fn requests(lines: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// Dumps the rows as an RDB file. The sort limit of 500 bytes forces many runs on disk.
+/// Dumps the rows as an RDB file. The limit of 500 bytes for sorting in memory forces the keys to
+/// be sorted on disk, in many runs.
 fn dump(primary: &Primary, dialect: Dialect, compress: bool) -> (Vec<u8>, Additions) {
     let rows = primary.store.lock().rows.clone();
     let scratch = Scratch::create(primary.dir.path(), primary.server.disk.clone()).unwrap();

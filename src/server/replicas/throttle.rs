@@ -1,4 +1,5 @@
-//! Limits the rate of a full copy, so that clients hardly notice it.
+//! Limits the rate at which an RDB file (the copy) is sent to a replica, so that clients hardly
+//! notice a full sync.
 //!
 //! A low priority is not enough: a thread keeps its core for a whole time slice, and every byte
 //! that is sent also costs the threads that serve clients. So the copy works in short turns and
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use pontoon_common::background;
 
-/// How long a copy works without a break (one turn), and how long it then sleeps.
+/// How long the full-sync thread works without a break (one turn), and how long it then sleeps.
 const TURN: Duration = Duration::from_micros(250);
 const PAUSE: Duration = Duration::from_millis(1);
 /// On a saturated machine, a sleep lasts much longer than `PAUSE`. For each `SLOWEST_PAUSE` that it
@@ -19,8 +20,8 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// about 8 MiB/s.
 const SLOWEST_PAUSE: Duration = Duration::from_millis(4);
 const TURNS_OWED_MAX: u128 = 32;
-/// Clients count as active if they ran this many commands in the last interval. Monitoring and the
-/// replicas' acknowledgements stay below that.
+/// Minimum number of commands per `ACTIVITY_INTERVAL` at which clients count as active, which
+/// throttles the full sync. Monitoring and the replicas' acknowledgements alone stay below this.
 const ACTIVE_COMMANDS: u64 = 10;
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -1,4 +1,4 @@
-//! The replies to other requests while a slow script holds the engine.
+//! Answers other clients' requests, mostly with BUSY, while a slow script holds the engine lock.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 //! The Lua VM with its cache of compiled scripts (by SHA-1) and function libraries.
 //!
-//! Invariant: the cache is derived from the replicated system tables. Missing and stale entries are
-//! found by comparing it with them.
+//! Invariant: the replicated system tables are the source of truth. A script is compiled again if
+//! it is not cached, and libraries are loaded again when they differ from their table.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Scripts {
     /// Calls `f` with the VM, after creating it if necessary and synchronizing its libraries.
     ///
     /// # Errors
-    /// When there is no memory for the VM.
+    /// Fails if there is not enough memory to create the VM.
     pub fn machine<R>(
         &self,
         kill: &Arc<AtomicBool>,
@@ -112,7 +112,7 @@ impl CachedVm {
     /// Returns the compiled script and its declared flags, compiling it unless it is cached.
     ///
     /// # Errors
-    /// When the script does not compile or its shebang is invalid.
+    /// Fails if the script does not compile or its shebang line is invalid.
     pub fn script(
         &mut self,
         sha: &str,
@@ -155,7 +155,8 @@ impl CachedVm {
         }
     }
 
-    /// Whether functions have accumulated so much in their variables that the VM must be replaced.
+    /// Whether the Lua VM uses so much more memory than its code needs that it must be replaced.
+    /// This happens when functions keep accumulating data in their variables.
     pub(crate) fn is_overgrown(&self) -> bool {
         let held = self.vm.memory();
         // Allow twice the size of the libraries and scripts, because uncollected garbage can double
@@ -183,11 +184,12 @@ impl CachedVm {
         self.libraries.get(library)?.functions.get(*at)
     }
 
-    /// Loads a library without registering it. `check` validates its name first, and then its code
-    /// may run for up to `timeout`.
+    /// Compiles and runs a library's code, without making its functions callable yet. `check`
+    /// validates the library's name first. The code may run for up to `timeout`.
     ///
     /// # Errors
-    /// When the shebang or the code is invalid, or `check` fails.
+    /// Fails if the shebang line is invalid, `check` rejects the name, or the code fails or
+    /// registers no function.
     pub fn load(
         &self,
         code: &[u8],
@@ -267,7 +269,8 @@ impl CachedVm {
         }
     }
 
-    /// Registers a library that this VM loaded and that has been stored in the table.
+    /// Makes the functions of a library from [`CachedVm::load`] callable, after the library has
+    /// been stored in the system table.
     pub fn adopt(&mut self, name: Vec<u8>, library: Library, system: &System) {
         if let Some(code) = system.get(Table::Libraries, &name) {
             let code = code.clone();
@@ -287,7 +290,7 @@ fn words(line: &[u8]) -> Option<Vec<String>> {
 /// Parses a script's shebang. Returns its flags and the offset at which the Lua code starts.
 ///
 /// # Errors
-/// When the script starts with `#!` and that line is invalid.
+/// Fails if the script starts with `#!` and that line is invalid.
 pub fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError> {
     if !body.starts_with(b"#!") {
         return Ok((None, 0));

@@ -53,7 +53,8 @@ pub struct Plan<'a> {
 /// Returns the number of keys in a command that calls a script.
 ///
 /// # Errors
-/// When `parse` fails, or the number is negative or exceeds the remaining arguments.
+/// Fails if `parse` rejects the number of keys, or if that number is negative or exceeds the number
+/// of remaining arguments.
 pub fn number_of_keys(
     args: Args<'_>,
     parse: impl Fn(&[u8]) -> Result<i64, CommandError>,
@@ -67,7 +68,8 @@ pub fn number_of_keys(
     usize::try_from(keys).map_err(|_| CommandError::new("ERR Number of keys can't be negative"))
 }
 
-/// Sends a script call to the monitors, before the script's own commands and even if it fails.
+/// Sends an EVAL or FCALL command to the MONITOR clients before it runs. They then see it ahead of
+/// the commands that the script calls, and even if it fails.
 pub fn announce(exec: &mut Exec<'_>, command: Args<'_>) {
     let monitors = &exec.server.monitors;
     let session = &mut *exec.session;
@@ -80,14 +82,15 @@ pub fn announce(exec: &mut Exec<'_>, command: Args<'_>) {
 /// Runs a script within the command that called it.
 ///
 /// # Errors
-/// When the script may not run, or is stopped. An error that it raises is written as its reply.
+/// Fails if the script is not allowed to run, times out, or is stopped by a loss of leadership. An
+/// error that the script itself raises is written to `out` instead.
 pub fn run(
     exec: &mut Exec<'_>,
     plan: &Plan<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    // Use the result of the eviction before this request instead of evicting again, so that a
-    // script sees everything that its transaction wrote.
+    // Reuse the memory check from the start of the request instead of evicting keys again. Evicting
+    // now could delete keys that earlier commands of the same transaction wrote.
     let full = exec.session.full;
     if !exec.session.source
         && let Some(error) = replicaof::script_refusal(exec.server, exec.core, plan.marks)
@@ -191,7 +194,8 @@ pub fn run(
             return Err(TOO_LONG);
         }
         Some(Ended::OutOfTime) => exec.session.overran = true,
-        // Roll back now, or the partial changes could be proposed before the epoch ends.
+        // The script was stopped because this node is losing leadership. Roll back now, or its
+        // partial changes could still be proposed to Raft.
         Some(Ended::Failed { .. }) if server.engine.scripts_ended() => {
             exec.core.rollback(savepoint);
             return Err(NOT_PRIMARY);
@@ -234,7 +238,8 @@ struct Caller<'a, 'b> {
     /// An exemption from the memory budget, which lets the script return the elements that it has
     /// popped. It is never held while one of the script's commands runs.
     exempt: Option<Freeing>,
-    /// Set if all keys must be in one slot. The inner value is that slot, once it is known.
+    /// `Some` if all keys that the script accesses must be in one hash slot. The inner value is
+    /// that slot, once it is known.
     slot: Option<Option<u16>>,
     /// The last command's reply buffer, kept for reuse.
     out: Option<ReplyBuffer>,
@@ -321,8 +326,8 @@ impl Caller<'_, '_> {
         Ok(())
     }
 
-    /// Rejects a command whose keys span several slots, or leave the slot that the script is bound
-    /// to.
+    /// Rejects a command whose keys are in several hash slots. If the script is limited to one
+    /// slot, also rejects keys in any other slot.
     fn check_slot(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
         let keys = table::routed_keys(spec, args);
         let mut slots = keys.iter().map(|key| slot::of(args[key.at]));

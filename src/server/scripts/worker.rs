@@ -23,14 +23,14 @@ pub struct Job {
     done: oneshot::Sender<Done>,
 }
 
-/// The session as the command left it, with its reply.
+/// The result of a [`Job`]: the session, which returns to its connection, and the command's reply.
 pub struct Done {
     pub session: Session,
     /// `None` if the command could not run now. The connection then dispatches it again.
     pub reply: Option<Reply>,
 }
 
-/// A reply and the batch that it waits for.
+/// A reply, with the batch (`era` and `wait`) that must commit before it is sent.
 pub struct Reply {
     pub bytes: BytesMut,
     pub proto: Proto,
@@ -100,7 +100,8 @@ fn serve(job: Job) {
 /// command cannot run now and must be dispatched again.
 pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto) -> Option<Reply> {
     let mut core = server.engine.lock();
-    // During a reload or a switchover, the script's changes would be lost.
+    // Do not start while the engine is paused for a reload or a switchover, because the script's
+    // changes would be lost.
     if server.engine.pause.active() {
         return None;
     }
@@ -115,7 +116,8 @@ pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto)
         return None;
     };
 
-    // As in `Conn::execute`: without a lease, only a new batch proves that the reads were current.
+    // Without a leader lease, hold the reply until a new batch commits, which confirms that this
+    // node was still the leader when the script read the data. `Conn::execute` does the same.
     if core.leading_role() && wait < core.batch() && !server.engine.lease_valid() {
         wait = core.want_mark();
     }

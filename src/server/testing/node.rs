@@ -25,7 +25,7 @@ use crate::{Clients, ClusterView, Options, Peer, Server, Session};
 /// The channel on which a test answers a read index request.
 type ReadIndexSender = oneshot::Sender<Result<u64, String>>;
 
-/// A primary whose read index requests the test answers.
+/// A stand-in for the primary. It passes each read index request to the test, which answers it.
 struct FakePrimary(mpsc::UnboundedSender<ReadIndexSender>);
 
 impl Dial for FakePrimary {

@@ -356,9 +356,9 @@ fn users_reach_other_nodes() {
     assert!(shell.session.client.killed());
 }
 
-/// As in Redis, changing a password closes no session. The exception is a client that a standby
-/// admitted by its configuration alone, if the standby has not caught up since: the password may
-/// have been changed before that login.
+/// As in Redis, changing a password closes no session. The exception is a client that logged in at
+/// a standby with the configured password before the service's users were loaded. It is closed
+/// unless the standby has caught up since, because the password may have changed before the login.
 #[test]
 fn a_first_password_ends_no_session_at_a_standby() {
     let (leader, standby) = pair();

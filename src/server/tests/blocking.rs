@@ -498,8 +498,8 @@ fn wait_answers_when_enough_standbys_have_what_was_written() {
     // WAIT inside a script returns 0, because no standby can have the script's writes yet.
     assert_eq!(b.run("eval \"return redis.call('wait', 1, 0)\" 0"), "0");
 
-    // An uncommitted write may reach its majority with a witness, so no standby is guaranteed to
-    // have it.
+    // WAIT reports 0 for the transaction's own write: the primary and a witness alone can commit
+    // it, so no standby is guaranteed to have it.
     b.check(&[
         ("multi", "OK"),
         ("set k 2", "QUEUED"),

@@ -39,7 +39,8 @@ fn without_a_lease_a_batch_in_flight_proves_nothing() {
     });
 }
 
-/// A leader that was paused before publishing may have been replaced in the meantime.
+/// A leader without a lease may already have been replaced, so a PUBLISH is delivered only after a
+/// new batch commits and confirms its leadership.
 #[test]
 fn without_a_lease_a_message_waits_for_a_batch_that_came_after_it() {
     run(async {
@@ -209,7 +210,8 @@ fn a_linearizable_read_at_a_standby_waits_for_a_read_index() {
     });
 }
 
-/// A read index is needed no matter how close the two nodes' wall clocks are.
+/// A standby confirms the age of its data with a read index, even if its wall clock agrees with the
+/// primary's.
 #[test]
 fn a_stale_read_needs_a_recent_read_index() {
     run(async {
@@ -263,7 +265,8 @@ fn an_engine_pause_delays_commands_and_replies() {
     });
 }
 
-/// Messages are held until the earlier writes commit, so they count toward the limit of a batch.
+/// Published messages are held in memory until the earlier writes commit, so they count toward the
+/// size limit of the pending batch.
 #[test]
 fn uncommitted_messages_cause_backpressure() {
     run(async {
@@ -313,8 +316,8 @@ fn client_reply_skip_applies_to_a_blocking_command() {
     });
 }
 
-/// A client that writes faster than the log waits, but still gets the replies to its earlier
-/// commands.
+/// A client that writes faster than the log can commit is paused, but still gets the replies to its
+/// earlier commands.
 #[test]
 fn a_full_batch_causes_backpressure() {
     run(async {
@@ -377,8 +380,8 @@ fn a_low_disk_rejects_growth_and_a_full_disk_rejects_all_writes() {
             assert!(got.starts_with(reply), "{got}");
         }
 
-        // Deletes are accepted until the disk is full, here or at the followers that a majority
-        // needs.
+        // Deletes are accepted until a disk is completely full: either the primary's, or that of a
+        // follower that is needed for a majority.
         for (own, others, command, refused) in [
             (Space::Low, Space::Ok, "GETDEL k\r\n", false),
             (Space::Ok, Space::Low, "GETDEL k\r\n", false),
@@ -485,7 +488,8 @@ fn a_client_that_never_reads_is_disconnected_at_the_limit() {
     });
 }
 
-/// The limit also applies while a script holds the engine lock and BUSY replies are disabled.
+/// An unauthenticated client's input is limited even while a script holds the engine lock and BUSY
+/// replies are disabled.
 #[test]
 fn input_of_an_unauthenticated_client_is_limited() {
     run(async {

@@ -1,4 +1,5 @@
-//! Tests of asynchronous connections, on a primary that commits only when the test says so.
+//! Tests of connections with `async` durability, on a primary that commits only when the test says
+//! so.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -56,7 +57,8 @@ impl Primary {
         client
     }
 
-    /// Commits the pending batch unless it is deferred. Returns whether it did.
+    /// Commits the pending batch, unless there is none or the engine is delaying it to collect more
+    /// writes. Returns whether a batch was committed.
     fn commit(&self) -> bool {
         let mut core = self.0.server.engine.lock();
         let Some(proposal) = core.take_proposal() else {
@@ -69,7 +71,7 @@ impl Primary {
         true
     }
 
-    /// Undoes what is uncommitted, and opens another epoch.
+    /// Simulates a re-election of this node, which rolls back all uncommitted writes.
     fn reopen(&self) {
         let index = self.0.server.engine.lock().applied.0 + 1;
         self.0.lead(2, index);

@@ -367,7 +367,8 @@ fn a_client_that_leaves_during_a_failover_pops_nothing() {
     });
 }
 
-/// The ID that `$` resolved to belongs to an entry that is undone, so the read cannot resume.
+/// XREAD resolved `$` to the ID of an uncommitted stream entry. The failover rolls that entry back,
+/// so the read cannot resume at the next primary.
 #[test]
 fn a_read_blocked_after_an_undone_entry_gets_an_error() {
     run(async {
@@ -442,7 +443,8 @@ fn a_subscriber_is_resumed_only_if_its_user_exists() {
     });
 }
 
-/// A paused primary stops reading once the buffers between the nodes are full.
+/// The standby must notice the failover even while its write to the hung primary is blocked on full
+/// buffers.
 #[test]
 fn a_write_to_a_hung_former_primary_closes_the_connection() {
     run(async {

@@ -357,8 +357,8 @@ fn a_restarted_transaction_keeps_its_database_and_watches() {
 #[test]
 fn a_script_that_was_slow_is_not_run_twice_the_next_time() {
     let mut shell = Shell::new();
-    // A rollback does not undo cjson's settings, so incrementing one counts how often the script
-    // starts.
+    // Count how often the script starts by incrementing a cjson setting, which a rollback does not
+    // undo.
     let count = "local starts = cjson.encode_max_depth(cjson.encode_max_depth() + 1) - 1000";
     let eval = format!("eval \"{count} {SLOW} return starts\" 0");
     shell.check(&[(&eval, "2"), (&eval, "3"), (&eval, "4")]);

@@ -1,7 +1,7 @@
 //! The kinds of CONFIG parameters: the values that each accepts, how it shows them, and its errors.
 //!
-//! Invariants: `parse` returns the text that is stored, and that text parses to itself. CONFIG GET
-//! shows it through `shown`. Error texts are Redis's.
+//! Invariants: `parse` returns the canonical text that is stored, and parsing that text again does
+//! not change it. `shown` formats the stored text for CONFIG GET. Error messages match Redis's.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,8 @@ pub(super) enum Unit {
     Plain,
     /// A number of bytes with an optional suffix: `k`, `kb`, `m`, `mb`, `g` or `gb`.
     Memory,
-    /// Like `Memory`, or a percentage. As in Redis, a minimum of -100 allows up to 100%.
+    /// Like `Memory`, or a percentage such as `5%`. As in Redis, the parameter's negative minimum
+    /// encodes the highest percentage: -100 allows up to 100%.
     Percent,
     Octal,
 }
@@ -34,9 +35,10 @@ pub(super) enum Kind {
     /// Any subset of these words. The first word stands for the empty set.
     Words(&'static [&'static str]),
     Text,
-    /// `seconds changes` pairs.
+    /// The value of `save`: a list of `seconds changes` pairs.
     Save,
-    /// `class hard soft seconds` groups. Classes that are left out keep their limits.
+    /// The value of client-output-buffer-limit: a list of `class hard soft seconds` groups. Client
+    /// classes that are left out keep their limits.
     OutputLimits,
     OomScores,
     /// The event class letters of notify-keyspace-events.

@@ -1,6 +1,6 @@
-//! The parameters that take effect here: where each is read from and what setting it changes.
+//! The getters and setters that connect CONFIG parameters to the state of the server and engine.
 //!
-//! A parameter without a row here is kept as text and shown.
+//! A parameter that has no getter is stored as text in `Settings::shown`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -79,7 +79,7 @@ pub(super) fn yes_no(yes: bool) -> String {
     if yes { "yes" } else { "no" }.into()
 }
 
-/// The parameters that take effect, except those in `security`.
+/// The getters and setters of CONFIG parameters. Those for security parameters are in `security`.
 pub(super) static ROWS: &[Row] = &[
     row(
         "maxmemory",
@@ -304,7 +304,8 @@ pub(super) static ROWS: &[Row] = &[
         |ctx, value| {
             let shown = &mut ctx.core.settings.shown;
             shown.insert("client-output-buffer-limit".into(), value.into());
-            // Only the class pubsub takes effect. Replies and replicas have built-in limits.
+            // Only the limits for the client class `pubsub` take effect. Normal clients and
+            // replicas have built-in limits instead.
             ctx.server.clients.bounds.set(value);
         },
     ),

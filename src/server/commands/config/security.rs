@@ -1,8 +1,9 @@
 //! The CONFIG parameters that concern security.
 //!
-//! Each one is enforced, or reports what is true of this node and refuses any other value. None is
-//! merely stored. Those that are read where they apply (`acl-pubsub-default`, `masterauth`,
-//! `tls-replication`, `tls-ca-cert-file`) need no row.
+//! No security parameter is accepted and then ignored. Each one is either enforced, or is read-only
+//! and reports the node's actual behavior. `acl-pubsub-default`, `masterauth`, `tls-replication`
+//! and `tls-ca-cert-file` are not listed here, because the code that uses them reads their stored
+//! text directly.
 
 use pontoon_engine::command::table::by_full_name;
 use pontoon_net::tls::client::SESSION_CACHE_LEN;

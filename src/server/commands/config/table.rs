@@ -1,5 +1,6 @@
-//! The CONFIG parameters: name, alias, kind, Redis 7.2's default, and traits. Those that take
-//! effect are also listed in `live`; the others are only stored and shown.
+//! The table of CONFIG parameters, with each one's name, alias, value type, Redis 7.2 default and
+//! flags. Parameters with a getter and setter are also listed in `live`. The others are stored as
+//! text.
 //!
 //! Invariant: the table is sorted by name.
 

@@ -1,5 +1,5 @@
-//! The memory figures of INFO and MEMORY STATS: the data set as maxmemory counts it, and the
-//! process as the allocator and the kernel report it.
+//! The memory statistics of INFO and MEMORY STATS. They cover the size of the data set, which
+//! maxmemory limits, and the process's memory use as reported by the allocator and the kernel.
 
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory::pressure;
@@ -36,7 +36,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Takes a snapshot.
+    /// Measures the current memory use.
     pub fn now(exec: &Exec<'_>) -> Memory {
         use tikv_jemalloc_ctl::{epoch, stats};
         let _ = epoch::advance();
@@ -131,7 +131,8 @@ pub(super) fn section(exec: &Exec<'_>, text: &mut String) {
     field(text, "total_system_memory_human", human(memory.total));
 
     let [cached, scripts, vm, libraries, functions] = scripting::stats(exec);
-    // Scripts and functions share one VM.
+    // Redis has separate Lua VMs for scripts and functions. Pontoon has one, which is reported in
+    // the fields for scripts.
     for (name, value) in [
         ("used_memory_lua", vm),
         ("used_memory_vm_eval", vm),

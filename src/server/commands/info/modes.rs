@@ -1,6 +1,8 @@
-//! The fields of `INFO pontoon` about service-wide modes and about changes that were not applied.
+//! The fields of `INFO pontoon` that list active modes, such as an import or CLIENT PAUSE, and that
+//! count the changes which an import or REPLICAOF could not apply.
 //!
-//! **Invariant**: every mode that suspends expiry or holds back writes is listed while it is on.
+//! **Invariant**: the field `modes` lists every active mode that suspends key expiry or blocks
+//! writes.
 
 use crate::dispatch::Exec;
 use crate::replicaof::{Unapplied, lease::Lease};

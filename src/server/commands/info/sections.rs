@@ -442,7 +442,8 @@ pub(super) fn replication(exec: &Exec<'_>, text: &mut String) {
     field(text, "repl_backlog_histlen", raft_stats.log_bytes);
 }
 
-/// Reports the source of REPLICAOF, as a Redis replica reports its master.
+/// Writes the INFO fields about the server that this service replicates with REPLICAOF. They are
+/// the fields that a Redis replica reports about its master.
 fn source(exec: &Exec<'_>, text: &mut String, host: &str, port: u16) {
     let link = exec.server.follow.link();
     let ago = |at: Option<Instant>| at.map_or(-1, |at| at.elapsed().as_secs() as i64);
@@ -484,8 +485,8 @@ fn source(exec: &Exec<'_>, text: &mut String, host: &str, port: u16) {
     field(text, "replica_announced", 1);
 }
 
-/// Returns the replication ID of the log. It derives from the cluster id, so failovers do not
-/// change it.
+/// Returns the `master_replid` to report when no Redis replication stream is active. It is derived
+/// from the cluster id, so failovers do not change it.
 pub fn replication_id(cluster_id: &str) -> String {
     use sha2::{Digest, Sha256};
     hex::encode(&Sha256::digest(cluster_id)[..20])
@@ -493,7 +494,8 @@ pub fn replication_id(cluster_id: &str) -> String {
 
 pub(super) fn cpu(_: &Exec<'_>, text: &mut String) {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Count the fields after the process name, which may contain spaces.
+    // Split only the text after the parenthesized process name, because that name may contain
+    // spaces.
     let fields: Vec<u64> = stat
         .rsplit_once(')')
         .map_or("", |(_, rest)| rest)
