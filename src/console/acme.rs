@@ -1,10 +1,11 @@
 //! Obtains the certificate that services present to clients from an ACME server (RFC 8555), such as
 //! Let's Encrypt, and renews it when a third of its lifetime is left.
 //!
-//! Services use the files in `acme/` in the console's directory as if an operator had supplied
-//! them, and reload them when they change. The first certificate comes from the console's own CA.
-//! The current certificate stays in use until the server issues a new one, and whenever that fails.
-//! Names are validated by an HTTP challenge on port 80 or through the console's DNS server.
+//! The certificate files are in `acme/` in the console's directory. Services treat them like any
+//! externally supplied certificate, and reload them when they change. The first certificate comes
+//! from the console's own CA. The current certificate stays in use until a renewal succeeds. Host
+//! names are validated by an HTTP-01 challenge on port 80, and wildcard names by a DNS-01 challenge
+//! through the console's DNS server.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -120,7 +121,7 @@ impl Options {
     /// Like [`Options::endpoint`], but returns the result as the supervisor's `--service-*` flags.
     ///
     /// # Errors
-    /// When the certificate cannot be created.
+    /// Fails if the certificate cannot be created.
     pub fn prepare(&self, dir: &Path, own: &Authority) -> anyhow::Result<Vec<String>> {
         Ok(self.endpoint(dir, own)?.to_args())
     }
@@ -129,13 +130,13 @@ impl Options {
     /// `dir` has no certificate yet, issues one from the console's own CA.
     ///
     /// # Errors
-    /// When the certificate cannot be created.
+    /// Fails if the certificate cannot be created.
     pub fn endpoint(&self, dir: &Path, own: &Authority) -> anyhow::Result<Endpoint> {
         let dir = dir.join(ACME_DIR);
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
         let file = |name: &str| dir.join(name);
 
-        // `ca.pem` is written last, so an interrupted attempt is repeated.
+        // `ca.pem` is written last, so if it is missing, the other files may be missing too.
         if !file("ca.pem").exists() {
             own.issue_server(&self.names())?.write(&dir, NAME)?;
             std::fs::write(file("ca.pem"), own.cert_pem())?;

@@ -4,9 +4,9 @@
 //! certificate expiry and replication lag. A service is checked for an overdue log archive, the
 //! lack of a healthy standby, and nodes that share a host.
 //!
-//! Invariant: a condition is reported once after it has persisted for a while, and once more after
-//! it has stayed clear for a while. A shorter condition is displayed while it lasts but raises no
-//! event.
+//! Invariant: a condition raises one event after it has lasted for its alert delay, and one more
+//! after it has been absent for `ALERT_DELAY`. A shorter condition is displayed while it lasts but
+//! raises no event.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

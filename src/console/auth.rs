@@ -40,7 +40,7 @@ const NAME_FAILURES_MAX: u32 = 50;
 const NAME_WINDOW: Duration = Duration::from_secs(3600);
 /// The name of the administrator account that is created when the console first starts.
 pub const OPERATOR: &str = "operator";
-/// The file that holds the first member's initial password.
+/// The name of the file that holds the initial password of the [`OPERATOR`] account.
 pub const PASSWORD: &str = "operator-password";
 /// The name of the file that holds an administrator's API token.
 pub const TOKEN: &str = "token";
@@ -77,7 +77,7 @@ impl LoginThrottle {
     /// Creates a throttle with no recorded attempts.
     ///
     /// # Errors
-    /// When password hashing fails.
+    /// Fails if the dummy password hash cannot be computed.
     pub fn new() -> anyhow::Result<LoginThrottle> {
         Ok(LoginThrottle {
             by_address: Mutex::default(),
@@ -88,7 +88,8 @@ impl LoginThrottle {
         })
     }
 
-    /// Counts an attempt against its address. [`Self::refund`] undoes this if the attempt succeeds.
+    /// Counts a sign-in attempt against the client's IP address. [`Self::refund`] undoes this if
+    /// the sign-in succeeds.
     fn count_address(&self, from: IpAddr, now: Instant) -> Result<(), Refused> {
         let bounds = (
             limits::SIGN_IN_ADDRESSES_MAX,
@@ -106,7 +107,7 @@ impl LoginThrottle {
         if is_known { Ok(()) } else { counted }
     }
 
-    /// Removes one attempt from the counts of the address and the name.
+    /// Subtracts one sign-in attempt from the counters of the IP address and the member name.
     fn refund(&self, from: IpAddr, name: &str) {
         // Resetting the count would let an attacker gain guesses by signing in to their own
         // account.
@@ -131,8 +132,8 @@ fn hash_of(name: &str) -> u64 {
     xxhash_rust::xxh3::xxh3_64(name.as_bytes())
 }
 
-/// Counts an attempt for `key`. Refuses it if `key` has reached `attempts_max` within `window`, or
-/// if `keys_max` other keys are being tracked.
+/// Counts a sign-in attempt for `key`. Refuses the attempt if `key` has reached `attempts_max`
+/// within `window`, or if `keys_max` other keys are being tracked.
 fn count<K: Eq + std::hash::Hash>(
     attempts: &mut HashMap<K, (Instant, u32)>,
     key: K,
@@ -160,7 +161,7 @@ fn count<K: Eq + std::hash::Hash>(
 /// owner-only files in `dir`.
 ///
 /// # Errors
-/// When a file or the store cannot be written.
+/// Fails if a file or the database cannot be written.
 pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
     // If the database was lost but the files survived, reuse their secrets.
     let read_secret = |name: &str| {
@@ -225,7 +226,7 @@ pub fn hashed(secret: &str) -> String {
 /// Hashes a password for storage, with Argon2. This is CPU-intensive.
 ///
 /// # Errors
-/// When it cannot be hashed.
+/// Fails if Argon2 reports an error.
 pub fn hash(password: &str) -> anyhow::Result<String> {
     let hash = Argon2::default().hash_password(password.as_bytes());
     Ok(hash
@@ -236,7 +237,7 @@ pub fn hash(password: &str) -> anyhow::Result<String> {
 /// Checks the length of a new password.
 ///
 /// # Errors
-/// A message for the user that states the allowed length.
+/// Fails if the password is too short or too long, with a message that states the allowed length.
 pub fn fits(password: &str) -> Result<(), String> {
     let length = password.chars().count();
     if (PASSWORD_MIN..=PASSWORD_MAX).contains(&length) {
@@ -250,7 +251,7 @@ pub fn fits(password: &str) -> Result<(), String> {
 /// Authenticates a sign-in attempt from the address `from`.
 ///
 /// # Errors
-/// When the store fails.
+/// Fails on a database error or a corrupt password hash. A refused sign-in is the inner error.
 pub async fn check(
     console: &Arc<Console>,
     from: IpAddr,
@@ -267,7 +268,7 @@ pub async fn check(
         .as_ref()
         .map_or(typed, |(principal, _)| principal.name.as_str());
 
-    // IPv6 clients rotate their addresses within a network.
+    // Identify an IPv6 client by its /64 prefix, because it rotates addresses within that prefix.
     let address = network(from).to_string();
     // Loopback is trusted, because the initial password is stored on this machine.
     let is_known = from.is_loopback() || console.store.knows(member, &address)?;
@@ -315,7 +316,7 @@ pub async fn check(
 /// Creates a browser session and returns the value of its cookie.
 ///
 /// # Errors
-/// When the store fails.
+/// Fails on a database error.
 pub fn begin(store: &Store, principal: &Principal) -> anyhow::Result<String> {
     let cookie = secret::make();
     let now = now_ms();

@@ -112,8 +112,8 @@ async fn run(
             _ = interval.tick() => true,
         };
 
-        // Handle a requested stop, and look for the first primary, without waiting for a tick:
-        // either state may have passed by the next tick.
+        // React at once to a requested stop and to the service's first primary. Waiting for the
+        // next tick could miss either, if it lasts only briefly.
         let expectation = expected.borrow().clone();
         let reports = match expectation {
             Expectation::Running(_) if !is_tick && detector.has_seen_primary() => continue,

@@ -1,9 +1,9 @@
 //! Backups of the console's services: takes them on schedule and on request, verifies them, keeps
 //! them for the plan's retention period, and restores from them.
 //!
-//! A service has one backup in progress at a time, taken from a standby if one is healthy, and its
-//! data path never waits for it. Each cluster ID that a service has had is a timeline with its own
-//! archive. A restore starts a new timeline; an old one is never continued.
+//! A service has one backup in progress at a time, taken from a standby if one is healthy. Client
+//! requests never wait for a backup. Each cluster ID that a service has had is a timeline with its
+//! own archive. A restore starts a new timeline; an old one is never continued.
 
 mod choice;
 mod job;
@@ -89,11 +89,12 @@ pub struct Archives {
     url: String,
     key_file: PathBuf,
     key: MasterKey,
-    /// Holds the unencrypted copy of the console's database while it is archived.
+    /// The directory for the unencrypted copy of the console's database while it is backed up.
     scratch: PathBuf,
-    /// Holds the encrypted temporary files of verifications.
+    /// The directory for the encrypted temporary files of backup verifications.
     verify_dir: PathBuf,
-    /// Distinguishes the files that this process writes from those of earlier console processes.
+    /// A random ID that distinguishes the backup files that this process writes from those of
+    /// earlier console processes.
     run: u32,
 }
 
@@ -101,7 +102,7 @@ impl Archives {
     /// Reads the master key for the archives at `url`, and empties the directory `scratch`.
     ///
     /// # Errors
-    /// When the key cannot be read.
+    /// Fails if the master key cannot be read, or `scratch` cannot be emptied.
     pub fn open(url: String, key_file: PathBuf, scratch: PathBuf) -> anyhow::Result<Archives> {
         let path = key_file.display().to_string();
         let text = pontoon_common::input::read_text(&key_file).with_context(|| path.clone())?;
@@ -200,7 +201,7 @@ impl Console {
     /// Lists a service's backup files, oldest first, after validating their manifests.
     ///
     /// # Errors
-    /// When an archive cannot be read or has been tampered with.
+    /// Fails if an archive cannot be read or has been tampered with.
     pub(super) async fn backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
         self.backups_in(id, None).await
     }
@@ -223,9 +224,9 @@ impl Console {
         Ok(files)
     }
 
-    /// Lists a service's backup files for display, from the cached manifests unless files have been
-    /// added. Tampering is detected by the next backup, or by the full read after the daily
-    /// pruning.
+    /// Lists a service's backup files for display. Uses the cached manifests unless files have been
+    /// added, so it may miss tampering. That is detected by the next backup, or when all manifests
+    /// are read again after the daily pruning.
     pub(super) async fn known_backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
         if let Some(remote) = self.kubernetes.of(id) {
             return remote.backups();

@@ -1,5 +1,5 @@
-//! The catalog: the plans, clouds, regions and releases that a service can use. An operator can
-//! replace the default with a file.
+//! The catalog: the plans, clouds, regions and releases that a service can use. An administrator
+//! can replace the built-in catalog with a TOML file.
 //!
 //! A region can have Docker hosts, on which its services run as containers, or a Kubernetes
 //! cluster. Otherwise clouds and regions are only labels.
@@ -140,7 +140,8 @@ pub enum Runtime {
 }
 
 impl Plan {
-    /// The tier, which determines the plan's nodes.
+    /// Returns the plan's tier, such as `startup`, which determines the number and roles of its
+    /// nodes.
     pub fn tier(&self) -> plan::Plan {
         plan::Plan::of_id(&self.id).unwrap_or(plan::Plan::Hobbyist)
     }
@@ -210,7 +211,7 @@ impl Catalog {
     /// is the file that lists the Docker hosts for regions that have none of their own.
     ///
     /// # Errors
-    /// When the file cannot be read or is invalid. The error names the file and the line.
+    /// Fails if the file cannot be read or is invalid. The error names the file and the line.
     pub fn open(path: &Path, engines: Option<&Path>) -> anyhow::Result<Catalog> {
         Catalog::read(path, engines).map(|(catalog, _)| catalog)
     }
@@ -263,10 +264,10 @@ impl Catalog {
         self.plans.iter().find(|p| p.id == id)
     }
 
-    /// Looks up a plan by an ID that a user typed, ignoring letter case.
+    /// Looks up a plan by a user-supplied ID, ignoring letter case.
     ///
     /// # Errors
-    /// When there is no such plan. The error lists the plans.
+    /// Fails if there is no such plan. The error lists the plans.
     pub fn chosen(&self, id: &str) -> Result<&Plan, Error> {
         let ids = || self.plans.iter().map(|p| p.id.as_str());
         let found = input::find(id, ids()).and_then(|id| self.plan(id));
@@ -276,11 +277,11 @@ impl Catalog {
         })
     }
 
-    /// Looks up a region by IDs that a user typed, ignoring letter case. An empty `cloud` or
-    /// `region` matches anything, and the first match is returned.
+    /// Looks up a region by user-supplied IDs, ignoring letter case. An empty `cloud` or `region`
+    /// matches anything, and the first match is returned.
     ///
     /// # Errors
-    /// When there is no such region. The error lists the regions.
+    /// Fails if there is no such region. The error lists the regions.
     pub fn located(&self, cloud: &str, region: &str) -> Result<&Region, Error> {
         self.place(cloud, region).map(|(_, region)| region)
     }

@@ -1,8 +1,8 @@
 //! Items that are kept only because an earlier release exported them. The console itself does not
 //! use them.
 //!
-//! Invariant: callers match on [`Metric`] exhaustively, so it cannot grow. Its variants are the
-//! first ones of `metrics_history::Metric`, in the same order.
+//! Invariant: [`Metric`] must not gain variants, because callers match on it exhaustively. Its
+//! variants are the first ones of `metrics_history::Metric`, in the same order.
 
 use serde::Serialize;
 use strum::{EnumCount, VariantArray};
@@ -27,7 +27,8 @@ impl Catalog {
 }
 
 impl Sampler {
-    /// Takes a sample if one is due and the primary responds.
+    /// Samples the primary's metrics. Returns `None` if no sample is due or the primary does not
+    /// respond.
     pub async fn take(
         &mut self,
         deployment: &Deployment,
@@ -43,7 +44,7 @@ impl Operations {
     /// Returns the newest `count` events of one service or of the whole organization, newest first.
     ///
     /// # Errors
-    /// When the database fails, or the service never existed.
+    /// Fails on a database error, or if the service never existed.
     pub fn events(&self, service: Option<&str>, count: usize) -> Result<Vec<Event>, Error> {
         self.events_before(service, None, count)
     }
@@ -65,7 +66,7 @@ impl Operations {
     /// Requests a restore in place, during which the service is offline.
     ///
     /// # Errors
-    /// When no backup covers the target, or the plan does not offer it.
+    /// Fails if no backup covers the target, or the service's plan does not allow restoring to it.
     pub async fn restore(&self, id: &str, target: &RestoreTarget) -> Result<(), Error> {
         self.restore_to(id, &target.clone().into()).await.map(drop)
     }
@@ -74,7 +75,7 @@ impl Operations {
     /// caller stops waiting.
     ///
     /// # Errors
-    /// When the request is invalid, or the archive is corrupt or does not cover the target.
+    /// Fails if the request is invalid, or the archive is corrupt or does not cover the target.
     pub async fn fork(&self, id: &str, request: ForkRequest) -> Result<Forked, Error> {
         let target = RestoreTarget {
             moment: PointInTime::of(request.index, request.time.as_deref())?,
@@ -84,10 +85,10 @@ impl Operations {
         self.fork_at(id, &request.name, &request.plan, &state).await
     }
 
-    /// Creates an ACL user. Only this call returns the password.
+    /// Creates an ACL user and returns its password, which cannot be retrieved later.
     ///
     /// # Errors
-    /// When the name is not valid or taken.
+    /// Fails if the user name is invalid or already taken.
     pub async fn add_user(&self, id: &str, name: &str, preset: Preset) -> Result<String, Error> {
         self.add_user_with(id, name, preset, UserDurability::Default)
             .await
@@ -110,7 +111,7 @@ impl Operations {
     /// A service's metrics over `range`, limited to the series of [`Metric`].
     ///
     /// # Errors
-    /// When there is no such service, or its history cannot be read.
+    /// Fails if there is no such service, or its history cannot be read.
     pub fn metrics(&self, id: &str, range: Range) -> Result<Metrics, Error> {
         self.all_metrics(id, range).map(Metrics::of)
     }

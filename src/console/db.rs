@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Desired state is on disk (`synchronous=FULL`) before a request is acknowledged, so a console
 //!   that was killed resumes the work.
-//! - Observed state is not stored.
+//! - Observed state, such as the nodes' statuses, is not stored.
 //! - Migrations are append-only, and each runs in one transaction.
 
 use std::fs::Permissions;
@@ -45,7 +45,7 @@ pub const SIGN_IN: &str = "sign-in";
 pub struct NewEvent<'a> {
     /// The ID of the affected service, if any.
     pub service: Option<&'a str>,
-    /// The organization, used if the event has no service.
+    /// The ID of the organization that the event belongs to, used if the event has no service.
     pub org: &'a str,
     /// The requesting member or token; empty for automatic actions.
     pub by: &'a str,
@@ -149,7 +149,7 @@ impl Store {
     /// Opens or creates the database and migrates it to the current schema.
     ///
     /// # Errors
-    /// When the file cannot be opened or migrated, or its schema is newer than this binary.
+    /// Fails if the file cannot be opened or migrated, or its schema is newer than this binary.
     pub fn open(path: &Path) -> anyhow::Result<Store> {
         let mut db = Connection::open(path).with_context(|| path.display().to_string())?;
         // Make the file owner-only: during an import, it holds the source server's password.
@@ -184,7 +184,7 @@ impl Store {
     /// Checks that [`Store::open`] could use the file, without changing it. A missing file passes.
     ///
     /// # Errors
-    /// When the file is not a database, or its schema is newer than this binary.
+    /// Fails if the file is not a database, or its schema is newer than this binary.
     pub fn check(path: &Path) -> anyhow::Result<()> {
         if !path.exists() {
             return Ok(());
@@ -383,8 +383,8 @@ impl Store {
         Ok(query.collect::<Result<_, _>>()?)
     }
 
-    /// Records that a manifest was written to a cluster's archive. A new cluster name starts a
-    /// timeline.
+    /// Records that manifest number `manifest` was written to the archive of `cluster`. If the
+    /// service has no timeline with that cluster ID yet, adds one.
     pub fn archived(&self, id: &str, cluster: &str, manifest: u64) -> anyhow::Result<()> {
         let mut db = self.writer.lock();
         let tx = db.transaction()?;
@@ -441,7 +441,8 @@ impl Store {
     }
 
     /// Detaches a timeline from its service and schedules its archive for deletion at `until_ms`.
-    /// It is recorded as a deleted service whose ID is the cluster name.
+    /// To reuse the cleanup of deleted services, the timeline is recorded as a deleted service
+    /// whose ID is the cluster ID.
     pub fn bury_timeline(&self, id: &str, cluster: &str, until_ms: i64) -> anyhow::Result<()> {
         let mut db = self.writer.lock();
         let tx = db.transaction()?;
@@ -494,7 +495,7 @@ impl Store {
         Ok(query.query_row([name], |row| row.get(0)).optional()?)
     }
 
-    /// The settings named `PREFIX/KEY`, as pairs of key and value.
+    /// Returns the settings named `PREFIX/KEY`, as pairs of `KEY` and value.
     pub fn settings(&self, prefix: &str) -> anyhow::Result<Vec<(String, String)>> {
         let db = self.reader.lock();
         // A range comparison uses the index, and LIKE does not. `0` is the ASCII character after

@@ -1,10 +1,11 @@
 //! Deleted services, which can be restored from their backups during the grace period.
 //!
 //! Invariants:
-//! - The log is archived before a service stops, so undeleting it loses no write unless an event
-//!   says so.
-//! - An undeleted service is a fork with a new ID, endpoint, password and CA. The old ones were
-//!   destroyed with the data, and the port may belong to another service by now.
+//! - The log is archived before a service stops, so undeleting the service loses no writes. If that
+//!   archiving fails during a deletion, a `problem` event reports it. It is skipped if the service
+//!   has no primary.
+//! - An undeleted service is a fork with a new ID, endpoint, password and CA. The old password and
+//!   CA were destroyed with the data, and the old port may belong to another service by now.
 
 use serde::{Deserialize, Serialize};
 use tokio::time::error::Elapsed;

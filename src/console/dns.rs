@@ -1,6 +1,6 @@
-//! The DNS server. A service's name resolves to its primary, and `replica.` plus that name to its
+//! The DNS server. `ID.ZONE` resolves to a service's primary, and `replica.ID.ZONE` to its
 //! standbys. DNS answers carry no port, so if those nodes do not listen on the service's port, the
-//! name resolves to a node that does and forwards, or to the gateway.
+//! name resolves to another data node that does, or else to the gateway.
 //!
 //! Answers come from the current status cache and have a TTL of seconds, so a driver that resolves
 //! the name again finds the current primary. Names outside the zone are refused, and no query is
@@ -26,9 +26,10 @@ use pontoon_control::model::Overview;
 
 use super::Console;
 
-/// The name of the gateways' host in the zone.
+/// The DNS label, within the zone, of the host on which the gateways run.
 pub const GATEWAY: &str = "gateway";
-/// The name of the DNS server in the zone. It resolves to the same address as [`GATEWAY`].
+/// The DNS label, within the zone, of this DNS server. It resolves to the same address as
+/// [`GATEWAY`].
 const SERVER: &str = "ns";
 /// The TTL of all records, in seconds.
 pub const TTL: u32 = 2;
@@ -38,7 +39,7 @@ pub const TTL: u32 = 2;
 pub struct Options {
     /// The listen address for UDP and TCP.
     pub listen: SocketAddr,
-    /// The zone, without a dot at its end.
+    /// The DNS zone, such as `cache.example.com`, without a trailing dot.
     pub zone: String,
     /// The public address of the gateways, if known.
     pub gateway: Option<IpAddr>,
@@ -59,7 +60,7 @@ pub fn name_of(id: &str, zone: &str) -> String {
 /// Validates a zone name and converts it to lower case without a trailing dot.
 ///
 /// # Errors
-/// When it is not a valid domain name.
+/// Fails if `text` is not a valid domain name.
 pub fn zone(text: &str) -> Result<String, String> {
     let zone = text.trim_end_matches('.').to_ascii_lowercase();
     let name = Name::from_ascii(&zone).map_err(|e| format!("invalid domain name {text:?}: {e}"))?;
@@ -80,7 +81,7 @@ impl Dns {
     /// Binds the sockets and starts serving.
     ///
     /// # Errors
-    /// When the address cannot be listened on.
+    /// Fails if a socket cannot be bound, or the zone name is invalid.
     pub async fn start(options: &Options, console: &Arc<Console>) -> anyhow::Result<Dns> {
         let addr = options.listen;
         let bind_error = || format!("cannot listen on {addr} for DNS");

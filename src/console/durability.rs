@@ -1,7 +1,8 @@
-//! Each service's durability mode and lag as last observed, and its losses of asynchronous writes.
+//! Tracks each service's durability mode and lag, and reports when writes that were acknowledged
+//! with `async` durability may have been lost.
 //!
-//! Invariant: the database records the last loss that was reported, so each causes one event. For
-//! a service in Kubernetes, the operator reports them.
+//! Invariant: the database records the last loss that was reported, so each loss raises one event.
+//! For a service in Kubernetes, the operator reports losses instead.
 
 use std::time::Duration;
 

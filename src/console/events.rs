@@ -1,7 +1,8 @@
 //! Records events: in the process log, the metrics, the database and the webhooks' queues.
 //!
 //! Invariants:
-//! - The code that raises an event classifies it. Its text is only for display.
+//! - The code that raises an event also sets its structured details, such as the severity. The
+//!   event's text is only for display.
 //! - An event that cannot be stored is still logged and sent to the webhooks.
 
 use serde::Serialize;

@@ -1,7 +1,8 @@
 //! Forks: new services created from the archive of another service.
 //!
-//! A fork request stays in the database until the service exists or the failure has been reported,
-//! so a console that was killed resumes the fork with the same restore point.
+//! A fork request stays in the database until the new service exists or the failure has been
+//! reported. If the console is killed, it resumes the fork after restarting, with the same restore
+//! point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ const FORK_SETTING: &str = "fork";
 
 /// The forks that are being created.
 pub struct Forks {
-    /// The source ID and display name of each fork, by the fork's ID.
+    /// Maps each pending fork's ID to the ID of its source service and the fork's display name.
     pending: Mutex<BTreeMap<String, (String, String)>>,
     /// Limits concurrent restores, each of which needs a process and disk space.
     permits: Semaphore,
@@ -50,7 +51,7 @@ struct ForkJob {
     release: String,
     /// The state to restore, as serialized by `RestoreChoice::name`.
     aim: String,
-    /// The timeline that contains the target, once it has been chosen.
+    /// The timeline that contains the restore point; `None` until it has been chosen.
     timeline: Option<String>,
     /// The requesting member or token.
     by: String,
@@ -60,11 +61,13 @@ struct ForkJob {
 }
 
 impl Console {
-    /// Starts creating a service from the state of `source` at a log index or time. The receiver
-    /// yields the result. If it is dropped, a failure is recorded as an event instead.
+    /// Starts creating a service from the state of `source` at a log index or time. The returned
+    /// channel receives the result. If the caller drops the channel, a failure is recorded as an
+    /// event instead.
     ///
     /// # Errors
-    /// When the request is invalid.
+    /// Fails if the name or plan is invalid, the plan is too large, or the limit on services or
+    /// concurrent forks has been reached.
     pub(super) fn fork(
         self: &Arc<Self>,
         source: &Service,
@@ -112,7 +115,7 @@ impl Console {
     /// Starts to restore the deleted service `source` as a fork of its latest backup.
     ///
     /// # Errors
-    /// When the request is invalid, or the service is already being restored.
+    /// Fails if the request is invalid, or the service is already being restored.
     pub(super) fn undelete(
         self: &Arc<Self>,
         source: &str,
@@ -197,8 +200,8 @@ impl Console {
         Ok(())
     }
 
-    /// Registers a discovered service if it is a fork that was restored just before the console was
-    /// killed. Returns whether it was such a fork.
+    /// Adds a service that was found on disk to the database, if it is a fork whose data was
+    /// restored just before the console was killed. Returns whether it was such a fork.
     pub(super) fn adopt_fork(&self, discovered: &DiscoveredService) -> anyhow::Result<bool> {
         let Some(text) = self.store.setting(&setting(&discovered.id))? else {
             return Ok(false);
@@ -244,7 +247,8 @@ impl Console {
         receiver
     }
 
-    /// Creates the fork in the background. A failure that cannot be sent is recorded as an event.
+    /// Creates the fork in the background and sends the result to `sender`. If the receiver has
+    /// been dropped, a failure is recorded as an event instead.
     fn spawn_fork(
         self: &Arc<Self>,
         id: String,
@@ -311,7 +315,8 @@ impl Console {
         let port = reserved.1;
 
         let mut request = self.restore_request(id, &timeline, &choice.target)?;
-        // The fork starts with one node. The reconciler adds the others of its plan.
+        // The fork starts with one node. The reconciler adds any other nodes that its plan
+        // requires.
         let options = ForkOptions {
             port,
             memory_mib: plan.memory_mib,
@@ -328,8 +333,9 @@ impl Console {
             Some(_) => self.catalog.plan(&source.plan).map(|old| old.memory_mib),
             None => Some(source.memory_mib),
         };
-        // A fork that is at least as large as the source is known to fit only the latest state: an
-        // earlier state may date from a larger plan. Omit the source's size in that case.
+        // Omit `--source-memory` when forking an earlier state to a plan at least as large as the
+        // source's. Only the latest state is known to fit such a plan: an earlier state may date
+        // from a time when the source had more memory.
         let source_mib = source_mib.filter(|mib| choice.is_latest() || *mib > plan.memory_mib);
         args.extend(source_mib.map(|mib| format!("--source-memory={mib}")));
 
@@ -339,7 +345,8 @@ impl Console {
         let service = match self.register_fork(new, job, port, plan.memory_mib) {
             Ok(service) => service,
             Err(error) => {
-                // An unregistered directory would be adopted as a service at the next start.
+                // Delete the fork's directory, or the next console start would adopt it as a
+                // service.
                 self.provider.delete(new).await?;
                 return Err(error.into());
             }
@@ -450,7 +457,7 @@ fn setting(id: &str) -> String {
     format!("{FORK_SETTING}/{id}")
 }
 
-/// Reserves a fork's port during the restore, until it is dropped.
+/// A guard that reserves a fork's port while its data is being restored.
 struct PortReservation(Arc<Console>, u16);
 
 impl PortReservation {
@@ -468,7 +475,7 @@ impl Drop for PortReservation {
     }
 }
 
-/// Lists a fork as pending in its source's overview, until it is dropped.
+/// A guard that lists a fork as pending in its source service's overview.
 struct PendingListing(Arc<Console>, String);
 
 impl PendingListing {

@@ -1,9 +1,10 @@
 //! Imports from a running Redis server. Each import is a `pontoon import` child process, which this
 //! module monitors until the cut-over.
 //!
-//! A service has at most one import at a time, and imported data is written like any client's. An
-//! import exits with the console. The next console resumes it if the service holds a checkpoint,
-//! and otherwise reports why it cannot; it never empties a service to resume.
+//! A service has at most one import at a time, which writes to it as an ordinary client. The import
+//! process exits when the console does. After a restart, the console resumes the import if the
+//! service holds a checkpoint (a saved replication offset), and otherwise reports why it cannot. It
+//! never deletes a service's data in order to resume.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -48,7 +49,7 @@ enum Outcome {
 struct Job {
     import: Import,
     pid: Option<Pid>,
-    /// The process has printed a line, so it has installed its signal handlers.
+    /// Whether the process has printed a line, which shows that its signal handlers are installed.
     has_reported: bool,
 }
 
@@ -241,7 +242,8 @@ impl Console {
         Ok(())
     }
 
-    /// Signals the import to pause the source's writers, apply the remaining changes and verify.
+    /// Signals the import process to pause writes on the source server, apply the remaining changes
+    /// and verify the imported data.
     pub(super) fn cut_over(&self, id: &str) -> Result<(), Error> {
         if self.imports.is_starting(id) {
             // The process has no signal handler yet, so SIGUSR1 would kill it.
@@ -282,7 +284,8 @@ impl Console {
             }
             Ok(last)
         };
-        // Limit the report, because it contains key names of any length.
+        // Limit how much of the report is kept in memory, because it can contain very long key
+        // names.
         let read_report = async {
             let mut first = (&mut stdout).take(IMPORT_REPORT_LEN_MAX);
             first.read_to_end(&mut report).await?;
@@ -373,7 +376,8 @@ fn spawn_import(
     Ok(spawn()?)
 }
 
-/// Reads the next progress line. Long lines are split, because they can quote the untrusted source.
+/// Reads the next progress line. Lines are split at `IMPORT_LINE_LEN_MAX` to bound memory use,
+/// because they can quote replies from the untrusted source server.
 async fn read_progress_line(
     reader: &mut (impl AsyncBufRead + Unpin),
 ) -> std::io::Result<Option<String>> {
@@ -384,7 +388,8 @@ async fn read_progress_line(
     Ok((!line.is_empty()).then(|| text.trim_end().to_string()))
 }
 
-/// Enforces one import per service and the global limit, which bounds the memory of the processes.
+/// Fails if the service already has an import, or if `IMPORTS_MAX` imports are running. That limit
+/// bounds the total memory of the import processes.
 fn check_import_limits(jobs: &BTreeMap<String, Job>, id: &str) -> Result<(), Error> {
     if jobs.contains_key(id) {
         return Err(Error::Conflict(

@@ -5,9 +5,12 @@
 //! - `monitor` is the loop of one service. It uses `manifest`, `restore`, `events` and `health`.
 //! - `nodes` and `tunnel` connect to the nodes, and `requests` performs synchronous user requests.
 //!
-//! Invariant: the operator alone reconciles these services. The console writes the spec and reads
-//! the status, and never runs the planner or a backup for them. No cluster is contacted before the
-//! console has started, and a service stays in Kubernetes whatever becomes of its region.
+//! Invariants:
+//! - Only the Kubernetes operator reconciles these services. The console writes the spec and reads
+//!   the status, and never runs the planner or a backup for them.
+//! - The console's startup does not wait for any Kubernetes cluster.
+//! - A service that was created in Kubernetes stays there, even if its region is reconfigured or
+//!   removed from the catalog.
 
 mod api;
 mod cluster;
@@ -44,7 +47,7 @@ use tunnel::Tunnel;
 
 /// The Kubernetes regions, and the services in them.
 pub(crate) struct Kubernetes {
-    /// Holds a subdirectory with the admin certificate of each service.
+    /// The directory that has a subdirectory with the admin certificate of each service.
     dir: PathBuf,
     clusters: Vec<Arc<Cluster>>,
     services: RwLock<HashMap<String, Arc<Remote>>>,
@@ -53,7 +56,8 @@ pub(crate) struct Kubernetes {
 /// One service in Kubernetes.
 pub(crate) struct Remote {
     id: String,
-    /// `None` if the catalog no longer gives the service's region a cluster.
+    /// The service's Kubernetes cluster; `None` if the catalog no longer configures one for its
+    /// region.
     cluster: Option<Arc<Cluster>>,
     /// The service's last observed state. Only the service's monitor writes it.
     observed: watch::Sender<Observed>,
@@ -128,7 +132,8 @@ impl Remote {
         self.observed.borrow().deployment.clone()
     }
 
-    /// Whether the service has a backup store, or will get its region's.
+    /// Whether the service's `Cache` has a backup store, or its region has one that the console
+    /// will add to the `Cache`.
     pub(crate) fn has_backups(&self) -> bool {
         let cluster = self.cluster.as_ref();
         cluster.is_some_and(|cluster| cluster.config().backup_store.is_some())

@@ -2,7 +2,8 @@
 //!
 //! - `db` stores the desired state, `provider` runs the services, and `reconciler` carries out the
 //!   planner's steps.
-//! - `kubernetes` replaces the provider and reconciler for services that an operator runs.
+//! - `kubernetes` replaces the provider and reconciler for services that the Kubernetes operator
+//!   runs.
 //! - `backups`, `forks` and `quorum_loss` archive, restore, fork and recover services.
 //! - `deleted` keeps deleted services restorable for their grace period.
 //! - `service_admin` and `imports` manage a running service's settings, users and data.
@@ -88,13 +89,14 @@ pub enum Error {
     Failed(#[from] anyhow::Error),
 }
 
-/// The settings of the local provider.
+/// Configuration for running services as local processes or Docker containers.
 #[derive(Debug, Clone)]
 pub struct ProviderConfig {
     /// The listen address of the gateways.
     pub bind: IpAddr,
-    /// The `--service-*` flags: the host that clients use, and the operator's certificate for it.
-    /// If empty, services use certificates of their own.
+    /// The supervisor's `--service-*` flags: the host name that clients use, and an externally
+    /// supplied certificate for that name. If empty, each service uses a certificate from its own
+    /// CA.
     pub certificate: Vec<String>,
     /// The absolute path of the Docker hosts file for regions that have none of their own.
     pub engines: Option<PathBuf>,
@@ -114,7 +116,7 @@ pub struct Console {
     event_counts: parking_lot::Mutex<BTreeMap<(String, String), u64>>,
     hooks: webhooks::Hooks,
     imports: imports::Imports,
-    /// The ports of forks that are not in the database yet.
+    /// The ports reserved for forks that are not in the database yet.
     reserved: parking_lot::Mutex<BTreeSet<u16>>,
     /// The DNS server's configuration, if it is enabled.
     dns: Option<dns::Options>,
@@ -137,7 +139,7 @@ impl Console {
     /// Opens the console in `dir` and resumes managing its services.
     ///
     /// # Errors
-    /// When the database, the catalog or another file in `dir` cannot be used.
+    /// Fails if the database, the catalog or another file in `dir` cannot be used.
     pub fn open(
         dir: &Path,
         archives: Archives,
@@ -160,7 +162,7 @@ impl Console {
     /// hosts for regions that have none of their own.
     ///
     /// # Errors
-    /// When the database, the catalog or another file in `dir` cannot be used.
+    /// Fails if the database, the catalog or another file in `dir` cannot be used.
     pub fn with_provider(
         dir: &Path,
         archives: Archives,
@@ -254,8 +256,8 @@ impl Console {
                 Err(error) => Err(error),
             };
             if let Err(error) = adopted {
-                // Its port may be taken, for example. This must not prevent the console from
-                // starting.
+                // Adoption can fail, for example if another service has the same port. This must
+                // not prevent the console from starting.
                 tracing::error!(service = found.id, "cannot adopt the service: {error:#}");
                 continue;
             }
@@ -336,7 +338,8 @@ impl Console {
     /// Checks that nodes of `plan` can run on `runtime`.
     ///
     /// # Errors
-    /// [`Error::Invalid`], with the reason.
+    /// Fails with [`Error::Invalid`] if the plan is too large for the host, or is not valid in
+    /// Kubernetes.
     pub fn check_size(&self, plan: &Plan, runtime: Runtime) -> Result<(), Error> {
         if runtime == Runtime::Kubernetes {
             return kubernetes::check_plan(plan);
@@ -345,7 +348,7 @@ impl Console {
         checked.map_err(|why| Error::Invalid(format!("plan {} does not fit: {why}", plan.id)))
     }
 
-    /// Notes on the plan limits and guarantees that the provider does or does not enforce.
+    /// Returns notes for the user on which plan limits and guarantees the provider enforces.
     fn limits(&self, containers: bool) -> Vec<String> {
         let limits = self.provider.limits(containers).iter();
         limits.map(ToString::to_string).collect()

@@ -11,7 +11,8 @@ pub const EVENTS_MAX: i64 = 20_000;
 pub const SIGN_INS_NOTED_MAX: i64 = 5_000;
 /// Maximum length of an event's text, in bytes. Longer texts are truncated.
 pub const EVENT_LEN_MAX: usize = 16 * 1024;
-/// Maximum number of open pages that receive live updates. Further pages do not update themselves.
+/// Maximum number of open browser pages that receive live updates. Further pages do not update
+/// themselves.
 pub const FOLLOWERS_MAX: usize = 200;
 /// Maximum size of a request body, in bytes. A larger request gets HTTP status 413.
 pub const CONSOLE_BODY_LEN: usize = 64 * 1024;
@@ -75,8 +76,9 @@ pub const IMPORT_LINE_LEN_MAX: u64 = 4 * 1024;
 pub const IMPORT_REPORT_LEN_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of events waiting for delivery to one webhook. The oldest are dropped.
 pub const HOOKS_QUEUED_MAX: usize = 4096;
-/// Maximum number of caches per Kubernetes region whose state and events are mirrored in memory.
-/// Further caches are polled, and are not adopted if the database lacks them.
+/// Maximum number of `Cache` resources per Kubernetes region whose state and events are kept in
+/// memory. Further ones are polled from the API server, and are not added to the database if they
+/// are missing from it.
 pub const CACHES_MIRRORED_MAX: usize = 4 * SERVICES_MAX;
 /// Maximum number of Kubernetes events kept in memory per cache. The oldest are dropped.
 pub const CACHE_EVENTS_MAX: usize = 256;

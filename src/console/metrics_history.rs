@@ -1,7 +1,8 @@
 //! Samples a service's metrics every few seconds from the primary's INFO output. `metric` defines
 //! the series, and `store` keeps their history.
 //!
-//! Invariant: a sample that does not arrive in time is skipped, and nothing else waits for it.
+//! Invariant: a sample that takes longer than `SAMPLE_TIMEOUT` is skipped, so a slow primary cannot
+//! block the caller for longer than that.
 
 mod metric;
 mod store;
@@ -69,7 +70,7 @@ type Histogram = Vec<(u64, u64)>;
 /// A primary's INFO fields and latency histograms at one moment.
 struct Snapshot {
     at: Instant,
-    /// The numeric fields.
+    /// The INFO fields that have numeric values, by name.
     fields: HashMap<String, f64>,
     /// The most frequent command.
     top_command: String,

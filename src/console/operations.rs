@@ -105,7 +105,7 @@ impl Operations {
     /// Creates a service. Its nodes start in the background.
     ///
     /// # Errors
-    /// When the request is invalid.
+    /// Fails if the name, plan or region is invalid, or the service limit has been reached.
     pub fn create(&self, request: &Create) -> Result<Service, Error> {
         self.create_for(request, Workload::default())
     }
@@ -176,7 +176,7 @@ impl Operations {
     /// The services of the caller's organization with their status, oldest first.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub fn overviews(&self) -> Result<Vec<Overview>, Error> {
         let services = self.console.store.services()?;
         let own = services.into_iter().filter(|s| s.org == self.who.org);
@@ -188,7 +188,7 @@ impl Operations {
     /// One service with its status.
     ///
     /// # Errors
-    /// When there is no such service.
+    /// Fails if there is no such service.
     pub fn overview(&self, id: &str) -> Result<Overview, Error> {
         Ok(self.redact_for_role(self.console.overview_of(self.service(id)?)))
     }
@@ -216,7 +216,7 @@ impl Operations {
     /// Powers a service on or off, or deletes it with its data.
     ///
     /// # Errors
-    /// When the service is already being deleted.
+    /// Fails if the service is already being deleted.
     pub fn want(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
         self.check_state_change(id, wanted)?;
         if self.console.store.want(id, wanted)? {
@@ -242,8 +242,8 @@ impl Operations {
         self.check_managed_here(id, "start and stop it there")
     }
 
-    /// Fails if the service's supervisor is outside the console's control, so that the console
-    /// cannot start or stop it. `advice` is appended to the error message.
+    /// Fails if the console cannot start or stop the service, because the service's supervisor is
+    /// outside the console's control. `advice` is appended to the error message.
     fn check_managed_here(&self, id: &str, advice: &str) -> Result<(), Error> {
         if self.console.provider.kept_elsewhere(id) {
             return Err(Error::Conflict(format!(
@@ -256,7 +256,7 @@ impl Operations {
     /// Renames a service.
     ///
     /// # Errors
-    /// When the name is not valid.
+    /// Fails if the new name is empty, too long or contains control characters.
     pub fn rename(&self, id: &str, name: &str) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         let name = checked_name(name)?;
@@ -272,7 +272,7 @@ impl Operations {
     /// Restarts a node. A primary switches over first if it has a standby.
     ///
     /// # Errors
-    /// When there is no such node, or the restart could leave the service without a quorum.
+    /// Fails if there is no such node, or the restart could leave the service without a quorum.
     pub async fn restart_node(&self, id: &str, node: u64) -> Result<(), Error> {
         self.authorize_change(id)?;
         let guard = self.console.status_cache.restarting(id);
@@ -323,7 +323,8 @@ impl Operations {
     /// Switches over to `to`, or to the standby with the least lag. Returns the new primary's ID.
     ///
     /// # Errors
-    /// When there is no healthy standby, the primary refuses, or a node other than `to` is elected.
+    /// Fails if there is no healthy standby, the primary refuses, or a node other than `to` is
+    /// elected.
     pub async fn hand_over(&self, id: &str, to: Option<u64>) -> Result<u64, Error> {
         self.authorize_change(id)?;
 
@@ -380,7 +381,7 @@ impl Operations {
     /// Reads a service's backups from the archive, oldest first, and verifies the manifest chain.
     ///
     /// # Errors
-    /// When the archive is unreadable or corrupt.
+    /// Fails if the archive is unreadable or corrupt.
     pub async fn backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
         self.service(id)?;
         self.console.backups(id).await
@@ -389,7 +390,7 @@ impl Operations {
     /// Like [`Operations::backups`], but uses the cached list if there is one.
     ///
     /// # Errors
-    /// When nothing is cached and the archive is unreadable, corrupt or slow to respond.
+    /// Fails if nothing is cached and the archive is unreadable, corrupt or slow to respond.
     pub async fn known_backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
         let id = self.service(id)?.id;
         let console = self.console.clone();
@@ -408,7 +409,7 @@ impl Operations {
     /// yet.
     ///
     /// # Errors
-    /// When no node responds, or the backup fails.
+    /// Fails if no node responds, or the backup fails.
     pub async fn back_up(&self, id: &str, full: bool) -> Result<Vec<Backup>, Error> {
         self.authorize_change(id)?;
         let (what, base) = if full {
@@ -423,7 +424,7 @@ impl Operations {
     /// The primary's slow log, newest entry first.
     ///
     /// # Errors
-    /// When the service has no primary.
+    /// Fails if the service has no primary.
     pub async fn slow(&self, id: &str) -> Result<Vec<Slow>, Error> {
         self.authorize_read(id)?;
         self.console.slow_log(id).await
@@ -432,7 +433,7 @@ impl Operations {
     /// The connected clients.
     ///
     /// # Errors
-    /// When the service has no primary.
+    /// Fails if the service has no primary.
     pub async fn clients(&self, id: &str) -> Result<Vec<String>, Error> {
         let _permit = self.acquire_query_permit(id).await?;
         self.console.clients(id).await
@@ -441,7 +442,7 @@ impl Operations {
     /// A page of the keys that match `pattern`.
     ///
     /// # Errors
-    /// When the service has no primary.
+    /// Fails if the service has no primary.
     pub async fn keys(
         &self,
         id: &str,
@@ -456,7 +457,7 @@ impl Operations {
     /// The first elements or bytes of a key's value.
     ///
     /// # Errors
-    /// When the service has no primary, or there is no such key.
+    /// Fails if the service has no primary, or there is no such key.
     pub async fn value(
         &self,
         id: &str,
@@ -470,7 +471,7 @@ impl Operations {
     /// The service's recent metric samples, oldest first.
     ///
     /// # Errors
-    /// When there is no such service.
+    /// Fails if there is no such service.
     pub fn samples(&self, id: &str) -> Result<Vec<Sample>, Error> {
         self.service(id)?;
         Ok(self.console.status_cache.samples(id))
@@ -479,7 +480,7 @@ impl Operations {
     /// Returns the end of a node's text log, whether or not the service runs in Kubernetes.
     ///
     /// # Errors
-    /// When there is no such node, or its log cannot be read.
+    /// Fails if there is no such node, or its log cannot be read.
     pub async fn node_log(&self, id: &str, node: u64) -> Result<String, Error> {
         let Some(remote) = self.console.kubernetes.of(id) else {
             return self.log(id, node);

@@ -1,7 +1,8 @@
 //! The interface between the console and the infrastructure on which services run.
 //!
-//! **Invariants** for every implementation: each call can be repeated after the console was killed
-//! in the middle of it, and no call makes a decision. Decisions belong to the planner.
+//! **Invariants** for every implementation: each call can safely be repeated if the console was
+//! killed in the middle of it, and a provider only carries out actions. The planner decides which
+//! actions to take.
 
 mod applied_plan;
 mod host;
@@ -45,8 +46,8 @@ pub trait Provider: Send + Sync {
     /// Starts an empty data node or witness.
     fn add_node<'a>(&'a self, id: &'a str, witness: bool) -> BoxFuture<'a, anyhow::Result<()>>;
 
-    /// Sets the plan and release for nodes that start from now on. Only the CPU limit also applies
-    /// to running nodes.
+    /// Sets the plan and release for nodes that start from now on. Running nodes are unaffected,
+    /// except that a new CPU limit applies to them at once.
     fn set_plan<'a>(
         &'a self,
         service: &'a Service,
@@ -107,7 +108,8 @@ pub trait Provider: Send + Sync {
         last: u64,
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
 
-    /// Replies LOADING at a stopped service's endpoint until the result is dropped.
+    /// Listens at a stopped service's endpoint and answers clients with a LOADING error, until the
+    /// returned responder is dropped.
     fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<LoadingResponder>>;
 
     /// The progress message of a running restore or fork.
@@ -141,7 +143,8 @@ pub trait Provider: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the reason if nodes of `plan` cannot run here. By default every plan can.
+    /// Checks that this provider has the capacity to run the nodes of `plan`. The error is a reason
+    /// to show to the user. The default implementation accepts every plan.
     fn check_size(&self, _plan: &Plan, _containers: bool) -> Result<(), String> {
         Ok(())
     }
@@ -220,11 +223,11 @@ pub struct Deployment {
     pub operator: Files,
     /// Whether the supervisor is running.
     pub supervised: bool,
-    /// The ID of the last applied plan.
+    /// The ID of the plan with which nodes are currently started.
     pub plan: String,
-    /// The last applied memory per node, in MiB.
+    /// The memory with which data nodes are currently started, in MiB.
     pub memory_mib: u64,
-    /// The last applied binary or image.
+    /// The binary or image with which nodes are currently started.
     pub program: String,
     /// The deployed nodes.
     pub nodes: Vec<DeployedNode>,
@@ -250,7 +253,8 @@ pub struct DeployedNode {
     pub address: Address,
     /// The `host:port` that is announced to clients.
     pub announced: String,
-    /// Whether the process is running, or may be because its host was unreachable during a stop.
+    /// Whether the node's process is running. Also true if the node could not be stopped because
+    /// its host was unreachable.
     pub running: bool,
     /// Whether the node's disk has disappeared.
     pub lost: bool,

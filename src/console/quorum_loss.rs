@@ -1,9 +1,10 @@
-//! Recovery of a service that permanently lost a majority of its disks: lists the surviving sources
-//! and recovers from the chosen one.
+//! Recovery of a service that has permanently lost the disks of a majority of its nodes. Lists the
+//! sources that can be recovered from (surviving disks and the archive), and recovers from the
+//! chosen one.
 //!
-//! If a surviving disk may be newer than the archive, the console never chooses by itself. It
-//! discards that disk for the archive, or continues from it without the writes that only the other
-//! nodes had, only after an operator has confirmed the source and its last log index.
+//! If a surviving disk may be newer than the archive, either choice can lose writes: the archive
+//! may lack the disk's newest writes, and the disk may lack writes that only the lost nodes had.
+//! The console therefore waits until a user has confirmed the source and its last log index.
 
 use std::time::{Duration, Instant};
 
@@ -26,8 +27,9 @@ fn disks(observed: &ServiceStatus) -> impl Iterator<Item = RecoveryOption> {
     nodes.filter_map(|n| Some(RecoveryOption::disk(n.id, n.last.filter(|last| *last > 0)?)))
 }
 
-/// Whether the nodes' reported log indexes are final. Once the nodes with lost disks have stopped,
-/// the others cannot commit, so it suffices to wait for one more report from each.
+/// Whether the log indexes that the surviving nodes report can no longer change. Once the nodes
+/// with lost disks have stopped, the others cannot commit, so it suffices to wait for one more
+/// status report from each. `since` tracks when that wait began.
 pub(crate) fn is_quiet(since: &mut Option<Instant>, deployment: &Deployment) -> bool {
     if deployment
         .nodes
@@ -86,7 +88,7 @@ impl Console {
     /// text of the event.
     ///
     /// # Errors
-    /// When the disk is unusable or its log ends at another index.
+    /// Fails if the disk is unusable or its log does not end at `last`.
     pub(super) async fn recover_from_disk(
         &self,
         service: &Service,
@@ -111,7 +113,7 @@ impl Console {
 /// Finds the recovery option that `confirm` selects.
 ///
 /// # Errors
-/// When there are no options, or none matches.
+/// Fails if `options` is empty or has no option that matches `confirm`.
 pub(crate) fn chosen<'a>(
     options: &'a [RecoveryOption],
     confirm: &str,

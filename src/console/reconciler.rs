@@ -179,14 +179,14 @@ struct Reconciler {
     primary: Option<u64>,
     /// When the node in `primary` last reported itself as the primary.
     primary_heard: Instant,
-    /// The service has had a primary since it was last started.
+    /// Whether the service has had a primary since it was last started.
     served: bool,
     /// The last reported failure or alarm, which is not reported again.
     last_problem: String,
     /// Failures that are retried on every pass, and logged only when they start or change.
     failures: TaskFailures,
     last_replacement: Option<Instant>,
-    /// The primary that is known to accept the published password.
+    /// The ID of the last primary that was verified to accept the password in the service's URI.
     password_checked_on: Option<u64>,
     sampler: metrics_history::Sampler,
     /// Replies LOADING to clients during a restore.
@@ -281,9 +281,9 @@ impl Reconciler {
         for node in &mut observed.nodes {
             node.outdated |= outdated.contains(&node.id);
             node.silent = self.alerts.lasts(node.id, alerts::Kind::Silent);
-            // An unreachable Docker daemon does not prove that the node is down. Count the node as
-            // away only if it has been unresponsive long enough to raise an alert, or is not
-            // watched at all.
+            // An unreachable Docker daemon does not prove that the node is down. Keep `away`
+            // (failed with its host) set only if the node has been unresponsive long enough to
+            // raise an alert, or is not watched at all.
             node.away &= node.silent || !view.nodes.contains_key(&node.id);
         }
         self.mark_hung_nodes(deployment.as_ref(), &view, &mut observed)
@@ -305,7 +305,8 @@ impl Reconciler {
         });
         self.note_outages(&view, action.as_ref());
         self.publish_status(deployment.as_ref(), &view, &observed, action.as_ref());
-        // The published status now reflects any restart from the previous pass.
+        // Release the restart lock, now that the published status reflects any node restart from
+        // the previous pass.
         self.restarting = None;
 
         if observed.primary.is_some() && self.password_checked_on != observed.primary {
@@ -362,7 +363,9 @@ impl Reconciler {
         Ok(())
     }
 
-    /// The planner's next action, unless it must wait or this console cannot carry it out.
+    /// Returns the planner's next action, with two exceptions. A node replacement is skipped during
+    /// its cooldown. A restore becomes an alarm while it is backing off, or if the console cannot
+    /// stop the service.
     fn next_action(&self, spec: &ServiceSpec, observed: &ServiceStatus) -> Option<Action> {
         let mut action = planner::next(spec, observed);
 
@@ -554,8 +557,8 @@ fn is_planned_change(action: Option<&Action>) -> bool {
     )
 }
 
-/// Limits a request to [`REQUEST_TIMEOUT`]. Without a majority, a membership change never
-/// completes.
+/// Limits an admin request to [`REQUEST_TIMEOUT`], because a membership change would wait forever
+/// if the cluster has no majority.
 async fn with_timeout<T>(
     request: impl Future<Output = Result<T, tonic::Status>>,
 ) -> Result<T, tonic::Status> {

@@ -20,7 +20,7 @@ pub use settings::{SETTINGS, Set, Setting};
 pub(crate) use users::UserDurability;
 pub use users::{Preset, User};
 
-/// How long a node may take to accept a session.
+/// The timeout for opening an admin connection to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The suffix of the error reply when ACL SETUSER removes a password that the user does not have.
 const PASSWORD_NOT_FOUND: &str =

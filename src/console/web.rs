@@ -166,7 +166,8 @@ async fn run_to_completion(request: Request, next: Next) -> Response {
         return next.run(request).await;
     }
 
-    // The task keeps the connection's permit, so reconnecting cannot start unlimited tasks.
+    // The task holds the connection limiter's permit until it finishes, so a client cannot start
+    // unlimited tasks by reconnecting.
     let peer = request.extensions().get::<ConnectInfo<Peer>>().cloned();
     let task = tokio::spawn(async move {
         let _peer = peer;

@@ -1,9 +1,10 @@
-//! Webhooks: posts signed events to the operator's URLs as they happen. `payload` defines what is
-//! sent, `queue` retries it, and `options` reads the configuration.
+//! Webhooks: posts signed events to the configured URLs as they happen. `payload` defines the
+//! request bodies, `queue` retries failed deliveries, and `options` reads the configuration.
 //!
 //! Invariants:
 //! - An unresponsive receiver delays only its own queue.
-//! - A queue belongs to a URL and a format, whatever the order of the flags at the next start.
+//! - A webhook's stored queue is identified by its URL and format, so reordering the command-line
+//!   flags between restarts does not mix up the queues.
 //! - A URL is often a secret, so only its host and port are ever shown or logged.
 
 mod options;
@@ -121,7 +122,7 @@ impl Hooks {
     /// directory `dir`, unless `options` names a file.
     ///
     /// # Errors
-    /// When a URL or the secret is invalid.
+    /// Fails if a webhook URL or the signing secret is invalid.
     pub fn start(dir: &Path, options: &Options) -> anyhow::Result<Hooks> {
         let targets = options.targets()?;
         let secret = match options.read_secret(dir)? {
@@ -134,7 +135,7 @@ impl Hooks {
     /// Like [`Hooks::start`], but the requests are not signed.
     ///
     /// # Errors
-    /// When a URL is invalid.
+    /// Fails if a URL is invalid.
     pub fn begin(urls: &[String]) -> anyhow::Result<Hooks> {
         let options = Options {
             urls: urls.to_vec(),
@@ -174,7 +175,7 @@ impl Hooks {
         self.endpoints.iter().map(|e| e.webhook.clone()).collect()
     }
 
-    /// Sends a test event to all webhooks at once, ahead of their queues and without retries.
+    /// Sends a test event to all webhooks concurrently, bypassing their queues and without retries.
     pub(crate) async fn test(&self, who: &Principal) -> Result<Vec<TestResult>, Error> {
         let _testing = self.testing.try_lock().map_err(|_| {
             Error::Conflict("another webhook test is running; try again in a few seconds".into())

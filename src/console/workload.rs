@@ -1,9 +1,12 @@
-//! Applies the settings of the workload that was chosen when a service was created.
+//! Applies the initial settings for the workload (database or cache) that was chosen when a service
+//! was created.
 //!
 //! Invariants:
-//! - A service is `starting` until they are committed, also across restarts of the console.
-//! - They are applied once, like a user's change. They are not written to a `Cache`'s spec, because
-//!   the operator would apply that again after a restore, and undo the user's later changes.
+//! - A service is shown as `starting` until its initial settings are committed, even if the console
+//!   restarts in between.
+//! - The settings are applied once, with CONFIG SET. In Kubernetes they are not written to the
+//!   `Cache` spec, because the operator would apply them again after a restore, and undo the user's
+//!   later changes.
 
 use serde::{Deserialize, Serialize};
 
@@ -84,7 +87,8 @@ impl Console {
         }
     }
 
-    /// Shows an available service as starting while its settings are pending.
+    /// Reports an otherwise available service as `starting` until its workload's initial settings
+    /// have been applied.
     pub(crate) fn show_pending_workload(&self, overview: &mut Overview) {
         use Health::{Changing, Degraded, Running};
 

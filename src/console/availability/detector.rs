@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - A service is available while its primary's commit index advances, whatever its nodes claim.
-//! - Delays are counted in observations, so a console that was itself stalled, or whose clock
-//!   jumped, does not report an outage.
+//! - Time without a commit is measured as a number of observations, not by the clock, so a console
+//!   that was itself stalled, or whose clock jumped, does not report an outage.
 //! - No outage starts before a service first has a primary, or between a requested stop and the
 //!   moment when it has a primary again.
 
@@ -39,7 +39,7 @@ const RECORD_INTERVAL_MS: u64 = 5 * 60 * 1000;
 pub(super) struct Record {
     /// The node ID and epoch of the last known primary; `None` if the service was stopped since.
     primary: Option<(u64, u64)>,
-    /// A recent time at which that primary was available.
+    /// A recent time at which `primary` was available, in Unix milliseconds.
     available_ms: i64,
     /// The ongoing outage: its start has been reported, but not yet its end.
     outage: Option<Outage>,
@@ -51,11 +51,11 @@ pub(super) struct Record {
 struct Gap {
     started_ms: i64,
     observations: u32,
-    /// The cause according to the latest observation.
+    /// The reason why nothing is being committed, according to the latest observation.
     cause: Option<Cause>,
-    /// The console was not watching the nodes for part of the gap.
+    /// Whether the console was not watching the nodes for part of this period.
     is_unobserved: bool,
-    /// The gap follows a requested restart of the only node.
+    /// Whether this period began with a requested restart of the service's only node.
     is_planned: bool,
 }
 
@@ -101,7 +101,7 @@ impl Detector {
         self.record.interruptions.take_all()
     }
 
-    /// Like [`Self::expect_stop`], for a service that stays stopped. This ends its outage.
+    /// Like [`Self::expect_stop`], for a service that stays stopped. Also ends any ongoing outage.
     pub(super) fn power_off(&mut self, now_ms: i64) -> Vec<Report> {
         let mut reports = self.expect_stop();
         reports.extend(self.end_outage("the service was powered off or deleted", now_ms));

@@ -1,7 +1,8 @@
 //! Limits the rate of events about short outages, of which an overloaded host can cause thousands.
 //!
-//! Invariant: every interruption is counted in exactly one event. The first of each cause is
-//! reported at once, and later ones are summarized at growing intervals.
+//! Invariant: every interruption (short outage) is counted in exactly one event. The first
+//! interruption with a given cause is reported at once, and later ones are summarized at growing
+//! intervals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +44,8 @@ impl Interruptions {
         series.unreported = Some(outage);
     }
 
-    /// Returns the events that are due.
+    /// Returns an event for each cause that has unreported interruptions and whose summary interval
+    /// has elapsed.
     pub(super) fn take_due(&mut self, now_ms: i64) -> Vec<Report> {
         let mut reports = Vec::new();
         self.0.retain(|_, series| {

@@ -1,8 +1,9 @@
-//! The states that a user can choose to restore, and what a request resolves to.
+//! Lists the states of a service that a user can restore, and resolves a restore request to a
+//! timeline and a point in it.
 //!
 //! Invariants:
-//! - Every plan offers the latest state, the newest full backup, and for the grace period any point
-//!   of a timeline that a restore replaced.
+//! - Every plan can restore the latest state and the newest full backup. For the grace period after
+//!   a restore, every plan can also restore any point of the timeline that was replaced.
 //! - A request for the newest full backup is resolved before the log is archived, because archiving
 //!   can take a newer full backup.
 
@@ -199,7 +200,8 @@ impl Console {
         Ok(options.collect())
     }
 
-    /// Checks that the service's plan offers the chosen state, and pins its timeline if necessary.
+    /// Checks that the service's plan allows restoring the chosen state. If the state must come
+    /// from a particular timeline, the returned choice names that timeline.
     pub(crate) async fn resolve(
         &self,
         service: &Service,
@@ -347,7 +349,8 @@ mod tests {
             resolved.map_or("refused".into(), |resolved| resolved.choice.name())
         };
 
-        // Without a record of the restore, the grace period started with the last write, in 1970.
+        // The time of the restore is not recorded, so the grace period of `old` counts from its
+        // last write. That is in 1970 in this test, so the period has expired.
         assert_eq!(listed().len(), 2);
         assert_eq!(resolve("newest timeline=old"), "refused");
         assert_eq!(resolve("index=20"), "refused");

@@ -62,7 +62,7 @@ impl Console {
         };
         let result = job.run(&mut recorder, log_permit).await;
 
-        // The log is recorded even if the full backup after it failed.
+        // Record the archived log files even if the full backup that followed them failed.
         if !recorder.added.is_empty() || matches!(result, Ok(true)) {
             recorder.commit(&started_ms)?;
         }
@@ -162,7 +162,8 @@ impl Owner for Recorder<'_> {
     }
 
     fn confirm_due(&mut self) -> Result<bool, Error> {
-        // Nothing must be recorded for a service that was deleted in the meantime.
+        // If the service was deleted while the job ran, do not record the job's files in the
+        // database.
         let service = self.console.service(self.id);
         let service = service.inspect_err(|_| self.added.clear())?;
 

@@ -1,7 +1,9 @@
-//! Keeps the data that a restore replaced restorable for the grace period.
+//! Makes it possible to undo a restore during the grace period, by completing the archive of the
+//! timeline that the restore replaced.
 //!
-//! The old nodes' disks hold the writes after the last archived log: those of the last moments, or
-//! many more if archiving failed. They are added to the old timeline after the restore.
+//! The old nodes' disks hold writes that were not archived before the restore: normally only the
+//! last few, but many more if archiving was failing. These writes are added to the old timeline's
+//! archive after the restore.
 //!
 //! Invariant: the old disks are deleted before the end of the grace period only if their writes
 //! have been archived and their timeline is recorded in the database.
@@ -23,7 +25,7 @@ use crate::{Console, Error, now_ms};
 
 const FAILURE: &str = "cannot archive the last writes of the nodes that a restore replaced";
 
-/// The setting that stores when a timeline was replaced.
+/// Returns the name of the database setting that stores when a restore replaced `timeline`.
 pub(super) fn setting(id: &str, timeline: &str) -> String {
     format!("replaced/{timeline}/{id}")
 }

@@ -14,8 +14,7 @@ use super::{
 use crate::provider::{RestoreRequest, RestoreTo};
 use crate::{Console, Error, now_ms};
 
-/// The per-service setting with the time at which a restore or recovery started its newest
-/// timeline.
+/// The per-service setting that stores when a restore or recovery last started a new timeline.
 const RESTORED: &str = "restored";
 
 impl Console {
@@ -37,8 +36,8 @@ impl Console {
         let current = self.cluster_of(id);
 
         for (cluster, seen) in timelines {
-            // A time after the last restore is in no older timeline, even if the current timeline
-            // has no backup that early.
+            // If the target time is after the last restore, do not search older timelines, even if
+            // the current timeline has no backup that early.
             if let PointInTime::Time(_, ms) = moment
                 && choice.timeline.is_none()
                 && (covered.is_some()
@@ -98,7 +97,7 @@ impl Console {
     /// may not be what the user expects.
     ///
     /// # Errors
-    /// When no backup reaches the chosen state.
+    /// Fails if the service is not powered on, or if no backup covers the chosen state.
     pub(crate) async fn restore(
         &self,
         service: &Service,
@@ -131,7 +130,7 @@ impl Console {
     /// Performs the requested restore of a stopped service, and returns a summary for the user.
     ///
     /// # Errors
-    /// When the restore fails. The service then keeps its data.
+    /// If the restore fails, the service keeps its current data.
     pub(crate) async fn restore_now(&self, service: &Service) -> anyhow::Result<String> {
         let id = service.id.as_str();
         let cluster = self.cluster_of(id);

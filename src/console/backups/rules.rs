@@ -24,14 +24,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long an API request, a stop or a restore waits to read the primary's users and settings.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Held while a saved rules file is compared and replaced. One lock for all services is enough,
-/// because the files are small and rarely written.
+/// Held while the file with a service's saved users and settings is compared and replaced. One lock
+/// for all services is enough, because the files are small and rarely written.
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// An admin connection to a service's primary, for reading its users and settings.
 struct Session {
     admin_session: AdminSession,
-    /// The node runs a release without `DEBUG RULES`.
+    /// Whether the node runs an earlier release that lacks the `DEBUG RULES` command.
     is_legacy: bool,
 }
 
@@ -145,7 +145,7 @@ impl Console {
 
         let write = move || {
             let _writing = WRITING.lock();
-            // An unreadable copy is replaced.
+            // Treat an unreadable file as missing, so that it is overwritten.
             let stored = SavedRules::read_of(&path, &rules.cluster).ok().flatten();
             if may_replace(stored, &rules) {
                 rules.write(&path)?;
@@ -211,8 +211,8 @@ async fn poll(console: &Console, id: &str, session: &mut Option<Session>) -> Res
         Some(saved.rules == read.rules)
     };
 
-    // Always save after reconnecting: the rules may have changed and changed back meanwhile, so the
-    // copy needs the newer log position even if its rules are the same.
+    // Always save after reconnecting: the users and settings may have changed and changed back
+    // meanwhile, so the saved copy needs the newer log position even if it is otherwise the same.
     if is_new || is_saved() != Some(true) {
         console.write_rules(id, read).await?;
     }

@@ -1,8 +1,8 @@
 //! The backup schedule: decides when backups are due, limits how many run at once, and verifies and
 //! prunes them afterwards.
 //!
-//! Each service has one backup in progress at a time, and the console only a few in total. A slow
-//! full backup never blocks the log archiving of another service.
+//! Each service runs one backup at a time, and the total across all services is also limited. A
+//! slow full backup never blocks the log archiving of another service.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -51,7 +51,8 @@ impl Turns {
         lock.lock_owned().await
     }
 
-    /// Acquires the permit for a full backup. `None` if none is to be taken now.
+    /// Acquires one of the permits that limit concurrent full backups. Returns `None` if no full
+    /// backup is wanted, or if a scheduled one would have to wait for a permit.
     pub async fn base(&self, wanted: Base) -> Option<SemaphorePermit<'_>> {
         base_permit(&self.bases, wanted).await
     }
@@ -178,7 +179,8 @@ async fn keep_verified(console: &Console, id: &str) {
     }
 }
 
-/// Runs the job that is due, if any. `backoff` holds the last failure and the time of its retry.
+/// Runs the backup job that is due, if any. `backoff` holds the last failure and the time of the
+/// next attempt.
 async fn poll_schedule(
     console: &Console,
     service: &Service,
@@ -200,8 +202,8 @@ async fn poll_schedule(
         // backups work again.
         _ if is_backing_off => {}
         Ok(()) => *backoff = None,
-        // A planned stop or a change of plan may have removed the source node. The next attempt
-        // follows at once, and only its failure is reported.
+        // A planned stop or a change of plan may have removed the node that the backup was reading
+        // from. Retry without a backoff, and report a problem only if the retry fails too.
         Err(Error::Conflict(_)) if backoff.is_none() => {
             *backoff = Some((LastFailure::default(), started));
         }
@@ -222,7 +224,7 @@ async fn poll_schedule(
     }
 }
 
-/// Whether a node of an earlier overview has been removed from the service.
+/// Whether any node listed in `earlier` has since been removed from the service.
 async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> bool {
     /// How long to wait for the overview to show a removal, which happens only after the node has
     /// stopped.
@@ -265,7 +267,8 @@ fn unverified_backup(console: &Console, id: &str) -> Option<String> {
     base.ok().flatten()
 }
 
-/// Verifies the newest full backup if necessary, for one service at a time, and then prunes.
+/// If the newest full backup is still unverified, verifies it and then deletes expired backups.
+/// Only one service is verified at a time.
 async fn verify_and_prune(
     console: &Console,
     service: &Service,

@@ -1,6 +1,7 @@
-//! The point in a service's history that a restore or a fork reaches.
+//! The point in a service's history up to which a restore or a fork recovers the data.
 //!
-//! Invariant: a stored target names the same point whenever it is read.
+//! Invariant: a target's time is stored as an absolute time, so it means the same whenever it is
+//! read.
 
 use pontoon_backup::target::Target;
 use pontoon_backup::{check_restore_time, now_ms};
@@ -14,9 +15,9 @@ use crate::Error;
 pub enum PointInTime {
     /// The latest state.
     Newest,
-    /// Up to that log index.
+    /// The state as of the given log index.
     Index(u64),
-    /// Up to that time, in RFC 3339 and in Unix milliseconds.
+    /// The state as of the given time, held both as RFC 3339 text and in Unix milliseconds.
     Time(String, u64),
 }
 
@@ -24,7 +25,8 @@ impl PointInTime {
     /// Parses the restore point that a user asked for. A time without a zone is in UTC.
     ///
     /// # Errors
-    /// When the time is invalid or more than a minute in the future, or both are given.
+    /// Fails if the time is invalid or more than a minute in the future, or if both `index` and
+    /// `time` are given.
     pub fn of(index: Option<u64>, time: Option<&str>) -> Result<PointInTime, Error> {
         PointInTime::in_zone(index, time, &Zone::utc())
     }

@@ -1,7 +1,7 @@
 //! The recovery window of a service, and the outcome of each full backup's verification.
 //!
-//! Invariant: the window reaches the present only while the service has a primary, because a
-//! restore then archives the rest of the log first.
+//! Invariant: the window extends to the current time only while the service has a primary, because
+//! only then can a restore first archive the most recent writes.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,7 +12,7 @@ use super::{Backup, UNVERIFIED};
 use crate::limits::VERIFICATIONS_MAX;
 use crate::{Console, now_ms};
 
-/// The per-service setting that stores the [`Outcome`]s, oldest first.
+/// The per-service setting that stores the results of backup verifications, oldest first.
 const OUTCOMES: &str = "verifications";
 
 /// The range of points to which a service can be restored.

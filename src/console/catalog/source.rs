@@ -1,7 +1,7 @@
 //! Parses and validates the text of a catalog.
 //!
-//! Invariant: an error names the file and the line at fault, and a catalog that is returned has
-//! unique IDs and only plans with which a node can start.
+//! Invariants: every validation error names the file and the line at fault. A valid catalog has
+//! unique IDs, and each of its plans has resource limits with which a node can start.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -92,7 +92,7 @@ impl Entry<'_> {
     }
 }
 
-/// Pairs `ids` with the tables of `array`, and checks that they are unique.
+/// Pairs each ID in `ids` with its table in the TOML `array`. Fails if an ID is empty or repeated.
 fn entries<'a>(
     source: Source<'a>,
     kind: &'static str,

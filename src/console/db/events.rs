@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - An event and its deliveries are stored in one transaction.
-//! - Earlier releases can still use the file: they ignore the column `details` and the table
-//!   `deliveries`. The rows that they write are classified when they are read.
+//! - Earlier releases can still use the database: they ignore the column `details` and the table
+//!   `deliveries`. For the events that they write, the details are derived on reading, from the
+//!   event's kind, requester and text.
 
 use rusqlite::{Connection, Row, params};
 

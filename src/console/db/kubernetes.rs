@@ -1,8 +1,8 @@
-//! The rows of services that run in Kubernetes.
+//! Database records of the services that run in Kubernetes.
 //!
-//! Such a service has no port on the console's machine, so its row holds a unique negative number
-//! there. Invariant: a release that does not know Kubernetes fails to read that row, and therefore
-//! cannot start an empty local service in its place.
+//! Such a service has no port on the console's machine, so its `port` column holds a unique
+//! negative number. Invariant: an earlier release without Kubernetes support fails to read that
+//! row, and therefore cannot mistake it for a local service and start that with no data.
 
 use anyhow::ensure;
 use rusqlite::params;

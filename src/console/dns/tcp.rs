@@ -1,8 +1,9 @@
 //! DNS over TCP (RFC 7766). Hickory's own listener is not used, because it accepts any number of
 //! connections and could exhaust the console's file descriptors.
 //!
-//! At most [`CONNECTIONS_MAX`] connections are open; others wait in the listen backlog. Each has
-//! one query in progress and a limited lifetime, so no client can keep a slot.
+//! At most [`CONNECTIONS_MAX`] connections are open; others wait in the listen backlog. Each
+//! connection handles one query at a time and has a limited lifetime, so no client can occupy a
+//! connection indefinitely.
 
 use std::net::SocketAddr;
 use std::time::Duration;

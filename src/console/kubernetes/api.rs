@@ -101,7 +101,8 @@ pub(super) enum Change {
     /// An object exists or has changed.
     Applied(Value),
     Deleted(Value),
-    /// Every object that existed at the start has been reported.
+    /// The initial list is complete: every object that existed when the watch started has been
+    /// reported.
     Listed,
 }
 
@@ -117,7 +118,7 @@ impl Drop for Forward {
     }
 }
 
-/// The API server of one region, limited to its namespace.
+/// A client for the Kubernetes API server of one region, scoped to the region's namespace.
 pub(super) struct Api {
     pub config: RegionConfig,
     /// Built on first use, and again after a failure, so that a changed kubeconfig is read.
@@ -174,7 +175,8 @@ impl Api {
         })
     }
 
-    /// Passes an error through, and discards the client if its credentials may be the cause.
+    /// Discards the cached client if stale credentials may have caused `error`. Returns `error`
+    /// unchanged.
     fn invalidate_client(&self, error: ApiError) -> ApiError {
         let is_suspect = error.has_code(401) || matches!(error, ApiError::Unreachable(_));
         if is_suspect && let Ok(mut slot) = self.client.try_lock() {
@@ -309,7 +311,8 @@ impl Api {
         Ok(Forward { stream, forwarder })
     }
 
-    /// Reports all objects and then their changes, until the first error, which it returns.
+    /// Lists and watches the objects of `kind`, calling `report` for each existing object and each
+    /// change. Runs until an error occurs, and returns that error.
     pub(super) async fn watch(
         &self,
         kind: Watched,

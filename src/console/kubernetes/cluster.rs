@@ -1,8 +1,9 @@
-//! One Kubernetes region: a mirror of its caches and their events, kept current by two watches, and
-//! the adoption of caches that the database does not have.
+//! One Kubernetes region. Keeps an in-memory copy (the mirror) of the region's `Cache` resources
+//! and their events, updated by two watches, and adds caches to the database if they are missing
+//! from it.
 //!
-//! Invariant: the mirror answers only while its watch works. Otherwise callers ask the API server,
-//! and so learn why it cannot be reached.
+//! Invariant: the mirror is emptied when its watch fails. Reads of a `Cache` then go to the API
+//! server, so callers get the actual error instead of stale data.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub(super) struct Cluster {
     caches: Mutex<Mirror<Arc<Resource>>>,
     /// The Kubernetes events of each `Cache`, keyed by event UID.
     events: Mutex<Mirror<BTreeMap<String, CacheEvent>>>,
-    /// Notified when the caches have been listed.
+    /// Notified each time the watch has completed its initial list of `Cache` resources.
     listed: Notify,
 }
 
@@ -73,7 +74,7 @@ impl Cluster {
         &self.api.config
     }
 
-    /// The mirror's copy of a `Cache`. It may be slightly out of date.
+    /// Returns the in-memory copy of a `Cache`, which may be slightly out of date.
     pub(super) fn cache(&self, name: &str) -> Option<Arc<Resource>> {
         self.caches.lock().items.get(name).cloned()
     }
@@ -220,8 +221,9 @@ impl Cluster {
     }
 
     async fn adopt(&self, console: &Arc<Console>, id: &str) -> anyhow::Result<()> {
-        // The order of the checks avoids races: a fork enters the database before its request is
-        // removed, and a Cache is deleted before its service or fork request is.
+        // Check for a fork request, then for a service, then for the `Cache`. This order avoids
+        // races: a fork enters the database before its request is removed, and a `Cache` is deleted
+        // before its service or fork request is.
         if console.is_being_forked(id)? || console.store.service(id)?.is_some() {
             return Ok(());
         }

@@ -1,7 +1,8 @@
 //! The `[cloud.region.kubernetes]` tables of the catalog.
 //!
-//! The tables are taken out of the document before the rest is read, so the public catalog types
-//! and the REST API do not have them. Invariant: a table that is returned has been validated.
+//! These tables are removed from the TOML document before the rest is deserialized, so they appear
+//! neither in the public catalog types nor in the REST API. Invariant: every table that
+//! `take_regions` returns has been validated.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,7 +45,7 @@ pub(crate) struct RegionConfig {
 /// returns them.
 ///
 /// # Errors
-/// When a table is invalid.
+/// Fails if a `kubernetes` table is invalid.
 pub(crate) fn take_regions(
     catalog: &mut DeTable<'_>,
     source: Source<'_>,

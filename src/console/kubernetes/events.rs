@@ -114,7 +114,8 @@ fn kind_of(reason: &str, is_warning: bool) -> &'static str {
     }
 }
 
-/// Records those of a service's `events` that are new. Returns whether there were any.
+/// Adds those of a service's Kubernetes `events` that have not been copied yet to the console's
+/// event log. Returns whether any were added.
 pub(super) fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow::Result<bool> {
     let setting = format!("{COPIED}/{id}");
     let copied = console.store.setting(&setting)?.unwrap_or_default();

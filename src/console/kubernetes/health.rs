@@ -1,8 +1,8 @@
-//! Derives what the console shows of a service from the status of its `Cache` and from what the
-//! nodes report. These functions send no requests.
+//! Derives a service's displayed health, recovery options and notes from the status of its `Cache`
+//! and from what the nodes report. These functions send no requests.
 //!
-//! The status is out of date while the operator is down. Invariant: a service is shown as running
-//! only if the operator and the nodes agree on that.
+//! The `Cache` status is out of date while the operator is down. Invariant: a service is shown as
+//! running only if both the operator and the nodes report it as running.
 
 use pontoon_common::time::millis;
 use pontoon_control::model::{DesiredState, Health, RecoveryOption, Service};

@@ -1,8 +1,9 @@
 //! Translates between a service and its `Cache`. These functions send no requests.
 //!
-//! Invariant: a patch contains only fields that the console manages and that differ. What the
-//! catalog says about volumes, Services and scheduling is written at creation only, so that editing
-//! the catalog never replaces the nodes or the address of a running service.
+//! Invariant: a patch contains only fields that the console manages and whose values need to
+//! change. The catalog's storage class, Service and scheduling options are written only when the
+//! `Cache` is created, so that editing the catalog never replaces the nodes or the address of a
+//! running service.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ const WINDOW: &str = "console.pontoon.dev/window";
 /// The annotation for a plan ID with a size, such as `startup-4`. `spec.plan` holds only the tier.
 const PLAN: &str = "console.pontoon.dev/plan";
 
-/// The limit of `spec.backup.retentionDays` in the resource definition.
+/// The maximum `spec.backup.retentionDays` that the `Cache` CRD allows.
 const RETENTION_DAYS_MAX: u32 = 35;
 
 /// A `Cache` resource as read from the API server.
@@ -76,7 +77,8 @@ impl Resource {
         (self.annotation(CLOUD), self.annotation(REGION))
     }
 
-    /// Whether the status describes the current spec.
+    /// Whether the operator has processed the current spec, according to
+    /// `status.observedGeneration`.
     pub(crate) fn is_observed(&self) -> bool {
         self.status.observed_generation >= Some(self.generation)
     }
@@ -107,7 +109,8 @@ impl Resource {
     }
 }
 
-/// Refuses a plan that the resource definition would not admit.
+/// Fails if the plan's resource limits or backup retention would not pass the `Cache` CRD's
+/// validation.
 pub(crate) fn check_plan(plan: &Plan) -> Result<(), Error> {
     let need = if plan.memory_mib < 128 {
         "memory_mib must be at least 128"
@@ -147,8 +150,8 @@ fn differences(actual: &Value, wanted: Value) -> Map<String, Value> {
     wanted
 }
 
-/// The merge patch that brings `cache` in line with `service`, if it needs one. Backups are kept
-/// for at least `held_days`.
+/// Returns the JSON merge patch that makes `cache` match `service`, or `None` if it already does.
+/// `held_days` is the minimum backup retention that applies after a recent downgrade.
 pub(super) fn patch(
     catalog: &Catalog,
     config: &RegionConfig,
@@ -256,7 +259,7 @@ pub(super) fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Serv
 /// Reconstructs a service's record from the spec and annotations of its `Cache`.
 ///
 /// # Errors
-/// When its plan is unknown.
+/// Fails if `spec.plan` is not a known plan.
 pub(super) fn service_of(cache: &Resource) -> anyhow::Result<Service> {
     let spec = CacheSpec {
         plan: cache.tier(),

@@ -1,8 +1,9 @@
-//! The loop of one service in Kubernetes: it writes the desired state to the `Cache`, copies its
-//! events, samples its metrics, raises alerts and publishes its status.
+//! The control loop for one service in Kubernetes. It writes the desired state to the service's
+//! `Cache`, copies Kubernetes events to the event log, samples metrics, raises alerts and publishes
+//! the service's status.
 //!
-//! Invariant: a `Cache` is created once. If it disappears later, an empty one does not take its
-//! place.
+//! Invariant: a service's `Cache` is created only once. If it is deleted outside the console, it is
+//! not recreated, because the new one would have no data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 const SECRETS_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the Secrets are read while no node responds. This detects an unreachable API server.
 const SECRETS_INTERVAL_UNREACHABLE: Duration = Duration::from_secs(5);
-/// How long a problem lasts before it becomes an event.
+/// How long a failure to read or update the `Cache` must persist before it raises an event.
 const PROBLEM_DELAY: Duration = Duration::from_secs(5);
 /// How long the operator may take to notice a change of the spec.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,7 +69,7 @@ pub(super) struct Monitor {
     wakeup: Arc<Notify>,
     /// The newest copy of the `Cache`.
     cache: Option<Arc<Resource>>,
-    /// The `Cache` existed and no longer does.
+    /// Whether the `Cache` was created and has since been deleted outside the console.
     is_missing: bool,
     nodes: Nodes,
     secrets_read: Instant,
@@ -78,7 +79,8 @@ pub(super) struct Monitor {
     alerts: alerts::Record,
     availability: availability::Monitor,
     sampler: Sampler,
-    /// Any import that a console restart interrupted has been resumed or reported as failed.
+    /// Whether the monitor has finished checking for an import that a console restart interrupted,
+    /// and has resumed it or reported it as failed.
     has_resumed_import: bool,
 }
 
@@ -350,7 +352,7 @@ impl Monitor {
         });
     }
 
-    /// Publishes the status, raises alerts and takes a sample.
+    /// Publishes the service's status, raises alerts and samples its metrics.
     async fn report(&mut self) {
         let cache = self.cache.clone();
         let both = self.remote.cluster.as_ref().zip(cache.as_ref());

@@ -1,8 +1,8 @@
 //! Operations on a service in Kubernetes that the caller waits for: backups, password rotation,
 //! node restarts, node logs, and the connection for an import.
 //!
-//! Invariant: a wait for the operator has a timeout. The request then stays on the `Cache`, and the
-//! error says so.
+//! Invariant: every wait for the operator has a timeout. After a timeout, the request's annotation
+//! stays on the `Cache`, and the error tells the user that the request is still pending.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,8 +25,9 @@ use crate::{Console, Error, now_ms};
 const FULL_BACKUP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an eviction is retried. Kubernetes counts a restarted node as ready a little later
-/// than the console sees it answer.
+/// How long a pod eviction is retried while the PodDisruptionBudget blocks it. This happens after
+/// another node's restart, because Kubernetes marks that node as ready a little later than the
+/// console sees it respond.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -66,8 +67,8 @@ fn backups_of(cache: &Resource) -> Vec<Backup> {
     files.map(backup).collect()
 }
 
-/// The backups in `after` that are not in `before`, newest first. The status has one log range per
-/// timeline, so a range that has grown is trimmed to its new part.
+/// Returns the backups in `after` that are not in `before`, newest first. The `Cache` status lists
+/// one log range per timeline, so a range that has grown is trimmed to its new part.
 fn added(before: &[Backup], after: Vec<Backup>) -> Vec<Backup> {
     let new = after.into_iter().filter(|file| !before.contains(file));
     let trimmed = new.filter_map(|mut file| {

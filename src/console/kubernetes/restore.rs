@@ -1,9 +1,11 @@
 //! Restores in place, recoveries and forks, which the operator carries out from the spec.
 //!
-//! Invariant: a request to replace data names the cluster ID that the service had when the user
-//! made it. The operator ignores a request for another cluster, so repeating one after a restart of
-//! the console cannot discard later writes. A request that does not start soon is withdrawn, so
-//! that it cannot take a user by surprise once the cluster or the store is back.
+//! Invariants:
+//! - A request to replace data includes the cluster ID that the service had when the user made the
+//!   request. The operator ignores a request with any other ID than the current one, so repeating a
+//!   request after a console restart cannot discard later writes.
+//! - A request that does not start within `START_TIMEOUT_MS` is withdrawn, so that it does not run
+//!   unexpectedly when Kubernetes or the backup store becomes available again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +30,7 @@ use crate::{Console, Error, now_ms};
 const REQUESTED: &str = "console.pontoon.dev/restore-after";
 /// The per-service setting that holds the ID of the cluster to replace and the time of the request.
 const CONFIRMED: &str = "restore-cluster";
-/// How long a restore in place may wait to be started.
+/// How long the operator has to start a restore in place before the request is withdrawn.
 const START_TIMEOUT_MS: i64 = 10 * 60 * 1000;
 /// How long a fork may run without reporting progress. This is long, because no progress is
 /// reported while the fork waits for a volume or loads its data.
@@ -43,9 +45,10 @@ enum Step {
     /// Remove an earlier request from the spec first, because the operator does not retry an
     /// unchanged request.
     Clear,
-    /// The operator has reported the outcome in an event.
+    /// The restore has ended, so remove the request. The operator has reported the outcome in an
+    /// event.
     Finish,
-    /// The request will not be carried out, for this reason.
+    /// Withdraw the request, and report the given reason to the user.
     Abandon(&'static str),
 }
 
@@ -140,7 +143,7 @@ pub(super) async fn advance(
         "spec": { "restoreInPlace": request },
     });
     let (patched, step) = match cluster.api.patch_cache(id, &patch).await {
-        // An older definition of Cache refuses fields that it does not know.
+        // An older version of the `Cache` CRD rejects fields that it does not know.
         Err(ApiError::Refused {
             code: 400 | 422,
             message,
@@ -220,14 +223,16 @@ impl Remote {
         Ok(self.cache()?.status.cluster_id.clone())
     }
 
-    /// Refuses a restore to a point that the backups do not reach.
+    /// Fails if the backups clearly do not cover `moment`. If it is a log index that has not been
+    /// archived yet, archives the log first.
     pub(crate) async fn check_reach(&self, moment: &PointInTime) -> Result<(), Error> {
         let is_beyond = is_beyond(&*self.cache()?, moment);
         let is_archived = is_beyond && self.back_up(false).await.is_ok();
         check_reach(&*self.cache()?, moment, is_archived)
     }
 
-    /// Records which cluster's data the next restore or recovery replaces.
+    /// Saves the service's current cluster ID, so that the requested restore or recovery can
+    /// replace only that cluster's data. Fails if a restore is already in progress.
     pub(crate) fn confirm_restore(&self, console: &Console) -> Result<(), Error> {
         let id = &self.id;
         let cache = self.cache()?;
@@ -242,8 +247,8 @@ impl Remote {
         Ok(console.store.set(&setting, &value)?)
     }
 
-    /// Creates `fork` from this service's backups, or waits for the `Cache` that an earlier console
-    /// created for it. A `Cache` whose restore fails is deleted.
+    /// Creates `fork` from this service's backups. If the fork's `Cache` was already created before
+    /// a console restart, only waits for it. Deletes the `Cache` if its restore fails.
     pub(crate) async fn fork(
         &self,
         console: &Arc<Console>,
@@ -276,7 +281,8 @@ impl Remote {
                 })
             }
             Err(error) => {
-                // A Cache that is left over is adopted later, so that a user can delete it.
+                // If this deletion fails, the `Cache` is later adopted as a service, which a user
+                // can delete.
                 if let Err(error) = cluster.api.delete_cache(&fork.id).await {
                     tracing::warn!(service = fork.id, %error, "cannot delete a failed fork");
                 }

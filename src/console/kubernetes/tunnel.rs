@@ -1,8 +1,8 @@
 //! A loopback listener whose connections are forwarded to a pod through the API server.
 //!
-//! It copies bytes and nothing else, so TLS runs from the caller to the node. Invariant: after a
-//! failure it closes new connections at once for a while, because callers retry faster than an API
-//! server should be asked.
+//! The tunnel only copies bytes, so TLS is end to end between the caller and the node. Invariant:
+//! during the backoff after a failure, new connections are closed immediately, so that callers'
+//! rapid retries do not overload the API server.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

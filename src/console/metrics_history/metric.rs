@@ -1,6 +1,7 @@
-//! The series of a service's metric history, its ranges, and how readings are combined.
+//! Defines the metrics in a service's history, the time ranges (hour, day, week), and how several
+//! readings are aggregated into one data point.
 //!
-//! Invariant: what was not measured has no value; it is never reported as zero.
+//! Invariant: a metric that was not measured has no value; it is never reported as zero.
 
 use serde::Serialize;
 use strum::{EnumCount, VariantArray};
@@ -117,13 +118,13 @@ pub enum Range {
 }
 
 impl Range {
-    /// All ranges, in the order of the history file.
+    /// All ranges, in the order in which they are stored in a history file.
     pub const ALL: [Range; 3] = [Range::Hour, Range::Day, Range::Week];
 
     /// Parses a name such as `day`, or a duration such as `24h`. The default is an hour.
     ///
     /// # Errors
-    /// When `text` is none of the ranges.
+    /// Fails if `text` does not denote an hour, a day or a week.
     pub fn parse(text: Option<&str>) -> Result<Range, Error> {
         let text = text.unwrap_or(Range::Hour.name());
         let duration_ms = input::duration(text, input::MILLISECOND).ok();

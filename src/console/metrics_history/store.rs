@@ -1,11 +1,13 @@
-//! Keeps each service's metric history in files of its own: `ID` has the first 15 metrics, and
-//! `ID.2` the next 15. A file has one ring of slots for each range. A slot holds one point, and
-//! the point's time determines the slot.
+//! Stores each service's metric history in files named after the service's ID: `ID` has the first
+//! 15 metrics, and `ID.2` up to 15 more. A file has one ring buffer for each time range (hour, day,
+//! week). Each slot of a ring buffer holds one data point, and the point's time determines the
+//! slot.
 //!
 //! Invariants:
 //! - A file never exceeds 216 KiB: 864 slots of 256 bytes.
-//! - Nothing is synced, and nothing is kept in memory. A slot that is missing, corrupt or left over
-//!   from an earlier round fails its checksum or its time check, and reads as a gap.
+//! - The files are not fsynced, and nothing is cached in memory. A slot that is missing, corrupt or
+//!   left over from before the ring buffer wrapped around fails its checksum or timestamp check,
+//!   and is read as a gap in the data.
 
 use std::collections::HashSet;
 use std::fs::{self, File};

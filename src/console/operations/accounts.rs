@@ -16,7 +16,7 @@ impl Operations {
     /// The caller's organization, or all organizations if the caller belongs to the main one.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub fn organizations(&self) -> Result<Vec<Organization>, Error> {
         let mut all = self.console.store.organizations()?;
         all.retain(|o| o.id == self.who.org || self.who.org == auth::MAIN);
@@ -27,7 +27,7 @@ impl Operations {
     /// cannot be retrieved later.
     ///
     /// # Errors
-    /// When the caller lacks permission, or a name is invalid or taken.
+    /// Fails if the caller lacks permission, or a name is invalid or taken.
     pub fn add_organization(
         &self,
         name: &str,
@@ -57,7 +57,7 @@ impl Operations {
     /// The members of the caller's organization.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub fn members(&self) -> Result<Vec<Member>, Error> {
         Ok(self.console.store.members(&self.who.org)?)
     }
@@ -65,7 +65,7 @@ impl Operations {
     /// Adds a member. Returns the generated initial password, which cannot be retrieved later.
     ///
     /// # Errors
-    /// When the caller is not an administrator, or the name is invalid or taken.
+    /// Fails if the caller is not an administrator, or the name is invalid or taken.
     pub fn add_member(&self, name: &str, role: Role) -> Result<String, Error> {
         self.may(Role::Admin)?;
         let name = member_name(name)?;
@@ -86,7 +86,8 @@ impl Operations {
     /// Changes a member's role.
     ///
     /// # Errors
-    /// When the caller lacks permission, there is no such member, or no administrator would remain.
+    /// Fails if the caller lacks permission, there is no such member, or no administrator would
+    /// remain.
     pub fn set_role(&self, name: &str, role: Role) -> Result<(), Error> {
         self.may(Role::Admin)?;
         self.check_member_exists(name)?;
@@ -99,7 +100,7 @@ impl Operations {
     /// Generates and returns a new password for a member, and signs them out.
     ///
     /// # Errors
-    /// When the caller is not an administrator, or there is no such member.
+    /// Fails if the caller is not an administrator, or there is no such member.
     pub fn reset_password(&self, name: &str) -> Result<String, Error> {
         self.may(Role::Admin)?;
         self.check_member_exists(name)?;
@@ -117,7 +118,7 @@ impl Operations {
     /// Sets the caller's own password, and signs out all their sessions except `session`.
     ///
     /// # Errors
-    /// When the password is too short or too long.
+    /// Fails if the password is too short or too long.
     pub fn choose_password(&self, password: &str, session: &str) -> Result<(), Error> {
         auth::fits(password).map_err(Error::Invalid)?;
         let store = &self.console.store;
@@ -130,7 +131,8 @@ impl Operations {
     /// Removes a member and signs them out.
     ///
     /// # Errors
-    /// When the caller lacks permission, there is no such member, or no administrator would remain.
+    /// Fails if the caller lacks permission, there is no such member, or no administrator would
+    /// remain.
     pub fn remove_member(&self, name: &str) -> Result<(), Error> {
         self.may(Role::Admin)?;
         self.check_member_exists(name)?;
@@ -150,7 +152,7 @@ impl Operations {
     /// The API tokens of the caller's organization.
     ///
     /// # Errors
-    /// When the caller is not an administrator.
+    /// Fails if the caller is not an administrator.
     pub fn tokens(&self) -> Result<Vec<Token>, Error> {
         self.may(Role::Admin)?;
         Ok(self.console.store.tokens(&self.who.org)?)
@@ -160,7 +162,7 @@ impl Operations {
     /// cannot be retrieved later.
     ///
     /// # Errors
-    /// When the caller is not an administrator, or the name or lifetime is invalid.
+    /// Fails if the caller is not an administrator, or the name or lifetime is invalid.
     pub fn add_token(
         &self,
         name: &str,
@@ -194,7 +196,7 @@ impl Operations {
     /// Revokes a token.
     ///
     /// # Errors
-    /// When the caller is not an administrator, or there is no such token.
+    /// Fails if the caller is not an administrator, or there is no such token.
     pub fn remove_token(&self, id: &str) -> Result<(), Error> {
         self.may(Role::Admin)?;
         if !self.console.store.remove_token(&self.who.org, id)? {

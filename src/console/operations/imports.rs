@@ -8,7 +8,7 @@ impl Operations {
     /// Starts a live import from a Redis server, which runs until the cut-over.
     ///
     /// # Errors
-    /// When an import is already running, or the source URI is invalid.
+    /// Fails if an import is already running, or the source URI is invalid.
     pub fn import(&self, id: &str, source: &str, replace: bool) -> Result<Import, Error> {
         let service = self.authorize_change(id)?;
         self.console.import(&service, source, replace)?;
@@ -21,18 +21,18 @@ impl Operations {
     /// The service's running import.
     ///
     /// # Errors
-    /// When no import is running.
+    /// Fails if no import is running.
     pub fn importing(&self, id: &str) -> Result<Import, Error> {
         self.service(id)?;
         let import = self.console.imports.of(id);
         import.ok_or_else(|| Error::Missing("no import is running for this service".into()))
     }
 
-    /// Finishes the import: pauses the source's writers, applies the remaining changes and
-    /// verifies.
+    /// Finishes the import: pauses writes on the source server, applies the remaining changes and
+    /// verifies the imported data.
     ///
     /// # Errors
-    /// When no import is running.
+    /// Fails if no import is running.
     pub fn cut_over(&self, id: &str) -> Result<(), Error> {
         self.authorize_change(id)?;
         self.console.cut_over(id)?;
@@ -43,7 +43,7 @@ impl Operations {
     /// Cancels the import. The data that it has copied stays.
     ///
     /// # Errors
-    /// When no import is running.
+    /// Fails if no import is running.
     pub fn stop_import(&self, id: &str) -> Result<(), Error> {
         self.authorize_change(id)?;
         self.console.stop_import(id)?;

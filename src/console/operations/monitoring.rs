@@ -16,7 +16,7 @@ impl Operations {
     /// A service's metrics over `range`, with its changes of primary.
     ///
     /// # Errors
-    /// When there is no such service, or its history cannot be read.
+    /// Fails if there is no such service, or its history cannot be read.
     pub(crate) fn all_metrics(&self, id: &str, range: Range) -> Result<Metrics, Error> {
         let id = self.service(id)?.id;
         let start_ms = range.start_ms(now_ms());
@@ -29,7 +29,7 @@ impl Operations {
     /// The console's webhooks, without the secrets in their URLs.
     ///
     /// # Errors
-    /// When the caller is not an administrator of the main organization.
+    /// Fails if the caller is not an administrator of the main organization.
     pub fn webhooks(&self) -> Result<Vec<Webhook>, Error> {
         self.may(Role::Admin)?;
         if self.who.org != auth::MAIN {
@@ -43,7 +43,8 @@ impl Operations {
     /// Sends a test event to each webhook once, and returns the results.
     ///
     /// # Errors
-    /// When the caller may not list webhooks, none is configured, or another test is running.
+    /// Fails if the caller may not list webhooks, no webhook is configured, or another test is
+    /// running.
     pub async fn test_webhooks(&self) -> Result<Vec<TestResult>, Error> {
         if self.webhooks()?.is_empty() {
             return Err(Error::Conflict(

@@ -1,4 +1,4 @@
-//! Describes what a change of plan would do, so that a user can be asked first.
+//! Describes the consequences of a change of plan, so that the user can confirm it beforehand.
 //!
 //! Invariant: nothing here changes the service.
 
@@ -29,7 +29,8 @@ impl Operations {
     /// Describes what [`Operations::change_plan`] would do.
     ///
     /// # Errors
-    /// When there is no such plan, or it does not fit the service's host or data.
+    /// Fails if there is no such plan, or if it is too large for the service's host or too small
+    /// for its data.
     pub fn plan_change(&self, id: &str, plan: &str) -> Result<PlanChange, Error> {
         let console = &self.console;
         let overview = self.overview(id)?;

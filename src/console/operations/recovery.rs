@@ -1,4 +1,4 @@
-//! Restores and forks, a service's recovery window, and the services that were deleted.
+//! Operations that restore, fork or undelete a service, or report its recovery window.
 //!
 //! Invariant: a deleted service of another organization is reported as not found.
 
@@ -35,7 +35,8 @@ pub(crate) struct RestoreAccepted {
 }
 
 impl Operations {
-    /// Checks that the caller may restore or fork the chosen state, and that the service offers it.
+    /// Checks that the caller may restore or fork the service, and that its plan allows restoring
+    /// the chosen state.
     pub(crate) async fn resolve(
         &self,
         id: &str,
@@ -110,7 +111,7 @@ impl Operations {
     /// The range of points to which a service can be restored, and its full backups.
     ///
     /// # Errors
-    /// When the service has no backup store, or its archive cannot be listed.
+    /// Fails if the service has no backup store, or its archive cannot be listed.
     pub async fn recovery_window(&self, id: &str) -> Result<RecoveryWindow, Error> {
         Ok(self.restorable_states(id).await?.window)
     }
@@ -118,7 +119,7 @@ impl Operations {
     /// Whether a service has a backup store, and so could be restored after its deletion.
     ///
     /// # Errors
-    /// When there is no such service.
+    /// Fails if there is no such service.
     pub fn can_undelete(&self, id: &str) -> Result<bool, Error> {
         self.service(id)?;
         let remote = self.console.kubernetes.of(id);
@@ -128,7 +129,7 @@ impl Operations {
     /// The organization's deleted services that can still be restored, newest first.
     ///
     /// # Errors
-    /// When the database fails.
+    /// Fails on a database error.
     pub fn deleted_services(&self) -> Result<Vec<DeletedService>, Error> {
         Ok(self.console.deleted_services(&self.who.org)?)
     }
@@ -136,7 +137,7 @@ impl Operations {
     /// A deleted service that the caller may restore.
     ///
     /// # Errors
-    /// When there is no such service, or the caller is a viewer.
+    /// Fails if there is no such service, or the caller is a viewer.
     pub fn deleted_service(&self, id: &str) -> Result<DeletedService, Error> {
         Ok(self
             .console
@@ -162,7 +163,7 @@ impl Operations {
     /// Restores a deleted service as a new one. This continues if the caller stops waiting.
     ///
     /// # Errors
-    /// When the service is not among [`Operations::deleted_services`], or the restore fails.
+    /// Fails if the service is not among [`Operations::deleted_services`], or the restore fails.
     pub async fn undelete(&self, id: &str, request: &Undelete) -> Result<Forked, Error> {
         let tombstone = self.restorable(id)?;
         let by = &self.who.name;

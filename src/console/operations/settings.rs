@@ -17,7 +17,7 @@ impl Operations {
     /// Reads a service's settings from its primary.
     ///
     /// # Errors
-    /// When the service has no primary.
+    /// Fails if the service has no primary.
     pub async fn settings(&self, id: &str) -> Result<Vec<Set>, Error> {
         self.service(id)?;
         self.console.settings(id).await
@@ -26,7 +26,7 @@ impl Operations {
     /// Applies settings atomically. An allow-list that excludes `caller_ip` must be `confirmed`.
     ///
     /// # Errors
-    /// When a setting is invalid, or would lock the caller out without confirmation.
+    /// Fails if a setting is invalid, or would lock the caller out without confirmation.
     pub async fn set(
         &self,
         id: &str,
@@ -61,7 +61,7 @@ impl Operations {
     /// Rotates the service's password. The old one stays valid for `overlap`.
     ///
     /// # Errors
-    /// When the service has no primary.
+    /// Fails if the service has no primary.
     pub async fn rotate(&self, id: &str, overlap: Duration) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         if overlap > OVERLAP_MAX {
@@ -83,7 +83,7 @@ impl Operations {
     /// The current connection details, bypassing the status cache.
     ///
     /// # Errors
-    /// When there is no such service.
+    /// Fails if there is no such service.
     pub fn connection(&self, id: &str) -> Result<Option<Connection>, Error> {
         self.authorize_change(id)?;
         let deployment = self.console.deployment(id)?;
@@ -93,7 +93,7 @@ impl Operations {
     /// Reads a service's ACL users from its primary.
     ///
     /// # Errors
-    /// When the service has no primary.
+    /// Fails if the service has no primary.
     pub async fn users(&self, id: &str) -> Result<Vec<User>, Error> {
         self.service(id)?;
         self.console.users(id).await
@@ -139,7 +139,7 @@ impl Operations {
     /// Removes a user of a service, and disconnects it.
     ///
     /// # Errors
-    /// When there is no such user, or it is the default user.
+    /// Fails if there is no such user, or if `name` is the default user.
     pub async fn remove_user(&self, id: &str, name: &str) -> Result<(), Error> {
         self.authorize_change(id)?;
         if name == "default" {

@@ -25,7 +25,7 @@ impl Operations {
     /// Applies all requested changes, or none if any of them is refused.
     ///
     /// # Errors
-    /// The reason for the first refusal.
+    /// Returns the error of the first change that is refused.
     pub async fn change(&self, id: &str, change: &Change) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         if let Some(name) = &change.name {
@@ -67,7 +67,7 @@ impl Operations {
     /// Changes a service's plan. The nodes change one at a time, and the service stays available.
     ///
     /// # Errors
-    /// When there is no such plan, or the data does not fit it.
+    /// Fails if there is no such plan, or the data does not fit it.
     pub async fn change_plan(&self, id: &str, plan: &str) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         let new = self.allowed_plan(&self.console.overview(id)?, plan)?;
@@ -137,11 +137,12 @@ impl Operations {
         Ok(new)
     }
 
-    /// Recovers a service that has lost a majority of its disks. `confirm` is the
-    /// [`RecoveryOption::confirm`] value of the chosen source.
+    /// Requests the recovery of a service that has lost the disks of a majority of its nodes.
+    /// `confirm` selects the disk or archive to recover from, by its [`RecoveryOption::confirm`]
+    /// value.
     ///
     /// # Errors
-    /// When the service needs no recovery, or `confirm` matches no option.
+    /// Fails if the service needs no recovery, or `confirm` matches no option.
     pub fn recover(&self, id: &str, confirm: &str) -> Result<(), Error> {
         self.authorize_change(id)?;
         self.check_managed_here(id, "stop it and recover it from the command line")?;
@@ -179,7 +180,7 @@ impl Operations {
     /// Requests a rolling upgrade, now or in the service's maintenance window.
     ///
     /// # Errors
-    /// When there is no such release.
+    /// Fails if there is no such release.
     pub fn upgrade(&self, id: &str, release: &str, now: bool) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         self.check_release(&service, release)?;
@@ -253,7 +254,7 @@ impl Operations {
     /// Sets a service's maintenance window.
     ///
     /// # Errors
-    /// When the hour is not between 0 and 23.
+    /// Fails if the hour is not between 0 and 23.
     pub fn set_window(&self, id: &str, window: Window) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         checked_hour(window.hour)?;
@@ -269,7 +270,7 @@ impl Operations {
     /// Sets the hour (UTC) of a service's daily full backup.
     ///
     /// # Errors
-    /// When the hour is not between 0 and 23.
+    /// Fails if the hour is not between 0 and 23.
     pub fn set_backup_hour(&self, id: &str, hour: u8) -> Result<(), Error> {
         let service = self.authorize_change(id)?;
         checked_hour(hour)?;

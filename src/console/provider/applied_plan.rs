@@ -1,9 +1,10 @@
-//! The plan details that a service's directory stores in addition to the supervisor's spec, which
-//! knows only tiers and limits.
+//! The `service-plan` file in a service's directory. It records the full plan ID, such as
+//! `business-4`, because the supervisor's spec has only the tier (`business`) and the resource
+//! limits.
 //!
-//! Invariant: a missing or unreadable record stands for the tier's own plan, so directories of
-//! earlier releases need no migration, and a lost record only makes the reconciler apply the plan
-//! again.
+//! Invariant: if the file is missing or unreadable, the plan ID is taken to be the tier's name.
+//! Directories of earlier releases therefore need no migration, and losing the file only makes the
+//! reconciler apply the plan again.
 
 use std::collections::BTreeMap;
 use std::path::Path;

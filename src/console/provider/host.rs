@@ -10,7 +10,7 @@ use pontoon_config::open_files::OWN_FILES;
 
 use crate::catalog::{Plan, mib_text};
 
-/// The memory of the largest original plan. The original plans have no size suffix in their IDs
+/// The largest node memory among the built-in plans that have no size suffix in their IDs
 /// (`startup`, as opposed to `startup-4`).
 const ORIGINAL_MEMORY_MIB: u64 = 1024;
 
@@ -24,7 +24,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Measures this machine, and the file system of `dir`.
+    /// Reads this machine's memory size, and the total and free space of the file system of `dir`.
     pub(super) fn measure(dir: &Path) -> Host {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let physical = physical_memory(&read("/proc/meminfo"));
@@ -41,7 +41,8 @@ impl Host {
         }
     }
 
-    /// Returns the reason if the machine cannot hold all data nodes of `plan`.
+    /// Fails, with a reason for the user, if the machine lacks the memory or disk space for the
+    /// data nodes of `plan`.
     pub(super) fn check(self, plan: &Plan) -> Result<(), String> {
         let memory_mib = u64::from(plan.memory_mib);
         // Earlier releases accepted a plan without a size suffix on any machine, and it worked

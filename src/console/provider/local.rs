@@ -60,10 +60,10 @@ fn host(name: &str, zone: &str) -> String {
 }
 
 impl Local {
-    /// Like [`Local::new`], with the endpoint given as flags in `config`.
+    /// Like [`Local::new`], but parses the endpoint from the `--service-*` flags in `config`.
     ///
     /// # Errors
-    /// When the flags are invalid or `dir` cannot be created.
+    /// Fails if the flags are invalid or `dir` cannot be created.
     pub fn open(dir: PathBuf, config: &ProviderConfig) -> anyhow::Result<Local> {
         Local::new(dir, config.bind, Endpoint::from_args(&config.certificate)?)
     }
@@ -71,7 +71,7 @@ impl Local {
     /// A provider with one subdirectory of `dir` per service. New gateways listen on `bind`.
     ///
     /// # Errors
-    /// When `dir` cannot be created.
+    /// Fails if `dir` cannot be created.
     pub fn new(dir: PathBuf, bind: IpAddr, endpoint: Endpoint) -> anyhow::Result<Local> {
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
         // Delete the staging directories of forks that a killed console left unfinished. A locked
@@ -238,7 +238,8 @@ impl Provider for Local {
             let mut applied = AppliedPlan::read(&dir);
             let disk_mib = cluster.spec()?.disk_mib;
             if change.disk_mib.is_some_and(|new| new != disk_mib) {
-                // Record this first: a retry after `set_plan` would no longer see that the limit
+                // Record which nodes need a restart before calling `set_plan`. If the console
+                // crashed after that call, the retry would no longer see that the disk limit
                 // changed.
                 applied.outdated_pids = applied_plan::data_pids(&dir);
                 applied.write(&dir)?;
@@ -554,8 +555,8 @@ impl Provider for Local {
             replica_name_uri: None,
         });
 
-        // Use the host's current zone. Hosts are compared by name and zone, and an operator may
-        // have changed the zone since the node started.
+        // Use the host's current zone. Hosts are compared by name and zone, and an administrator
+        // may have changed the zone since the node started.
         let zone_of = |node: &status_file::Node| {
             let engine = file.engines.iter().find(|e| e.name == node.engine);
             engine.map_or_else(|| node.zone.clone(), |e| e.zone.clone())

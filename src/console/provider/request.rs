@@ -14,7 +14,8 @@ pub struct RestoreRequest {
     pub master_key: PathBuf,
     /// The timeline's name: the id that the cluster had when it was backed up.
     pub timeline: String,
-    /// The number of the newest manifest known to exist. An archive without it was rolled back.
+    /// The number of the newest manifest known to exist. If the archive lacks that manifest, it has
+    /// been rolled back to an older state.
     pub seen: u64,
     /// Where the restore stops.
     pub to: RestoreTo,
@@ -30,13 +31,14 @@ pub struct RestoreRequest {
 pub enum RestoreTo {
     /// The end of the archive.
     Newest,
-    /// This log index.
+    /// Stop at this log index.
     Index(u64),
-    /// This RFC 3339 time.
+    /// Stop at this time, in RFC 3339 format.
     Time(String),
 }
 
-/// The service that a fork creates. It starts with one node and a new password.
+/// Options for the new service that a fork creates. That service starts with one node and a new
+/// password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForkOptions {
     /// The port of the new service's endpoint.
@@ -50,7 +52,7 @@ pub struct ForkOptions {
 }
 
 impl RestoreRequest {
-    /// The flags that select this backup.
+    /// Returns the `pontoon backup restore` flags for this request.
     pub fn to_args(&self) -> Vec<String> {
         let mut args = vec![
             format!("--store={}", self.store),
@@ -74,7 +76,8 @@ impl RestoreRequest {
 }
 
 impl ForkOptions {
-    /// The flags that describe the new service, except for its port and directory.
+    /// Returns the `pontoon backup restore` flags that configure the new service, except for its
+    /// port and directory.
     pub(crate) fn to_args(&self) -> Vec<String> {
         let mut args = vec![
             "--plan=startup".into(),

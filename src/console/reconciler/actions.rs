@@ -17,8 +17,8 @@ use crate::backups::GRACE_MS;
 use crate::provider::Deployment;
 use crate::{Error, now_ms};
 
-/// How long one pass waits for a node to catch up. The next pass continues the wait, so a short
-/// timeout keeps other work from being blocked.
+/// How long one reconciliation pass waits for a replacement node to catch up. It is short so that
+/// other work is not blocked; the next pass continues the wait.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before retrying to stop nodes on an unreachable host.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -232,8 +232,8 @@ impl Reconciler {
         })
     }
 
-    /// Adds a node as a learner and tries to promote it. The next pass retries if it has not caught
-    /// up.
+    /// Adds a node as a learner and tries to promote it to a voter. If the node has not caught up
+    /// yet, the next reconciliation pass tries again.
     async fn join(
         &mut self,
         new: u64,

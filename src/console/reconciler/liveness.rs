@@ -52,7 +52,8 @@ impl Record {
 }
 
 impl Reconciler {
-    /// Sets `hangs` on the nodes that neither the console nor the primary can reach.
+    /// Sets `hangs` on each node that is running on a reachable host, but has not responded to the
+    /// console for its hang timeout, is unreachable from the primary, and ignores a TCP probe.
     pub(super) async fn mark_hung_nodes(
         &self,
         deployment: Option<&Deployment>,

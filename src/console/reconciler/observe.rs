@@ -70,8 +70,8 @@ pub(crate) fn observe(
     });
     let mut nodes: Vec<NodeStatus> = nodes.collect();
 
-    // Disregard a primary that has lost its majority. It would notice that itself only at its next
-    // write.
+    // Disregard a primary that has lost its majority. The node itself would notice the loss only at
+    // its next write.
     let is_reached = |id: u64| members.iter().any(|m| m.id == id && m.reachable);
     let voters = || nodes.iter().filter(|n| n.voter);
     let gone = voters().filter(|n| (n.lost || n.away) && !is_reached(n.id));
@@ -98,8 +98,8 @@ pub(crate) fn observe(
     }
 }
 
-/// Chooses a voter to move if one reachable host has at least two voters more than another. A
-/// standby is preferred to the primary.
+/// Chooses a voter to move to another host, if one reachable host has at least two more voters than
+/// another. A standby is preferred to the primary.
 fn voter_to_move(
     nodes: &[NodeStatus],
     deployment: &Deployment,
@@ -151,7 +151,7 @@ pub(crate) fn node_of(
         version: reply.version.clone(),
         client_addr: deployed.address.client.clone(),
         host: deployed.host.clone(),
-        // `answers` already shows that the node is unreachable.
+        // Omit the "unreachable" condition, because the `answers` field already reports it.
         troubles: troubles.map_or_else(Vec::new, |all| {
             let others = all.iter().filter(|(k, _)| **k != Kind::Silent);
             others.map(|(_, text)| text.clone()).collect()
@@ -159,7 +159,8 @@ pub(crate) fn node_of(
     }
 }
 
-/// A node's role. A deposed primary that still claims the role is `unknown`.
+/// Returns a node's role, such as `standby`. A former primary that still claims to be the primary
+/// is reported as `unknown`.
 pub(crate) fn role_of(view: &Topology, id: u64) -> String {
     let role = view
         .nodes

@@ -3,9 +3,9 @@
 //! Invariants:
 //! - An outage raises one `problem` event when it is detected and one when it is over, however
 //!   often the process restarts in between.
-//! - The record is saved in the database, so an outage that begins or ends while the console is
-//!   down is reported at its next start.
-//! - A stop that the console itself carries out is no outage.
+//! - The last observed state is saved in the database, so an outage that begins or ends while the
+//!   console is down is reported when the console next starts.
+//! - A stop that the console itself carries out does not count as an outage.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -28,11 +28,13 @@ use crate::{Error, now_ms};
 
 /// How often the service endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a probe waits. A gateway that finds no primary holds a connection for longer than this.
+/// The timeout for one probe of the service endpoint. It is shorter than the time for which a
+/// gateway without a primary keeps a connection open, so such a gateway does not pass the probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the endpoint may fail its probes before that is reported.
 const ALERT_DELAY: Duration = Duration::from_secs(3);
-/// How long the same processes must have been healthy before an outage is over.
+/// How long the supervisor or gateway must stay healthy, without restarting, before its outage is
+/// reported as resolved.
 const RESOLVE_DELAY: Duration = Duration::from_secs(2);
 
 /// The result of probing the service endpoint.
@@ -46,7 +48,8 @@ enum Probe {
     Unknown,
 }
 
-/// The last observed and reported state, stored in the setting `outages/ID`.
+/// The last observed supervisor and gateway processes and their ongoing outages, stored in the
+/// setting `outages/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
@@ -54,9 +57,9 @@ struct Record {
     supervisor: Option<ProcessIdentity>,
     /// The last known process of each gateway.
     gateways: Vec<Option<ProcessIdentity>>,
-    /// An outage of the supervisor was reported and is not over.
+    /// Whether an outage of the supervisor has been reported and is still ongoing.
     supervisor_down: bool,
-    /// An outage of the gateway was reported and is not over.
+    /// Whether an outage of the gateway has been reported and is still ongoing.
     gateway_down: bool,
     /// The supervisor's outage, if it took the service endpoint down.
     supervisor_outage: Option<Outage>,
@@ -277,7 +280,7 @@ async fn hangs_up(addr: impl ToSocketAddrs) -> bool {
 pub(super) struct Monitor {
     detector: Detector,
     prober: Prober,
-    /// The record in the database; `None` until it has been read.
+    /// The detector's state as last saved in the database; `None` until it has been loaded.
     saved: Option<Record>,
 }
 
@@ -358,11 +361,11 @@ mod tests {
         }
     }
 
-    /// A detector that observes once per second.
+    /// A detector with a simulated clock, which advances by one second per observation.
     struct Timeline(Detector, Instant);
 
     impl Timeline {
-        /// A healthy service with supervisor 1 and gateway 10.
+        /// Starts with a healthy service whose supervisor has PID 1 and whose gateway has PID 10.
         fn new() -> Timeline {
             let mut timeline = Timeline(Detector::default(), Instant::now());
             timeline.expect(Stopped, None, Unknown, &[]);

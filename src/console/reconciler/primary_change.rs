@@ -1,7 +1,8 @@
-//! Reports changes of primary, and tells a switchover, which is planned, from a failover.
+//! Raises an event for each change of primary, and classifies it as a switchover (planned) or a
+//! failover (unplanned).
 //!
-//! Invariant: the stored kind of a local service's change of primary is `failover` in both cases,
-//! as API clients expect. The field `event` records the difference.
+//! Invariant: for a service outside Kubernetes, the event's `kind` is `failover` in both cases,
+//! because API clients expect that. Its `event` field distinguishes the two.
 
 use std::time::{Duration, Instant};
 
@@ -103,8 +104,8 @@ impl Reconciler {
         let promoted_ms = view.primary.map_or_else(now_ms, |(_, at)| unix_ms(at));
         let outage = Outage::since(unix_ms(self.primary_heard), Cause::Failover).until(promoted_ms);
 
-        // Describe the change before querying the new primary: the view ages meanwhile, and would
-        // then show the old primary as unreachable.
+        // Build the event before querying the new primary. `view` is a snapshot, and after a slow
+        // query its statuses would be old enough for the old primary to look unreachable.
         let mut report = describe(old, new, was_requested, outage, None, deployment, view);
         if let Some(deployment) = deployment {
             self.console

@@ -1,6 +1,8 @@
-//! Describes why a node was succeeded as primary or replaced, for failover and replacement events.
+//! Describes why a node stopped being the primary or is being replaced, for the texts of failover
+//! and replacement events.
 //!
-//! A reason reports what was observed at that moment. No decision depends on it.
+//! A reason only describes what was observed when the event was raised. The planner's decisions do
+//! not depend on it.
 
 use std::time::Instant;
 

@@ -16,7 +16,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug, Default)]
 pub(super) struct RestoreBackoff {
     failures: u32,
-    /// The earliest time of the next attempt, and the error of the last.
+    /// The earliest time at which the restore may be retried, and the last attempt's error.
     last: Option<(Instant, String)>,
 }
 

@@ -53,7 +53,8 @@ pub(crate) fn limits_of(
     limits
 }
 
-/// Warnings about voters that share a host. A replacement node is ignored until it votes.
+/// Returns warnings about voters that share a host. A replacement node is ignored until it has been
+/// promoted to a voter.
 pub(crate) fn colocation_warnings(nodes: &[DeployedNode], status: &ServiceStatus) -> Vec<String> {
     let votes = |id: u64| status.nodes.iter().any(|n| n.id == id && n.voter);
     let voters = nodes.iter().filter(|n| !n.host.is_empty() && votes(n.id));

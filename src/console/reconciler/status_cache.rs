@@ -1,6 +1,7 @@
 //! The last observed status of each service, which pages and the API read without contacting nodes.
 //!
-//! Invariant: only a service's own loop publishes its status, and the cache is never persisted.
+//! Invariant: a service's status is written only by that service's reconciler or Kubernetes
+//! monitor, and the cache is never persisted.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::{Console, limits, now_ms};
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CachedStatus {
     pub overview: Overview,
-    /// The operation in progress is a restore.
+    /// Whether the reconciler is restoring the service.
     pub is_restoring: bool,
 }
 
@@ -28,7 +29,8 @@ pub(crate) struct StatusCache {
     overviews: RwLock<BTreeMap<String, CachedStatus>>,
     /// Recent metric samples, oldest first.
     samples: RwLock<HashMap<String, VecDeque<Sample>>>,
-    /// Wakes a service's loop when its desired state changes.
+    /// Notifiers that wake each service's reconciler or Kubernetes monitor when its desired state
+    /// changes.
     wakeups: RwLock<HashMap<String, Arc<Notify>>>,
     /// One lock per service, held while one of its nodes restarts.
     restarts: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -79,12 +81,12 @@ impl StatusCache {
         self.restart_times.lock().get(id).copied()
     }
 
-    /// Returns the notifier on which a service's loop waits for [`StatusCache::wake`].
+    /// Returns the notifier that [`StatusCache::wake`] triggers for this service.
     pub(crate) fn register(&self, id: &str) -> Arc<Notify> {
         self.wakeups.write().entry(id.into()).or_default().clone()
     }
 
-    /// Wakes a service's loop for an immediate pass.
+    /// Makes the service's reconciler or Kubernetes monitor run its next pass immediately.
     pub(crate) fn wake(&self, id: &str) {
         if let Some(wakeup) = self.wakeups.read().get(id) {
             wakeup.notify_one();

@@ -1,6 +1,6 @@
 //! The settings that the console offers for a service, read and changed with CONFIG at its primary.
 //!
-//! Invariant: a change goes through the service's log, so it applies to every node.
+//! Invariant: a change is replicated through the Raft log, so it applies to every node.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -174,8 +174,8 @@ impl Console {
     }
 }
 
-/// Converts a typed value of the setting `name` to the syntax of CONFIG SET. Most validation is
-/// left to CONFIG SET itself.
+/// Converts a user-supplied value of the setting `name` to the syntax of CONFIG SET. Most
+/// validation is left to CONFIG SET itself.
 fn normalize(name: &str, value: &str) -> Result<String, String> {
     let value = input::trim(value);
     let setting = SETTINGS.iter().find(|s| s.name == name);
@@ -183,7 +183,8 @@ fn normalize(name: &str, value: &str) -> Result<String, String> {
     Ok(match name {
         "allow-list" | "restricted-commands" => {
             let items = input::list(value);
-            // An empty list removes a protection, so that must not happen by accident.
+            // An empty list lifts the restriction, so refuse input that is empty only because all
+            // of it is commented out.
             if items.is_empty() && value.contains('#') {
                 return Err("the list contains only comments; to clear it, leave it empty".into());
             }

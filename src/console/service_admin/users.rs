@@ -1,7 +1,7 @@
 //! A service's ACL users, and rotation of the password in its URI.
 //!
 //! Invariants:
-//! - A change goes through the service's log, so it applies to every node.
+//! - A change is replicated through the Raft log, so it applies to every node.
 //! - The service accepts a new password before any client is given it.
 
 use std::time::Duration;
@@ -166,8 +166,8 @@ impl Console {
         Ok(())
     }
 
-    /// Ensures that the service accepts its published password, which restored data may not
-    /// contain.
+    /// Ensures that the service accepts the password in its URI. Data restored from a backup may
+    /// have a different password.
     pub(crate) async fn ensure_password_accepted(&self, id: &str) -> Result<(), Error> {
         let deployment = self.provider.place(id)?;
         let Some(published) = deployment.and_then(|p| p.connection) else {
@@ -210,7 +210,8 @@ impl Console {
         Ok(())
     }
 
-    /// Revokes rotated passwords whose overlap period has expired.
+    /// Revokes the old passwords that were kept valid for a while after a rotation, once that time
+    /// has passed.
     pub(crate) async fn revoke_expired_passwords(&self) -> Result<(), Error> {
         for (id, hash) in self.store.ended_passwords(now_ms())? {
             let Ok(deployment) = self.provider.place(&id) else {

@@ -80,7 +80,7 @@ pub(super) fn router() -> (Router<Arc<Console>>, Document) {
         .split_for_parts()
 }
 
-/// The route that serves the OpenAPI document. It requires a token too.
+/// Builds the route that serves the OpenAPI document. Like the API routes, it requires a token.
 pub(super) fn document(document: Document) -> Router<Arc<Console>> {
     Router::new().route(
         "/openapi.json",
@@ -646,7 +646,7 @@ mod tests {
         }
     }
 
-    /// A route added with `Router::route` would be reachable but missing from the document.
+    /// A route added with `Router::route` would be reachable but missing from the OpenAPI document.
     #[test]
     fn every_route_is_in_the_document() {
         let sources = sources(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web"));

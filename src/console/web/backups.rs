@@ -1,8 +1,8 @@
 //! The Backups tab: the recovery window, the full backups, and the forms that back up, restore and
 //! fork a service.
 //!
-//! Invariant: a restore asks first, and restores the exact point that the confirmation named, even
-//! if the user typed a relative time.
+//! Invariant: a restore requires a confirmation, and restores to exactly the time shown on the
+//! confirmation page, even if the user entered a relative time such as `10m ago`.
 
 mod history;
 mod point;

@@ -1,7 +1,8 @@
 //! The routes of the Data tab, and the API routes for a service's slow log, clients, key list, node
 //! logs and recent samples.
 //!
-//! Invariant: every page reads through `Operations`, which refuses viewers.
+//! Invariant: every page reads data through `Operations`, which denies access to members with the
+//! viewer role.
 
 mod address;
 mod api;
@@ -58,7 +59,7 @@ pub(super) fn api() -> OpenApiRouter<Arc<Console>> {
         .merge(api::router())
 }
 
-/// Renders the Data tab with `body` as its content, or with the error if `body` is one.
+/// Renders the Data tab with `body` as its content, or with an error message if `body` is an `Err`.
 fn tab(caller: &SessionUser, id: &str, body: Result<Markup, Error>) -> Response {
     let version = [("v", env!("CARGO_PKG_VERSION"))];
     let page = body.and_then(|body| {

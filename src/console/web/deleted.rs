@@ -1,6 +1,7 @@
 //! The list of recently deleted services, and the page that restores one.
 //!
-//! Invariant: a link only leads to the confirmation. Restoring takes a form with the CSRF token.
+//! Invariant: the "Restore" link only opens a confirmation page. The restore itself requires a POST
+//! with the CSRF token.
 
 use std::sync::Arc;
 

@@ -87,7 +87,8 @@ pub(super) fn one_page(
     })
 }
 
-/// Lists events. `prefix` renders what precedes the text, given the id of an event's service.
+/// Renders a list of events. `prefix` receives the ID of an event's service, and returns the markup
+/// to put before the event's text.
 pub(super) fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) -> Markup {
     html! {
         @if events.is_empty() { p.empty.hint { "No events." } }

@@ -1,7 +1,7 @@
-//! Form fields, refused forms and confirmations.
+//! Renders form fields, their validation errors, and confirmation pages.
 //!
 //! Invariants:
-//! - A refused form comes back with what was sent, except for passwords.
+//! - A rejected form is shown again with the submitted values, except for passwords.
 //! - An error is shown at its field, which is marked invalid and gets the focus.
 
 use axum::http::StatusCode;
@@ -268,7 +268,7 @@ impl Render for Field<'_> {
                             required[self.is_required] disabled[self.is_disabled]
                             aria-describedby=[notes] aria-invalid=[invalid] autofocus[is_invalid] {
                             // Browsers drop a line break right after `<textarea>`. Add one, so that
-                            // the value keeps its own.
+                            // a leading line break in the value is preserved.
                             "\n" (value)
                         }
                     }
@@ -351,7 +351,8 @@ pub(super) fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Resul
     )))
 }
 
-/// An error with the name of the field at fault; empty if there is none.
+/// The name of the form field that caused an error, and the error. The name is empty if the error
+/// concerns the whole form.
 pub(super) struct FieldError(pub &'static str, pub Error);
 
 impl From<Error> for FieldError {

@@ -1,13 +1,13 @@
 //! The server-sent events that keep open pages up to date.
 //!
-//! An event is named after the element whose content it carries. Three events have no content:
-//! `ping` shows that the console is reachable, `reload` that the page must be loaded again, and
-//! `gone` that its service was deleted.
+//! Each event carries the new HTML of one part of a page, and is named after that element's ID.
+//! Three events have no content: `ping` shows that the console is reachable, `reload` tells the
+//! page to reload, and `gone` reports that the page's service was deleted.
 //!
 //! Invariants:
 //! - A stream starts with all parts of its page, and then sends only those that change.
 //! - A stream is never silent for much longer than [`REFRESH_INTERVAL`].
-//! - A stream ends with its session, or when the member's role changes.
+//! - A stream is closed when the member's browser session ends or their role changes.
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
@@ -66,8 +66,8 @@ async fn follow_service(
     Path(id): Path<String>,
     Query(query): Query<Fields>,
 ) -> Response {
-    // Only pages loaded from an earlier release send `shape`. Their elements differ, so treat them
-    // as signed out, which makes them reload.
+    // Only pages loaded from an earlier release send the query parameter `shape`. They have
+    // different HTML elements, so treat them as signed out, which makes them reload.
     let caller = caller.filter(|_| !query.contains_key("shape"));
     let with_overview = field(&query, "parts") == OVERVIEW;
     follow(caller, Page::Service { id, with_overview })
@@ -108,9 +108,10 @@ fn signal(name: &str) -> Event {
 }
 
 enum Page {
-    /// The list of services, with the query of its search and page number.
+    /// The list of services, with the query parameters for the search text and page number.
     Services(Fields),
-    /// The newest events of a service, or of all if the id is empty.
+    /// The newest events of the service with this ID, or of the whole organization if the ID is
+    /// empty.
     Events(String),
     Service {
         id: String,
@@ -163,7 +164,8 @@ impl Follower {
         self.queue.pop_front()
     }
 
-    /// Queues the parts that have changed, or the end of the stream.
+    /// Renders the page's live parts, and queues an event for each one that has changed. Ends the
+    /// stream if the session is no longer valid or rendering fails.
     fn update(&mut self) {
         self.changes.mark_unchanged();
         let store = &self.caller.console().store;

@@ -30,7 +30,7 @@ use super::user::TokenUser;
 use crate::metrics_history::Sample;
 use crate::{Console, now_ms};
 
-/// A sample older than this no longer describes its service and is left out.
+/// Maximum age of a metrics sample that is exported. An older one is stale, and is omitted.
 const SAMPLE_MAX_AGE_MS: i64 = 30_000;
 
 /// The monitoring routes: this endpoint, the metric history and the webhooks.

@@ -1,8 +1,9 @@
 //! A service's Metrics tab, and the API route that returns the same history.
 //!
 //! Invariants:
-//! - The charts and their latest values need no script; `metrics.js` adds the cursor and refreshes.
-//! - Users' text appears only outside the SVG.
+//! - The charts and their latest values are shown without JavaScript. `metrics.js` only adds a
+//!   cursor for reading values, and refreshes the charts.
+//! - User-supplied text never appears inside a chart's SVG, which is inserted without escaping.
 
 mod plot;
 #[cfg(test)]

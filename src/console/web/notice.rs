@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A message is shown once: the first page that is served removes the cookie.
-//! - A link cannot put a message on a page, as it could if the message were in the query.
+//! - The message is not passed in the URL, so a crafted link cannot put text on a page.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};

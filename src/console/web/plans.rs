@@ -1,4 +1,5 @@
-//! Plans and locations as the pages show them, and the picker of the create and resize forms.
+//! Formats plans and locations for display, and renders the plan picker of the create and resize
+//! forms.
 //!
 //! Invariant: a service that runs as local processes is never shown with a price, or as being in a
 //! cloud. Its cloud and region appear only as a label.

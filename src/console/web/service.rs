@@ -1,4 +1,5 @@
-//! The frame of a service's page, with its header and tabs, and the routes of its own pages.
+//! The header and tab bar that all pages of a service share, and the routes for its overview, logs,
+//! resizing, power-off and deletion.
 
 mod actions;
 mod confirm;

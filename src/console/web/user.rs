@@ -23,7 +23,8 @@ pub(super) const COOKIE: &str = "__Host-pontoon";
 /// The name of the cookie that holds the CSRF token of the sign-in form, which has no session yet.
 pub(super) const FORM_COOKIE: &str = "__Host-pontoon-form";
 
-/// A request's client address, and the permit of its connection.
+/// A request's client IP address, and the permit that counts its connection toward the connection
+/// limits.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub ip: IpAddr,

@@ -22,11 +22,11 @@ const SLACK_HOST: &str = "hooks.slack.com";
 /// The console's webhook flags.
 #[derive(Clone, Default)]
 pub struct Options {
-    /// URLs that receive each event's fields.
+    /// The URLs of the webhooks that receive each event as a JSON object.
     pub urls: Vec<String>,
     /// URLs that receive Slack messages.
     pub slack_urls: Vec<String>,
-    /// The file with the signing secret, if the operator provides one.
+    /// A file with the signing secret. If `None`, a secret is generated in the console's directory.
     pub secret_file: Option<PathBuf>,
 }
 
@@ -35,7 +35,7 @@ impl Options {
     /// console's directory.
     ///
     /// # Errors
-    /// When a URL or the secret is invalid.
+    /// Fails if a webhook URL or the signing secret is invalid.
     pub fn check(&self, dir: &Path) -> anyhow::Result<()> {
         self.targets()?;
         self.read_secret(dir).map(drop)

@@ -1,7 +1,9 @@
-//! What webhooks receive: which events, and the two formats.
+//! Selects the events that webhooks receive, and builds the request bodies in the JSON and Slack
+//! formats.
 //!
 //! Invariants:
-//! - The fields `at_ms`, `service`, `organization`, `kind`, `text` and `by` keep their meaning.
+//! - The JSON fields `at_ms`, `service`, `organization`, `kind`, `text` and `by` must keep their
+//!   meaning across releases, because existing receivers depend on them.
 //! - In a Slack message, users' text cannot mention anyone or disguise a link.
 
 use serde::Serialize;

@@ -1,9 +1,10 @@
 //! The queue of one webhook, and its retries.
 //!
 //! Invariants:
-//! - Events are sent one at a time, oldest first. One leaves the database only after the receiver
-//!   has accepted it or it is dropped, so a restart can repeat an event but does not lose it.
-//! - Delivery works from memory, so it continues while the database cannot be written.
+//! - Events are sent one at a time, oldest first. A pending delivery is deleted from the database
+//!   only after the receiver has accepted it or it has been dropped, so a console restart can send
+//!   an event twice but does not lose it.
+//! - The queue is also held in memory, so delivery continues while the database cannot be written.
 //! - Every dropped event is logged.
 
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
-//! Keys and values as bytes, and their lossless forms in JSON and as text.
+//! Binary-safe keys and values, and their lossless encodings as JSON and as escaped text.
 //!
-//! Invariant: `unescape(&escape(bytes, _))` returns `bytes`, whatever they are.
+//! Invariant: `unescape(&escape(bytes, _))` returns `bytes` for every byte string.
 
 use std::fmt::Write;
 
@@ -76,8 +76,8 @@ impl Blob {
     }
 }
 
-/// Shortens a piece of a longer value so that it splits no character and no CRLF. The result is
-/// never empty unless the piece is, so paging always advances.
+/// Trims the end of `piece`, a slice of a longer value, so that it does not end inside a UTF-8
+/// character or a CRLF. The result is never empty unless `piece` is, so paging always advances.
 pub(crate) fn whole_characters(piece: &[u8]) -> &[u8] {
     let last = piece.utf8_chunks().last();
     let kept = &piece[..piece.len() - last.map_or(0, |chunk| chunk.invalid().len())];
@@ -163,8 +163,9 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Converts a typed pattern to a Redis glob, in which the escapes of [`escape`] match the bytes
-/// that they stand for. Any other backslash keeps its meaning, so `\*` still matches an asterisk.
+/// Converts the user's search pattern to a Redis glob, decoding the byte escapes of [`escape`]
+/// (such as `\xff`) into literal bytes. Any other backslash keeps its meaning, so `\*` still
+/// matches an asterisk.
 pub(crate) fn glob(pattern: &str) -> Vec<u8> {
     let mut glob = Vec::with_capacity(pattern.len());
     let mut rest = pattern.as_bytes();

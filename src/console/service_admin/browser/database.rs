@@ -59,8 +59,8 @@ pub(super) fn position(cursor: &str) -> Result<u64, Error> {
     })
 }
 
-/// Checks the length of a typed pattern and converts it to a glob. An empty pattern matches
-/// everything.
+/// Checks the length of the user's search pattern and decodes its byte escapes, such as `\xff`, to
+/// produce a Redis glob. An empty pattern matches everything.
 pub(super) fn checked_glob(pattern: &str) -> Result<Vec<u8>, Error> {
     match pattern.len() {
         0 => Ok(b"*".to_vec()),
@@ -143,8 +143,9 @@ impl Database {
         let started = Instant::now();
         let mut found = Vec::new();
         let mut count = wanted;
-        // `COUNT` grows while matches are rare, and a step that then returns too much is repeated.
-        // Cap it at ten pages, so that even such a discarded reply stays small if values are large.
+        // `COUNT` doubles while matches are rare. If a larger step then returns more than a page,
+        // its reply is discarded and the step is repeated with the initial `COUNT`. Cap `COUNT` at
+        // ten pages, so that a discarded reply stays small even if values are large.
         let count_max = SCAN_COUNT_MAX.min(wanted * 10);
 
         loop {

@@ -1,10 +1,12 @@
 //! Changes one key: creates or deletes it, sets its expiry, or changes one of its elements.
 //!
 //! Invariants:
-//! - An edit is checked under WATCH and applied in one transaction, or not at all.
+//! - An edit is applied atomically. If it depends on the key's contents, they are read under WATCH
+//!   and the edit runs in a transaction.
 //! - Only `expire` and `persist` change the expiry of an existing key or hash field.
 //! - `create` and `add` never replace anything, and `update` never creates anything.
-//! - An edit with a version replaces exactly the bytes that the version identifies.
+//! - An edit that carries a `version` (a hash of the bytes that the user read) replaces only those
+//!   bytes, and fails if they have changed.
 
 use std::ops::Range;
 
@@ -22,8 +24,8 @@ use super::keys::DataType;
 use super::values::{no_element, version};
 use crate::{Console, Error};
 
-/// The largest value that can be edited in part, in bytes. The console must read and rewrite the
-/// whole value to do so.
+/// Maximum size in bytes of a value in which a byte range can be edited. The console must read and
+/// rewrite the whole value to do so.
 pub(crate) const REWRITE_LEN_MAX: u64 = 8 * 1024 * 1024;
 /// Maximum number of attempts at an edit while other clients keep writing to the same key.
 const ATTEMPTS_MAX: usize = 20;
@@ -109,7 +111,7 @@ pub(crate) struct Refusal {
     /// The name of the [`KeyEdit`] field that is at fault; empty if no single field is.
     pub field: &'static str,
     pub error: Error,
-    /// The transaction was sent and not answered, so it may have been applied.
+    /// Whether the edit was sent but no reply arrived, so that it may have been applied.
     pub is_uncertain: bool,
 }
 
@@ -593,8 +595,9 @@ impl Database {
             EditAction::Create | EditAction::Update => false,
         };
 
-        // A service that is out of memory queues only commands that free memory, so EXISTS stays
-        // outside MULTI. An independent edit is a single command.
+        // Keep EXISTS outside MULTI: a service that is out of memory accepts only commands that
+        // free memory into a transaction. An independent edit is a single command, so it needs no
+        // MULTI.
         let mut all = commands;
         if !is_independent {
             all.insert(0, command(&[b"MULTI"]));

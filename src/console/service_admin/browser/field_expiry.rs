@@ -38,7 +38,8 @@ pub(super) fn field_command(head: &[&[u8]], field: &[&[u8]]) -> Command {
     command(&[head, &[b"FIELDS", b"1"], field].concat())
 }
 
-/// The error for a change of a field's expiry on nodes that are too old.
+/// Returns the error for changing a hash field's expiry on a service whose release does not support
+/// that.
 pub(super) fn unsupported() -> Error {
     let message = "this service runs a release without field expiry; upgrade its nodes first";
     Error::Conflict(message.into())

@@ -1,6 +1,6 @@
-//! Searches for keys and describes them.
+//! Searches for keys and reads their metadata: type, expiry, length and memory use.
 //!
-//! Invariant: describing a key takes constant time at the service, whatever the key's size.
+//! Invariant: reading a key's metadata uses only constant-time commands, whatever the key's size.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -54,7 +54,7 @@ impl DataType {
         self.into()
     }
 
-    /// What one element of this type is called.
+    /// Returns the noun that messages use for one element of this type, such as `field` for a hash.
     pub fn element(self) -> &'static str {
         match self {
             DataType::String => "value",

@@ -1,8 +1,8 @@
 //! Samples a database to find its largest keys and its memory use by key prefix.
 //!
 //! Invariants:
-//! - The service runs only small steps of constant-time commands, and is left alone for at least
-//!   as long as each step took.
+//! - Sampling sends only small batches of constant-time commands. After each batch, it pauses for
+//!   as long as the batch took, to limit the load on the service.
 //! - The sample is uniform, because SCAN visits keys in the order of a seeded hash.
 
 use std::cmp::Reverse;
@@ -38,7 +38,7 @@ const PREFIX_LEN_MAX: usize = 256;
 pub(crate) struct Sampling {
     /// Only keys that start with these bytes are measured.
     pub prefix: Vec<u8>,
-    /// Keys are grouped by their name up to the next occurrence of this text.
+    /// Keys are grouped by their name up to the first occurrence of this separator after `prefix`.
     pub separator: String,
     /// The time limit for sampling, in milliseconds.
     pub time_limit_ms: u64,
@@ -149,7 +149,8 @@ impl Tally {
 }
 
 impl Console {
-    /// Measures keys until all are measured or the time is up.
+    /// Measures the memory use of a database's keys, until all keys have been scanned or the time
+    /// limit is reached.
     pub(crate) async fn sample_memory(
         &self,
         id: &str,

@@ -1,7 +1,8 @@
 //! Reads a key's value in pages: elements of a collection, or bytes of one large value.
 //!
-//! Invariant: a value is returned as an [`Excerpt`], which says which bytes it holds and carries a
-//! version of exactly those bytes. An excerpt therefore cannot be mistaken for the whole value.
+//! Invariant: a value is returned as an [`Excerpt`], which records its byte range and a `version`
+//! hash of exactly those bytes. An edit therefore cannot mistake a truncated value for the whole
+//! value.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -240,7 +241,8 @@ impl Database {
         let part = self.ask(&words).await?;
         let (part, length) = (bytes(&part), bytes(&part).len());
 
-        // The value can have changed since its length was read. A short reply shows where it ends.
+        // The value may have changed since its length was read. If GETRANGE returned fewer bytes
+        // than requested, the value now ends there.
         let end = offset + length as u64;
         let total = if length < selection.length {
             end

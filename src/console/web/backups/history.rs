@@ -1,6 +1,7 @@
-//! Draws a service's recovery window as a timeline, and lists its full backups.
+//! Draws a service's recovery window on a time axis, and lists its full backups.
 //!
-//! Invariant: the timeline ends at the present, and is filled only where a restore is possible.
+//! Invariant: the axis ends at the current time, and is highlighted only over the period to which
+//! the service can be restored.
 
 use maud::{Markup, html};
 

@@ -1,7 +1,9 @@
-//! The form fields that choose a point in a service's history: a listed state, a date and time
-//! picker with a time zone, a time as text, or a log index.
+//! The form fields that select the point to restore or fork. There are four alternatives: a radio
+//! button for a state such as the newest full backup, a date and time picker with a time zone, a
+//! time as text, or a log index.
 //!
-//! Invariant: a form that fills in more than one of them is refused, so none is silently ignored.
+//! Invariant: a form with more than one alternative filled in is rejected, so no input is silently
+//! ignored.
 
 use std::sync::LazyLock;
 
@@ -17,7 +19,7 @@ use crate::web::layout::{Fields, field, stamp};
 const ALTERNATIVES: [&str; 4] = ["state", "at", "time", "index"];
 
 /// The named time zones in the drop-down list, besides UTC. `backups.js` adds the browser's own
-/// zone, and any other can be typed after a time.
+/// zone. For any other zone, the user can append its name to a time in the text field.
 const NAMED_ZONES: [&str; 14] = [
     "America/Los_Angeles",
     "America/Denver",
@@ -47,8 +49,8 @@ static ZONES: LazyLock<Vec<String>> = LazyLock::new(|| {
     names.chain(offsets).collect()
 });
 
-/// The value of an option's radio button. It names a full backup by its log index, so that a newer
-/// one is never restored instead.
+/// Returns the `value` attribute of a restore option's radio button. A full backup is identified by
+/// its log index, so that a backup taken after the page was loaded is never restored instead.
 fn value_of(option: &RestoreOption) -> String {
     match (option.full_backup, option.kept_until_ms) {
         (true, _) => format!("{}@{}", option.timeline, option.index),

@@ -1,7 +1,9 @@
 //! The URLs of the Data tab: which database, key and element a page is about.
 //!
-//! Invariant: the name of an existing key or element travels in the URL, as `key` or, if it is not
-//! UTF-8, as `key_hex`. A form field would not do, because browsers rewrite its line breaks.
+//! Invariant: the name of an existing key or element is passed in the URL's query, as `key` or
+//! `element`. A name that is not UTF-8 or has control characters is passed as `key_hex` or
+//! `element_hex`. A plain form field cannot carry the name, because browsers rewrite its line
+//! breaks.
 
 use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
@@ -12,8 +14,9 @@ use crate::Error;
 use crate::service_admin::browser::blob::Blob;
 use crate::web::layout::{Fields, field};
 
-/// Decodes a name that was sent either as `text` or as `hex`. `what` is the parameter's name, for
-/// error messages. Returns `None` if neither was sent, and fails if both were.
+/// Decodes a key name, element name or prefix that was sent either as `text` or as `hex`. `what` is
+/// the query parameter's name, for error messages. Returns `None` if neither was sent, and fails if
+/// both were.
 pub(super) fn named(
     what: &str,
     text: Option<String>,

@@ -1,7 +1,7 @@
 //! The forms that create a key, add or change an element, and set an expiry.
 //!
-//! Invariant: a form can be rendered from its submitted fields alone, so what the user typed comes
-//! back even if the key has disappeared.
+//! Invariant: a form can be rendered from its submitted fields alone, so a rejected form still
+//! shows the user's input even if the key no longer exists.
 
 use axum::response::Response;
 use maud::{Markup, html};

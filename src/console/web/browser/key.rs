@@ -1,7 +1,7 @@
 //! The pages about one key: its elements, one element's value, and the confirmation before a
 //! deletion.
 //!
-//! Invariant: a part of a value is always labelled as a part.
+//! Invariant: a page that shows only a byte range of a large value always says so.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
@@ -35,7 +35,7 @@ fn selection(at: &Address, query: &Fields) -> Result<Selection, Error> {
     })
 }
 
-/// Reads the element at an address, or the value of a string.
+/// Reads the collection element that `at` identifies, or the value if the key is a string.
 pub(super) async fn read_element(
     caller: &SessionUser,
     at: &Address,
@@ -235,8 +235,8 @@ pub(super) async fn element_page(
         .may_browse(&id)
         .and(Address::parse(&id, &query))
     {
-        // A rejected form for a whole key also leaves the browser at this URL. Opening it again has
-        // no element, so redirect to the key's page.
+        // Without an element, redirect to the key's page. This happens when the user reopens the
+        // `/edit` URL at which a rejected form for a whole key was shown.
         Ok(at) if at.element.is_none() => return Redirect::to(&at.url("", &[])).into_response(),
         Ok(at) => at,
         Err(error) => return tab(&caller, &id, Err(error)),
@@ -335,7 +335,8 @@ pub(super) fn read_only(value: &Excerpt) -> Markup {
     let (format, text) = Format::encode(&value.data.0);
 
     html! {
-        // Browsers drop a line break right after `<pre>`. Add one, so that the value keeps its own.
+        // Browsers drop a line break right after `<pre>`. Add one, so that a leading line break in
+        // the value is preserved.
         pre { "\n" (text) }
         @if format == Format::Escaped { p.hint { r"Bytes that are not text are shown as \xHH." } }
     }

@@ -80,8 +80,8 @@ pub(super) async fn page(
     form.respond(tab(&caller, &id, Ok(body)))
 }
 
-/// The form field that an error is about, or an empty string. `words` maps words in the message to
-/// fields.
+/// Returns the name of the form field that `error` is about, or an empty string if unknown. `words`
+/// maps words that may occur in the error message to field names.
 pub(super) fn field_named_by(error: &Error, words: &[(&str, &'static str)]) -> &'static str {
     let message = error.to_string();
     // Search only the text before the first quote, because the quoted user input can contain any

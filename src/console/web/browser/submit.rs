@@ -1,9 +1,12 @@
-//! Handles the forms of the Data tab: turns one into an edit, and shows its result or its error.
+//! Handles the forms of the Data tab: converts a submitted form to a `KeyEdit`, applies it, and
+//! shows the result or the error.
 //!
 //! Invariants:
-//! - A form that changes a value must carry the version that it showed.
-//! - A refused form gets a newer version only if the page shows the whole newer value.
-//! - A score that was left as it was shown is not written.
+//! - A form that changes a value must include the version (a hash) of the value that it displayed.
+//! - After a conflict, the form is given the value's new version, which lets the user overwrite it,
+//!   only if the page also displays the whole new value.
+//! - When a sorted set member is edited, a score that the user did not change is not taken from the
+//!   form, so a concurrent change of the score is kept.
 
 use axum::extract::Form;
 use axum::response::Response;

@@ -1,4 +1,5 @@
-//! How bytes appear on a page, and how the text of a form becomes bytes again.
+//! Formats binary keys and values as text for pages and forms, and decodes submitted text back to
+//! bytes.
 //!
 //! Invariant: a value that is put into a text area and submitted untouched yields the same bytes,
 //! although browsers send every line break as CRLF and replace NUL and invalid UTF-8.
@@ -53,7 +54,8 @@ impl Format {
     }
 }
 
-/// Formats a name for display on one line. It is quoted and escaped if it could be misread.
+/// Formats a name for display on one line. It is quoted and escaped if it is empty, is not
+/// printable UTF-8, starts with a quote, or has leading or trailing whitespace.
 pub(super) fn label(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok("") => "\"\" (empty)".into(),

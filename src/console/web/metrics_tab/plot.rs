@@ -1,8 +1,9 @@
 //! Draws one chart as SVG.
 //!
 //! Invariants:
-//! - A line is never drawn across a point without a value.
-//! - `metrics.css` selects elements by the colors below, and replaces those with the theme's.
+//! - A chart's line has a gap wherever a data point has no value.
+//! - The color constants below must match `metrics.css`, which selects SVG elements by these colors
+//!   and applies the theme's colors instead.
 
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
@@ -53,7 +54,8 @@ pub(super) fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> an
     };
     let max = values.copied().fold(least_max, f64::max);
     let step = units::step(max, first.unit());
-    // The tolerance keeps a rounding error in a mean of 100% from adding a step.
+    // Subtract a small tolerance, so that a floating-point error just above 100% does not extend
+    // the Y axis by a whole step.
     let top = (max / step - 1e-9).ceil() as i64 * STEP_HEIGHT;
     let levels = (0..=top).step_by(STEP_HEIGHT as usize).collect();
     let start_ms = metrics.start_ms;

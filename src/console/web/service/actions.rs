@@ -1,8 +1,8 @@
-//! Performs the forms that are posted to a service's own path.
+//! Handles the forms that are posted to `/services/{id}`, such as power-off, restart and rename.
 //!
 //! Invariants:
 //! - An action that succeeds redirects to a page that reports its result.
-//! - An action that is refused answers with the page that has its form.
+//! - If an action is rejected, the page with its form is shown again with the error.
 
 use axum::extract::{Form, Path};
 use axum::response::Response;

@@ -1,4 +1,4 @@
-//! The pages that ask before a service is powered off or deleted, and name the consequences.
+//! The confirmation pages for powering off and deleting a service, which list the consequences.
 
 use axum::extract::Path;
 use axum::response::Response;
