@@ -18,7 +18,8 @@ const UNPACKED_SIZE_FACTOR: u64 = 3;
 /// Creates a temporary directory in `dir` for unpacking a backup file of `len` bytes.
 ///
 /// # Errors
-/// When it cannot be created, or `dir` is in memory and has too little space.
+/// Fails if the directory cannot be created, or if `dir` is on an in-memory file system that has
+/// too little free space.
 pub fn below(dir: &Path, len: u64) -> Result<TempDir, Error> {
     let io = |e: io::Error| Error::Io(dir.display().to_string(), e);
     std::fs::create_dir_all(dir).map_err(io)?;
@@ -46,7 +47,7 @@ impl Repository {
     /// Downloads a backup file to `file` without decrypting it, and checks it against its manifest.
     ///
     /// # Errors
-    /// When the file is missing or has been tampered with.
+    /// Fails if the file is missing or has been tampered with.
     pub async fn fetch(&self, part: &Part, chain: &[Manifest], file: &Path) -> Result<(), Error> {
         let out = tokio::fs::File::create(file).await;
         let out = out.map_err(|e| Error::Io(file.display().to_string(), e))?;

@@ -3,8 +3,8 @@
 //! A copy of a cluster, or one that was rolled back to a disk snapshot, has the same cluster ID and
 //! reuses log indexes for other entries.
 //!
-//! Invariant: divergence is reported only on evidence. A node that lags, or that has purged the
-//! entries in question, does not diverge.
+//! Invariant: divergence is reported only if a node's log is known to contradict the archive. A
+//! node that lags, or that has purged the entries to compare, does not count as diverged.
 
 use std::io::Read;
 
@@ -17,8 +17,9 @@ use crate::manifest::{Kind, Manifest, Part};
 use crate::source::{Client, MESSAGE_LEN, receive};
 use crate::{Error, Repository, format, time_of};
 
-/// Maximum number of log entries that are searched backwards from a full backup's index for the
-/// last entry that took effect. Some entries, such as those of a closed epoch, change no data.
+/// Maximum number of log entries to search, backwards from a full backup's index, for the last
+/// entry that was applied to the data. The search is needed because nodes skip some entries, such
+/// as writes from an epoch that had already ended.
 const VOID_ENTRIES_MAX: u64 = 256;
 
 /// Where a log is read from.
@@ -63,7 +64,7 @@ pub(crate) async fn disk_diverges(
         }
     }
 
-    // A log that ends within the archive must be a prefix of it.
+    // If the node's log ends before the archive does, its last entry must match the archived one.
     let last = log.last().map_or(0, |id| id.index);
     let mut parts = chain.iter().map(|manifest| &manifest.part);
     match parts.find(|part| (part.first.index..=part.last.index).contains(&last)) {
@@ -105,7 +106,7 @@ pub(crate) async fn check(
     )))
 }
 
-/// Whether the node is known not to have the entry with which `part` ends.
+/// Whether the node is known not to have the last log entry of the backup file `part`.
 async fn contradicts(
     repository: &Repository,
     chain: &[Manifest],
@@ -199,7 +200,8 @@ async fn differs_from_base(entry: Entry, base: &Part, source: &Source<'_>) -> bo
     true
 }
 
-/// Whether a node is the primary, and not a deposed one that has yet to find out.
+/// Whether the node reports itself as primary and can reach a majority of the voters. The second
+/// condition excludes a former primary that has not yet noticed its replacement.
 fn leads_majority(status: &StatusReply) -> bool {
     let voters = || status.members.iter().filter(|member| member.voter);
     let reachable = voters().filter(|member| member.reachable).count();

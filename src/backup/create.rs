@@ -40,11 +40,12 @@ fn node_error(status: tonic::Status) -> Error {
     Error::Node(status.message().to_string())
 }
 
-/// The error for a node's refusal to send its log.
+/// Converts the gRPC error of a request for log entries. Returns [`Error::LogPurged`] if the node
+/// no longer has the entries.
 fn entries_refused(status: tonic::Status) -> Error {
     let is_purged = match status.code() {
         tonic::Code::OutOfRange => true,
-        // Nodes of 0.1.0 have no status code for this.
+        // Release 0.1.0 has no separate status code for a purged log, so match its message.
         tonic::Code::FailedPrecondition => status.message().ends_with("take a new base"),
         _ => false,
     };
@@ -138,7 +139,8 @@ impl PartWriter {
 
         let (result_sender, done) = oneshot::channel();
         let thread = std::thread::Builder::new().name("seal".into());
-        // This needs its own thread, because a lowered priority cannot be raised again.
+        // Encryption needs a dedicated thread, because a thread cannot raise its priority again
+        // after lowering it.
         let spawned = thread.spawn(move || {
             background::lower_priority(NICENESS);
             let _ = result_sender.send(encrypt());
@@ -206,7 +208,7 @@ impl PartWriter {
 /// Takes a full backup from a node: a checkpoint of its store.
 ///
 /// # Errors
-/// When the node or the store fails, or the node belongs to another service.
+/// Fails if the node or the store fails, or the node belongs to another service.
 pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifest, Error> {
     let chain = repository.chain(0).await?;
     continuity::check(repository, &chain, std::slice::from_ref(&client)).await?;
@@ -305,7 +307,8 @@ async fn copy_files(
     }
 }
 
-/// Returns two positions: the end of the archived log, and the highest end of any backup file.
+/// Returns two log positions: the last entry of the archived log, and the last entry in any backup
+/// file, including full backups. Returns `None` for an empty archive.
 ///
 /// If no log is archived yet, the first position is that of the oldest full backup. Archiving then
 /// starts there, which makes the times between full backups restorable.
@@ -333,7 +336,7 @@ async fn report_archived(repository: &Repository, mut client: Client) {
         Ok::<_, Error>(())
     };
     if let Err(error) = report.await {
-        // A node of an older release does not have this request.
+        // This error is expected from nodes of older releases, which lack the `Archived` RPC.
         tracing::debug!("cannot report the archived log position to the node: {error}");
     }
 }
@@ -356,7 +359,7 @@ async fn catches_up(client: &mut Client, committed: u64) -> bool {
 /// the first of `nodes` that has all of them, up to the commit index at the time of the call.
 ///
 /// # Errors
-/// When the archive has no full backup, all nodes have purged the next entry, or a node or the
+/// Fails if the archive has no full backup, all nodes have purged the next entry, or a node or the
 /// store fails.
 pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option<Manifest>, Error> {
     let chain = repository.chain(0).await?;
@@ -374,7 +377,8 @@ pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option
     }
 
     let mut purged = Error::Reach("there is no node to archive the log from".into());
-    // If the log cannot be continued at its end, continue it after the newest full backup.
+    // First try to continue from the end of the archived log. If the nodes have purged those
+    // entries, continue after the newest full backup, which leaves a gap in the archived log.
     for from in BTreeSet::from([log, newest]) {
         let mut failed = None;
         let mut lagging = None;
@@ -415,7 +419,8 @@ pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option
             }
         }
 
-        // A node that failed may still have the entries, so accept no gap yet.
+        // A node whose request failed may still have the entries, so return its error instead of
+        // leaving a gap in the archive.
         if let Some(error) = failed {
             return Err(error);
         }
@@ -430,7 +435,8 @@ pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option
     Err(purged)
 }
 
-/// Archives the node's log after `last`, provided that it reaches at least `newest`.
+/// Archives the node's log entries after position `last`. Returns `None`, and archives nothing, if
+/// the node has no such entries or its log ends before position `newest`.
 async fn archive_from(
     repository: &Repository,
     client: &mut Client,

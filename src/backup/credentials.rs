@@ -1,9 +1,11 @@
-//! Credentials for an object store, as the owner of a Kubernetes Secret wrote them.
+//! Validates the object store credentials that a user supplies in a Kubernetes Secret.
 //!
-//! The process that uses them may have more privileges than their author. Invariants: only the
-//! listed keys are accepted, and none of them names a file or a proxy; a store is opened only with
-//! complete credentials, so that its client never falls back on a metadata service or on the
-//! identity of the process; and an error names a key, never a value.
+//! The process that uses the credentials may have more privileges than that user. Invariants:
+//!
+//! - Only the keys in `KEYS` and their aliases are accepted. None of them names a file or a proxy.
+//! - A store is opened only with complete credentials, so that its client never falls back on a
+//!   metadata service or on the identity of the process.
+//! - An error message may name a key, but never includes its value.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,19 +29,20 @@ const AZURE_CLIENT: &str = "AZURE_CLIENT_ID";
 const AZURE_TENANT: &str = "AZURE_TENANT_ID";
 const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 
-/// The valid format of a value. The store's client panics on some values that are not valid in a
-/// header or a URL, and quotes others in its errors.
+/// The format that a credential's value must have. Values are validated first because the
+/// `object_store` client panics on some that are invalid in an HTTP header or a URL, and quotes
+/// others in its errors.
 #[derive(Clone, Copy)]
 enum Format {
     Token,
-    /// Becomes part of a host name.
+    /// A value that can be part of a host name: letters, digits, hyphens and underscores.
     Label,
     Switch,
     Endpoint,
     ServiceAccount,
 }
 
-/// The accepted keys.
+/// The keys that a credentials Secret may contain, each with the format of its value.
 const KEYS: [(&str, Format); 18] = [
     (AWS_KEY_ID, Format::Token),
     (AWS_KEY, Format::Token),
@@ -106,7 +109,8 @@ impl WorkloadIdentity {
         },
     ];
 
-    /// The method that `credentials` select for the store at `url`; `None` for static keys.
+    /// Returns the workload identity that `credentials` select for the store at `url`, or `None` if
+    /// they use static access keys.
     pub fn of(credentials: &StoreCredentials, url: &str) -> Option<WorkloadIdentity> {
         let (scheme, _) = url.split_once("://")?;
         let identity = Self::ALL.into_iter().find(|i| i.scheme == scheme)?;
@@ -134,7 +138,7 @@ impl StoreCredentials {
     /// value counts as absent.
     ///
     /// # Errors
-    /// When a key is not accepted, is set twice with different values, or has an invalid value.
+    /// Fails if a key is not accepted, is set twice with different values, or has an invalid value.
     pub fn from_pairs(pairs: impl Iterator<Item = (String, String)>) -> Result<Self, Error> {
         let mut values = BTreeMap::new();
         for (written, value) in pairs.filter(|(key, _)| key != MASTER_KEY) {
@@ -167,7 +171,7 @@ impl StoreCredentials {
     /// Reads a mounted Secret, which has one file for each key. Blocks.
     ///
     /// # Errors
-    /// When a file cannot be read, or as [`StoreCredentials::from_pairs`] does.
+    /// Fails if a file cannot be read, or if [`StoreCredentials::from_pairs`] rejects the contents.
     pub fn from_dir(dir: &Path) -> Result<Self, Error> {
         let failed = |path: &Path, error| Error::Io(path.display().to_string(), error);
         let mut pairs = Vec::new();

@@ -1,7 +1,7 @@
 //! Reads a backup file while it is being downloaded and decrypted, without a local copy.
 //!
-//! Invariants: the reader gets only authenticated bytes. Its result is returned only if the whole
-//! file matches its manifest.
+//! Invariants: the caller's `read` callback receives only authenticated bytes. The callback's
+//! result is returned only if the whole file matches its manifest.
 
 use std::io::{self, BufReader, Read};
 
@@ -12,7 +12,8 @@ use super::{Error, Repository, object};
 
 const BUFFER_LEN: usize = 64 << 10;
 
-/// Passes the content of `part` to `read`, which runs on another thread and must read all of it.
+/// Streams the decrypted content of the backup file `part` to `read`, which runs on another thread
+/// and must read to the end.
 pub async fn read_part<T: Send + 'static>(
     repository: &Repository,
     part: &Part,
@@ -30,8 +31,8 @@ pub async fn read_part<T: Send + 'static>(
     let decrypting = spawn_blocking(move || {
         let decrypted = object::open(&key, &name, &mut sealed, plain_out);
         if let Err(Error::Tampered(_)) = decrypted {
-            // Finish the download, because the file's hash distinguishes a swapped file from a
-            // changed one.
+            // Finish the download anyway. The file's hash then shows whether the file was modified
+            // or was swapped with another backup file.
             let _ = io::copy(&mut sealed, &mut io::sink());
         }
         decrypted

@@ -18,7 +18,7 @@ pub enum Error {
     /// A backup file or manifest that the chain of manifests refers to is missing from the store.
     #[error("{0} is missing from the archive")]
     Missing(String),
-    /// An object ends early.
+    /// An object in the archive is truncated.
     #[error("{0} is truncated: its end is missing")]
     Truncated(String),
     /// An object was changed or renamed, or belongs to another service.
@@ -38,17 +38,17 @@ pub enum Error {
          already written"
     )]
     RolledBack {
-        /// The newest manifest in the archive.
+        /// The number of the newest manifest in the archive.
         found: u64,
-        /// The newest manifest known to have been written.
+        /// The number of the newest manifest known to have been written.
         seen: u64,
     },
-    /// A manifest does not continue its predecessor.
+    /// A manifest is inconsistent with the rest of the chain of manifests.
     #[error("the manifest chain is broken at manifest {number}: {what}")]
     Broken {
         /// The manifest's number.
         number: u64,
-        /// The inconsistency.
+        /// A description of the inconsistency.
         what: &'static str,
     },
     /// The archive does not exist or cannot satisfy the request.
@@ -60,7 +60,7 @@ pub enum Error {
     /// The object store failed.
     #[error("object store error: {0}")]
     Store(#[from] object_store::Error),
-    /// A node failed.
+    /// A request to a node failed.
     #[error("node error: {0}")]
     Node(String),
     /// The nodes have purged the log entries that the archive needs next, so only a new full
@@ -73,8 +73,9 @@ pub enum Error {
 }
 
 impl Error {
-    /// The message without the body of the store's response, of which only the error code is kept.
-    /// A store may quote credentials there, and a wrong endpoint may return anything.
+    /// Returns the error message with the object store's response reduced to its HTTP status and
+    /// error code. The response body is unsafe to show: a store may quote credentials in it, and a
+    /// wrong endpoint may return anything.
     pub fn redacted(&self) -> String {
         redact(&self.to_string())
     }

@@ -13,12 +13,14 @@ use crate::manifest::{Coverage, Manifest};
 use crate::schedule::Base;
 use crate::{Client, Error, Repository, events, now_ms};
 
-/// The owner of an archive, which finds the nodes and keeps the record of the backups.
+/// The interface to the console or operator that runs a [`Job`]. It connects to the nodes and
+/// records the completed backups.
 #[async_trait]
 pub trait Owner: Send {
     type Error: From<Error> + Send;
 
-    /// Connects to the nodes that can be backed up: at least one, the best first.
+    /// Connects to the nodes that can be backed up. Returns at least one client, in order of
+    /// preference.
     async fn sources(&self) -> Result<Vec<Client>, Self::Error>;
 
     /// Records that all writes before `started_ms` are archived. `log` is the manifest of the new
@@ -52,8 +54,9 @@ pub struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Runs the job, and releases `log_permit` before the full backup. Returns false if the archive
-    /// needs a first full backup that the job may not take.
+    /// Runs the job, and releases `log_permit` before any full backup. Returns false, without
+    /// archiving anything, if the archive has no full backup yet and `self.base` is
+    /// [`Base::Never`].
     pub async fn run<O: Owner>(
         self,
         owner: &mut O,
@@ -107,7 +110,8 @@ impl Job<'_> {
     }
 }
 
-/// Acquires the permit for a full backup. `None` if none is to be taken now.
+/// Acquires a permit from `bases`, which limits concurrent full backups. Returns `None` if `base`
+/// requests no full backup, or if it is [`Base::Due`] and no permit is free.
 pub async fn base_permit(bases: &Semaphore, base: Base) -> Option<SemaphorePermit<'_>> {
     match base {
         Base::Never | Base::No => None,

@@ -1,4 +1,5 @@
-//! Encryption keys: one data key per service, wrapped by the operator's master key.
+//! Encryption keys: each service has one data key, which is stored wrapped (encrypted) by the
+//! administrator's master key.
 //!
 //! A wrapped key can be decrypted only with the master key and for the service that it was created
 //! for. Keys are never printed.
@@ -16,7 +17,7 @@ const KEY_LEN: usize = 32;
 /// The length in bytes of the nonce that is stored in front of a wrapped (encrypted) data key.
 const NONCE_LEN: usize = 12;
 
-/// The operator's key. It encrypts data keys and nothing else.
+/// The administrator's key-encryption key. It encrypts data keys and nothing else.
 pub struct MasterKey([u8; KEY_LEN]);
 
 impl MasterKey {
@@ -61,7 +62,7 @@ impl MasterKey {
     }
 }
 
-/// The key of one service's archive.
+/// The encryption key of one service's archive.
 #[derive(Clone)]
 pub struct DataKey([u8; KEY_LEN]);
 

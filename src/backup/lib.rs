@@ -1,11 +1,15 @@
-//! Backups: a service's data and log, stored in an archive that only the operator's master key can
-//! decrypt.
+//! Backups: a service's data and log, stored in an archive that can be decrypted only with the
+//! master key.
 //!
-//! `key` and `object` encrypt, `manifest` chains the backup files, `format` defines their content,
-//! `repository` keeps them in an object store, and `create` fills an archive from a node. `spool`
-//! holds a backup while it is verified. `writer` and `continuity` keep a copy of a cluster out of
-//! the original's archive. The console and the operator both manage their backups with `schedule`,
-//! `job`, `retention`, `target` and `events`.
+//! The main modules:
+//!
+//! - `key` and `object` encrypt backup files, and `format` defines their content.
+//! - `manifest` lists the files in a hash chain, and `repository` keeps them in an object store.
+//! - `create` copies full backups and log entries from a node into an archive.
+//! - `spool` holds a backup in a temporary file while it is verified.
+//! - `writer` and `continuity` prevent a copy of a cluster from writing to the original's archive.
+//! - `schedule`, `job`, `retention`, `target` and `events` are the backup management that the
+//!   console and the operator share.
 //!
 //! In names, a *part* is a backup file, a *base* is a full backup, and to *seal* is to compress and
 //! encrypt.
@@ -83,7 +87,7 @@ pub fn check_restore_time(ms: u64) -> Result<u64, String> {
 /// The cluster time of a log entry in Unix milliseconds, if it has one.
 ///
 /// # Errors
-/// When the entry cannot be decoded.
+/// Fails if the entry cannot be decoded.
 pub fn time_of(entry: &wal::Entry) -> anyhow::Result<Option<u64>> {
     match entry.kind {
         wal::KIND_NORMAL => Ok(mutation::entry::time_in(&entry.body)?),

@@ -1,5 +1,5 @@
-//! The chain of manifests that lists the content of an archive. Each manifest is authenticated and
-//! bound to the previous one.
+//! The chain of manifests that lists the content of an archive. Each manifest describes one backup
+//! file, is authenticated, and contains the hash of the previous manifest.
 //!
 //! In a valid chain, numbers increase by one from the oldest retained manifest, each manifest holds
 //! the hash of its predecessor, the log continues without a gap, at least one file is a full
@@ -38,13 +38,13 @@ pub enum Kind {
 /// One backup file, as its manifest describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its name in the store.
+    /// The file's object name within the archive.
     pub name: String,
     /// Whether it is a full backup or a range of the log.
     pub kind: Kind,
-    /// Its first entry. For a full backup, this equals `last`.
+    /// The position of the file's first log entry. For a full backup, this equals `last`.
     pub first: LogPosition,
-    /// Its last entry.
+    /// The position of the last log entry that the file includes.
     pub last: LogPosition,
     /// The cluster time of the last entry, in Unix milliseconds.
     pub last_time_ms: u64,
@@ -56,7 +56,7 @@ pub struct Part {
     pub sha256: String,
 }
 
-/// One element of the chain, which describes one backup file.
+/// The description of one backup file. An archive's manifests form a hash chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The position in the chain, starting at 1.
@@ -141,8 +141,9 @@ impl Link {
     }
 }
 
-/// Validates the chain in `links`, and returns its manifests, oldest first. `seen` is the newest
-/// number known to have been written, recorded outside the archive to detect a rollback.
+/// Validates the chain in `links`, and returns its manifests, oldest first. `seen` is the highest
+/// manifest number known to have been written. The caller records it outside the archive, so that a
+/// rollback of the archive is detected.
 pub fn checked(
     cluster: &str,
     links: &BTreeMap<u64, &Link>,
@@ -196,16 +197,16 @@ pub fn checked(
     }
 }
 
-/// The range of points that a chain can restore: from its oldest full backup to its last entry.
+/// An archive's recovery window: from its oldest full backup to its last archived log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
     /// The log index of the oldest full backup.
     pub from_index: u64,
-    /// Its cluster time, Unix milliseconds.
+    /// The cluster time at `from_index`, in Unix milliseconds.
     pub from_ms: u64,
     /// The last log index.
     pub to_index: u64,
-    /// Its cluster time, Unix milliseconds.
+    /// The cluster time at `to_index`, in Unix milliseconds.
     pub to_ms: u64,
 }
 
@@ -263,7 +264,8 @@ pub fn first_kept(chain: &[Manifest], from_ms: u64) -> Option<u64> {
     log.map(|m| m.number).chain([base.number]).min()
 }
 
-/// Explains why `part` cannot follow files that end at `end`; `None` if it can.
+/// Returns the reason why the backup file `part` cannot be appended to an archive that ends at log
+/// position `end`, or `None` if it can be.
 fn discontinuity(end: Option<&LogPosition>, part: &Part) -> Option<&'static str> {
     if part.last < part.first {
         return Some("its last entry is before its first");
@@ -386,7 +388,7 @@ mod tests {
         let stored = chain_of(&key, parts);
         let chain = read_chain(&key, "c", &stored, 5).unwrap();
 
-        // The log file that spans the newer full backup is kept with it.
+        // Manifest 3 is kept, because its log file has entries after the full backup at index 25.
         assert_eq!(first_kept(&chain, 25_000), Some(3));
         assert_eq!(first_kept(&chain, 24_999), Some(1));
         assert_eq!(first_kept(&chain, 9_999), None);

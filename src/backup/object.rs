@@ -18,8 +18,8 @@ const MAGIC: &[u8; 8] = b"PTPART1\n";
 const CHUNK_LEN: usize = 64 << 10;
 /// The size of a chunk's authentication tag.
 const TAG_LEN: usize = 16;
-/// The zstd level. At the default of 3, an incompressible block took 2.5 ms, during which writes
-/// waited for the CPU.
+/// The zstd compression level. At the default of 3, compressing an incompressible block took 2.5
+/// ms, during which clients' writes waited for the CPU.
 const LEVEL: i32 = 1;
 
 fn stream(key: &DataKey, salt: &[u8; 32]) -> StreamBE32<Aes256Gcm> {

@@ -37,13 +37,13 @@ const FETCH_LEN: u64 = 8 << 20;
 const SYNC_LEN: u64 = 512 * 1024;
 /// Maximum number of manifests that are fetched concurrently.
 const CONCURRENT_READS_MAX: usize = 32;
-/// Appears in the names of the backup files that a console or operator writes. It is followed by a
+/// A marker in the names of the backup files that a console or operator writes. It is followed by a
 /// run ID, which changes each time that process restarts.
 const RUN_MARKER: &str = "-console-";
 
 /// A backup file that is being written, called a draft. Dropping it discards the file.
 pub(super) enum PendingUpload {
-    /// A file in an archive that is a directory.
+    /// A temporary file, used when the archive is in a local directory.
     Local(NamedTempFile),
     Remote(Upload),
 }
@@ -73,7 +73,7 @@ impl PendingUpload {
 pub struct ManifestCache(tokio::sync::Mutex<BTreeMap<u64, Link>>);
 
 impl ManifestCache {
-    /// The chain, as it was last read.
+    /// Returns the cached manifests, oldest first, without reading the archive.
     pub async fn chain(&self) -> Vec<Manifest> {
         let links = self.0.lock().await;
         links.values().map(|link| link.manifest.clone()).collect()
@@ -83,7 +83,7 @@ impl ManifestCache {
 /// The archive of a service.
 pub struct Repository {
     store: Arc<dyn ObjectStore>,
-    /// The store's directory, unless it is remote.
+    /// The object store's local directory, or `None` for a remote store.
     dir: Option<PathBuf>,
     root: Path,
     service: String,
@@ -103,7 +103,7 @@ impl Repository {
     /// archive is created.
     ///
     /// # Errors
-    /// When the store is unreachable, the master key is wrong, or there is no archive.
+    /// Fails if the store is unreachable, the master key is wrong, or there is no archive.
     pub async fn open(
         url: &str,
         master: &MasterKey,
@@ -116,7 +116,8 @@ impl Repository {
     /// Opens an archive in a remote store with `credentials` instead of the environment variables.
     ///
     /// # Errors
-    /// When the credentials are incomplete for that store, or as [`Repository::open`] does.
+    /// Fails if the credentials are incomplete for the store, or for the same reasons as
+    /// [`Repository::open`].
     pub async fn open_with(
         url: &str,
         credentials: &StoreCredentials,
@@ -173,8 +174,9 @@ impl Repository {
         Repository { cache, ..self }
     }
 
-    /// Marks new backup files as those of the one console or operator that maintains this archive.
-    /// `run` must differ after each restart; see [`Repository::remove_unfinished`].
+    /// Adds the run ID `run` to the names of new backup files, so that a later run can delete
+    /// unfinished ones with [`Repository::remove_unfinished`]. Only the console or operator that
+    /// maintains this archive may call this, with a different `run` after each restart.
     #[must_use]
     pub fn of_console(self, run: u32) -> Repository {
         let suffix = format!("{RUN_MARKER}{run:08x}");
@@ -196,7 +198,7 @@ impl Repository {
     /// no archive. An interrupted rotation can be repeated.
     ///
     /// # Errors
-    /// When neither key opens the archive, or the store fails.
+    /// Fails if neither key opens the archive, or the store fails.
     pub async fn rewrap(
         url: &str,
         service: &str,
@@ -210,7 +212,8 @@ impl Repository {
     /// environment variables.
     ///
     /// # Errors
-    /// When the credentials are incomplete for that store, or as [`Repository::rewrap`] does.
+    /// Fails if the credentials are incomplete for the store, or for the same reasons as
+    /// [`Repository::rewrap`].
     pub async fn rewrap_with(
         url: &str,
         credentials: &StoreCredentials,
@@ -246,7 +249,7 @@ impl Repository {
     /// Encrypts and stores a small object, replacing any other of that name.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store fails.
     pub async fn keep(&self, name: &str, plain: &[u8]) -> Result<(), Error> {
         let mut sealed = Vec::new();
         super::object::seal(&self.key, name, plain, &mut sealed)
@@ -258,7 +261,7 @@ impl Repository {
     /// Reads an object that [`Repository::keep`] stored.
     ///
     /// # Errors
-    /// When the object is missing or has been tampered with.
+    /// Fails if the object is missing or has been tampered with.
     pub async fn kept(&self, name: &str) -> Result<Vec<u8>, Error> {
         let sealed = self.store.get(&self.path_of(name)).await?.bytes().await?;
         let mut plain = Vec::new();
@@ -266,11 +269,11 @@ impl Repository {
         Ok(plain)
     }
 
-    /// Lists the small objects whose names start with `prefix`, newest first, each with its
-    /// modification time in Unix milliseconds.
+    /// Lists the objects stored with [`Repository::keep`] whose names start with `prefix`, newest
+    /// first, each with its modification time in Unix milliseconds.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the object store cannot be listed.
     pub async fn kept_names(&self, prefix: &str) -> Result<Vec<(String, u64)>, Error> {
         let listing = self.store.list_with_delimiter(Some(&self.root)).await?;
         let named = listing.objects.iter().filter_map(|o| {
@@ -306,7 +309,7 @@ impl Repository {
         &self.service
     }
 
-    /// The store's directory, unless it is remote.
+    /// Returns the object store's local directory, or `None` for a remote store.
     pub(super) fn directory(&self) -> Option<&FsPath> {
         self.dir.as_deref()
     }
@@ -320,14 +323,15 @@ impl Repository {
     /// known to have been written, and is used to detect a rollback.
     ///
     /// # Errors
-    /// When the chain has been tampered with, is incomplete, or ends before `seen`.
+    /// Fails if the chain has been tampered with, is incomplete, or ends before `seen`.
     pub async fn chain(&self, seen: u64) -> Result<Vec<Manifest>, Error> {
         Ok(self.chain_and_hash(seen).await?.0)
     }
 
     /// Like [`Repository::chain`], but also returns the hash of the newest manifest.
     async fn chain_and_hash(&self, seen: u64) -> Result<(Vec<Manifest>, String), Error> {
-        // Concurrent readers wait for the lock, and then find these manifests in the cache.
+        // Hold the lock while fetching, so that concurrent readers wait and then use the cache
+        // instead of fetching the same manifests.
         let mut cache = self.cache.0.lock().await;
         let mut found = self.manifests().await?;
 
@@ -592,7 +596,7 @@ impl Repository {
     /// unfinished files that are a day old. Returns the number of files removed.
     ///
     /// # Errors
-    /// When the store fails, or the chain is invalid, in which case nothing is removed.
+    /// Fails if the store fails, or the chain is invalid, in which case nothing is removed.
     pub async fn prune(&self, seen: u64, from_ms: u64) -> Result<usize, Error> {
         let chain = self.chain(seen).await?;
         let keep = manifest::first_kept(&chain, from_ms).unwrap_or(0);
@@ -616,11 +620,11 @@ impl Repository {
         self.remove_parts(kept, is_obsolete).await
     }
 
-    /// Removes the unfinished files of earlier runs of this console or operator, which will never
-    /// get a manifest. Returns their number.
+    /// Removes the unfinished backup files that this console or operator left before a restart,
+    /// which will never get a manifest. Returns the number of files removed.
     ///
     /// # Errors
-    /// When the store fails, or the chain is invalid, in which case nothing is removed.
+    /// Fails if the store fails, or the chain is invalid, in which case nothing is removed.
     pub async fn remove_unfinished(&self, seen: u64) -> Result<usize, Error> {
         let chain = self.chain(seen).await?;
         let is_obsolete = |meta: &ObjectMeta| {
@@ -649,7 +653,7 @@ impl Repository {
     /// Deletes the archive. Its data key is deleted first, which makes all other files unreadable.
     ///
     /// # Errors
-    /// When the store fails. The removal can then be repeated.
+    /// Fails if the store fails. The removal can then be repeated.
     pub async fn remove(url: &str, service: &str) -> Result<(), Error> {
         Repository::remove_in(store_of(url)?, url, service).await
     }
@@ -658,7 +662,8 @@ impl Repository {
     /// variables.
     ///
     /// # Errors
-    /// When the credentials are incomplete for that store, or as [`Repository::remove`] does.
+    /// Fails if the credentials are incomplete for the store, or for the same reasons as
+    /// [`Repository::remove`].
     pub async fn remove_with(
         url: &str,
         credentials: &StoreCredentials,
@@ -694,7 +699,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Writes a backup file to `out` as it is stored, and then checks it against its manifest.
+    /// Downloads a backup file to `out` without decrypting it, and then checks its hash against its
+    /// manifest.
     pub(super) async fn download(
         &self,
         part: &Part,
@@ -731,7 +737,7 @@ fn fingerprint_of(meta: &ObjectMeta) -> u64 {
     xxhash_rust::xxh3::xxh3_64(metadata.as_bytes())
 }
 
-/// Syncs a draft and durably gives it its final name.
+/// Syncs the temporary file `draft`, renames it to `to`, and syncs the directory.
 fn persist(draft: NamedTempFile, to: &FsPath) -> io::Result<()> {
     draft.as_file().sync_all()?;
     draft.persist_noclobber(to).map_err(|e| e.error)?;

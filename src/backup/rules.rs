@@ -1,8 +1,13 @@
-//! The file `rules.json` in a service's directory: a copy of its users, allow-list and settings.
+//! The file `rules.json` in a service's directory: a copy of the service's users, allow-list and
+//! settings, which together are called its *rules*.
 //!
-//! The copy outlives the nodes' disks, so that a restore can keep the current rules. Invariants:
-//! only its owner can read the file, which holds password hashes; and it names the cluster and log
-//! entry at which the rules were read, so that an outdated copy never replaces newer rules.
+//! The copy survives the loss of the nodes' disks, so that a restore can keep the current rules.
+//!
+//! Invariants:
+//!
+//! - The file has mode 0600, because it holds password hashes.
+//! - The file records the cluster ID and log position at which the rules were read, so that an
+//!   outdated copy never replaces newer rules.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -37,7 +42,8 @@ pub struct SavedRules {
 /// with. It contains no secrets.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Report {
-    /// True if the service kept its current rules, false if they came from the restored data.
+    /// True if the service kept its current users, allow-list and settings; false if they came from
+    /// the restored data.
     pub current: bool,
     pub users: Vec<String>,
     pub allow_list: String,
@@ -46,7 +52,8 @@ pub struct Report {
     pub notes: Vec<String>,
 }
 
-/// The file's format. Names and values are in hexadecimal, because they need not be UTF-8.
+/// The JSON format of `rules.json`. The names and values in `users` and `settings` are in
+/// hexadecimal, because they need not be UTF-8.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: u32,
@@ -60,8 +67,8 @@ struct Stored {
 }
 
 impl SavedRules {
-    /// Records the rules that a restore or recovery installed in the new `cluster`. `term` and
-    /// `index` identify the last log entry of the restored data.
+    /// Records the users, allow-list and settings that a restore or recovery installed in the new
+    /// `cluster`. `term` and `index` identify the last log entry of the restored data.
     pub fn installed(cluster: &str, term: u64, index: u64, installed: &Installed) -> SavedRules {
         SavedRules {
             cluster: cluster.into(),
@@ -170,7 +177,8 @@ impl SavedRules {
         (self.term, self.index)
     }
 
-    /// Prepares these rules to replace those in data that is restored from `cluster`.
+    /// Converts this copy into a [`Replacement`], with which a restore overwrites the users,
+    /// allow-list and settings in the data restored from `cluster`.
     pub fn replacement(self, cluster: &str) -> Replacement {
         let (term, index) = self.position();
         Replacement {
@@ -216,7 +224,8 @@ impl Report {
     }
 }
 
-/// Whether `new` may replace the stored copy of its cluster's rules: never if that copy is newer.
+/// Whether `new` may overwrite `stored`, the saved copy of a cluster's users and settings. It may
+/// unless `stored` was read at a later log position.
 pub fn may_replace(stored: Option<SavedRules>, new: &SavedRules) -> bool {
     stored.is_none_or(|stored| stored.position() <= new.position())
 }

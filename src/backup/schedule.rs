@@ -16,19 +16,21 @@ pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 pub const SOURCE_LAG_MAX: u64 = 10_000;
 /// The delay before a retry, as a multiple of the time that the failed attempt took.
 const RETRY_DELAY_FACTOR: u32 = 10;
-/// The minimum time between two jobs, if the first one failed or a node requested the second.
+/// The minimum time between two backup jobs. It applies after a failed job, and before a job that a
+/// node requests.
 pub const PAUSE_MS: u64 = 10_000;
 
 /// Whether a job takes a full backup in addition to archiving the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Base {
-    /// Take none, even if the archive cannot continue without one.
+    /// Take no full backup, even if the archive cannot continue without one.
     Never,
-    /// Take one only if the archive cannot continue without it.
+    /// Take a full backup only if the archive is empty, or the nodes have purged the log entries
+    /// that it needs next.
     No,
     /// Take the daily full backup, unless too many others are in progress.
     Due,
-    /// Take one, waiting for others to finish if necessary.
+    /// Take a full backup, waiting for other full backups to finish if necessary.
     Now,
 }
 
@@ -51,7 +53,7 @@ pub struct Situation {
     pub is_log_requested: bool,
     /// A node is about to purge entries that are not archived.
     pub archive_due: bool,
-    /// A node has completed a segment that is not archived.
+    /// A node has a complete log segment that is not archived yet.
     pub segment_due: bool,
     /// The limit of concurrent full backups has been reached.
     pub are_bases_busy: bool,

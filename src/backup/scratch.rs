@@ -1,8 +1,8 @@
 //! Scratch directories for unencrypted data, such as a copy of the console's database. They are in
 //! memory by default, so that the data never reaches a disk.
 //!
-//! The directory is private to the current user and is removed when its owner drops it. If the
-//! owner is killed, the next one removes what it left.
+//! Each directory is private to the current user. The process that uses it removes it afterwards.
+//! If that process is killed, the next process to use the directory removes the leftover files.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -14,7 +14,7 @@ pub const MEMORY: &str = "/dev/shm";
 /// Creates or reuses the private directory `pontoon-OWNER` in a directory that other users share.
 ///
 /// # Errors
-/// When it cannot be created, or is not private to the current user.
+/// Fails if the directory cannot be created, or is not private to the current user.
 pub fn home(shared: &Path, owner: &str) -> io::Result<PathBuf> {
     let dir = shared.join(format!("pontoon-{owner}"));
     let created = std::fs::DirBuilder::new().mode(0o700).create(&dir);
@@ -36,7 +36,8 @@ pub fn home(shared: &Path, owner: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// Checks that a file of `len` bytes fits into `dir`, before it fills a disk that nodes may share.
+/// Checks that `dir` has `len` bytes free, so that writing a file does not fill a disk that nodes
+/// may share.
 pub(super) fn check_room(dir: &Path, len: u64) -> io::Result<()> {
     let stats = rustix::fs::statvfs(dir)?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);

@@ -12,7 +12,7 @@ pub type Client = AdminClient<Channel>;
 /// Maximum size in bytes of a gRPC message from a node. It fits the largest log entry plus framing.
 pub(crate) const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
 
-/// Waits for a node's next message. A transfer may take any time as long as messages arrive.
+/// Waits up to [`STALL_TIMEOUT`] for a node's next message. The transfer as a whole has no timeout.
 pub(crate) async fn receive<T>(
     message: impl Future<Output = tonic::Result<T>>,
 ) -> tonic::Result<T> {

@@ -1,10 +1,10 @@
 //! A temporary file for decrypted data, which can be read at any offset.
 //!
-//! Data is appended in pages. Each is compressed, and encrypted with a key that only this value
-//! has.
+//! Data is appended in pages. Each page is compressed, and then encrypted with a random key that
+//! exists only in the [`Spool`]'s memory.
 //!
-//! Invariants: no plain data reaches the file. It has no name, so nothing outlives the process.
-//! Memory holds 16 bytes for each page, and one page for each reader.
+//! Invariants: no plaintext reaches the file. The file is unlinked, so it disappears when the
+//! process exits. Memory use is 16 bytes of offsets per page, plus one decrypted page per reader.
 
 use std::cell::RefCell;
 use std::fs::File;

@@ -1,7 +1,8 @@
 //! Detects a restore or verification that has stopped making progress.
 //!
-//! No fixed duration suits both 100 MiB and 64 GiB. Every phase of this work reads or writes files,
-//! so progress is measured by the kernel's count of the process's I/O.
+//! No fixed timeout suits backups of both 100 MiB and 64 GiB. Every phase of a restore or
+//! verification reads or writes files, so progress is measured by the I/O counters in
+//! `/proc/PID/io`.
 
 use std::time::Duration;
 

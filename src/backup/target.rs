@@ -19,8 +19,8 @@ pub enum Target {
 }
 
 impl Target {
-    /// Whether a restore from `coverage` can stop here. A time after its end is accepted, and
-    /// restores its last entry.
+    /// Whether this target can be restored from the recovery window `coverage`. A time after the
+    /// end of the window is accepted, and restores the last archived entry.
     pub fn is_reached_by(self, coverage: Coverage) -> bool {
         match self {
             Target::Newest => true,
@@ -29,7 +29,7 @@ impl Target {
         }
     }
 
-    /// Like [`Target::is_reached_by`], but refuses a time after the end.
+    /// Like [`Target::is_reached_by`], but returns false for a time after the end of `coverage`.
     pub fn is_in(self, coverage: Coverage) -> bool {
         self.is_reached_by(coverage) && !matches!(self, Target::Time(ms) if ms > coverage.to_ms)
     }
@@ -59,7 +59,8 @@ fn is_within(part: &Part, target: Target) -> bool {
     }
 }
 
-/// Checks that a full backup and an unbroken log in `chain` lead to `target`.
+/// Checks that `target` can be restored: `chain` must have a full backup at or before it, and no
+/// gap in the log between that backup and `target`.
 pub fn check_reachable(chain: &[Manifest], target: Target) -> Result<(), String> {
     let coverage = Coverage::of(chain).ok_or("the archive has no full backup")?;
     let parts_of = |kind| {

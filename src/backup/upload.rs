@@ -166,7 +166,7 @@ impl Drop for State {
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
-        // A full chunk waits for more bytes, so that the last chunk is never empty.
+        // Send a full chunk only when more bytes arrive, so that the last chunk is never empty.
         if !bytes.is_empty() && state.chunk.len() == state.chunk_len {
             state.send_chunk()?;
         }

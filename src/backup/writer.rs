@@ -1,8 +1,10 @@
-//! Records which cluster directory writes to an archive, so that a copy of it cannot.
+//! Records which cluster directory may write to an archive, so that a cluster that runs from a copy
+//! of that directory cannot write to the same archive.
 //!
 //! A directory is identified by its creation time, which a rename keeps and a copy does not.
 //!
-//! Invariant: the writer changes only on request, or when the archive itself has been copied.
+//! Invariant: the recorded directory changes only on request (`--take-over`), or when the archive
+//! itself has been copied.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -17,11 +19,11 @@ const NAME: &str = "writer";
 
 #[derive(Serialize, Deserialize)]
 struct Claim {
-    /// The identity of the cluster directory.
+    /// The cluster directory's creation time or inode number, as returned by `identity`.
     writer: String,
-    /// The identity of the store, if that is a directory.
+    /// The same identifier for the backup store's directory; `None` for a remote store.
     store: Option<String>,
-    /// The writer's host and path, for errors.
+    /// The cluster directory's host name and path, for error messages.
     location: String,
 }
 
@@ -79,7 +81,8 @@ pub async fn claim(repository: &Repository, dir: &Path) -> Result<(), Error> {
     )))
 }
 
-/// Makes the cluster in `dir` the archive's writer. Its log must still continue the archive.
+/// Records the cluster in `dir` as the only one that may write to the archive. Its backups are
+/// still refused if its log has diverged from the archived log.
 pub async fn take_over(repository: &Repository, dir: &Path) -> Result<(), Error> {
     let claim = serde_json::json!(Claim::new(repository, dir)?);
     repository.keep(NAME, claim.to_string().as_bytes()).await

@@ -1,6 +1,6 @@
 //! What a primary reports about its durability mode, read from `INFO persistence`.
 //!
-//! Invariant: a node of a release without asynchronous writes reads as `sync` with no lag.
+//! Invariant: a node whose release predates asynchronous writes is reported as `sync` with no lag.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
-//! The fields that classify an event, so that neither the console nor its clients read its text.
+//! Structured fields that classify an event, so that neither the console nor its clients have to
+//! parse the event's message.
 //!
-//! Invariant: only [`Details::of_earlier_release`] looks at a text. The texts that it knows are
-//! those of published releases, so they never change.
+//! Invariant: only [`Details::of_earlier_release`] parses messages. The messages that it matches
+//! come from published releases, so they never change.
 
 use serde::{Deserialize, Serialize};
 use strum::{EnumString, IntoStaticStr};
@@ -162,7 +163,8 @@ impl Details {
         }
     }
 
-    /// Classifies an event from a console or an operator that did not have these fields.
+    /// Derives the details from an event's kind, requester (`by`) and message. This is for events
+    /// recorded by earlier releases of the console or operator, which stored no details.
     pub fn of_earlier_release(kind: &str, by: &str, text: &str) -> Details {
         const RESTORE_FAILURES: [&str; 3] = [
             "the restore failed,",

@@ -1,7 +1,8 @@
 //! The four plans and the nodes that each one has.
 //!
-//! This is the only definition of a plan's shape: the planner, the catalog and the supervisor all
-//! derive theirs from it. The catalog offers each in several sizes, and calls it a tier.
+//! This is the only definition of how many data nodes and witnesses each plan has. The planner, the
+//! catalog and the supervisor all use it. The catalog calls each of these four plans a tier, and
+//! offers it in several sizes.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};

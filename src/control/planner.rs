@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - It returns one action at a time, and every action can safely be repeated.
-//! - "Unknown" is a valid observation. Nothing is concluded from an unreachable node alone.
+//! - A node's state may be unknown. Being unreachable does not by itself mark a node as failed.
 //! - A node is replaced only while there is a primary, and only if its disk is known to be lost,
 //!   its whole host has long been unreachable, or it has long been unreachable and the witness has
 //!   no space to keep the log for it.
@@ -49,7 +49,8 @@ pub struct ServiceStatus {
     pub planned: bool,
     /// The service has at least one backup.
     pub archived: bool,
-    /// Writes have been impossible for long enough that the reported log indexes are final.
+    /// The service has been unable to commit writes for so long that the nodes' reported log
+    /// indexes ([`NodeStatus::last`]) can no longer change.
     pub quiet: bool,
     /// The last archived log index. It is looked up only after a majority of the disks is lost.
     pub archived_to: Option<u64>,
@@ -345,7 +346,7 @@ fn unreachable_majority_alarm(status: &ServiceStatus) -> Action {
     ))
 }
 
-/// The next step in replacing the first node that matches `must_go`.
+/// Returns the next step in replacing the first node that matches `must_go`.
 fn plan_replacement(
     primary: u64,
     status: &ServiceStatus,

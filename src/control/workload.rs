@@ -1,6 +1,7 @@
 //! The choice, when a service is created, between a database and a cache.
 //!
-//! Invariant: a workload only selects initial settings. A running service has no workload.
+//! Invariant: a workload only selects a new service's initial settings. A running service's
+//! behavior depends on its settings alone.
 
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;

@@ -131,7 +131,8 @@ fn simplify(schema: &mut Value, is_builtin: bool) {
     }
 }
 
-/// The schema of the whole resource. A path names a field; `[]` stands for the items of a list.
+/// The OpenAPI schema of the `Cache` resource. Its methods select a field by a dotted path, such as
+/// `spec.allowList.[]`, where `[]` stands for the items of a list.
 struct Schema<'a>(&'a mut Value);
 
 impl Schema<'_> {
@@ -144,7 +145,7 @@ impl Schema<'_> {
         self.0.pointer_mut(&pointer).expect("the field exists")
     }
 
-    /// Adds a rule in the Common Expression Language.
+    /// Adds a validation rule in the Common Expression Language (CEL) to the field at `path`.
     fn rule(&mut self, path: &str, rule: &str, message: &str) {
         let rule = json!({ "rule": rule, "message": message });
         match &mut self.at(path)["x-kubernetes-validations"] {
@@ -165,7 +166,7 @@ impl Schema<'_> {
         self.text(path, len_max, &rule, message);
     }
 
-    /// Accepts one of `choices` in any letter case.
+    /// Restricts the field at `path` to one of `choices`, in any letter case.
     fn choice(&mut self, path: &str, choices: &[&str]) {
         let lowercase: Vec<String> = choices.iter().map(|c| c.to_ascii_lowercase()).collect();
         let rule = format!("self.lowerAscii() in {}", json!(lowercase));

@@ -46,7 +46,8 @@ pub mod path {
     pub const MASTER_KEY: &str = "/etc/pontoon/master-key";
     /// The Secret with the users and settings to start with, as `rules.json`, which may be absent.
     pub const RULES: &str = "/etc/pontoon/rules";
-    /// Tokens for workload identity, each named after the scheme of its store.
+    /// The directory of ServiceAccount tokens for workload identity. Each file is named after the
+    /// URL scheme of its object store (`s3` or `az`).
     pub const IDENTITY: &str = "/etc/pontoon/identity";
 }
 
@@ -57,17 +58,17 @@ pub mod exit {
     pub const VOLUME_CORRUPT: i32 = 65;
     /// The volume once held this node's data and no longer does.
     pub const VOLUME_EMPTY: i32 = 66;
-    /// The restore or recovery failed, and the node has not served.
+    /// The restore or recovery failed before the node served any client.
     pub const RESTORE_FAILED: i32 = 67;
 }
 
-/// How to run one node.
+/// The parameters with which the operator starts a node's pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeLaunch {
     /// The cache's name.
     pub cache: String,
-    /// Its namespace.
+    /// The cache's namespace.
     pub namespace: String,
     /// The cluster's ID.
     pub cluster: String,
@@ -86,7 +87,7 @@ pub struct NodeLaunch {
     pub origin: Origin,
 }
 
-/// A member of a cluster. Its addresses follow from its ID.
+/// A member of a cluster. Its DNS name is derived from its node ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The node's ID.
@@ -104,7 +105,7 @@ pub enum Origin {
     Existing,
     /// The node creates a new cluster that consists of [`NodeLaunch::members`].
     Bootstrap,
-    /// The node starts empty and waits to be admitted.
+    /// The node starts empty and waits to be added to an existing cluster.
     Join,
     /// The node restores a backup and becomes the only voter of the cluster.
     Restore(Restore),
@@ -116,7 +117,7 @@ pub enum Origin {
     },
 }
 
-/// One timeline of an archive, and the Secrets that open it.
+/// The location of one cluster's archive, and the names of the Secrets needed to read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveSource {
@@ -138,7 +139,7 @@ pub struct ArchiveSource {
 pub struct Restore {
     /// Where the backup is.
     pub source: ArchiveSource,
-    /// Where the restore stops.
+    /// The time or log index to restore to.
     pub target: Target,
     /// Whether each key gets the time to live that it had at the restore point, instead of keeping
     /// its absolute expiry time.
@@ -153,9 +154,9 @@ pub struct Restore {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
-    /// The last log index.
+    /// The index of the last restored log entry.
     pub index: u64,
-    /// Its time in Unix milliseconds; 0 if it is not known.
+    /// The time of the last restored log entry, in Unix milliseconds; 0 if it is not known.
     pub time_ms: u64,
 }
 

@@ -1,7 +1,7 @@
 //! The names, labels, annotations, ports and event reasons of the objects that belong to a `Cache`.
 //!
-//! Invariant: the names of two caches never collide, because the resource definition rejects a name
-//! that ends in one of `RESERVED_SUFFIXES`.
+//! Invariant: the object names of two caches never collide, because CRD validation rejects a cache
+//! name that ends in one of `RESERVED_SUFFIXES`.
 
 /// The port for clients.
 pub const CLIENT_PORT: u16 = 6379;
@@ -32,7 +32,8 @@ pub mod label {
     pub const NODE: &str = "pontoon.dev/node";
     /// `primary`, `standby`, `learner`, `witness` or `unknown`. Nothing is routed by this label.
     pub const ROLE: &str = "pontoon.dev/role";
-    /// `data` or `witness` on a node's pod and claim; `verification` on a pod that checks a backup.
+    /// `data` or `witness` on a node's pod and PersistentVolumeClaim; `verification` on a pod that
+    /// verifies a backup.
     pub const COMPONENT: &str = "app.kubernetes.io/component";
     /// The name of the cache whose backup a pod checks. Such a pod has no [`CACHE`] label.
     pub const VERIFIES: &str = "pontoon.dev/verifies";
@@ -54,7 +55,8 @@ pub mod request {
     pub const RENEW_CERTIFICATES: &str = "pontoon.dev/renew-certificates";
 }
 
-/// Annotations on the two EndpointSlices. They decide which node may write a slice.
+/// Annotations on the EndpointSlices of the primary and replica Services. They determine which node
+/// may write a slice.
 pub mod slice {
     /// The ID of the cluster whose nodes may write the slice. Only the operator sets this; when it
     /// changes the value, it also empties the slice and resets [`TERM`].
@@ -122,7 +124,7 @@ pub const ASYNC_LOSS: &str = "async-loss";
 pub struct Names<'a> {
     /// The cache's name.
     pub cache: &'a str,
-    /// Its namespace.
+    /// The cache's namespace.
     pub namespace: &'a str,
 }
 
@@ -131,12 +133,12 @@ impl Names<'_> {
         format!("{}-{suffix}", self.cache)
     }
 
-    /// The Service and EndpointSlice of the primary.
+    /// The name of the Service and EndpointSlice that route to the primary.
     pub fn primary(&self) -> String {
         self.cache.into()
     }
 
-    /// The Service and EndpointSlice of the standbys.
+    /// The name of the Service and EndpointSlice that route to the standbys.
     pub fn replica(&self) -> String {
         self.with("replica")
     }
@@ -146,13 +148,13 @@ impl Names<'_> {
         self.with("any")
     }
 
-    /// The headless Service that names the nodes. Their ServiceAccount, Role, RoleBinding,
-    /// PodDisruptionBudget and NetworkPolicy have the same name.
+    /// The name of the headless Service that gives each node a DNS name. The nodes' ServiceAccount,
+    /// Role, RoleBinding, PodDisruptionBudget and NetworkPolicy have the same name.
     pub fn nodes(&self) -> String {
         self.with("nodes")
     }
 
-    /// A node's pod, claim and Secret.
+    /// The name shared by a node's pod, PersistentVolumeClaim and Secret.
     pub fn node(&self, id: u64) -> String {
         self.with(id)
     }

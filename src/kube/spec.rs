@@ -1,7 +1,7 @@
 //! The spec of a `Cache`. The doc comments are what `kubectl explain cache.spec` prints.
 //!
-//! Invariants: every value that the rules in `crd` admit can be deserialized. A resource that an
-//! older definition admitted may not be; see [`CacheSpec::unreadable`].
+//! Invariant: every spec that passes CRD validation (see `crd`) can be deserialized. A resource
+//! that was stored under an older CRD may fail to deserialize; see [`CacheSpec::unreadable`].
 
 use std::collections::BTreeMap;
 
@@ -129,7 +129,7 @@ impl CacheSpec {
     /// Parses `spec.plan`, ignoring letter case.
     ///
     /// # Errors
-    /// When the name is unknown, which the resource definition does not admit.
+    /// Fails if the plan name is unknown. CRD validation normally rejects it first.
     pub fn plan(&self) -> Result<Plan, String> {
         let unknown = || format!("spec.plan must be one of {}", Plan::NAMES.join(", "));
         let plan = self.plan.to_ascii_lowercase().parse();
@@ -367,10 +367,10 @@ pub struct Point {
 }
 
 impl Point {
-    /// Where the restore stops.
+    /// Converts this point to a restore target: `time` if set, else `index`, else the newest state.
     ///
     /// # Errors
-    /// When the time is not a timestamp.
+    /// Fails if `time` is not a valid timestamp.
     pub fn target(&self) -> Result<Target, String> {
         match (&self.time, self.index) {
             (Some(time), _) => pontoon_common::time::millis(time).map(Target::Time),

@@ -1,8 +1,9 @@
 //! Asks the planner for the next step and carries it out.
 //!
-//! Invariants: a step changes either the state or the cluster's membership, and can be repeated.
-//! Pods and claims follow the state in the next pass. A healthy pod is restarted only by eviction,
-//! so a restart and a drain cannot take down two voters together.
+//! Invariants: a step changes either the operator's stored `State` or the cluster's membership, and
+//! can be repeated. The next reconcile pass makes the pods and PersistentVolumeClaims match that
+//! state. A healthy pod is restarted only through the Eviction API, so a restart and a `kubectl
+//! drain` cannot take down two voters at once.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,8 @@ use crate::{limits, machines};
 
 /// How long one reconcile pass waits for a replacement node to catch up. The next pass waits again.
 const CATCH_UP_TIMEOUT_MS: u64 = 1000;
-/// How long the primary may take to answer. Without a majority, a membership change never ends.
+/// Timeout of an admin request to the primary. Without a majority, a membership change would
+/// otherwise block forever.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The least time between two replacements of lost nodes, in case storage fails again and again.
 const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
@@ -37,7 +39,8 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// The delay before an abandoned attempt to move a node off a shared machine is repeated.
 const SPREAD_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
-/// The operator's memory of its recent steps.
+/// In-memory state of the operator's recent actions on a cache, used mainly for delays and
+/// timeouts.
 #[derive(Default)]
 pub(crate) struct History {
     replaced_at: Option<Instant>,
@@ -76,7 +79,7 @@ impl Pass<'_> {
         self.observed.mark_move(&self.state, self.plan, &eligible);
     }
 
-    /// Takes one step towards the spec.
+    /// Asks the planner for the next action needed to match the spec, and carries it out.
     pub(crate) async fn step(&mut self) -> anyhow::Result<()> {
         let (data, witnesses) = self.plan.shape();
         let is_off = self.cache.spec.stopped == Some(true);
@@ -155,14 +158,14 @@ impl Pass<'_> {
                 self.problems.insert(0, self.majority_alarm());
                 Ok(())
             }
-            // Kubernetes deletes a cache's objects and restarts hung pods, and new pods always
-            // follow the spec.
+            // These actions are unnecessary here: Kubernetes itself deletes a cache's objects and
+            // restarts hung pods, and new pods are always built from the current spec.
             Action::Delete | Action::SetPlan | Action::Revive(_) => Ok(()),
         }
     }
 
-    /// Takes a healthy node that `action` removes out of the replica Service. True while a Service
-    /// may still route clients to it.
+    /// If `action` removes a responsive node, first asks the primary to take that node out of the
+    /// replica Service. Returns true while the Service may still route clients to the node.
     async fn retire(&mut self, action: Option<&Action>) -> anyhow::Result<bool> {
         let answers = |id: &u64| self.observed.node_status(*id).is_some();
         let leaving = match action {
@@ -193,7 +196,8 @@ impl Pass<'_> {
         Ok(grpc::connect(&cluster.credentials, address, Some(id), CONNECT_TIMEOUT).await?)
     }
 
-    /// Records a change to the state, and then an event about it.
+    /// Saves the operator's state for this cache, and then publishes a Kubernetes event with
+    /// `text`.
     pub(crate) async fn commit(&mut self, reason: &str, text: String) -> anyhow::Result<()> {
         self.save().await?;
         self.ctx.note(self.cache, reason, text).await;
@@ -240,8 +244,8 @@ impl Pass<'_> {
         let kind = if witness { "witness" } else { "node" };
         let volume = self.volume();
         let Some(old) = old.and_then(|old| nodes.iter().find(|node| node.id == old)) else {
-            // Find the node that the new one will displace: one of the kind that the new plan has
-            // too many of, or a single node that is outdated.
+            // Find the node that will leave once the new one has joined: a surplus node of the
+            // other kind (data node or witness), or the outdated node of a single-node plan.
             let (data, witnesses) = self.plan.shape();
             let others = nodes.iter().filter(|node| node.witness != witness);
             let surplus = others.clone().count() > if witness { data } else { witnesses };
@@ -360,8 +364,9 @@ impl Pass<'_> {
         }
     }
 
-    /// Abandons a move off a shared machine if the free machine has no room for the new node, so
-    /// that it does not block other changes.
+    /// Abandons moving node `old` off a machine that it shares with another node, if its
+    /// replacement `new` stays unschedulable for `SPREAD_TIMEOUT`. The move would otherwise block
+    /// all other changes.
     fn limit_spreading(&mut self, old: u64, new: u64) {
         let objects = &self.observed.objects;
         let history = &mut self.memory.history;

@@ -1,11 +1,13 @@
 //! The backups of a cache: takes them on schedule and on request, verifies them, deletes them after
 //! the retention period, and finds the one that a restore needs.
 //!
-//! `record`, `backoff`, `choose` and `report` decide, without I/O. `job`, `verify`, `prune`,
-//! `rules`, `restore` and `collect` act. `ledger` stores the record in a Secret.
+//! The modules `record`, `backoff`, `choose` and `report` hold the logic and do no I/O. `job`,
+//! `verify`, `prune`, `rules`, `restore` and `collect` do the I/O. `ledger` stores the backup
+//! record (the list of a cache's archives and their state) in a Secret.
 //!
-//! Invariants: a pass only starts background tasks and collects their results. One task at a time
-//! changes a cache's archive. Whatever is not in the record can be lost without harm.
+//! Invariants: a reconcile pass only starts background tasks and collects their results. Only one
+//! task at a time changes a cache's archive. All state outside the backup record can be lost
+//! without harm, as it is when the operator restarts.
 
 mod access;
 mod backoff;
@@ -60,7 +62,7 @@ use slot::Slot;
 use task::{Shared, TaskContext};
 use verify::Unverified;
 
-/// The backups of one cache. Dropping it aborts its tasks.
+/// The background backup tasks of one cache, and their state. Dropping it aborts the tasks.
 #[derive(Default)]
 pub(crate) struct Backups {
     uid: Option<String>,
@@ -73,7 +75,7 @@ pub(crate) struct Backups {
     /// The task that updates the backup record from the spec, and saves the users and settings.
     upkeep: Activity,
     backup: Activity,
-    /// The kind of the last backup job.
+    /// Whether the last backup job was allowed or required to take a full backup.
     last_job: Option<Base>,
     /// When the last backup job finished.
     finished_ms: u64,
@@ -238,7 +240,7 @@ impl Backups {
     /// jobs and, if the cluster has a primary, archives its log and saves its users and settings.
     ///
     /// # Errors
-    /// When no backup reaches `point`, or that cannot be checked now.
+    /// Fails if no backup covers `point`, or if the backups cannot be read at the moment.
     pub(crate) async fn prepare_restore(
         &mut self,
         ctx: &Arc<Context>,
@@ -293,7 +295,7 @@ impl Backups {
         if backup.is_some() {
             self.finished_ms = now_ms();
         }
-        // Archiving the log alone does not show that a full backup works again.
+        // Keep the backoff after a log-only job: its success does not show that full backups work.
         if backup == Some(true) && self.last_job != Some(Base::Never) {
             self.backup.backoff = Backoff::default();
         }
@@ -311,7 +313,8 @@ impl Backups {
         }
     }
 
-    /// The reason and message of a failure that makes the backups unreliable.
+    /// Returns the reason and message for the Archiving condition if taking backups, verifying
+    /// them, or saving the users and settings is currently failing.
     fn failure(&self) -> Option<(&'static str, &String)> {
         let activities = [
             ("BackupFailed", &self.backup),

@@ -1,8 +1,9 @@
 //! A cache's CA and the certificates for its nodes, for admin clients and for serving clients.
 //!
-//! Invariants: the CA's key is never mounted in a pod. A certificate of another CA is served only
-//! after that CA has been in the connection Secret long enough to reach the clients' pods. A user's
-//! certificate is served only if it matches its key and is valid for the host in the URI.
+//! Invariants: the CA's private key is never mounted in a pod. After a change of CA, the new server
+//! certificate is used only once the new CA has been in the connection Secret long enough to reach
+//! the clients' pods. A user's certificate is used only if it matches its private key and is valid
+//! for the host in the service URI.
 
 use std::sync::Arc;
 
@@ -21,10 +22,11 @@ use crate::context::{names, now_s};
 use crate::owned::{Data, OwnSecret, digest};
 use crate::reconcile::Pass;
 
-/// How long a new CA is published before its certificate is served. A changed Secret reaches a
-/// pod's files within about a minute and a half.
+/// How long a new CA is in the connection Secret before nodes use a certificate signed by it. The
+/// kubelet updates a pod's mounted Secrets within about 90 seconds.
 const CA_NOTICE_S: i64 = 120;
-/// How long the previous CA stays published, until every node has the new certificate.
+/// How long the previous CA stays in the connection Secret after a rotation, so that every node has
+/// time to load the new certificate.
 const CA_LINGER_S: i64 = 600;
 
 /// The key in the Secret `NAME-keys` that stores the last value of the `renew-certificates`
@@ -129,7 +131,8 @@ impl UserCertificate {
         let key = required(KEY)?;
 
         let dir = stage(&[(CERT, chain), (KEY, key)])?;
-        // The loader's own errors name the temporary files, and may quote the key.
+        // Replace the loader's error, which names the temporary files and may quote the private
+        // key.
         let loaded = pair_in(&dir).load().map_err(|_| {
             anyhow!("{CERT} and {KEY} must be a PEM certificate chain and its private key")
         })?;
@@ -272,8 +275,9 @@ impl Pass<'_> {
         Ok(credentials)
     }
 
-    /// Puts the certificate for clients into `server`, and returns the text of an event if it
-    /// replaced another. If the user's Secret is unusable, the current certificate stays.
+    /// Puts the TLS server certificate into the Secret `server`. Returns an event message if that
+    /// replaced an earlier certificate. If the user's Secret (`spec.tlsSecret`) is unusable, the
+    /// current certificate is kept.
     pub(crate) async fn choose_server_certificate(
         &mut self,
         server: &mut OwnSecret,
@@ -313,7 +317,7 @@ impl Pass<'_> {
     }
 }
 
-/// Whether a certificate of another CA is waiting to be served.
+/// Whether a CA rotation is waiting for clients to receive the new CA.
 pub(crate) fn is_changing_ca(server: &OwnSecret) -> bool {
     !server.get(NEXT_CA).is_empty()
 }

@@ -1,7 +1,7 @@
 //! Keeps a cache's Secrets current, and applies its passwords and settings at the primary.
 //!
-//! Invariants: such a change goes through the cluster's log, so it reaches every node without a
-//! restart. No password appears in an error or an event.
+//! Invariants: changes to passwords and settings are replicated through the Raft log, so they reach
+//! every node without a restart. No password appears in an error or an event.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +48,8 @@ impl Pass<'_> {
         Ok(data)
     }
 
-    /// Creates or updates every Secret. Returns `NAME-keys` and the admin's credentials.
+    /// Creates or updates the cache's Secrets. Returns the Secret `NAME-keys` (the CA key and the
+    /// passwords) and the TLS credentials for admin connections.
     pub(crate) async fn ensure_secrets(&mut self) -> anyhow::Result<(OwnSecret, Arc<Credentials>)> {
         let ctx = self.ctx;
         let cache = self.cache;
@@ -74,8 +75,8 @@ impl Pass<'_> {
         let mut server = ctx.own_secret(cache, &names.server()).await?;
         let replaced = self.choose_server_certificate(&mut server, &keys).await?;
         server.set("password", &passwords.published);
-        // Publish to clients first, so that the notice period of a new CA starts only once they
-        // have it.
+        // Write the clients' connection Secret first. Saving `server` starts the waiting period for
+        // a new CA, which must not start before clients can get that CA.
         self.publish_connection(&passwords.published, &server)
             .await?;
         server.save(ctx, cache).await?;
@@ -126,8 +127,9 @@ impl Pass<'_> {
         Ok(AdminSession::open(&cluster.credentials, address, id, CONNECT_TIMEOUT).await?)
     }
 
-    /// Makes the primary accept exactly the current passwords. Saving `keys` triggers the next
-    /// pass, which publishes the new password.
+    /// Sets the default user's passwords on the primary: the current one, and previous ones that
+    /// have not expired. Saving `keys` triggers the next reconcile pass, which writes a new
+    /// password to the connection Secret.
     pub(crate) async fn apply_passwords(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
         let overlap_s = self.cache.spec.password_overlap_seconds;
         let overlap_s = overlap_s.unwrap_or(PASSWORD_OVERLAP_SECONDS);

@@ -1,4 +1,5 @@
-//! The state that all passes share: the API client, the watched objects and the events.
+//! The state that all reconcile passes share, such as the API client and the watched objects, and
+//! helpers that publish Kubernetes events.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ const RECONCILE: &str = "Reconcile";
 /// How long the API server may take to accept an event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cache and its in-memory state, which one pass at a time locks.
+/// A reference to a cache, and its in-memory state. A reconcile pass holds the lock while it runs.
 type MemoryEntry = (ObjectRef<Cache>, Arc<tokio::sync::Mutex<Memory>>);
 
 /// The operator's shared state.
@@ -79,7 +80,7 @@ impl Context {
 
     /// Triggers a reconcile pass over a cache.
     pub(crate) fn wake(&self, cache: &Cache) {
-        // If the queue is full, the cache's next regular pass will do.
+        // If the queue is full, drop the request: every cache is also reconciled periodically.
         let _ = self.wakes.try_send(ObjectRef::from_obj(cache));
     }
 
@@ -139,7 +140,7 @@ impl Context {
         self.warn_with_cause(cache, reason, RECONCILE, text).await;
     }
 
-    /// Records a warning event whose `action` field has a cause that programs can read.
+    /// Records a warning event, with the machine-readable `cause` in its `action` field.
     pub(crate) async fn warn_with_cause(
         &self,
         cache: &Cache,

@@ -1,7 +1,7 @@
 //! Recognizes a cache whose objects and volumes were copied from another namespace.
 //!
-//! The copy's logs hold the addresses of the original's nodes, and its certificates are valid
-//! there.
+//! Such a copy could interfere with the original cache: its Raft logs contain the addresses of the
+//! original's nodes, and those nodes accept its certificates.
 //!
 //! Invariant: a copy runs no pod until a restore or a recovery gives it a cluster ID of its own.
 

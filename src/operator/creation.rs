@@ -1,5 +1,6 @@
-//! Starts the creation of a cluster again if it cannot finish. The planner repairs only a cluster
-//! that has a primary, and the bootstrap needs every member.
+//! Restarts the creation of a cluster with new nodes if it cannot finish. The planner cannot handle
+//! this case: it repairs only clusters that have a primary, and a new cluster gets its first
+//! primary only when all its initial members are running.
 //!
 //! Invariant: only nodes that have never held data of their own are discarded.
 

@@ -1,6 +1,7 @@
 //! Reads the primary's durability mode and lag, and reports lost asynchronous writes.
 //!
-//! Invariant: the state records the last loss that was reported, so each causes one event.
+//! Invariant: `State::reported_loss` records the last loss that was reported, so each loss causes
+//! only one Kubernetes event.
 
 use pontoon_admin_client::resp_client::info;
 use pontoon_control::durability::{AsyncLoss, DurabilityStatus};

@@ -1,8 +1,8 @@
 //! Elects one operator replica through a Lease.
 //!
-//! Invariants: the Lease is written by resource version, and its expiry is measured on the
-//! observer's own clock, so clocks need not agree. The holder gives up before another replica can
-//! take over.
+//! Invariants: updates of the Lease are conditional on its `resourceVersion`. Each replica measures
+//! the Lease's expiry on its own clock, so clocks need not agree. A holder that cannot renew the
+//! Lease stops working before another replica may take over.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Election {
     api: Api<Lease>,
     identity: String,
-    /// The Lease as last read or written, and since when it has had that version.
+    /// The Lease as last read or written, and when this replica first saw that version.
     seen: Option<(Lease, Instant)>,
     /// When the last successful write was sent, while this replica holds the Lease.
     renewed: Option<Instant>,
@@ -61,7 +61,7 @@ impl Election {
         }
     }
 
-    /// Renews the Lease until it is lost, and returns why.
+    /// Keeps renewing the Lease. Returns only when the Lease is lost, with the reason.
     pub(crate) async fn hold(&mut self) -> anyhow::Error {
         loop {
             sleep(RETRY_INTERVAL).await;

@@ -1,8 +1,9 @@
 //! The Kubernetes operator: creates, repairs, changes and backs up the nodes of each `Cache`.
 //!
-//! Invariants: no failover and no client waits for the operator, because the nodes elect a primary
-//! and publish it themselves. One replica reconciles at a time, and it may be killed at any moment:
-//! each decision is recorded (`state`) before objects are changed to match it.
+//! Invariants: failovers and clients do not depend on the operator, because the nodes elect a
+//! primary and update the Services' EndpointSlices themselves. One operator replica reconciles at a
+//! time. It may be killed at any moment, because it records each decision in a ConfigMap (see
+//! `state`) before it changes other objects.
 
 mod actions;
 mod backups;
@@ -45,16 +46,16 @@ use context::Context;
 use lease::Election;
 use metrics::Metrics;
 
-/// How the operator runs.
+/// The operator's configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The repository of the nodes' image.
     pub repository: String,
-    /// The tag or digest of that image, for caches without `spec.version`.
+    /// The tag or digest of the nodes' image, for caches without `spec.version`.
     pub tag: String,
-    /// The pull policy of that image.
+    /// The pull policy of the nodes' image.
     pub pull_policy: String,
-    /// Secrets for pulling it, which must exist in each cache's namespace.
+    /// The names of image pull Secrets, which must exist in each cache's namespace.
     pub pull_secrets: Vec<String>,
     /// The only namespace whose caches are reconciled; `None` for all.
     pub watch_namespace: Option<String>,
@@ -74,14 +75,14 @@ pub struct Options {
 /// Waits for the Lease, then reconciles until `shutdown` completes.
 ///
 /// # Errors
-/// When there is no Kubernetes configuration, or the Lease is lost. The process must then exit, so
-/// that none of its tasks overlaps with the next leader's.
+/// Fails if there is no Kubernetes configuration, or the Lease is lost. The process must then exit,
+/// so that none of its tasks overlaps with the next leader's.
 pub fn run(
     options: Options,
     shutdown: BoxFuture<'_, ()>,
 ) -> LocalBoxFuture<'_, anyhow::Result<()>> {
-    // The boxes keep the operator's code in this crate, which is compiled with less optimization
-    // than the caller.
+    // Boxing the futures makes the compiler generate the operator's code in this crate instead of
+    // the caller's. That saves build time, because this crate has a lower optimization level.
     Box::pin(run_until(options, shutdown))
 }
 

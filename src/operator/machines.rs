@@ -24,7 +24,8 @@ pub(crate) fn trim(machine: &mut Node) {
     });
 }
 
-/// Whether two versions of a machine differ only in ways that do not concern a cache.
+/// Whether two versions of a Kubernetes node have the same labels, spec and readiness. Other
+/// changes do not affect caches.
 pub(crate) fn same(old: &Node, new: &Node) -> bool {
     (old.labels(), &old.spec, is_ready(old)) == (new.labels(), &new.spec, is_ready(new))
 }

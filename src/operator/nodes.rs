@@ -1,8 +1,8 @@
-//! Makes a cache's pods and claims match the nodes in its state.
+//! Makes a cache's pods and PersistentVolumeClaims (claims) match the nodes in its recorded state.
 //!
-//! Invariants: a claim is created only for a node that has never held data, and deleted only once
-//! its node has left the state or while it is still unbound. A working pod of a current node is
-//! left to the planner.
+//! Invariants: a claim is created only for a node that has never held data. A claim is deleted only
+//! after its node has been removed from the state, or while it is still unbound. This module does
+//! not restart a healthy pod of a current node; the planner decides when to do that.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl Pass<'_> {
         name.is_some_and(|name| !self.machine(name).is_some_and(|m| machines::is_ready(&m)))
     }
 
-    /// Finds the pod and the claim of each node.
+    /// Looks up each node's pod and PersistentVolumeClaim, and stores them in `self.observed`.
     pub(crate) async fn find_nodes(&mut self) -> anyhow::Result<()> {
         let ctx = self.ctx;
         let cache = self.cache;
@@ -132,8 +132,8 @@ impl Pass<'_> {
             }
 
             // An unschedulable pod with a bound volume may mean that the volume's machine was
-            // deleted: Kubernetes removes that machine's pods, and their successors fit nowhere
-            // else.
+            // deleted: Kubernetes then removes the pod, and the recreated pod cannot mount the
+            // volume on any other machine.
             if objects.loss.is_none() && objects.is_bound() && objects.unschedulable().is_some() {
                 let pin = self.pin(&node, &objects).await?;
                 let deleted =
@@ -150,7 +150,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// The machine that a node's volume is tied to. That never changes, so it is read once.
+    /// Returns the machine that a node's local volume is tied to, if any. The result is cached,
+    /// because it never changes.
     async fn pin(
         &mut self,
         node: &NodeRecord,
@@ -208,8 +209,9 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Adopts a claim that is still needed. The claim has the `KEPT` annotation for as long as it
-    /// is retained only as the volume of a cluster that a restore replaced.
+    /// Makes the cache the owner of a PersistentVolumeClaim that is still needed. Sets the claim's
+    /// `KEPT` annotation if it is only a retained volume of a cluster that a restore replaced, and
+    /// removes the annotation otherwise.
     async fn keep_claim(&self, claim: &PersistentVolumeClaim, id: u64) -> anyhow::Result<()> {
         let kind = Kind::PersistentVolumeClaim;
         self.ctx.own(self.cache, kind, &claim.metadata).await?;

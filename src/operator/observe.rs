@@ -1,8 +1,8 @@
 //! Combines what Kubernetes and the nodes report into the observed state that the planner reads.
 //!
-//! Invariant: an unreachable node is not a lost one. A volume counts as lost only on evidence: its
-//! claim is gone, the machine that it is tied to was deleted, or the node itself found it empty or
-//! corrupt.
+//! Invariant: a node's data does not count as lost merely because the node is unreachable. A volume
+//! counts as lost only if its PersistentVolumeClaim is gone, the machine that it is tied to was
+//! deleted, or the node itself found it empty or corrupt.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl Loss {
     }
 }
 
-/// The pod and claim of one node, and the conclusions drawn from them.
+/// The pod and PersistentVolumeClaim of one node, and the problems diagnosed from them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeObjects {
     pub pod: Option<Arc<Pod>>,
@@ -131,7 +131,8 @@ impl NodeObjects {
         since.is_some_and(|since| now_s() - since.0.as_second() > UNREADY_GRACE_S)
     }
 
-    /// The pod has ended for good, as when its machine ran short of memory or shut down.
+    /// Whether the pod is in a terminal phase (`Failed` or `Succeeded`), for example because its
+    /// machine ran short of memory or shut down.
     pub(crate) fn has_ended(&self) -> bool {
         let phase = self
             .pod
@@ -140,7 +141,8 @@ impl NodeObjects {
         matches!(phase, Some("Failed" | "Succeeded"))
     }
 
-    /// Why the container is not being started, as for a missing image.
+    /// Returns the container's waiting state if something, such as a missing image, prevents its
+    /// start.
     pub(crate) fn obstacle(&self) -> Option<&ContainerStateWaiting> {
         let waiting = self.container()?.state.as_ref()?.waiting.as_ref();
         waiting.filter(|w| {
@@ -199,7 +201,9 @@ impl NodeObjects {
         state.terminated.as_ref().or_else(last)
     }
 
-    /// The loss of data that the pod or claim of an unreachable node proves, if any.
+    /// Returns how an unreachable node lost its data, if its exit code or the state of its
+    /// PersistentVolumeClaim shows a loss. `has_data` is whether the node is known to have had
+    /// data.
     pub(crate) fn evident_loss(&self, has_data: bool) -> Option<Loss> {
         let is_gone = self.claim.is_none()
             || !self.is_running() && (self.claim_is_terminating() || self.claim_phase() == "Lost");
@@ -258,10 +262,10 @@ impl NodeObjects {
     }
 }
 
-/// Everything that one pass has observed.
+/// Everything that one reconcile pass has observed about a cache.
 #[derive(Default)]
 pub(crate) struct Observed {
-    /// An entry for each node in the state.
+    /// The pod and PersistentVolumeClaim of each node in `State::nodes`, by node ID.
     pub objects: BTreeMap<u64, NodeObjects>,
     pub cluster: Option<Cluster>,
     /// The primary's durability mode, if it reported that in time.
@@ -278,8 +282,8 @@ pub(crate) struct Timers {
     down_since: HashMap<u64, Instant>,
 }
 
-/// Whether a leader hears from a majority. One that does not still calls itself the primary until
-/// its next write.
+/// Whether a leader can reach a majority of the voters. A leader that has lost its majority still
+/// reports itself as primary until its next write.
 fn has_majority(leader: &StatusReply) -> bool {
     let voters = || leader.members.iter().filter(|member| member.voter);
     voters().filter(|member| member.reachable).count() * 2 > voters().count()

@@ -1,8 +1,8 @@
 //! Reads and writes the objects that belong to a cache.
 //!
-//! Invariants: an object is written only if it differs from what is wanted, and never if it belongs
-//! to somebody else. That an object is missing is confirmed with the API server, because the
-//! watched copy may lag.
+//! Invariants: an object is written only if it differs from the desired content, and never if it
+//! does not belong to the cache. If the watch lacks an object, the API server is asked before the
+//! object counts as missing, because the watch may lag.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -371,7 +371,8 @@ fn to_dynamic(kind: Kind, mut object: Value) -> anyhow::Result<DynamicObject> {
     serde_json::from_value(object).with_context(|| format!("invalid {kind:?}"))
 }
 
-/// A Secret of a cache, as it is read, changed and saved within one pass.
+/// An editable copy of a Secret that the cache owns. It is read, changed and saved within one
+/// reconcile pass.
 #[derive(Default)]
 pub(crate) struct OwnSecret {
     metadata: Value,
@@ -393,7 +394,8 @@ impl OwnSecret {
         self.data.remove(key);
     }
 
-    /// Writes the changes, unless somebody else has changed the Secret since it was read.
+    /// Writes the Secret if its data has changed. Fails with a conflict if another client has
+    /// modified the Secret since it was read.
     pub(crate) async fn save(&mut self, ctx: &Context, cache: &Cache) -> anyhow::Result<()> {
         if self.data != self.stored {
             let secret = json!({ "metadata": self.metadata, "stringData": self.data });

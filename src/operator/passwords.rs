@@ -1,7 +1,9 @@
 //! The passwords of a cache's default user, as they are recorded in the Secret `NAME-keys`.
 //!
-//! Invariants: a new password is published only after the cluster accepts it, and the overlap of
-//! the previous one starts only then. This file decides; `configure` sends the commands.
+//! Invariants: a new password is published to clients only after the cluster accepts it. The period
+//! in which the previous password stays valid (`spec.passwordOverlapSeconds`) starts at that point.
+//!
+//! This module only computes the changes; `configure` sends them to the primary.
 
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
@@ -95,8 +97,8 @@ impl Passwords {
         if let Some(new) = next.pending.take() {
             next.previous.retain(|(password, _)| *password != new);
             let old = std::mem::replace(&mut next.published, new);
-            // Even without an overlap, the old password must work until the new one has been
-            // published.
+            // Keep the old password even if `overlap_s` is 0: it must work until the next reconcile
+            // pass has published the new one.
             next.previous.push((old, now + i64::from(overlap_s)));
         }
 
@@ -109,7 +111,8 @@ impl Passwords {
         Some((accepted, next))
     }
 
-    /// The text of the event for a step that led from `self` to `next`, if there is one.
+    /// Returns the event message for the change from `self` to `next`, or `None` if no password was
+    /// changed or has expired.
     pub(crate) fn change(&self, next: &Passwords, overlap_s: u32) -> Option<String> {
         if self.published != next.published {
             Some(format!(

@@ -15,7 +15,7 @@ use crate::owned::{Kind, metadata};
 use crate::reconcile::Pass;
 
 impl Pass<'_> {
-    /// Creates the ServiceAccount, its rights and the NetworkPolicy.
+    /// Creates or updates the pods' ServiceAccount, Role, RoleBinding and NetworkPolicy.
     pub(crate) async fn ensure_access(&mut self) -> anyhow::Result<()> {
         let name = names(self.cache).nodes();
         for (kind, mut object) in [
@@ -47,7 +47,8 @@ impl Pass<'_> {
 
         let mut rules = vec![rule("endpointslices", &["get", "list", "watch", "update"])];
         if self.ctx.options.openshift {
-            // OpenShift requires this of whoever writes a pod's address into a slice.
+            // OpenShift requires this permission for writing a pod's IP address into an
+            // EndpointSlice.
             rules.push(rule("endpointslices/restricted", &["create"]));
         }
         json!({ "rules": rules })

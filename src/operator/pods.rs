@@ -1,7 +1,8 @@
-//! The pods and claims that the operator creates.
+//! Builds the pods and PersistentVolumeClaims that the operator creates.
 //!
 //! Invariants: every pod satisfies the restricted Pod Security profile and has CPU and memory
-//! limits. A node's digest covers exactly what a restart can change.
+//! limits. [`Template::digest`] changes exactly when a node's pod must be recreated to apply a
+//! change.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -200,7 +201,7 @@ pub(crate) fn verification(
     pod.expect("it is a valid pod")
 }
 
-/// Builds the objects of one node.
+/// Builds the pod and PersistentVolumeClaim of one node.
 pub(crate) struct Template<'a> {
     pub options: &'a Options,
     pub cache: &'a Cache,
@@ -242,7 +243,8 @@ impl Template<'_> {
         })
     }
 
-    /// The part of the pod's spec that is the same at each start.
+    /// Builds the part of the pod spec that [`Template::digest`] covers. It omits what can differ
+    /// between starts without requiring a restart, such as the launch parameters.
     fn stable_spec(&self) -> Value {
         let names = names(self.cache);
         let name = names.node(self.node.id);

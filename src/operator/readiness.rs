@@ -1,6 +1,6 @@
-//! Whether the operator's watches work, which its readiness probe reports.
+//! Tracks the health of the operator's Kubernetes watches, for its readiness probe.
 //!
-//! A replica that waits for the Lease has no watches, and is ready.
+//! A replica that is waiting for the leader election Lease has no watches, and reports ready.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -54,7 +54,8 @@ impl Readiness {
         health.failed_at = Some(Instant::now());
     }
 
-    /// The kinds whose watch does not work.
+    /// Returns the resource kinds whose watch has not finished listing, or has recently failed more
+    /// than once in a row.
     pub(crate) fn failing(&self) -> Vec<String> {
         let watches = self.0.lock();
         let failing = watches

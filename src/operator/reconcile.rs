@@ -1,8 +1,9 @@
-//! One pass over one cache: load its state, make its objects match, observe its nodes, take one
-//! step, and report.
+//! One reconcile pass over one cache. A pass loads the recorded state, makes the Kubernetes objects
+//! match it, polls the nodes, carries out one planner action, and writes the status.
 //!
-//! Invariants: a pass can be interrupted anywhere and repeated. A pass over a cache that is as it
-//! should be sends no request to the API server. The status is written even if the pass fails.
+//! Invariants: a pass can be interrupted anywhere and repeated. A pass over a cache that already
+//! matches its spec writes nothing to the API server. The status is written even if the pass fails,
+//! unless the failure is a write conflict.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -35,15 +36,16 @@ use crate::services::Endpoints;
 use crate::state::{State, Stored, Volume};
 use crate::{limits, nodes};
 
-/// The time between reconcile passes while a step is in progress. Regardless of these intervals, a
-/// change to the cache's objects, which every failover causes, triggers a pass at once.
+/// The time between reconcile passes while a change is in progress. A change to one of the cache's
+/// objects, such as the EndpointSlice update after a failover, always triggers a pass at once.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between reconcile passes while nodes are running or a problem is reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between reconcile passes over a cache without running nodes or problems.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The in-memory state of a cache between passes. Losing it only costs time.
+/// The in-memory state of a cache that is kept between reconcile passes. Losing it in an operator
+/// restart is safe, and only delays some actions.
 #[derive(Default)]
 pub(crate) struct Memory {
     /// The state ConfigMap as last read or written, which may be newer than the watch's copy.
@@ -68,7 +70,8 @@ pub(crate) struct Memory {
     pub status: Option<(CacheStatus, Instant)>,
 }
 
-/// One pass over one cache. Its methods are spread over this crate's files by topic.
+/// The state of one reconcile pass over one cache. Its methods are spread over this crate's files
+/// by topic.
 pub(crate) struct Pass<'a> {
     pub ctx: &'a Arc<Context>,
     pub cache: &'a Arc<Cache>,
@@ -87,7 +90,7 @@ pub(crate) struct Pass<'a> {
     pub problems: Vec<String>,
 }
 
-/// Makes one pass, and returns when the next is due. Failures are reported in the status.
+/// Reconciles a cache once, and returns when to do so again. Failures are reported in its status.
 pub(crate) async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, Infallible> {
     if cache.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
@@ -253,7 +256,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Writes the state, if it has changed.
+    /// Writes `self.state` to the cache's state ConfigMap, if it has changed.
     pub(crate) async fn save(&mut self) -> anyhow::Result<()> {
         // Take the cached copy out, so that if the write fails or is interrupted, the next pass
         // reads the ConfigMap again.

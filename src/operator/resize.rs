@@ -1,7 +1,7 @@
-//! Decides when the nodes get the memory in the spec.
+//! Decides when a change of `spec.memory` is applied to the nodes.
 //!
-//! Invariant: the memory is not reduced below what the data was last seen to need, and a size that
-//! Kubernetes cannot provide can be reverted without a primary.
+//! Invariants: the memory limit is never reduced below what the data needed when last measured. An
+//! increase that Kubernetes cannot schedule can be reverted even while there is no primary.
 
 use pontoon_config::{MAXMEMORY_PERCENT, maxmemory};
 

@@ -1,10 +1,15 @@
-//! Restores: of a new cache from another's backups, in place on request, and automatically after
-//! the loss of a majority.
+//! Starts and tracks the three kinds of restore: creating a cache from another cache's backups,
+//! restoring in place on request, and restoring automatically after the loss of a majority.
 //!
-//! Invariants: a restore starts a new cluster with one node, which the planner then grows. The
-//! previous volumes are kept until that node serves, and a request that fails returns to them. One
-//! stays for the grace period if the archive lacks part of its log. The operator chooses the
-//! archive by itself only if no surviving volume holds a later log.
+//! Invariants:
+//!
+//! - A restore starts a new cluster with one node. The planner then adds the other nodes.
+//! - The previous cluster's volumes are kept until the new node serves clients. If a restore that
+//!   the user requested fails, the cache rolls back to those volumes.
+//! - If part of the previous cluster's log is not archived, the volume with the longest log is kept
+//!   for `backups::GRACE_MS`.
+//! - The operator restores from the archive automatically only if no surviving volume has newer log
+//!   entries than the archive.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +30,8 @@ use crate::limits::KEPT_VOLUMES_MAX;
 use crate::reconcile::Pass;
 use crate::state::{KeptVolume, NodeRecord, Previous, State};
 
-/// How long the lost nodes must have been down before the survivors' logs are taken as final.
+/// How long to wait after the loss of a majority before assuming that the surviving nodes' logs can
+/// no longer grow.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
 
 fn describe(restore: &Restore) -> String {
@@ -74,8 +80,8 @@ impl Pass<'_> {
         is_due.then_some(request)
     }
 
-    /// Tells the planner how far the archive reaches, and whether the survivors' logs can still
-    /// grow.
+    /// Adds to the planner's input whether backups exist, the last archived log index, and whether
+    /// the surviving nodes' logs have stopped growing after the loss of a majority.
     pub(crate) fn observe_archive(&mut self) {
         let service = &mut self.observed.service;
         let memory = &mut *self.memory;
@@ -234,7 +240,8 @@ impl Pass<'_> {
         Some(remark)
     }
 
-    /// Forgets the kept volumes that have expired or are in use again.
+    /// Removes the entries of `state.kept` (volumes retained after a restore) that have expired,
+    /// are in use again, or exceed `KEPT_VOLUMES_MAX`.
     pub(crate) fn expire_kept_volumes(&mut self) {
         if !self.state.has_served {
             return;
@@ -308,7 +315,7 @@ impl Pass<'_> {
         Err(RestoreError::Refused(why))
     }
 
-    /// Notes that the restored node serves, and returns the text of the event.
+    /// Records that a restore has completed, and returns the message for the `Restored` event.
     pub(crate) fn finish_restore(&mut self) -> String {
         self.state.previous = None;
         let restored = self.endpoints.restored;
@@ -345,8 +352,9 @@ impl Pass<'_> {
             |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
         let is_withdrawn = request.is_none() && self.state.previous.iter().any(|p| p.is_requested);
         let is_recovery = self.state.nodes.iter().any(NodeRecord::has_data);
-        // A request can be withdrawn only if it uses none of the previous cluster's volumes,
-        // because a recovery may already have modified the volume that it runs on.
+        // Removing `spec.restoreInPlace` cancels a restore only if it uses none of the previous
+        // cluster's volumes, because a recovery may already have modified the volume that it runs
+        // on.
         let is_separate = !is_recovery
             || self
                 .state

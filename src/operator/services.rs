@@ -1,7 +1,8 @@
-//! The objects around a cache's pods: Services, EndpointSlices and the disruption budget.
+//! Manages a cache's Services, EndpointSlices and PodDisruptionBudget.
 //!
-//! Invariants: the operator never puts an address into a slice. It only names the cluster whose
-//! primary may, which shuts out the nodes of every earlier cluster.
+//! Invariant: the operator never adds an address to an EndpointSlice; the nodes do that. The
+//! operator sets the slice's cluster ID annotation, which prevents the nodes of any earlier cluster
+//! from writing the slice.
 
 use std::sync::Arc;
 
@@ -152,7 +153,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Gives a Service an empty slice for the current cluster, unless it has one for that cluster.
+    /// Returns the Service's EndpointSlice. If the slice is missing, belongs to another cluster, or
+    /// was copied from another cache, first replaces it with an empty one for the current cluster.
     async fn ensure_slice(&self, service: &DynamicObject) -> anyhow::Result<Arc<DynamicObject>> {
         let ctx = self.ctx;
         let cache = &**self.cache;
@@ -180,7 +182,8 @@ impl Pass<'_> {
         // Keep the slice out of Velero backups. Restored elsewhere, it would route the clients of
         // the copied cache to this cache's pods.
         metadata["labels"]["velero.io/exclude-from-backup"] = json!("true");
-        // A term above 0 keeps a pod with an empty volume from creating the cluster again.
+        // A Raft term above 0 tells the pods that the cluster has had a primary, so that a pod with
+        // an empty volume does not bootstrap it again.
         let term = if self.state.has_served { "1" } else { "0" };
         metadata["annotations"] = json!({ slice::CLUSTER: self.state.cluster, slice::TERM: term });
 

@@ -1,9 +1,9 @@
-//! The operator's decisions about a cache, in the ConfigMap `NAME-state`: which cluster it is and
-//! which nodes it has.
+//! The operator's persistent state for a cache, such as its cluster ID and its list of nodes. It is
+//! stored in the ConfigMap `NAME-state`.
 //!
-//! Invariants: a decision is one write by resource version, so it is made completely or not at all,
-//! and never by a replica that has lost the Lease and missed another's write. Node IDs only grow,
-//! also across restores.
+//! Invariants: each change is a single write that is conditional on the ConfigMap's
+//! `resourceVersion`. A change is therefore atomic, and a replica that has lost the Lease cannot
+//! overwrite a newer state. Node IDs only increase, even across restores.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +103,7 @@ pub(crate) struct Volume {
 pub(crate) struct Previous {
     pub cluster: String,
     pub nodes: Vec<NodeRecord>,
-    /// Its [`State::namespace`].
+    /// The value of [`State::namespace`] for this cluster, which is put back if the restore fails.
     #[serde(default)]
     pub namespace: String,
     /// Whether `spec.restoreInPlace` requested the restore. If so, removing that field can cancel
@@ -131,7 +131,8 @@ pub(crate) struct AppliedSetting {
 }
 
 impl NodeRecord {
-    /// Whether its volume holds data that cannot be recreated.
+    /// Whether the node's volume is expected to hold data: the node has been part of a running
+    /// cluster, or is being recovered from that volume.
     pub(crate) fn has_data(&self) -> bool {
         matches!(self.origin, Origin::Existing | Origin::Recover { .. })
     }
@@ -183,7 +184,8 @@ impl State {
         self.kept.iter().find(|kept| kept.node.id == id)
     }
 
-    /// Whether a node's volume is still needed, if only to undo a restore.
+    /// Whether node `id`'s volume must be kept: it belongs to a current node, belongs to the
+    /// cluster that a restore is replacing, or is retained after a restore.
     pub(crate) fn keeps_volume(&self, id: u64) -> bool {
         let previous = self.previous.iter().flat_map(|previous| &previous.nodes);
         self.nodes.iter().chain(previous).any(|node| node.id == id)
@@ -272,7 +274,8 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// Reads the state, from the API server if `live` or if the watched copy is missing.
+    /// Reads the state ConfigMap from the watch's in-memory copy. Asks the API server instead if
+    /// `live` is set or the watch has no copy.
     pub(crate) async fn load(ctx: &Context, cache: &Cache, live: bool) -> anyhow::Result<Stored> {
         let name = names(cache).state();
         let object = match ctx.watched(cache, Kind::ConfigMap, &name) {

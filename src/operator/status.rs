@@ -1,7 +1,7 @@
-//! Writes a cache's status at the end of a pass.
+//! Writes a cache's status at the end of a reconcile pass.
 //!
-//! Invariants: the status is written only when it changes, and a change of lag alone is written at
-//! a limited rate. A problem causes one event for as long as it lasts.
+//! Invariants: the status is written only when it changes, and at most once per `LAG_INTERVAL` if
+//! only the reported lag has changed. A problem causes a single event, however long it lasts.
 
 use std::time::{Duration, Instant};
 
@@ -187,8 +187,9 @@ impl Pass<'_> {
         status
     }
 
-    /// Whether a cache that was ready is probably between two primaries. An election or a
-    /// switchover should not make the condition flap.
+    /// Whether a cache that was ready has been down for less than `ELECTION_GRACE`. The status is
+    /// not updated during that time, so that an election or a switchover does not make `Ready`
+    /// flap.
     fn is_changing_primary(&mut self, old: &CacheStatus, new: &CacheStatus) -> bool {
         if !old.is(condition::READY) || new.phase != "Down" {
             self.memory.unready_since = None;

@@ -1,8 +1,10 @@
-//! Keeps a copy in memory of the objects that the operator reads, and wakes the caches that a
-//! change concerns.
+//! Watches the Kubernetes objects that the operator reads, and keeps copies of them in memory. A
+//! change to an object *wakes* the affected caches, which means that it triggers their
+//! reconciliation.
 //!
-//! Invariants: apart from caches and machines, only objects with the operator's label are watched,
-//! and a change to a cache's status wakes nothing. A cache at rest therefore costs no API requests.
+//! Invariants: apart from caches and machines, only objects with the operator's label are watched.
+//! A change to a cache's status does not trigger reconciliation, so status updates cannot cause a
+//! loop of API requests.
 
 use std::collections::HashMap;
 use std::convert::identity;
@@ -45,14 +47,15 @@ pub(crate) struct Stores {
     pub others: HashMap<Kind, Store<DynamicObject>>,
 }
 
-/// Which caches a change concerns.
+/// The caches that must be reconciled after a watched object has changed.
 enum Affected {
     None,
     One(ObjectRef<Cache>),
     All,
 }
 
-/// Starts the watches, and returns once each has listed its objects. Every cache is then woken.
+/// Starts the watches, and returns once each has listed its objects. Every cache is then queued for
+/// reconciliation.
 pub(crate) async fn start(
     client: &Client,
     options: &Options,
@@ -82,8 +85,9 @@ pub(crate) async fn start(
         others: HashMap::new(),
     };
 
-    // The watch of the `Cache` resources is started last. Until then the other watches have no
-    // cache to wake, so they cannot block on the queue of the controller, which is not running yet.
+    // Start the watch of the `Cache` resources last. Until then no cache is known, so the other
+    // watches queue no reconcile requests. They could otherwise block on the full queue, because
+    // the controller that reads it is not running yet.
     let machine_changed = |old: Option<&Node>, new: &Node| match old {
         Some(old) if machines::same(old, new) => Affected::None,
         _ => Affected::All,

@@ -4,7 +4,8 @@
 //! DNS server may have failed together with the primary. Addresses are therefore remembered, and
 //! also learned from the connections that peers open.
 //!
-//! Invariant: an address is only a guess. The TLS handshake proves which node is there.
+//! Invariant: a cached address is never trusted to identify a node. The TLS handshake verifies
+//! which node answered.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +24,7 @@ use pontoon_net::transport::{BoxFuture, Dial, Handshake, Listen, Protocol, Strea
 
 /// How long a connection attempt waits for an address if none is known for the node yet.
 const FIRST_ADDRESS_TIMEOUT: Duration = Duration::from_millis(400);
-/// The minimum time between two lookups of one node.
+/// The minimum time between two DNS lookups of the same node.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of DNS lookups in progress for one node. Each lookup blocks a thread.
 const LOOKUPS_MAX: usize = 8;
@@ -60,8 +61,8 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Creates the book for a pod with the address `own`. Only addresses of the same family are
-    /// used.
+    /// Creates an empty address book for the pod whose IP address is `own`. DNS results of the
+    /// other IP version are ignored.
     pub(crate) fn new(own: IpAddr) -> AddressBook {
         AddressBook {
             peers: watch::Sender::default(),

@@ -26,8 +26,8 @@ pub(crate) async fn open(source: &ArchiveSource) -> Result<Repository, Error> {
     Repository::open_with(&source.store, &credentials, &key, &source.timeline, false).await
 }
 
-/// Verifies the newest full backup of the archive that the environment names, and reports the
-/// result in the termination message.
+/// Verifies the newest full backup of the archive named in the `POD_LAUNCH` environment variable,
+/// and reports the result in the container's termination message.
 pub fn verify() -> anyhow::Result<()> {
     let source: ArchiveSource = pod::launch()?;
     let verification = async {

@@ -1,7 +1,10 @@
 //! Moves clients away from a pod before its node stops.
 //!
-//! The node keeps forwarding until the Services no longer route to it, so no client is refused.
-//! Invariant: a drain ends in bounded time, also without the API server or a majority.
+//! The node keeps forwarding commands to the primary until the Services no longer route to this
+//! pod, so no client is refused.
+//!
+//! Invariant: a drain finishes in bounded time, even if the API server or a majority of the nodes
+//! is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +35,8 @@ pub(crate) async fn drain(shared: &Shared, group: &Arc<Group>) {
     }
 
     let start = Instant::now();
-    // When a Service last routed to this pod. The fallback Service did so until the pod's deletion,
-    // which has only just happened.
+    // The last time that a Service routed to this pod. It starts as the current time, because the
+    // fallback Service (`NAME-any`) routed here until the pod began terminating just now.
     let mut listed_at = start;
     while start.elapsed() < DRAIN_TIMEOUT {
         // Leadership is checked in every round, because this node can be elected again.

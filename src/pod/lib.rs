@@ -1,9 +1,10 @@
 //! The processes in the pods that the operator creates: a node, or the verification of a backup.
 //!
-//! - `node` starts and stops everything else, and `pod` derives the node's configuration.
-//! - `volume` decides what the volume needs, and `restore` carries out a restore or a recovery.
-//! - `monitor` follows the node's role, for `probes` and for `slices`, which route the Services.
-//! - `addresses` finds the other pods, and `drain` moves clients away before a stop.
+//! - `node` starts and stops the node and its helper tasks. `pod` builds the node's configuration.
+//! - `volume` decides whether a restore or a recovery is needed, and `restore` carries it out.
+//! - `monitor` tracks the node's Raft role and readiness. `probes` reports readiness to the
+//!   kubelet, and `slices` writes the EndpointSlices that route the Services.
+//! - `addresses` caches the other pods' IP addresses, and `drain` moves clients away before a stop.
 //!
 //! Invariant: a node that has its data starts, votes and serves without the API server.
 

@@ -1,7 +1,8 @@
-//! Follows a running node, and turns its state into probe results and claims on the EndpointSlices.
+//! Watches a running node, and updates the readiness probe and the Services' EndpointSlices from
+//! its state.
 //!
-//! Invariant: the pod claims the slices only while its node is the primary and hears from a
-//! majority.
+//! Invariant: this module requests writes to the EndpointSlices only while the node is the primary
+//! and is in contact with a majority.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -139,8 +139,8 @@ async fn prepare_and_serve(
 
     let restored = volume::restored(pod)?;
     let has_run = volume::has_run(pod);
-    // A node with an empty log normally asks the other members whether it has lost its data. A node
-    // without other members cannot, so an empty log is checked for here.
+    // A node with an empty log normally detects data loss by asking the other members whether they
+    // know it. A cluster's only member has nobody to ask, so check for an empty log here.
     let is_alone = pod.launch.members.iter().all(|m| m.id == pod.launch.id);
     let expects_log = has_run || (pod.launch.origin == Origin::Existing && is_alone);
 

@@ -1,4 +1,4 @@
-//! This pod's identity and instructions, and the node configuration that follows from them.
+//! This pod's identity and launch parameters, and the node configuration derived from them.
 //!
 //! Invariant: the node listens on the wildcard address, because `kubectl port-forward` connects to
 //! localhost inside the pod.
@@ -31,7 +31,7 @@ fn variable(name: &str) -> anyhow::Result<String> {
     })
 }
 
-/// Reads the operator's instructions.
+/// Parses the launch parameters that the operator passes in the `POD_LAUNCH` environment variable.
 pub(crate) fn launch<T: DeserializeOwned>() -> anyhow::Result<T> {
     let text = variable(env::LAUNCH)?;
     serde_json::from_str(&text).with_context(|| format!("{} is invalid", env::LAUNCH))

@@ -18,7 +18,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::pod::Pod;
 
-/// How long a node stays ready after it last caught up. It covers an election or a switchover.
+/// How long a node still reports ready after it was last known to be caught up with the primary.
+/// This is long enough that an election or a switchover does not make it unready.
 const READY_GRACE: Duration = Duration::from_secs(5);
 /// How long the node may be unresponsive before the liveness probe fails.
 const HUNG_AFTER: Duration = Duration::from_secs(300);

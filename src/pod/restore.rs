@@ -1,8 +1,9 @@
 //! Creates a cluster's first node from a backup or from a surviving volume, and answers clients
 //! with `LOADING` in the meantime.
 //!
-//! Invariant: both can be interrupted at any point and repeated. A restore is built in another
-//! directory and renamed; a recovery is complete only when its record is on the volume.
+//! Invariant: a restore or recovery can be interrupted at any point and repeated. A restore is
+//! built in a staging directory, which is then renamed. A recovery counts as complete only once
+//! `restored.json` has been written to the volume.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -41,7 +42,7 @@ const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 const PORT_CHECKS_MAX: u32 = 100;
 const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The progress of the work, as text.
+/// The latest progress message of a restore or recovery.
 type Progress = Mutex<String>;
 
 /// Carries out a restore or a recovery, if the volume needs one.

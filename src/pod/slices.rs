@@ -1,9 +1,10 @@
-//! The EndpointSlices of the primary and replica Services, as the rest of the pod sees them.
+//! The interface through which a pod reads and updates the EndpointSlices of the primary and
+//! replica Services.
 //!
 //! A *claim* is the content that this pod wants a slice to have.
 //!
 //! Invariant: setting a claim never waits for the API server. A background task per slice does the
-//! writing, and retries for as long as the claim stands.
+//! writing, and retries until it succeeds or the claim changes.
 
 mod decision;
 mod writer;
@@ -24,7 +25,8 @@ use crate::pod::Pod;
 #[derive(Default)]
 struct Slice {
     claim: watch::Sender<Claim>,
-    /// `None` until the API server has answered.
+    /// The last known state of the EndpointSlice; `None` until it has been read from the API
+    /// server.
     observed: watch::Sender<Option<Observed>>,
 }
 
@@ -42,7 +44,8 @@ pub(crate) struct Slices {
 }
 
 impl Slices {
-    /// Starts the writers on the current runtime. Sends no request itself.
+    /// Spawns one writer task per EndpointSlice on the current runtime, without waiting for the API
+    /// server.
     pub(crate) fn start(&self, pod: &Arc<Pod>) -> anyhow::Result<()> {
         let mut config = kube::Config::incluster()
             .context("cannot read the credentials of the pod's service account")?;
@@ -74,7 +77,7 @@ impl Slices {
         observed.ok().and_then(|o| *o).map_or(0, |o| o.term)
     }
 
-    /// Whether either slice routes clients to this pod, as far as is known.
+    /// Whether the primary or replica EndpointSlice, as last observed, routes clients to this pod.
     pub(crate) fn list_this_pod(&self) -> bool {
         let lists = |slice: &Slice| slice.observed.borrow().is_some_and(|o| o.lists_this_pod);
         self.both().into_iter().any(lists)
@@ -123,7 +126,7 @@ impl Slices {
         }
     }
 
-    /// Stops writing both slices.
+    /// Stops this pod from updating the two EndpointSlices. Their content is left as it is.
     pub(crate) fn release(&self) {
         self.both().into_iter().for_each(|s| s.set(Claim::Nothing));
     }

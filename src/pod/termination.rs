@@ -3,8 +3,8 @@
 use pontoon_kube::launch::exit;
 
 const MESSAGE_FILE: &str = "/dev/termination-log";
-/// Maximum length of a termination message in bytes. The kubelet would cut off the start of a
-/// longer message, which matters most.
+/// Maximum length of a termination message in bytes. A longer message is truncated at its end,
+/// because the kubelet would otherwise drop the beginning, which is the most useful part.
 const MESSAGE_LEN_MAX: usize = 4096;
 
 /// A failure that the operator acts on.
@@ -27,7 +27,8 @@ pub fn exit_code(error: &anyhow::Error) -> Option<i32> {
     })
 }
 
-/// Writes the termination message. Outside a pod there is no such file, and none is created.
+/// Writes the container's termination message to `/dev/termination-log`. Outside a pod that file
+/// does not exist, and this fails without creating it.
 pub fn report(message: &str) -> std::io::Result<()> {
     use std::io::Write as _;
     let message = &message[..message.floor_char_boundary(MESSAGE_LEN_MAX)];

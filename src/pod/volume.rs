@@ -1,8 +1,12 @@
 //! Decides what a node does with its volume at startup, and notices when the data disappears.
 //!
-//! Invariant: a node never starts empty in place of data that it once had. Three things prove that
-//! it had data: its origin, a marker that outlives the container, and the term on the primary's
-//! EndpointSlice. The API server is consulted only when the volume is empty.
+//! Invariant: a node that once had data never starts with an empty volume. Any of these shows that
+//! it had data:
+//!
+//! - The operator launched it with [`Origin::Existing`].
+//! - The `HAS_RUN` marker file, which survives container restarts, exists.
+//! - The node is not joining, and the primary Service's EndpointSlice shows that its cluster has
+//!   had a primary. This needs the API server, so it is checked only if the volume is empty.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -2,8 +2,9 @@
 //! supervisor.
 //!
 //! Existing files are kept, so a directory can be extended, for example with another node. A
-//! certificate is reissued by the same CA if it expires soon, lacks a name, or on request. Its
-//! users reload it. The CA and the password are never overwritten.
+//! certificate is reissued by the same CA if it expires soon, if it lacks a required host name, or
+//! on request. Running processes reload the new file. The CA and the password are never
+//! overwritten.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -44,7 +45,7 @@ pub fn known_nodes(dir: &Path) -> anyhow::Result<Vec<u64>> {
 /// Returns the names of those that were written.
 ///
 /// # Errors
-/// When a file cannot be written or the CA cannot be used.
+/// Fails if a file cannot be written or the CA cannot be used.
 pub fn complete(
     dir: &Path,
     cluster: &str,
@@ -116,7 +117,7 @@ pub const PASSWORD: &str = "password";
 /// Reads the password that [`complete`] generated.
 ///
 /// # Errors
-/// When it cannot be read or is empty.
+/// Fails if the password file cannot be read or is empty.
 pub fn password(dir: &Path) -> anyhow::Result<String> {
     let path = dir.join(PASSWORD);
     let password = input::read_password(&path).with_context(|| path.display().to_string())?;

@@ -1,9 +1,11 @@
-//! The typed interface to one cluster, used by the console and by `pontoon cluster`.
+//! The Rust API for managing one cluster, used by the console and by `pontoon cluster`.
 //!
-//! - An operation edits files in the cluster directory and then waits until `service.json` shows
-//!   the result. It needs no other channel, so it works with a supervisor of an earlier release.
-//! - An operation may run inside a long-lived process. It prints nothing, and it never records its
-//!   pid in the lock file, where `stop` would find it and terminate that process.
+//! - An operation edits files in the cluster directory and then waits until the supervisor's status
+//!   file, `service.json`, shows the result. Files are the only means of communication, so this
+//!   also works with a supervisor of an earlier release.
+//! - An operation may run inside a long-lived process such as the console. It prints nothing, and
+//!   it never records its pid in the lock file, where `stop` would find it and terminate that
+//!   process.
 //! - Every edit is atomic, so an operation may be cancelled at any point.
 
 use std::path::{Path, PathBuf};
@@ -39,7 +41,7 @@ const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the nodes are asked for the membership.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A handle to the cluster in a directory, which need not exist or run.
+/// A handle to the cluster in a directory. The cluster need not exist yet or be running.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     dir: PathBuf,
@@ -113,7 +115,7 @@ impl Cluster {
     /// Reads the cluster's definition.
     ///
     /// # Errors
-    /// [`Error::NoCluster`], or the file is unreadable.
+    /// Returns [`Error::NoCluster`] if `cluster.json` is missing. Also fails if it is unreadable.
     pub fn spec(&self) -> Result<Spec, Error> {
         Ok(spec::require(&self.dir)?)
     }
@@ -121,7 +123,8 @@ impl Cluster {
     /// Reads the cluster's current state.
     ///
     /// # Errors
-    /// [`Error::NoCluster`], or the status file is unreadable.
+    /// Returns [`Error::NoCluster`] if the directory has no cluster. Also fails if the status file
+    /// is unreadable.
     pub fn status(&self) -> Result<Status, Error> {
         self.spec()?;
         let mut file = StatusFile::read(&self.dir)?;
@@ -147,7 +150,8 @@ impl Cluster {
     /// necessary. Returns once the status file is current; a primary may not be elected yet.
     ///
     /// # Errors
-    /// The supervisor's own error, such as [`Error::AlreadyRunning`], or [`Error::TimedOut`].
+    /// Returns the supervisor's startup error, such as [`Error::AlreadyRunning`], or
+    /// [`Error::TimedOut`] if the supervisor does not start in time.
     pub async fn start(&self, overrides: &SpecOverrides) -> Result<(), Error> {
         Ok(launch::spawn(&self.dir, overrides).await?)
     }
@@ -156,7 +160,8 @@ impl Cluster {
     /// supervisor left behind. The status file marks nodes whose Docker host was unreachable.
     ///
     /// # Errors
-    /// [`Error::NoCluster`], or the directory cannot be locked.
+    /// Returns [`Error::NoCluster`] if the directory has no cluster. Also fails if the directory
+    /// cannot be locked.
     pub async fn stop(&self) -> Result<Stopped, Error> {
         self.spec()?;
         let dir = &self.dir;
@@ -209,10 +214,13 @@ impl Cluster {
         Ok(stopped)
     }
 
-    /// Adds an empty node and waits for the supervisor to pick it up. It is not a member yet.
+    /// Adds an empty node to `cluster.json`, and waits until the supervisor lists it. The node is
+    /// not a Raft member yet.
     ///
     /// # Errors
-    /// [`Error::NotFormed`], [`Error::TooManyNodes`], or no port or Docker host is available.
+    /// Returns [`Error::NotFormed`] if the cluster has never had a primary, and
+    /// [`Error::TooManyNodes`] at the node limit. Also fails if no port or Docker host is
+    /// available.
     pub async fn add_node(&self, witness: bool) -> Result<AddedNode, Error> {
         let (spec, node) = blocking(&self.dir, move |dir| spec::add_node(dir, witness)).await?;
         let is_listed = |file: &StatusFile| file.nodes.iter().any(|n| n.id == node.id);
@@ -228,7 +236,7 @@ impl Cluster {
     /// Removes a node that is no longer a member. The supervisor stops it and deletes its data.
     ///
     /// # Errors
-    /// [`Error::StillMember`], [`Error::MembershipUnknown`], [`Error::NoSuchNode`] or
+    /// Fails with [`Error::StillMember`], [`Error::MembershipUnknown`], [`Error::NoSuchNode`] or
     /// [`Error::OnlyNode`].
     pub async fn remove_node(&self, id: u64) -> Result<(), Error> {
         self.ensure_not_member(id).await?;
@@ -240,8 +248,8 @@ impl Cluster {
     /// Restarts a node with the cluster's current memory and binary, and waits for its new process.
     ///
     /// # Errors
-    /// [`Error::NotRunning`], [`Error::NoSuchNode`], [`Error::NodeCorrupt`], or its Docker host is
-    /// unreachable or lacks the image.
+    /// Fails with [`Error::NotRunning`], [`Error::NoSuchNode`] or [`Error::NodeCorrupt`]. Also
+    /// fails if the node's Docker host is unreachable or lacks the image.
     pub async fn restart_node(&self, id: u64) -> Result<(), Error> {
         self.ensure_startable(id)?;
         if !self.is_locked() {
@@ -266,7 +274,7 @@ impl Cluster {
     /// no node is added or removed.
     ///
     /// # Errors
-    /// When the binary is invalid, or a node would not start with these limits.
+    /// Fails if the binary is invalid, or a node would not start with these limits.
     pub async fn set_plan(&self, change: &PlanChange) -> Result<(), Error> {
         let plan = change.plan;
         let program = change.program.clone();
@@ -287,7 +295,8 @@ impl Cluster {
     /// accept it.
     ///
     /// # Errors
-    /// [`Error::NotApplied`], or the password cannot be written.
+    /// Fails if the password file cannot be written. Returns [`Error::NotApplied`] if the
+    /// supervisor does not update the status file in time.
     pub async fn publish_password(&self, password: &str) -> Result<(), Error> {
         let path = self.dir.join(status_file::SERVICE_PASSWORD);
         secret::write(&path, password).with_context(|| path.display().to_string())?;
@@ -298,7 +307,8 @@ impl Cluster {
     /// Deletes the containers and volumes of a stopped cluster. The directory is left alone.
     ///
     /// # Errors
-    /// [`Error::NotStopped`], [`Error::Orphans`], or a Docker host is unreachable.
+    /// Returns [`Error::NotStopped`] or [`Error::Orphans`] if any of the cluster's processes still
+    /// run. Also fails if a Docker host is unreachable.
     pub async fn purge(&self) -> Result<(), Error> {
         let _lock = blocking(&self.dir, cluster_dir::lock_stopped).await?;
         let (_, failure) = container::sweep(&self.dir, true).await?;
@@ -344,7 +354,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that the primary does not list the node as a member, whose data a majority may need.
+    /// Checks that the primary no longer lists node `id` as a member. Deleting a member's data
+    /// could leave the cluster without a majority.
     async fn ensure_not_member(&self, id: u64) -> Result<(), Error> {
         let spec = self.spec()?;
         let files = cluster_dir::credentials(&self.dir);
@@ -400,7 +411,8 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&dir)).await?
 }
 
-/// Records that nothing runs, except perhaps the containers of the nodes in `left`.
+/// Updates the process list and the status file after a stop. `left` has the IDs of the nodes whose
+/// containers could not be stopped and may still be running.
 fn record_stop(dir: &Path, left: &[u64]) -> anyhow::Result<()> {
     replace(&dir.join(PROCESSES), b"{}", false)?;
     if let Ok(mut file) = StatusFile::read(dir) {

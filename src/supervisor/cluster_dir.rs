@@ -48,8 +48,8 @@ impl ClusterDir {
     /// Creates a cluster in `dir`, or opens the existing one and applies `overrides` to it.
     ///
     /// # Errors
-    /// When the directory is locked, `overrides` conflicts with its cluster, or a file cannot be
-    /// written.
+    /// Fails if the directory is locked, `overrides` conflicts with its cluster, or a file cannot
+    /// be written.
     pub fn open(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<ClusterDir> {
         refuse_console_dir(dir)?;
         std::fs::DirBuilder::new()
@@ -200,11 +200,12 @@ impl ClusterDir {
     /// nodes' directories and volumes are kept, but never used again.
     ///
     /// # Errors
-    /// When a file cannot be written. The call can then be repeated.
+    /// Fails if a file cannot be written. The call can then be repeated.
     pub fn become_one(mut self, id: u64, cluster: &str) -> anyhow::Result<()> {
         self.spec.nodes.retain(|n| n.id == id);
         if let Some(placement) = &mut self.spec.engines {
-            // Containers with the old label are stopped, but not removed.
+            // Record the old Docker label. Containers that have it are later stopped, but not
+            // removed.
             let before = std::mem::replace(&mut placement.label, cluster.to_string());
             placement.given_up.push(before);
         }
@@ -214,16 +215,16 @@ impl ClusterDir {
     /// Allocates the ID and ports of a new node, for [`ClusterDir::become_restored`].
     ///
     /// # Errors
-    /// When no port is free.
+    /// Fails if no port is free.
     pub fn prepare_node(&mut self) -> anyhow::Result<Node> {
         self.spec.new_node(&self.dir, false, true)
     }
 
-    /// Makes the restored `node` the only node of the new `cluster`. The others are kept for the
-    /// grace period; see [`replaced`].
+    /// Makes the restored `node` the only node of the new `cluster`. The previous nodes' files are
+    /// kept for up to [`replaced::GRACE_DAYS`] days.
     ///
     /// # Errors
-    /// When a file cannot be written. The call can then be repeated.
+    /// Fails if a file cannot be written. The call can then be repeated.
     pub fn become_restored(mut self, mut node: Node, cluster: &str) -> anyhow::Result<()> {
         replaced::record(&self.dir, &self.spec)?;
 
@@ -270,7 +271,7 @@ impl ClusterDir {
         is_gone(&self.dir, node)
     }
 
-    /// The marker file that a node, or its container's proxy, creates if the data is corrupt.
+    /// Returns the path of the marker file that exists if the node's data was found to be corrupt.
     pub fn corrupt_marker(&self, node: &Node) -> PathBuf {
         corrupt_marker(&self.dir, node)
     }
@@ -433,7 +434,7 @@ pub(crate) fn config_text(
 /// Changes the plan, sizes and binary of the cluster in `dir`; see [`Spec::set_plan`].
 ///
 /// # Errors
-/// When there is no cluster, the binary is invalid, or a node of these sizes would not start.
+/// Fails if there is no cluster, the binary is invalid, or a node of these sizes would not start.
 pub(crate) fn set_plan(
     dir: &Path,
     plan: Plan,
@@ -472,7 +473,7 @@ pub(super) fn is_lost(dir: &Path, node: &Node) -> bool {
 /// Locks the directory of a stopped cluster, so that it cannot start.
 ///
 /// # Errors
-/// When the cluster is running or does not exist.
+/// Fails if the cluster is running or does not exist.
 pub fn hold(dir: &Path) -> anyhow::Result<ClusterDir> {
     let lock = lock_stopped(dir)?.with_pid()?;
     let dir = dir.canonicalize()?;
@@ -490,7 +491,7 @@ pub fn hold(dir: &Path) -> anyhow::Result<ClusterDir> {
 /// service to `port`. The new ports are not saved until [`ClusterDir::become_one`] is called.
 ///
 /// # Errors
-/// When the cluster is running or has container nodes, or the port is taken.
+/// Fails if the cluster is running or has container nodes, or the port is taken.
 pub fn hold_for_fork(dir: &Path, port: u16) -> anyhow::Result<ClusterDir> {
     let spec = spec::read_unchecked(dir)?;
     let mut spec = spec.ok_or_else(|| Error::NoCluster { dir: dir.into() })?;
@@ -819,7 +820,7 @@ mod tests {
         assert!(cluster_dir.reload().unwrap() && cluster_dir.config_path(4).exists());
 
         remove_node(dir.path(), 4).unwrap();
-        // Recording a stale membership does not bring the removed node back.
+        // Node 4 stays removed even if an outdated member list still includes it.
         cluster_dir.set_formed(&[1, 2, 3, 4]).unwrap();
         assert_eq!(cluster_dir.spec.nodes.len(), 3);
 

@@ -9,7 +9,8 @@
 //!   they change.
 //! - Only the CPU limit follows a plan change while the container runs (`cpu_quota.rs`). Everything
 //!   else takes effect at the next restart.
-//! - An unreachable host is not a lost disk. The file `away` records since when it is unreachable.
+//! - A node's volume does not count as lost merely because its Docker host is unreachable. The file
+//!   `away` in the node's directory records when the host became unreachable.
 //! - A new image, whether from a release or from the hosts file, applies to containers that start
 //!   later. A running container is left alone.
 
@@ -116,11 +117,12 @@ struct Container {
     body: ContainerCreateBody,
 }
 
-/// Runs the proxy for node `id` of the cluster in `dir`. Returns when the container exits, or after
-/// stopping it on a shutdown signal.
+/// Starts and monitors the container of node `id` of the cluster in `dir`. This is the body of the
+/// local proxy process, which the supervisor manages in place of the container. Returns when the
+/// container exits, or after stopping it on a shutdown signal.
 ///
 /// # Errors
-/// When the container cannot be started, or exits by itself.
+/// Fails if the container cannot be started, or exits by itself.
 pub async fn hold(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow::Result<()> {
     let shutdown = shutdown_signal();
     let mut shutdown = pin!(shutdown);
@@ -129,7 +131,8 @@ pub async fn hold(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow:
         shutdown = &mut shutdown => return shutdown,
     };
 
-    // The start can be interrupted at any step, because the next proxy inspects the actual state.
+    // Starting the container can be interrupted at any step, because the next attempt inspects the
+    // state of the container and its volume first.
     let copied_config = tokio::select! {
         started = container.start() => container.record_start(started)?,
         shutdown = &mut shutdown => {
@@ -232,7 +235,8 @@ impl Container {
             self.remove(false).await?;
             return Err(self.mark_lost());
         } else if !had_volume && !self.spec.formed && self.spec.nodes.len() == 1 {
-            // Without the marker, a new single node waits for peers before it bootstraps.
+            // Create the marker file for a new cluster. Without it, a single node waits for peers
+            // before it bootstraps.
             self.mark_new().await?;
         }
 
@@ -397,8 +401,8 @@ impl Container {
         let mut log_file = Rotating::open(&path, limits::LOG_FILE_LEN_MAX)?;
         let mut missed = Vec::new();
         let mut is_stream_closed = false;
-        // The CPU limit of an adopted container is unknown, because the plan may have changed
-        // meanwhile.
+        // If the container was already running, its CPU limit is unknown: the plan may have changed
+        // since it started.
         let mut cpu_percent = (!copied_config.is_empty()).then_some(self.spec.cpu_percent);
         let mut last_errors = [String::new(), String::new()];
         let poller = self.docker.clone().with_timeout(POLL_TIMEOUT);
@@ -505,7 +509,7 @@ fn locate(dir: &Path, id: u64) -> anyhow::Result<Option<(Spec, NodePlacement, Pa
 /// Checks that node `id` could start again, before it is stopped for a restart.
 ///
 /// # Errors
-/// When its Docker host is unreachable or lacks the image.
+/// Fails if its Docker host is unreachable or lacks the image.
 pub(crate) async fn check_restartable(dir: &Path, id: u64) -> anyhow::Result<()> {
     let Some((spec, home, file)) = locate(dir, id)? else {
         return Ok(());

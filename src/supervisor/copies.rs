@@ -1,7 +1,8 @@
 //! Recognizes a copy of a cluster directory on the machine of its original.
 //!
 //! A copy has the original's ports, certificates and process IDs, so any command on it would act on
-//! the original's nodes. The nodes' configuration files name the directory that they were made for.
+//! the original's nodes. A copy is recognized by the absolute paths in its nodes' configuration
+//! files, which still point to the original directory.
 //!
 //! Invariant: a directory that was only moved, or is reached through a link, is not a copy.
 

@@ -1,4 +1,4 @@
-//! Docker hosts, on which a cluster's nodes run as containers. The operator lists them in a file.
+//! Docker hosts, on which a cluster's nodes run as containers. The user lists them in a TOML file.
 //!
 //! - `cluster.json` stores the path of that file and, for each node, the name and address of its
 //!   host. Connection details are reread from the file every time, so that certificates can be
@@ -66,7 +66,7 @@ impl DockerHosts {
     /// Finds a host by its name.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if the Docker hosts file has no host of that name.
     pub(crate) fn get(&self, name: &str) -> anyhow::Result<&DockerHost> {
         let found = self.all.iter().find(|e| e.name == name);
         found.with_context(|| format!("Docker host {name:?} is no longer in the hosts file"))
@@ -84,7 +84,7 @@ impl DockerHosts {
     /// Keeps the hosts that are reachable and have the image for `program`.
     ///
     /// # Errors
-    /// When there is no such host. The error gives the reason for each.
+    /// Fails if no host qualifies. The error gives the reason for each host.
     pub(crate) fn available(mut self, program: &str) -> anyhow::Result<DockerHosts> {
         let image = self.image_of(program);
         // Use a new thread, because the caller may be inside a runtime, which cannot be nested.
@@ -123,7 +123,7 @@ impl DockerHosts {
     /// host with the fewest nodes, and breaks ties by the fewest nodes in the host's zone.
     ///
     /// # Errors
-    /// When there is no host.
+    /// Fails if there is no host.
     pub(crate) fn pick<'a>(
         &self,
         placements: impl Iterator<Item = &'a NodePlacement>,
@@ -167,7 +167,7 @@ impl DockerHost {
     /// Connects to the host and negotiates the API version.
     ///
     /// # Errors
-    /// When the host is unreachable or incompatible.
+    /// Fails if the host is unreachable or incompatible.
     pub(crate) async fn connect(&self) -> anyhow::Result<Docker> {
         let connect = async {
             let client = match (&self.ca, &self.cert, &self.key) {

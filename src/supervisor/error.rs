@@ -1,6 +1,6 @@
 //! The errors of the supervisor library.
 //!
-//! Invariant: an error is plain data, so that a child process can return it to its parent
+//! Invariant: every error is serializable, so that a child process can return it to its parent
 //! unchanged (see `self_exec.rs`).
 
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Starts a supervisor as a process of its own, and translates typed requests to its command line.
+//! Starts a supervisor as a separate process, and converts [`SpecOverrides`] to its command-line
+//! flags.
 //!
 //! Invariant: the supervisor outlives its caller. It runs in its own process group and does not
 //! depend on the pipe through which it reports its start.
@@ -18,7 +19,8 @@ use crate::spec::{ExternalCert, SpecOverrides};
 /// How long a supervisor may take to start its processes.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How clients address and verify a cluster.
+/// The host name that clients connect to, and the TLS certificate that the cluster presents to
+/// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Endpoint {
     /// The saved or default host, with a certificate from the cluster's own CA.
@@ -50,7 +52,7 @@ impl Endpoint {
     /// Checks that the certificate can be used, and makes its paths absolute.
     ///
     /// # Errors
-    /// When a file is unreadable or invalid.
+    /// Fails if a file is unreadable or invalid.
     pub fn checked(self) -> Result<Endpoint, Error> {
         match self {
             Endpoint::External(cert) => Ok(Endpoint::External(cert.checked()?)),
@@ -69,7 +71,8 @@ impl Endpoint {
     /// The reverse of [`Endpoint::to_args`]. A value may also follow its flag as a separate word.
     ///
     /// # Errors
-    /// When a flag is unknown, or the certificate is incomplete.
+    /// Fails if a flag is unknown or lacks a value, or if only some of the four flags that an
+    /// external certificate needs are given.
     pub fn from_args(args: &[String]) -> anyhow::Result<Endpoint> {
         let mut host = None;
         let mut cert = None;
@@ -192,8 +195,8 @@ pub(crate) async fn spawn(dir: &Path, overrides: &SpecOverrides) -> anyhow::Resu
     let started = async {
         let mut lines = BufReader::new(stdout).lines();
         let mut reported = None;
-        // Lines other than reports are discarded and never logged, because they contain the
-        // password.
+        // Only the JSON status reports are used. The supervisor's other output is discarded and
+        // never logged, because it contains the password.
         while let Some(line) = lines.next_line().await? {
             match Report::parse(&line) {
                 Some(Report::Started) => return anyhow::Ok(()),

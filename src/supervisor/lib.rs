@@ -1,8 +1,8 @@
 //! The supervisor of one cluster: its directory, its processes and containers, and its
 //! certificates.
 //!
-//! [`Cluster`] is the typed interface, used by the console and by `pontoon cluster`. [`run()`] is
-//! the body of the supervisor process.
+//! [`Cluster`] is the API for managing a cluster, used by the console and by `pontoon cluster`.
+//! [`run()`] is the main loop of the supervisor process.
 //!
 //! - The cluster directory holds everything: certificates, password, ports and data. Starting it
 //!   again resumes the same cluster under the same URI.

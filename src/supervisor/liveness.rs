@@ -1,8 +1,8 @@
 //! Whether a cluster's supervisor and gateways are running, as seen from another process.
 //!
-//! Invariant: a supervisor that stops cleanly records that in `service.json` before it releases the
-//! lock, so a free lock beside a file that says "running" means a crash. This also holds for the
-//! supervisors of earlier releases.
+//! Invariant: a supervisor that stops cleanly sets `running` to false in `service.json` before it
+//! releases the directory's lock. If the lock is free and `running` is still true, the supervisor
+//! has therefore crashed. This also holds for the supervisors of earlier releases.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -43,7 +43,7 @@ impl Liveness {
     /// Reads the state of the cluster in `dir`.
     ///
     /// # Errors
-    /// [`Error::NoCluster`], or `cluster.json` is unreadable.
+    /// Returns [`Error::NoCluster`] if `cluster.json` is missing. Also fails if it is unreadable.
     pub fn of(dir: &Path) -> Result<Liveness, Error> {
         let spec = spec::require(dir)?;
         let was_held = held(dir);

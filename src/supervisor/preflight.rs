@@ -36,7 +36,7 @@ struct Findings {
 /// and returns warnings.
 ///
 /// # Errors
-/// When the cluster, or a part of it, would not start.
+/// Fails if the cluster, or a part of it, would not start.
 pub fn check_start(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<Vec<String>> {
     refuse_console_dir(dir)?;
     preflight::directory(dir).map_err(|error| anyhow!("--dir: {error}"))?;
@@ -71,7 +71,7 @@ pub fn check_start(dir: &Path, overrides: &SpecOverrides) -> anyhow::Result<Vec<
 /// Checks the files of a cluster that is about to start, and returns warnings.
 ///
 /// # Errors
-/// When no node could serve.
+/// Fails only on a problem that prevents all nodes from serving. Other problems become warnings.
 pub(crate) fn check_files(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<String>> {
     inspect(dir, spec).into_warnings(dir)
 }

@@ -1,10 +1,10 @@
-//! Keeps the nodes that a restore in place replaced, for the grace period.
+//! After an in-place restore, keeps the previous nodes' files for up to [`GRACE_DAYS`] days.
 //!
 //! `replaced/CLUSTER_ID/` has the layout of a cluster directory without certificates: the old
 //! `cluster.json`, and each node's data and text log. Container nodes keep their volumes.
 //!
-//! Invariant: the old definition is saved before the restore takes effect, so an interrupted
-//! restore leaves no node unaccounted for.
+//! Invariant: the old `cluster.json` is saved there before the restore takes effect. Even after an
+//! interrupted restore, every old node is therefore listed in the current or the saved file.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

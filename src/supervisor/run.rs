@@ -44,7 +44,7 @@ const SLOW_START: Duration = Duration::from_secs(30);
 /// `announce` is called once, with the id of the first primary.
 ///
 /// # Errors
-/// When the cluster cannot be started. A process that fails later is restarted.
+/// Fails if the cluster cannot be started. A process that fails later is restarted.
 pub async fn run(
     cluster_dir: ClusterDir,
     announce: impl Fn(u64, &StatusFile),
@@ -442,7 +442,8 @@ impl Supervisor {
         let mut warned = false;
         crate::replaced::tidy(&self.cluster_dir.dir);
 
-        // The sweeper is aborted when this function's future is dropped.
+        // Start a task that periodically removes leftover containers and checks which Docker hosts
+        // are available. It is aborted when this function's future is dropped.
         let (hosts_sender, engines) = watch::channel(Vec::new());
         self.engines = engines;
         let mut sweeper = JoinSet::new();

@@ -19,7 +19,8 @@ use crate::Error;
 /// The environment variable that makes a child process send [`Report`]s to its parent. A supervisor
 /// removes it from the environment of the processes that it starts.
 pub(crate) const REPORT_VARIABLE: &str = "PONTOON_REPORT_TO_PARENT";
-/// The exit code of a command that completed with a negative result.
+/// The exit code of a command that ran to completion but has a negative result, such as a check
+/// that found a problem.
 const NEGATIVE: i32 = 3;
 /// Number of final lines of standard error that are quoted when a child exits without a report.
 const CRASH_LINES: usize = 3;
@@ -28,7 +29,7 @@ const CRASH_LINES: usize = 3;
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "report", rename_all = "snake_case")]
 pub(crate) enum Report {
-    /// The supervisor holds the directory and has written `service.json`.
+    /// The supervisor has locked the cluster directory and written `service.json`.
     Started,
     /// The command failed and is about to exit.
     Failed { error: Error },
@@ -67,7 +68,7 @@ fn masked(error: &anyhow::Error, shown: &str) -> Error {
 /// The path with which to execute this binary again.
 ///
 /// # Errors
-/// When the kernel does not report the path.
+/// Fails if the kernel does not report the path.
 pub fn path() -> std::io::Result<PathBuf> {
     let path = std::env::current_exe()?;
     if is_replaced(&path) {
@@ -84,15 +85,16 @@ pub fn is_replaced(exe: &Path) -> bool {
 /// Runs this binary with `args` and returns its standard output.
 ///
 /// # Errors
-/// An [`Error`] when the command fails, has a negative result or times out.
+/// Fails with an [`Error`] if the command exits with a nonzero status or times out.
 pub async fn ours(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
     run(args, &[0], |operation, _| time_out(operation, timeout)).await
 }
 
-/// Like [`ours`], but a negative result (exit code 3) is not an error.
+/// Like [`ours`], but also accepts exit code 3, with which a command reports a negative result,
+/// such as a check that found a problem.
 ///
 /// # Errors
-/// An [`Error`] when the command fails or times out.
+/// Fails with an [`Error`] if the command fails or times out.
 pub async fn asked(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
     run(args, &[0, NEGATIVE], |operation, _| {
         time_out(operation, timeout)

@@ -1,6 +1,6 @@
 //! `cluster.json`: the definition of a cluster (id, plan, nodes, ports), and the edits to it.
 //!
-//! - The file makes a directory the same cluster at every start. It is replaced atomically and
+//! - The file preserves the cluster's ID and ports across restarts. It is replaced atomically and
 //!   synced.
 //! - Every change is a read-modify-write under the `edit` lock, by whichever process makes it. The
 //!   supervisor rereads the file while it runs, so nodes can be added and removed online.
@@ -65,7 +65,7 @@ pub struct SpecOverrides {
     pub engines: Option<PathBuf>,
 }
 
-/// A server certificate that the operator provides. Its files are reloaded when they are replaced.
+/// A server certificate that the user provides. Its files are reloaded when they are replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternalCert {
     /// The certificate with its chain, PEM.
@@ -82,7 +82,7 @@ impl ExternalCert {
     /// Validates the files, and makes their paths absolute.
     ///
     /// # Errors
-    /// When one cannot be read.
+    /// Fails if a file cannot be read or is invalid, or if the key does not match the certificate.
     pub(super) fn checked(&self) -> anyhow::Result<ExternalCert> {
         let canonical = |p: &PathBuf| p.canonicalize().with_context(|| p.display().to_string());
         let given = ExternalCert {
@@ -135,15 +135,15 @@ pub struct Spec {
     pub program: String,
     /// The cluster's domain name; empty for none.
     ///
-    /// The name resolves directly to nodes, so they listen on the service port where possible. Each
-    /// local node does so on its own address in 127.0.0.0/8. Among container nodes, one per Docker
-    /// host does.
+    /// The name resolves directly to nodes, so nodes listen on the service port where possible.
+    /// Each local node gets its own address in 127.0.0.0/8 for this. With containers, only one node
+    /// per Docker host can use the service port.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
     /// The certificate to serve to clients instead of one from the cluster's own CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub given: Option<ExternalCert>,
-    /// The host in the service URI, if the operator chose one. An IPv6 address has brackets.
+    /// The host in the service URI, if the user chose one. An IPv6 address has brackets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_host: Option<String>,
     /// The CPU limit of a container node, in percent of one core; 0 is unlimited.
@@ -169,11 +169,12 @@ pub struct Node {
     /// The port of its metrics, on the loopback address; 0 if it has none.
     #[serde(default)]
     pub metrics_port: u16,
-    /// Whether the node has ever been a member. If so, it must not start with an empty disk, having
-    /// forgotten its votes and log.
+    /// Whether the node has ever been a Raft member. Such a node must not start with an empty disk,
+    /// because it would have forgotten its votes and log.
     #[serde(default)]
     pub began: bool,
-    /// Whether it is a witness. If unset, the plan decides by the node's ID.
+    /// Whether the node is a witness. If unset, [`Plan::is_witness`] derives this from the node's
+    /// ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) witness: Option<bool>,
     /// The node's current memory in MiB, if the plan has changed to another size. A requested
@@ -237,8 +238,8 @@ impl Spec {
         self.service_host.as_deref().or(given)
     }
 
-    /// The host in the URI: the one that the operator chose, or else the bind address, with
-    /// `localhost` for a loopback or wildcard address.
+    /// Returns the host in the service URI: the one that the user chose, or else the bind address,
+    /// with `localhost` for a loopback or wildcard address.
     pub fn host(&self) -> String {
         if let Some(host) = self.named_host() {
             return host.to_string();
@@ -495,7 +496,8 @@ pub(super) fn edit<T>(
 /// learner.
 ///
 /// # Errors
-/// When the cluster does not exist or has not formed.
+/// Fails if the cluster does not exist, has never had a primary or already has the maximum number
+/// of nodes, or if no port or Docker host is available.
 pub(crate) fn add_node(dir: &Path, witness: bool) -> anyhow::Result<(Spec, Node)> {
     edit(dir, |spec| {
         ensure!(spec.formed, Error::NotFormed { dir: dir.into() });
@@ -535,7 +537,7 @@ fn validate_program(program: Option<&Path>, is_image: bool) -> anyhow::Result<St
 /// Requests a restart of a node, with the cluster's current memory and binary.
 ///
 /// # Errors
-/// When there is no such node.
+/// Fails if there is no such node.
 pub(crate) fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
     edit(dir, |spec| {
         let node = spec.nodes.iter_mut().find(|n| n.id == id);
@@ -554,7 +556,7 @@ pub(crate) fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
 /// longer a member.
 ///
 /// # Errors
-/// When it is the only node, or there is no such node.
+/// Fails if node `id` does not exist or is the only node.
 pub(crate) fn remove_node(dir: &Path, id: u64) -> anyhow::Result<()> {
     edit(dir, |spec| {
         ensure!(
@@ -764,7 +766,7 @@ pub(super) fn create(overrides: &SpecOverrides, dir: &Path) -> anyhow::Result<Sp
 /// survives a power failure.
 ///
 /// # Errors
-/// When it cannot be written.
+/// Fails if the file cannot be written.
 pub fn replace(path: &Path, content: &[u8], sync: bool) -> anyhow::Result<()> {
     let done = if sync {
         fs::replace(path, content, 0o600)

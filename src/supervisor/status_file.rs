@@ -35,7 +35,7 @@ pub struct StatusFile {
     /// The URI of the replica endpoint. Left out by the supervisor of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_uri: Option<String>,
-    /// The port of the replica endpoint. Left out along with its URI.
+    /// The port of the replica endpoint; `None` if an earlier release wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_port: Option<u16>,
     /// The file of the CA's certificate.
@@ -114,10 +114,10 @@ pub struct Node {
     /// Whether it is a witness, which stores only the log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
-    /// Its data is missing, so it is not restarted.
+    /// Whether the node's data is missing. The supervisor does not restart such a node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    /// Its data is corrupt, so it is not restarted.
+    /// Whether the node's data is corrupt. The supervisor does not restart such a node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
     /// The name of its Docker host; empty for a local node.
@@ -158,7 +158,8 @@ pub(crate) fn gateway_name(number: usize) -> String {
 }
 
 impl StatusFile {
-    /// Builds the current status from `pids`, by process name, and the roles in `topology`.
+    /// Builds the current status from the running processes (`pids`, keyed by process name) and the
+    /// nodes' roles in `topology`.
     pub(crate) fn of(
         cluster_dir: &ClusterDir,
         password: &str,
@@ -250,20 +251,20 @@ impl StatusFile {
         }
     }
 
-    /// Replaces the file in `dir`.
+    /// Atomically replaces `service.json` in `dir`.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let mut text = serde_json::to_vec_pretty(self)?;
         text.push(b'\n');
         replace(&dir.join(FILE), &text, false)
     }
 
-    /// Reads the file in `dir`.
+    /// Reads `service.json` in `dir`.
     ///
     /// # Errors
-    /// When the file is missing or corrupt.
+    /// Fails if the file is missing or corrupt.
     pub fn read(dir: &Path) -> anyhow::Result<StatusFile> {
         let path = dir.join(FILE);
         let text = std::fs::read(&path).with_context(|| path.display().to_string())?;

@@ -17,15 +17,15 @@ use crate::{Repository, continuity, format, time_of};
 /// Number of bytes to read from a checkpoint file or from the log at a time.
 const READ_LEN: usize = 1 << 20;
 
-/// A checkpoint of a store.
+/// A RocksDB checkpoint of a node's store.
 pub struct Checkpoint<'a> {
-    /// The directory of its files.
+    /// The directory that contains the checkpoint's files.
     pub dir: &'a Path,
-    /// Its last log entry.
+    /// The position of the last log entry that the checkpoint includes.
     pub last: LogPosition,
-    /// The cluster time of that entry, Unix milliseconds.
+    /// The cluster time of the entry at `last`, in Unix milliseconds.
     pub time_ms: u64,
-    /// The digest of its data.
+    /// The digest (checksum) of the checkpoint's data set.
     pub digest: u128,
 }
 

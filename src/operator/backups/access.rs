@@ -1,6 +1,7 @@
 //! Opens and deletes archives with the Secrets of one namespace.
 //!
-//! Invariant: Secrets are read when they are needed, so a rotation takes effect with the next job.
+//! Invariant: credentials are read from their Secret on each use, so rotated credentials take
+//! effect with the next backup job.
 
 use std::path::PathBuf;
 
@@ -96,7 +97,7 @@ impl Access<'_> {
         MasterKey::parse(&text).map_err(invalid)
     }
 
-    /// Opens an archive that exists.
+    /// Opens the archive at `source`. Fails if it does not exist.
     pub(super) async fn open(&self, source: &ArchiveSource) -> Result<Repository, Error> {
         let credentials = self.credentials(source).await?;
         let key = self.master_key(source).await?;

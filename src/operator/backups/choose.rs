@@ -1,8 +1,8 @@
 //! Decides which timeline a restore reads, and whether it reaches the requested point. No I/O.
 //!
-//! Invariants: the newest state is that of the cache's current cluster, so writes that an earlier
-//! restore discarded never return unless a time or an index asks for them. A time is accepted only
-//! if every write before it has been archived.
+//! Invariants: a restore to the newest state uses the history of the cache's current cluster, so
+//! writes that an earlier restore discarded come back only if the user requests a time or log index
+//! that includes them. A time is accepted only if every write before it has been archived.
 
 use pontoon_control::plan::Plan;
 use pontoon_kube::CacheSpec;

@@ -1,8 +1,13 @@
 //! Deletes the backups of deleted caches after a grace period.
 //!
-//! Invariants: nothing is deleted until the API server has confirmed that the cache is gone, since
-//! a watch may be stale. The Secret is deleted last, so an interrupted deletion is resumed. An
-//! archive that another record lists is left alone, and so is a key that anything else still needs.
+//! Invariants:
+//!
+//! - Nothing is deleted until a direct read from the API server confirms that the cache is gone,
+//!   because the watch may be stale.
+//! - The backup Secret is deleted after the archives that it lists, so an interrupted deletion is
+//!   resumed.
+//! - An archive is kept if another cache's backup record lists it, and the Secret is kept while
+//!   another cache needs its master key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +41,7 @@ pub(super) enum Step {
     Delete,
 }
 
-/// The next step for the record of a deleted cache, if one is due.
+/// Returns the next cleanup step for a deleted cache's backups, or `None` during the grace period.
 pub(super) fn step(record: &Record, now: u64) -> Option<Step> {
     match record.gone_ms {
         _ if !record.has_backups() => Some(Step::Delete),

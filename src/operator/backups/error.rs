@@ -23,7 +23,8 @@ impl Error {
         })
     }
 
-    /// Whether a quick retry may succeed. That is so if a node failed, as another node can be used.
+    /// Whether a quick retry may succeed. This is true if a request to a node failed, because the
+    /// retry can use another node.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Error::Archive(backup::Error::Node(_)))
     }

@@ -1,7 +1,10 @@
 //! Lets a fork, a new cache with `spec.restore.cache`, wait until its source has archived its log.
 //!
-//! The waits are in memory only: after a restart of the operator, a fork asks again. Invariant:
-//! there is at most one wait for each fork, and it ends if the source has no primary.
+//! The requests are kept in memory only, so each fork repeats its request after an operator
+//! restart.
+//!
+//! Invariants: each fork has at most one pending request. The request fails if the source cache has
+//! no primary for `PRIMARY_TIMEOUT_MS`.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,7 @@ use crate::context::Context;
 
 /// How long a fork waits for a source that has no primary.
 const PRIMARY_TIMEOUT_MS: u64 = 30_000;
-/// A wait is dropped if its fork has not polled it for this long.
+/// A fork's entry in `WAITS` is removed if the fork has not polled it for this long.
 const FORGET_AFTER_MS: u64 = 10 * 60 * 1000;
 
 /// The forks that are waiting for their source cache to archive its log, keyed by the fork's UID.

@@ -1,8 +1,8 @@
-//! Runs a backup job for a cache: opens its archive, and stores the results in its record.
+//! Runs a backup job for a cache: opens the archive, and stores the results in the backup record.
 //!
-//! Invariants: a cache runs one job at a time, and all caches together only a few. A slow full
-//! backup does not delay the log of another cache. Each step is recorded as soon as it is in the
-//! archive, and a step that was not recorded is found there by the next job.
+//! Invariants: each cache runs one job at a time, and semaphores limit the jobs across all caches.
+//! A slow full backup does not delay archiving another cache's log. Each new backup file is
+//! recorded right after it is stored; if that fails, the next job finds the file in the archive.
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -228,7 +228,8 @@ impl Job {
         Ok(Some(OpenArchive { repository, source }))
     }
 
-    /// Connects to the nodes that a backup can be taken from: at least one, the best first.
+    /// Connects to the nodes that a backup can be taken from. Returns at least one client, in order
+    /// of preference: caught-up standbys come before the primary.
     async fn sources(&self) -> Result<Vec<backup::Client>, Error> {
         let Cluster {
             credentials,
@@ -255,7 +256,8 @@ impl Job {
     }
 }
 
-/// Stores each step of a job in the cache's record, and answers the requests that wait for it.
+/// Stores a job's results in the cache's backup record, and completes the users' and forks'
+/// requests that were waiting for them.
 struct Recorder<'a> {
     job: &'a Job,
     archive: &'a OpenArchive,

@@ -1,8 +1,9 @@
-//! The Secret that holds a cache's backup record, its generated master key and the copy of its
-//! rules. It has no owner, so it outlives the cache.
+//! The Secret that holds a cache's backup record, its generated master key, and a copy of its
+//! users, allow-list and settings. The Secret has no owner reference, so it outlives the cache.
 //!
-//! Invariants: the Secret is replaced by resourceVersion, only when its content changes, and never
-//! when this release cannot read it. A master key is used only after it has been stored.
+//! Invariants: updates are conditional on the Secret's `resourceVersion`. The Secret is written
+//! only when its content changes, and never if this release cannot parse it. A generated master key
+//! is used only after it has been stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,8 +114,8 @@ impl Stored {
         timelines.map(|t| t.archived_ms.max(t.base_ms)).max()
     }
 
-    /// Takes over the backups, the generated key and the rules of an earlier `Cache` resource that
-    /// had the same cluster.
+    /// Takes over the backup record, the generated master key, and the saved users and settings of
+    /// an earlier `Cache` resource that had the same cluster.
     pub(super) fn adopt(&mut self, earlier: &Stored, now: u64) {
         self.secret.data.clone_from(&earlier.secret.data);
         self.record = Record {
@@ -164,7 +165,7 @@ pub(super) fn destination(cache: &Cache, cluster: &str) -> Option<ArchiveSource>
     })
 }
 
-/// The Secret of a cache as the operator's watch last saw it.
+/// Returns a cache's backup Secret as the operator's watch last saw it. Sends no API request.
 pub(super) fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Error> {
     let name = secret_name(&cache.name_any(), &cache.uid().unwrap_or_default());
     let key = ObjectRef::new(&name).within(&cache.namespace().unwrap_or_default());
@@ -192,10 +193,11 @@ pub(super) fn predecessor(
         .max_by_key(|stored| (stored.last_backup_ms(), stored.secret.creation_timestamp()))
 }
 
-/// Reads and writes the Secret of one cache.
+/// Reads and writes the backup Secret of one cache.
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// The last version that was read or written. The watch may lag behind it.
+    /// The backup Secret as this process last read or wrote it. The watch may have an older
+    /// version.
     known: Mutex<Option<Arc<Stored>>>,
     writing: tokio::sync::Mutex<()>,
 }

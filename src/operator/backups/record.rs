@@ -1,8 +1,10 @@
 //! The durable record of a cache's backups, and the changes that are made to it. No I/O.
 //!
-//! Invariants: a timeline is recorded before anything is written to its archive, and is forgotten
-//! only after the archive has been deleted. An inherited timeline is the exception: it is only
-//! read. Times are Unix milliseconds.
+//! Invariants: a [`Timeline`] is added to the record before anything is written to its archive, and
+//! is removed only after the archive has been deleted. The exception is an archive written by
+//! another cache (`is_inherited`), which is never written to or deleted.
+//!
+//! Times are Unix milliseconds.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +35,7 @@ pub(super) struct Record {
     pub uid: String,
     /// The UID of the Secret that this record was written to. A mismatch reveals a copied Secret.
     pub secret_uid: Option<String>,
-    /// Copied from the spec, so that the backups can be deleted after the cache is gone.
+    /// A copy of `spec.serviceAccountName`, needed to delete the backups after the cache is gone.
     pub service_account: Option<String>,
     /// A subdirectory of the store that receives the current cluster's backups. It is set when the
     /// archive at the usual path belongs to another cache, or has diverged from the cluster's log.
@@ -44,7 +46,8 @@ pub(super) struct Record {
     pub cluster: String,
     /// The restore that created this cluster, if one did.
     pub origin: Option<RestorePoint>,
-    /// The last restore that was prepared to replace this cluster.
+    /// The target of the last in-place restore that was prepared for the current cluster. It
+    /// becomes `origin` when the restore changes the cluster ID.
     pub prepared: Option<RestorePoint>,
     /// The cache's timelines, oldest first. New backups are added to the last one.
     pub timelines: Vec<Timeline>,
@@ -87,21 +90,22 @@ pub(super) struct Timeline {
     #[serde(default)]
     pub is_inherited: bool,
     /// None of this timeline's backups are deleted before this time. Set when a restore replaces
-    /// the timeline's cluster, or when new backups move to a branch.
+    /// the timeline's cluster, or when new backups move to a subdirectory ([`Record::branch`]).
     #[serde(default)]
     pub kept_until_ms: u64,
     /// The files listed in the status: each full backup, then one entry for the whole archived log.
     pub files: Vec<BackupFile>,
 }
 
-/// Normalizes a store's URL, so that two timelines never share an archive.
+/// Normalizes a store's URL, so that two spellings of it are not recorded as different archives.
 pub(super) fn canonical(store: &str) -> String {
     let url = url::Url::parse(store).map_or_else(|_| store.into(), String::from);
     url.trim_end_matches('/').into()
 }
 
 impl Timeline {
-    /// Whether `source` names the same archive, whichever Secrets open it.
+    /// Whether `source` has this timeline's store URL and cluster ID. Secret names are not
+    /// compared.
     pub(super) fn is(&self, source: &ArchiveSource) -> bool {
         self.source.store == source.store && self.source.timeline == source.timeline
     }
@@ -183,7 +187,7 @@ impl Record {
         self.branch = None;
     }
 
-    /// Keeps all backups of the current cluster for the grace period.
+    /// Protects all backups of the current cluster from deletion for [`GRACE_MS`] from `now`.
     pub(super) fn keep_replaced(&mut self, now: u64) {
         let replaced = self
             .timelines
@@ -233,13 +237,15 @@ impl Record {
         }
     }
 
-    /// The timeline that backups are added to, if it has the store and key of `source`.
+    /// Returns the timeline that receives new backups, provided that it has the same store, cluster
+    /// ID and master key Secret as `source`.
     pub(super) fn current(&self, source: &ArchiveSource) -> Option<&Timeline> {
         let last = self.timelines.last().filter(|t| t.is(source));
         last.filter(|t| t.source.master_key_secret == source.master_key_secret)
     }
 
-    /// Makes `source` the current timeline. If it was not, a full backup is due.
+    /// Makes `source` the timeline that receives new backups. If that is a change, a full backup
+    /// becomes due.
     pub(super) fn begin(&mut self, source: &ArchiveSource) {
         if self.current(source).is_some() {
             return;
@@ -281,13 +287,14 @@ impl Record {
         timelines.filter_map(|timeline| Some((timeline, timeline.window()?)))
     }
 
-    /// The timeline that reaches furthest in the log of `cluster`.
+    /// Returns the timeline of `cluster` with the highest archived log index, and its recovery
+    /// window.
     pub(super) fn furthest(&self, cluster: &str) -> Option<(&Timeline, Coverage)> {
         let own = self
             .restorable()
             .filter(|(t, _)| t.source.timeline == cluster);
-        // Inherited timelines may have diverged, so their indexes cannot be compared. Prefer this
-        // cache's own timelines, and otherwise take the last inherited one.
+        // Timelines inherited from another cache may have diverged, so their indexes cannot be
+        // compared. Prefer this cache's own timelines, and otherwise take the last inherited one.
         own.max_by_key(|(timeline, window)| (!timeline.is_inherited).then_some(window.to_index))
     }
 

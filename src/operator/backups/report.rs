@@ -1,7 +1,7 @@
-//! Derives `status.backup` and the Archiving condition from the record. No I/O.
+//! Derives `status.backup` and the Archiving condition from the backup record. No I/O.
 //!
-//! Invariant: neither changes with the time alone, except when archiving becomes late, so an idle
-//! pass writes no status.
+//! Invariant: the results do not depend on the current time, except when archiving becomes overdue.
+//! A reconcile pass that finds nothing new therefore does not have to write the status.
 
 use pontoon_backup::schedule::LOG_INTERVAL_MS;
 use pontoon_common::time::stamp;

@@ -1,7 +1,8 @@
-//! Prepares a restore: has the latest log archived, chooses the timeline, and checks in the store
-//! that the requested point can be reached. The restore itself runs in a node's pod.
+//! Prepares a restore: archives the latest log, chooses the timeline, and checks in the object
+//! store that the requested point can be restored. The restore itself runs in a node's pod.
 //!
-//! Invariant: a fork only reads the archive of its source, and every wait here has a limit.
+//! Invariants: a fork never writes to its source's archive. Every wait in this module has a
+//! timeout.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -51,8 +52,8 @@ pub(super) fn target_of(point: &Point) -> Result<Target, RestoreError> {
     }
 }
 
-/// Runs the checks that need no access to the store, so that an invalid request interrupts no
-/// backup.
+/// Validates a restore request without accessing the object store. This runs before backup jobs are
+/// stopped, so that an invalid request does not interrupt a backup.
 pub(super) fn check_request(task: &TaskContext, point: &Point) -> Result<(), RestoreError> {
     let target = target_of(point)?;
     let Some(stored) = task.shared.ledger.get(&task.ctx, &task.cache)? else {
@@ -195,7 +196,7 @@ async fn fork(
     let restore = from_record(ctx, cache, &stored, target, point).await;
     match (restore, failure) {
         (Err(Refused(why)), Some(failure)) => {
-            // The point may be in the log that the next attempt archives.
+            // The requested point may be in the log that could not be archived, so ask again.
             forks::forget(cache);
             Err(Retry(format!(
                 "{why}; the latest log could not be archived: {failure}"

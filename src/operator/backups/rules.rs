@@ -34,8 +34,8 @@ impl RulesCopy {
         Ok(RulesCopy { saved, json })
     }
 
-    /// Reads the rules from the primary. Returns `None` if no primary answers, which is harmless
-    /// because the rules cannot change without one.
+    /// Reads the users, allow-list and settings from the primary. Returns `None` if no primary
+    /// responds, which is harmless because they cannot change without a primary.
     pub(super) async fn read(cluster: &Cluster) -> Result<Option<RulesCopy>, Error> {
         let ask = async {
             let (id, _) = cluster.topology.primary?;
@@ -53,16 +53,19 @@ impl RulesCopy {
         }
     }
 
-    /// The stored copy, if it is readable and belongs to the same cluster.
+    /// Returns the users and settings saved in the backup Secret, if they can be parsed and are
+    /// from the same cluster as `self`.
     fn previous(&self, stored: &Stored) -> Option<SavedRules> {
         let saved = SavedRules::parse(value_of(&stored.secret, FILE)?).ok();
         saved.filter(|saved| saved.cluster == self.saved.cluster)
     }
 
-    /// Saves the rules in the Secret, even if only their log position has changed.
+    /// Saves the users, allow-list and settings in the backup Secret, even if only the log position
+    /// at which they were read has changed.
     ///
-    /// The position matters: if restored data reaches past it, the restore uses the rules in that
-    /// data. Those may contain a change that was later reverted.
+    /// The position must stay current: a restore to a later position uses the users and settings in
+    /// the restored data instead of this copy, and those may include a change that was since
+    /// reverted.
     pub(super) fn store(&self, stored: &mut Stored) {
         if may_replace(self.previous(stored), &self.saved) {
             stored.set(FILE, self.json.clone());

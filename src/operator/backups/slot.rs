@@ -1,4 +1,4 @@
-//! A slot for one background task, whose result is collected by a later pass.
+//! A slot for one background task, whose result is collected by a later reconcile pass.
 //!
 //! Invariant: dropping the slot aborts its task.
 
@@ -38,7 +38,7 @@ impl Slot {
         self.0 = Some(Task { running, result });
     }
 
-    /// The result of a task that has finished, and the time that it took. Frees the slot.
+    /// If the task has finished, frees the slot and returns the task's result and duration.
     pub(super) fn collect(&mut self) -> Option<(Result<(), Error>, Duration)> {
         let finished = match self.0.as_mut()?.result.try_recv() {
             Ok(finished) => finished,

@@ -18,7 +18,8 @@ use crate::context::Context;
 #[derive(Default)]
 pub(super) struct Shared {
     pub ledger: Ledger,
-    /// The files that an earlier operator left unfinished have been removed.
+    /// Whether this process has already tried to remove the unfinished backup files that earlier
+    /// operator processes left.
     pub is_swept: AtomicBool,
     /// The manifest cache of the most recently used archive, keyed by store URL and cluster ID.
     manifests: Mutex<((String, String), Arc<ManifestCache>)>,
@@ -40,7 +41,7 @@ impl Shared {
     }
 }
 
-/// The context of a task, with the cache as it was when the task started.
+/// The context of a background backup task, with the `Cache` resource as of the task's start.
 #[derive(Clone)]
 pub(super) struct TaskContext {
     pub ctx: Arc<Context>,

@@ -75,7 +75,7 @@ fn back_up(record: &mut Record, cluster: &str, ranges: &[(u64, u64)]) {
     });
 }
 
-/// The cluster `a`, with a full backup at index 10 and the log up to index 50.
+/// Returns a backup record for cluster `a`, with a full backup at index 10 and the log up to 50.
 fn record() -> Record {
     let mut record = Record {
         version: VERSION,

@@ -1,8 +1,9 @@
 //! Verifies a cache's newest full backup in a pod, because that takes more CPU and disk than the
 //! operator has.
 //!
-//! Invariants: a pod's name identifies its backup, so a restarted operator adopts the pod; and a
-//! pod is deleted only after its success has been recorded.
+//! Invariants: a verification pod's name identifies the backup that it verifies, so a restarted
+//! operator finds and reuses the pod. A pod that succeeded is deleted only after its result has
+//! been recorded.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,7 +68,8 @@ impl Unverified {
     }
 }
 
-/// A verification pod of the cache that is no longer needed.
+/// Finds a verification pod of this cache that can be deleted, because it is not verifying
+/// `wanted`.
 pub(super) fn leftover(task: &TaskContext, wanted: Option<&Unverified>) -> Option<Arc<Pod>> {
     let wanted = wanted.map(|backup| backup.pod_name(&task.cache));
     task.ctx.stores.pods.find(|pod| {

@@ -1,8 +1,8 @@
 //! Decides whether this pod writes an EndpointSlice, and what it writes.
 //!
-//! Invariants: a slice is written only by a node of the cluster that it names, and its term never
-//! decreases. The result keeps the slice's `resourceVersion`, so the API server rejects it if the
-//! slice has changed since.
+//! Invariants: only a node of the cluster named in the slice's `CLUSTER` annotation writes the
+//! slice, and the Raft term in its `TERM` annotation never decreases. An update keeps the slice's
+//! `resourceVersion`, so the API server rejects it if the slice has changed since it was read.
 
 use std::net::IpAddr;
 
@@ -23,7 +23,7 @@ pub(crate) struct Backend {
     pub machine: String,
 }
 
-/// The content that this pod is entitled to write to one slice.
+/// The content that this pod wants an EndpointSlice to have, given the state of its node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Claim {
     #[default]
@@ -70,7 +70,8 @@ impl Backend {
     }
 }
 
-/// The slice's term, if the slice belongs to this pod's cluster.
+/// Returns the Raft term in the EndpointSlice's annotations, or `None` if the slice does not belong
+/// to this pod's cluster.
 pub(super) fn term(slice: &EndpointSlice, pod: &Pod) -> Option<u64> {
     let annotations = slice.annotations();
     let term = annotations.get(TERM).and_then(|term| term.parse().ok());

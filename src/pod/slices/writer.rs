@@ -1,4 +1,4 @@
-//! Keeps one EndpointSlice in line with this pod's claim on it.
+//! Keeps one EndpointSlice updated with the content that this pod wants it to have (a [`Claim`]).
 //!
 //! The slice is watched, so that a new primary needs a single request to publish itself. In the
 //! steady state the only other request is one read a minute, which keeps a connection open and
@@ -39,7 +39,8 @@ const FAILURES_TO_WARN: u32 = 3;
 /// The parts of a slice that the rest of the pod reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Observed {
-    /// The term for this pod's cluster; 0 if the slice is missing or belongs to another cluster.
+    /// The Raft term of the primary that wrote the EndpointSlice; 0 if no primary has written it
+    /// yet, or if it is missing or belongs to another cluster.
     pub term: u64,
     pub lists_this_pod: bool,
     pub retiring: Option<u64>,
@@ -98,8 +99,8 @@ impl Writer {
                 }
             };
 
-            // A new claim cancels the current round, so that a promotion never waits for a hung
-            // request.
+            // A change of the desired content cancels any request in progress, so that a newly
+            // promoted primary never waits for a hung request.
             tokio::select! {
                 () = round => {}
                 changed = claims.changed() => match changed {

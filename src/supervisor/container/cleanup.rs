@@ -1,4 +1,5 @@
-//! Stops and removes the containers and volumes that no proxy manages any longer.
+//! Stops and removes leftover containers and volumes, such as those of removed nodes or of a killed
+//! supervisor.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -12,11 +13,11 @@ use crate::docker_host::DockerHosts;
 use crate::spec::{Node, read_spec};
 use crate::status_file;
 
-/// Stops containers that outlived their proxies. Returns the nodes whose containers may still be
-/// running, each with its error.
+/// Stops the containers of all the cluster's nodes, including those whose local proxy process has
+/// exited. Returns the nodes whose containers may still be running, each with its error.
 ///
 /// # Errors
-/// When the Docker hosts file cannot be read.
+/// Fails if the Docker hosts file cannot be read.
 pub(crate) async fn stop_containers(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Error)>> {
     let mut left = Vec::new();
     let Some(spec) = read_spec(dir)? else {
@@ -47,7 +48,7 @@ pub(crate) async fn stop_containers(dir: &Path) -> anyhow::Result<Vec<(u64, anyh
 /// failed.
 ///
 /// # Errors
-/// When the Docker hosts file cannot be read.
+/// Fails if the Docker hosts file cannot be read.
 pub(crate) async fn sweep(
     dir: &Path,
     all: bool,

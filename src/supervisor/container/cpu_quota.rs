@@ -92,7 +92,8 @@ mod tests {
             () = changes => {}
         }
 
-        // The labels are unchanged, so the next proxy would adopt the running container.
+        // The labels, including the configuration hash, are unchanged, so a restarted supervisor
+        // would keep the running container instead of recreating it.
         let next = Container::open(&cluster_dir.dir, 1, &[]).await.unwrap();
         assert_eq!(next.body.labels, container.body.labels);
     }

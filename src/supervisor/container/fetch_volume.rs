@@ -19,7 +19,7 @@ use crate::status_file::node_dir;
 /// nothing for a local node.
 ///
 /// # Errors
-/// When the Docker host is unreachable, or the copy fails.
+/// Fails if the Docker host is unreachable, or the copy fails.
 pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
     let Some((spec, home, file)) = locate(dir, id)? else {
         return Ok(());
@@ -40,7 +40,7 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
     let hosts = DockerHosts::read(&file)?;
     let docker = hosts.get(&home.engine)?.connect().await?;
     let name = name_of(&spec, id);
-    // The container is still running if its proxy was killed.
+    // The container may still be running, if the local process that managed it was killed.
     stop_gracefully(&docker, &name).await?;
 
     let docker = docker.with_timeout(COPY_TIMEOUT);

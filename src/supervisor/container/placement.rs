@@ -1,9 +1,9 @@
 //! Handles a Docker host that refuses to start a new node, for example because a port is taken or
 //! its disk is full. A replacement node is placed on another host.
 //!
-//! Invariant: a node is abandoned only if it has no data yet and another host can run its
-//! replacement. Otherwise it is retried on the same host. A host that refused is skipped for an
-//! hour, so that nodes do not move back and forth.
+//! Invariant: the node is marked as lost, so that it gets replaced, only if it has no data yet and
+//! another host can run the replacement. Otherwise its start is retried on the same host. A host
+//! that refused a node is skipped for an hour, so that nodes do not move back and forth.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::spec::replace;
 /// How long a Docker host that refused a node is skipped, if there are others.
 const SKIP_DURATION: Duration = Duration::from_secs(3600);
 
-/// The marker file whose modification time is when that Docker host last refused a node.
+/// Returns the path of the marker file whose modification time records when `host` last refused to
+/// start a node.
 fn refusal_marker(dir: &Path, host: &str) -> PathBuf {
     dir.join(format!("refused-{host}"))
 }

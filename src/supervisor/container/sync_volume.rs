@@ -1,6 +1,6 @@
-//! Syncs seeded data to the Docker host's disk before the node starts on it. A node syncs only its
-//! own writes and assumes that existing files are durable. Docker has no API for this, so a
-//! short-lived container runs `sync` in the node's place.
+//! Syncs restored data in a volume to the Docker host's disk before the node starts. A node syncs
+//! only its own writes and assumes that existing files are durable. Docker has no API for this, so
+//! a short-lived container mounts the volume and runs `sync`.
 
 use anyhow::{Context, ensure};
 use bollard::models::ContainerCreateBody;
@@ -15,7 +15,8 @@ impl Container {
         body.entrypoint = Some(vec!["sync".into()]);
         body.cmd = Some(vec!["--file-system".into(), DATA.into()]);
         if let Some(labels) = &mut body.labels {
-            // Remove the hash label, so that a later proxy never adopts this container as the node.
+            // Remove the configuration hash label, so that `Container::start` never mistakes this
+            // container for the running node.
             labels.remove(CONFIG_HASH);
         }
         if let Some(host) = &mut body.host_config {

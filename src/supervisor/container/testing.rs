@@ -1,4 +1,5 @@
-//! A fake Docker host, which implements the API, runs nothing and exposes its state.
+//! A fake Docker host for tests. It serves the Docker API from in-memory state, and runs no
+//! containers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ impl FakeDocker {
                 json!({ "Name": name, "Driver": "", "Mountpoint": "", "Labels": {}, "Scope": "local", "Options": {} })
             }),
             ("DELETE", ["volumes", _]) => self.volume.take().and(done),
-            // List the container if the filter has its label.
+            // Return the container only if the request's filter matches its service label.
             ("GET", ["containers", "json"]) => {
                 let has = |body: &&Value| query.contains(body["Labels"][SERVICE].as_str().unwrap());
                 let found = self.container.as_ref().filter(has);

@@ -12,7 +12,7 @@ use crate::cluster_dir::{ClusterDir, set_plan};
 use crate::spec::{SpecOverrides, add_node, free_ports, restart_node};
 use crate::status_file::StatusFile;
 
-/// Starts node 1, as its proxy does.
+/// Starts the container of node 1, as `hold` does.
 async fn start(dir: &Path) -> anyhow::Result<()> {
     let container = Container::open(dir, 1, &[]).await?;
     container.record_start(container.start().await).map(drop)
@@ -37,7 +37,7 @@ async fn a_release_is_another_image_on_the_same_volume() {
         docker.lock().images.push(image.into());
         check_restartable(&dir, 1).await.unwrap();
 
-        // A new proxy adopts the running container with its old image.
+        // Until a restart is requested, the running container is kept with its old image.
         start(&dir).await.unwrap();
         assert_ne!(docker.lock().image(), image);
         restart_node(&dir, 1).unwrap();
@@ -65,13 +65,14 @@ async fn a_single_node_is_marked_as_new_only_on_a_new_empty_volume() {
     start(&cluster_dir.dir).await.unwrap();
     assert_eq!(docker.lock().new_marker_owner, Some(UID), "it is its own");
 
-    // An existing volume that is empty may have lost data, so it gets no marker.
+    // An existing volume that is empty may have lost data, so it does not get the `NEW` marker
+    // file.
     docker.lock().is_running = false;
     docker.lock().volume = Some(BTreeMap::new());
     start(&cluster_dir.dir).await.unwrap();
     assert_eq!(docker.lock().new_marker_owner, None);
 
-    // A restored node gets no marker either, although its volume is new.
+    // A restored node does not get the `NEW` marker file either, although its volume is new.
     let data = cluster_dir.node_dir(1).join("data");
     std::fs::create_dir_all(&data).unwrap();
     std::fs::write(data.join("cluster"), "").unwrap();
@@ -93,7 +94,7 @@ async fn restored_data_is_copied_completely_and_owned_by_the_node() {
         std::fs::write(data.join(file), file).unwrap();
     }
 
-    // A proxy that was killed left part of the data in the volume.
+    // Simulate an interrupted copy that left part of the data in the volume.
     docker.lock().volume = Some([("half".to_string(), UID)].into());
     start(&dir).await.unwrap();
     let files = docker.lock().volume.clone().unwrap();

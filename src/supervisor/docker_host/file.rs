@@ -51,7 +51,7 @@ impl Invalid {
 /// Validates a Docker hosts file and the TLS files that it names. No host is contacted.
 ///
 /// # Errors
-/// The first problem, with the file and line.
+/// Returns the first problem found, with its file name and line number.
 pub fn check_docker_hosts(path: &Path) -> anyhow::Result<()> {
     with_text(path, |text| {
         let file = parse_toml(text)?;
@@ -61,10 +61,10 @@ pub fn check_docker_hosts(path: &Path) -> anyhow::Result<()> {
 }
 
 impl DockerHosts {
-    /// Reads the file.
+    /// Reads and validates the Docker hosts file at `path`.
     ///
     /// # Errors
-    /// When it cannot be read or is invalid.
+    /// Fails if the file cannot be read or is invalid.
     pub(crate) fn read(path: &Path) -> anyhow::Result<DockerHosts> {
         with_text(path, |text| parse_toml(text)?.hosts())
     }

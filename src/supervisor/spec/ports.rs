@@ -33,9 +33,9 @@ pub(super) fn check_console(port: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the service port if a node on `home` can listen on it, so that the cluster's domain name
-/// can resolve to that host. It cannot if one of `nodes`, the gateway or another process uses it
-/// there.
+/// Returns the service port `port` if a node on the Docker host `home` can listen on it, which lets
+/// the cluster's domain name resolve to that host. Returns `None` if one of `nodes`, the gateway or
+/// another process already uses the port on that host.
 pub(super) fn service_port_at<'a>(
     home: &NodePlacement,
     port: u16,
@@ -57,7 +57,7 @@ pub(super) fn service_port_at<'a>(
 /// Finds `count` distinct free ports on the loopback address.
 ///
 /// # Errors
-/// When there are too few.
+/// Fails if not enough free ports are found.
 pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     let mut taken = Vec::new();
     for _ in 0..count {

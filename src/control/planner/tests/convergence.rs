@@ -1,5 +1,6 @@
-//! Runs the planner through seeded random edits and losses. Once the spec can be met and the faults
-//! stop, the service must converge. No step may take the majority away.
+//! Runs the planner through seeded random spec changes and losses of disks and machines. Once the
+//! spec can be met and the faults stop, the service must converge. No step may leave it without a
+//! majority of healthy voters.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

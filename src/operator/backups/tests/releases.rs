@@ -1,4 +1,5 @@
-//! The state and the backup record of each release still decode, and lose no field when rewritten.
+//! Tests that the operator state and backup record written by each published release can still be
+//! decoded, and lose no field when they are encoded again.
 //!
 //! The files in `tests/e2e/releases/` set every field and use every variant of their release.
 
