@@ -220,7 +220,7 @@ mod tests {
             }
 
             let text = std::fs::read_to_string(&path).unwrap();
-            // Every second part is enclosed in backticks.
+            // Splitting at backticks leaves the Markdown code spans at the odd indexes.
             let quoted = text.split('`').skip(1).step_by(2);
             let lines = text.lines().filter_map(|l| l.strip_prefix("    "));
             for line in quoted.chain(lines.map(str::trim_start)) {

@@ -36,7 +36,7 @@ pub struct Error {
 /// must be that of node `id`, or of any node of the cluster if `id` is `None`.
 ///
 /// # Errors
-/// When the node cannot be reached in time or has the wrong certificate.
+/// Fails if the node cannot be reached in time or has the wrong certificate.
 pub async fn connect(
     credentials: &Arc<Credentials>,
     addr: &str,

@@ -30,7 +30,7 @@ impl AdminSession {
     /// Connects to node `id`, whose peer listener is at `addr` (`host:port`), within `timeout`.
     ///
     /// # Errors
-    /// When the node cannot be reached in time or has the wrong certificate.
+    /// Fails if the node cannot be reached in time or has the wrong certificate.
     pub async fn open(
         credentials: &Arc<Credentials>,
         addr: &str,
@@ -45,7 +45,7 @@ impl AdminSession {
     /// Sends a command and returns its reply, which may be an error reply.
     ///
     /// # Errors
-    /// When the session is closed or times out. The command's outcome is then unknown.
+    /// Fails if the session is closed or times out. The command's outcome is then unknown.
     pub async fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Value> {
         within_timeout(async {
             self.client.send(&[words]).await?;
@@ -58,7 +58,8 @@ impl AdminSession {
     /// Nothing is read until all are sent, so the commands or their replies must be small.
     ///
     /// # Errors
-    /// As for [`AdminSession::ask`]. The timeout applies to all commands together.
+    /// Fails in the same cases as [`AdminSession::ask`]. The timeout applies to all commands
+    /// together.
     pub async fn pipeline<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],

@@ -1,8 +1,8 @@
 //! The observed cluster topology, and the decisions derived from it: which node is the primary, and
 //! which nodes' connections must be closed. This module uses no clock and no network.
 //!
-//! An unreachable node keeps its last status, and its being unreachable causes no action on its
-//! own. Connections are closed only when another node is serving as the primary.
+//! An unreachable node keeps its last reported status. Being unreachable is not enough for its
+//! client connections to be closed: that happens only once another node is serving as the primary.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ pub const GRACE: Duration = Duration::from_millis(300);
 pub struct Address {
     /// The `host:port` of the client listener.
     pub client: String,
-    /// The `host:port` of the listener for peers and operators.
+    /// The `host:port` of the listener for other nodes and admin clients.
     pub peer: String,
 }
 
@@ -36,7 +36,7 @@ pub struct ObservedNode {
 }
 
 impl ObservedNode {
-    /// A node of which nothing is known yet.
+    /// Creates the entry for a node that has not reported a status yet.
     #[must_use]
     pub fn new(address: Address) -> ObservedNode {
         ObservedNode {
@@ -103,7 +103,7 @@ impl Topology {
         previous != best
     }
 
-    /// Where new connections go: the primary's id and client address.
+    /// Returns the primary's id and client address, to which new client connections are routed.
     #[must_use]
     pub fn target(&self) -> Option<(u64, &str)> {
         let (id, _) = self.primary?;
@@ -151,7 +151,8 @@ impl Topology {
             .collect()
     }
 
-    /// The members that the primary reports, which reflect changes since the watcher started.
+    /// Returns the cluster's members as last reported by the primary. Returns `None` if there is no
+    /// primary, or if its member list does not include the primary itself.
     #[must_use]
     pub fn members(&self) -> Option<BTreeMap<u64, Address>> {
         let (id, _) = self.primary?;

@@ -36,7 +36,7 @@ const SWITCHOVER_GRACE: Duration = Duration::from_secs(1);
 /// How often the nodes are checked for an overdue status.
 const TIMEOUT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// An event from a node's task.
+/// An event from the task that watches one node.
 enum Report {
     Status(u64, Address, Box<StatusReply>),
     Disconnected(u64, Address),
@@ -193,7 +193,8 @@ async fn track_topology(
                         node.connected = false;
                     }
                 }
-                // A node that times out changes the topology without sending an event.
+                // On a timer tick, look for nodes whose status is overdue, because no event reports
+                // that.
                 None => {
                     changed = view
                         .nodes
@@ -360,8 +361,8 @@ async fn read_statuses(
 /// Why a status stream could not be opened.
 struct SubscribeError {
     reason: String,
-    /// The node closed the connection after its side of the handshake, which is how it rejects a
-    /// client certificate.
+    /// Whether the failure came after the TLS handshake and was not a timeout. In TLS 1.3, this is
+    /// how a client learns that the node rejected its certificate.
     refused: bool,
 }
 

@@ -202,7 +202,8 @@ struct ArchiveSelection {
 #[derive(Debug, clap::Args)]
 #[command(
     group(clap::ArgGroup::new("nodes").args(["dir", "addr"]).required(true).multiple(true)),
-    // A variable such as PONTOON_CLUSTER_ID must not make a backup with --dir fail.
+    // Remove the conflicts of --dir, so that an environment variable such as PONTOON_CLUSTER_ID
+    // does not make a backup with --dir fail.
     mut_arg("dir", |dir| dir
         .conflicts_with(clap::builder::Resettable::Reset)
         .help("Cluster directory; takes precedence over --addr"))
@@ -285,8 +286,8 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             for service in &all {
                 count += u64::from(Repository::rewrap(&place.store, service, &old, &new).await?);
             }
-            // Success must not be reported for the wrong store: the user may then delete the old
-            // key.
+            // Fail if no archive was found. The --store may be wrong, and after a reported success
+            // the user might delete the old key while the real archives still need it.
             ensure!(
                 count > 0,
                 "{} has no archive; nothing was changed",
@@ -419,8 +420,8 @@ impl ArchiveArgs {
         read_master_key(&self.master_key)
     }
 
-    /// Fails if the store is a missing directory, so that reading a mistyped path does not create
-    /// it.
+    /// Fails if --store names a local directory that does not exist, so that a mistyped path is not
+    /// created by a command that only reads.
     fn ensure_exists(&self) -> anyhow::Result<()> {
         ensure!(
             self.store.contains("://") || Path::new(&self.store).is_dir(),
@@ -523,8 +524,9 @@ impl SourceArgs {
         Ok((self.open_archive(&cluster_id).await?, found))
     }
 
-    /// Opens an archive for writing. With --dir, also claims the archive for that directory as its
-    /// only writer. With --addr, the writer is not checked.
+    /// Opens a cluster's archive for writing. Only one cluster directory may write to an archive:
+    /// with --dir, this checks or records which one (see [`writer::claim`]). With --addr, there is
+    /// no such check.
     async fn open_archive(&self, cluster_id: &str) -> anyhow::Result<Repository> {
         let repository = self
             .place

@@ -55,7 +55,7 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 }
 
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    // Issuing certificates for another cluster id would lock out all nodes and operators.
+    // Issuing certificates for another cluster id would lock out all nodes and admin clients.
     let admin_name = Identity::Admin.dns_name(&args.cluster_id);
     if let Ok(names) = files::names(&args.dir.join("admin.pem")) {
         ensure!(

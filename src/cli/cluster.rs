@@ -347,7 +347,8 @@ impl Start {
         }
 
         let cluster = ClusterDir::open(&dir, &self.overrides())?;
-        // Start logging only now: a log file inside the directory would create it world-readable.
+        // Start logging only after the cluster directory exists. Otherwise, opening a log file
+        // inside it would create the directory with world-readable permissions.
         let log_file = self.log_file.as_deref();
         telemetry::start(self.log_format.into(), "info", log_file).map_err(|e| anyhow!(e))?;
 

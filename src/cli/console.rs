@@ -230,8 +230,8 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the certificate's expiry is checked, because the console may run for years.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// Issues the console's certificate if it is missing, expires `within` that time, or `names` are
-/// given. An expiring certificate keeps its existing names.
+/// Issues a new certificate for the console if it has none, if the current one expires in less than
+/// `within`, or if `names` is not empty. An expiring certificate keeps its host names.
 fn ensure_certificate(dir: &Path, names: &[String], within: Duration) -> anyhow::Result<()> {
     let cert = dir.join("console.pem");
     let is_expiring = certs::expires_within(&cert, within);
@@ -254,9 +254,9 @@ fn certificate_files(dir: &Path) -> Pair {
     }
 }
 
-/// The default listening address of services. They normally accept clients from anywhere, subject
-/// to their allow-list. With a DNS server, each node needs its own address, which is available only
-/// in 127.0.0.0/8.
+/// Returns the default --bind address for services. This is normally 0.0.0.0, with access limited
+/// by each service's allow-list. With --dns it is 127.0.0.1, because each node then needs its own
+/// IP address, and only 127.0.0.0/8 provides those.
 fn default_bind(has_dns: bool) -> IpAddr {
     let ip = if has_dns {
         Ipv4Addr::LOCALHOST

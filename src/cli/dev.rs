@@ -1,7 +1,7 @@
 //! `pontoon dev`: a shorthand for `pontoon cluster` in which `start` is implied.
 //!
-//! **Invariant**: its flags, subcommands and JSON output stay compatible. Consoles and supervisors
-//! of earlier releases run them.
+//! **Invariant**: the flags, subcommands and JSON output of `pontoon dev` stay backward compatible,
+//! because consoles and supervisors of earlier releases invoke this command.
 
 use pontoon_term::ExitStatus;
 

@@ -42,12 +42,13 @@ pub struct Args {
     output: Output,
 }
 
-/// The number of syncs to measure.
+/// The number of fdatasync calls that are timed to measure the disk's latency.
 const SYNCS: usize = 64;
-/// The p99 sync latencies above which the disk gets a note, and fails the check, in microseconds.
+/// Thresholds for the p99 fdatasync latency, in microseconds. The disk is graded [`Grade::Note`]
+/// above `SYNC_SLOW_US`, and [`Grade::Bad`] above `SYNC_BAD_US`.
 const SYNC_SLOW_US: u64 = 10_000;
 const SYNC_BAD_US: u64 = 100_000;
-/// The listen backlog that a burst of reconnecting clients needs.
+/// The recommended minimum `net.core.somaxconn`, so that many clients can reconnect at once.
 const BACKLOG: u64 = 1024;
 
 /// The severity of a finding.

@@ -84,7 +84,8 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let stop = Arc::<AtomicBool>::default();
     let export = Export::connect(&options, stop.clone())?;
-    // No file exists yet, so until here a signal may simply kill the process.
+    // Handle signals from here on, so that an interrupted export removes its partial file. Before
+    // this point there is no file to remove.
     stop_on_signal(stop)?;
     let report = export.run()?;
 

@@ -1,8 +1,9 @@
 //! Reports why a command failed, as text or as JSON.
 //!
 //! **Invariants**
-//! - The report is the last thing on standard error, and the exit code is the same in both formats.
-//! - The JSON is one line with `code` and `message`, like an error of the REST API.
+//! - The error is the last output on standard error, and the exit code does not depend on the
+//!   format.
+//! - A JSON error is one line with `code` and `message`, like an error of the REST API.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -64,7 +65,8 @@ pub fn format(args: impl IntoIterator<Item = OsString>) -> Output {
     }
 }
 
-/// Reports a command that failed. A parent process gets its own report on standard output.
+/// Prints a command's error on standard error, and returns the exit code. If a parent Pontoon
+/// process requested machine-readable reports, also sends it the error on standard output.
 pub fn report(output: Output, error: &anyhow::Error) -> ExitCode {
     let message = redact::error(&format!("{error:#}"));
     pontoon_supervisor::self_exec::report_failure(error, &message);

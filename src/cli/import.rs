@@ -1,6 +1,6 @@
 //! `pontoon import`: the flags, signals and exit code. `pontoon_migrate::import` does the work.
 //!
-//! **Invariant**: the exit code is 0 only if the result is complete.
+//! **Invariant**: the exit code is 0 only if all data was imported (or, in a dry run, would be).
 
 mod signals;
 mod source_args;

@@ -1,7 +1,8 @@
-//! Parses the command line, accepting choices in any letter case and stray spaces around values.
+//! Parses the command line leniently: enumerated values may have any letter case, and stray spaces
+//! around values are ignored.
 //!
-//! Invariant: unless a flag uses [`trimmed`], its value is trimmed only after it was refused as
-//! typed, so free text, such as a password or a Redis argument, is never changed.
+//! Invariant: unless a flag uses [`trimmed`], its value is trimmed only if clap rejects the
+//! untrimmed value. Free text, such as a password or a Redis argument, is therefore never changed.
 
 use std::any::TypeId;
 use std::ffi::OsString;
@@ -13,13 +14,14 @@ use clap::{Arg, Command, Parser};
 
 use pontoon_common::input;
 
-/// Parses this process's arguments and variables.
+/// Parses this process's command-line arguments and environment variables.
 pub fn parse<T: Parser>() -> Result<T, clap::Error> {
     restart_with_trimmed_variables();
     parse_from(std::env::args_os().collect())
 }
 
-/// The parser of a text flag in which surrounding spaces never matter, such as an address.
+/// A clap value parser that trims a string, for flags such as addresses in which surrounding spaces
+/// never matter.
 pub fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(input::trim_path(text).to_string())
 }
@@ -60,7 +62,8 @@ fn parse_from<T: Parser>(mut words: Vec<OsString>) -> Result<T, clap::Error> {
     }
 }
 
-/// Trims the value that `error` refuses, and returns whether that changed it.
+/// Trims whitespace from the argument that clap rejected with `error`. Returns whether the argument
+/// changed, in which case parsing can be retried.
 fn trim_refused(words: &mut [OsString], error: &clap::Error) -> bool {
     let Some(ContextValue::String(refused)) = error.get(ContextKind::InvalidValue) else {
         return false;
@@ -95,8 +98,8 @@ fn any_case(arg: Arg) -> Arg {
         return arg;
     }
 
-    // For a `String` argument, clap keeps the letter case that was typed, so map the value to the
-    // choice's canonical spelling.
+    // For a `String` argument, clap returns the value in the user's letter case, so map it to the
+    // canonical spelling of the matching possible value.
     let parser = PossibleValuesParser::new(choices.clone());
     arg.value_parser(parser.map(move |typed| {
         let choice = choices.iter().find(|choice| choice.matches(&typed, true));

@@ -45,7 +45,7 @@ pub struct Args {
     overrides: Overrides,
 }
 
-/// The flags that override keys: one for each key, made from `config::KEYS`.
+/// Configuration values given as command-line flags. There is one flag per key in `config::KEYS`.
 #[derive(Debug, Default)]
 pub struct Overrides(pub Vec<(String, String)>);
 

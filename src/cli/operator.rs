@@ -1,4 +1,4 @@
-//! `pontoon operator`: runs the Kubernetes operator, or prints the definition of its resource.
+//! `pontoon operator`: runs the Kubernetes operator, or prints the `Cache` CRD.
 
 use std::net::SocketAddr;
 
@@ -57,7 +57,7 @@ pub struct Args {
     print_crd: bool,
 }
 
-/// Splits an image into its repository and its version.
+/// Splits a container image reference into its repository and its version (tag, digest or both).
 fn image(text: &str) -> Result<(String, String), String> {
     let expected = "expected REPOSITORY:TAG, such as pontoon:0.1.0, optionally with @sha256:DIGEST";
     let (repository, version) = pontoon_kube::image::split(text).ok_or(expected)?;
@@ -71,7 +71,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         return Ok(ExitStatus::Yes);
     }
 
-    // The controller's span would repeat the cache's name on every line.
+    // Filter out kube-runtime's tracing span, which would repeat the Cache's name on every log
+    // line.
     let filter = "info,kube_runtime::controller=warn";
     telemetry::start(args.log_format.into(), filter, None).map_err(|e| anyhow!(e))?;
 

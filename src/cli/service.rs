@@ -3,8 +3,8 @@
 //! `client` sends the requests, `lookup` finds a service by name, `wait` implements `--wait` and
 //! `text` formats responses. Each other module is a group of subcommands.
 //!
-//! **Invariant**: a subcommand works with the console of an earlier release unless it needs a route
-//! that the console lacks, and then says so.
+//! **Invariant**: subcommands also work with consoles of earlier releases. If an older console
+//! lacks a required API route, the subcommand fails with an error that says so.
 
 mod api;
 mod backups;

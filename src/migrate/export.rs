@@ -30,7 +30,7 @@ use crate::service::Service;
 /// The COUNT argument of SCAN.
 const KEYS_PER_SCAN: &[u8] = b"256";
 /// Maximum number of attempts to DUMP a key whose expiry time keeps changing. After the last
-/// attempt, the key is exported like a large key.
+/// attempt, the key is read without DUMP, by [`large::read`].
 const DUMP_ATTEMPTS_MAX: usize = 3;
 /// The size of the file buffer, in bytes.
 const BUFFER_LEN: usize = 1024 * 1024;
@@ -58,7 +58,7 @@ impl<'a> Export<'a> {
     /// Connects to the service. Setting `stop` aborts the export.
     ///
     /// # Errors
-    /// When the file exists and may not be overwritten, or the service cannot be reached.
+    /// Fails if the file exists and may not be overwritten, or the service cannot be reached.
     pub fn connect(options: &'a Options, stop: Arc<AtomicBool>) -> anyhow::Result<Self> {
         if options.file.exists() && !options.overwrite {
             bail!(
@@ -78,7 +78,7 @@ impl<'a> Export<'a> {
     /// Writes and verifies the file.
     ///
     /// # Errors
-    /// When the export fails or is stopped. No partial file remains.
+    /// Fails if the export fails or is stopped. No partial file remains.
     pub fn run(self) -> anyhow::Result<Report> {
         let options = self.options;
         let connect = || options.service.open_until(self.stop.clone());
@@ -122,7 +122,7 @@ fn export(
     })
 }
 
-/// The contents of an exported file.
+/// A summary of the data in an exported file.
 #[derive(Default)]
 pub struct Report {
     /// The number of keys in each database.
@@ -271,7 +271,8 @@ fn write(
     Ok(report)
 }
 
-/// Writes the keys that DUMP can read, and returns those that are too large or keep changing.
+/// Dumps one SCAN page of keys into the file. Returns the keys that were not written because they
+/// are too large for DUMP or their expiry time keeps changing.
 fn write_page<'k>(
     writer: &mut Writer<BufWriter<File>>,
     service: &mut Conn,
@@ -326,7 +327,8 @@ fn read_dump(service: &mut Conn) -> anyhow::Result<(Value, Option<u64>)> {
     let dump = service.reply()?;
     match (before, service.reply()?) {
         (Value::Int(before), Value::Int(after)) => {
-            // A key that existed only between the two reads has an unknown expiry time.
+            // If both PEXPIRETIME calls found no key (-2) but DUMP found one, the key existed only
+            // between the calls, and its expiry time is unknown.
             let is_known = before == after && (after >= -1 || !matches!(dump, Value::Bulk(_)));
             Ok((dump, is_known.then_some(after.max(0) as u64)))
         }

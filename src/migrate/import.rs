@@ -3,8 +3,8 @@
 //! `file` reads files and `live` follows a server. `loader` writes their keys into the service, and
 //! `verify` checks the result. [`dry_run()`] only reads the source.
 //!
-//! **Invariants.** The [`Report`] is clean only if the result is complete, and otherwise lists the
-//! missing data. A service that holds data is changed only as [`ExistingData`] allows.
+//! **Invariants.** [`Report::is_clean`] is true only if all data was imported; otherwise the report
+//! lists the missing data. A service that holds data is changed only as [`ExistingData`] allows.
 
 mod dry_run;
 mod file;
@@ -37,7 +37,7 @@ impl<'a> Import<'a> {
     /// Checks the options and connects to the service.
     ///
     /// # Errors
-    /// When the source is invalid, or the service cannot be reached.
+    /// Fails if the source is invalid, or the service cannot be reached.
     pub fn connect(options: &'a Options) -> anyhow::Result<Self> {
         Ok(Import {
             options,
@@ -54,7 +54,7 @@ impl<'a> Import<'a> {
     /// Copies the data and compares the result with the source.
     ///
     /// # Errors
-    /// When the import fails or is stopped. Keys that were already written remain.
+    /// Fails if the import fails or is stopped. Keys that were already written remain.
     pub fn run(self, signals: &Signals) -> anyhow::Result<Report> {
         match &self.source_uri {
             Some(uri) => live::run(self.options, uri, self.service, signals),

@@ -1,6 +1,7 @@
 //! Reads keys from a running server as an ordinary client, for imports, comparisons and exports.
 //!
-//! `fetch` uses DUMP, and falls back to the commands of each type in `plain`.
+//! `fetch` reads keys with DUMP. It falls back to `plain`, which uses type-specific commands such
+//! as LRANGE and HSCAN.
 
 pub(crate) mod fetch;
 pub(crate) mod fetched;

@@ -14,7 +14,7 @@ use pontoon_resp::Value;
 /// The location of a service. It is resolved again for each connection.
 #[derive(Default)]
 pub enum Service {
-    /// Only a dry run works without a service.
+    /// No service was given, which is valid only for a dry run.
     #[default]
     Unspecified,
     /// A URI with credentials, and the CA certificate that verifies the service (PEM).
@@ -86,7 +86,7 @@ fn request_sync(conn: &mut Conn) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Selects a database that the source uses.
+/// Selects database `db` at the service. The error suggests raising the `databases` setting.
 pub(crate) fn select_database(service: &mut Conn, db: u32) -> anyhow::Result<()> {
     let selected = service.ask(&[b"SELECT", db.to_string().as_bytes()]);
     selected.with_context(|| format!("the service has no database {db}; raise `databases`"))?;

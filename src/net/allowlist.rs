@@ -40,7 +40,7 @@ impl Allow {
     /// Parses addresses and CIDR blocks separated by whitespace or commas.
     ///
     /// # Errors
-    /// A message for users that names the invalid entry and the fix.
+    /// Fails if an entry is invalid or there are too many. The message is meant for users.
     pub fn parse(text: &str) -> Result<Allow, String> {
         let parts = text.split(|c: char| c.is_whitespace() || c == ',');
         let mut blocks: Vec<IpNet> = Vec::new();

@@ -1,10 +1,12 @@
 //! Passes sockets between processes on one machine (unix(7), SCM_RIGHTS). A gateway uses this to
 //! give a client's socket to the node that serves it, so that the traffic bypasses the gateway.
 //!
-//! The processes connect through an abstract address, which is shared within a network namespace.
+//! The processes connect through a Unix socket in Linux's abstract namespace, so they must share a
+//! network namespace.
 //!
-//! Invariants: both ends run as the same user, as reported by the kernel. A message is a number and
-//! one socket; the receiver sends the number back when it no longer uses the socket.
+//! Invariants: both ends run as the same user, as reported by the kernel. Each message carries one
+//! socket and a number that identifies it. The receiver sends that number back when it no longer
+//! uses the socket.
 
 use std::ffi::OsString;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -21,7 +23,7 @@ use tokio::net::{UnixListener, UnixStream};
 /// The length in bytes of the number that identifies a passed socket in a message.
 pub const NUMBER_LEN: usize = 8;
 
-/// The abstract address at which a node receives sockets.
+/// Returns the abstract Unix socket address at which a node receives clients' sockets.
 fn address(cluster: &str, node: u64) -> OsString {
     format!("\0pontoon/{cluster}/{node}").into()
 }
@@ -38,7 +40,7 @@ fn check_same_user(stream: &UnixStream) -> io::Result<()> {
 /// Listens for socket handoffs to the given node.
 ///
 /// # Errors
-/// When another process already listens at the node's address.
+/// Fails if another process already listens at the node's address.
 pub fn listen(cluster: &str, node: u64) -> io::Result<UnixListener> {
     UnixListener::bind(address(cluster, node))
 }
@@ -46,7 +48,7 @@ pub fn listen(cluster: &str, node: u64) -> io::Result<UnixListener> {
 /// Accepts the next connection from a sending process. Processes of other users are refused.
 ///
 /// # Errors
-/// When the listener fails.
+/// Fails if the listener fails.
 pub async fn accept(listener: &UnixListener) -> io::Result<UnixStream> {
     loop {
         let (stream, _) = listener.accept().await?;
@@ -57,10 +59,10 @@ pub async fn accept(listener: &UnixListener) -> io::Result<UnixStream> {
     }
 }
 
-/// Connects to a node of a cluster.
+/// Connects to the Unix socket on which a node receives clients' sockets.
 ///
 /// # Errors
-/// When the node does not run on this machine, or runs as another user.
+/// Fails if the node does not run on this machine, or runs as another user.
 pub async fn connect(cluster: &str, node: u64) -> io::Result<UnixStream> {
     let stream = UnixStream::connect(address(cluster, node)).await?;
     check_same_user(&stream)?;
@@ -71,7 +73,7 @@ pub async fn connect(cluster: &str, node: u64) -> io::Result<UnixStream> {
 /// cancelled, nothing was sent.
 ///
 /// # Errors
-/// When the receiver has disconnected, or the kernel has too many descriptors in flight.
+/// Fails if the receiver has disconnected, or the kernel has too many descriptors in flight.
 pub async fn send(stream: &UnixStream, number: u64, socket: BorrowedFd<'_>) -> io::Result<()> {
     let sockets = [socket];
     let number = number.to_le_bytes();
@@ -97,7 +99,7 @@ pub async fn send(stream: &UnixStream, number: u64, socket: BorrowedFd<'_>) -> i
 /// Receives the next socket and its number. Returns `None` when the sender has disconnected.
 ///
 /// # Errors
-/// When the message is malformed.
+/// Fails if the message is malformed.
 pub async fn receive(stream: &UnixStream) -> io::Result<Option<(u64, OwnedFd)>> {
     let mut number = [0; NUMBER_LEN];
     let received = stream.async_io(Interest::READABLE, || {

@@ -1,8 +1,8 @@
 //! Serves an `axum` router over HTTP/1.1.
 //!
 //! Invariants: a connection handles one request at a time and is closed when it stays idle. The
-//! number of connections is limited. Only a client that sends a request and never reads the
-//! response can hold one indefinitely.
+//! number of connections is limited. There is no write timeout, so a client that never reads its
+//! response can keep a connection open indefinitely.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ mod tests {
         tokio::spawn(answer(far, app(), (), idle_timeout, std::future::pending()));
 
         near.write_all(REQUEST).await.unwrap();
-        // Follow it with an incomplete request.
+        // Send an incomplete second request, which must not keep the connection open.
         near.write_all(b"GET").await.unwrap();
 
         let mut response = String::new();

@@ -1,4 +1,4 @@
-//! The limits of this crate, each with what happens when it is reached.
+//! The size and count limits that this crate enforces.
 
 /// Maximum number of bytes that a peer connection's TLS layer buffers before writing. A large
 /// replication batch then takes one write, and wakes the other node only once.

@@ -88,7 +88,8 @@ pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
         .clone()
 }
 
-/// An ordinary client configuration: it verifies the server's name, and its chain against `roots`.
+/// Builds a standard TLS client configuration, which verifies the server's name and checks its
+/// certificate chain against `roots`.
 pub fn trusting(roots: rustls::RootCertStore) -> Result<rustls::ClientConfig, Error> {
     let config = rustls::ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?

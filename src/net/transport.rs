@@ -183,11 +183,11 @@ impl Listen for TlsListen {
     }
 }
 
-/// A client session that another node forwards to this one, or an operator's admin session.
+/// A client session that another node forwards to this node, or an admin session.
 pub struct Relayed {
     /// The stream after the TLS handshake.
     pub stream: Stream,
-    /// The forwarding node, or an operator.
+    /// The identity of the forwarding node, or [`Identity::Admin`] for an admin session.
     pub from: Identity,
     /// The peer's address.
     pub addr: SocketAddr,

@@ -1,7 +1,8 @@
 //! The position that `pontoon import` saves in the service, so that it can resume if interrupted.
 //!
 //! **Invariant**: the service holds every change up to the saved position, and possibly later ones.
-//! Importers that expect an exact position cannot parse this format, so they never resume from it.
+//! Older importers assume that no later change was applied. They cannot parse this format, so they
+//! never resume from it.
 
 use super::ReplOffset;
 
@@ -29,7 +30,7 @@ impl Checkpoint {
     }
 }
 
-/// The saved positions of all servers of a source.
+/// The saved replication positions of an import, one for each shard of the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportCheckpoint {
     /// A checksum of how a cluster's slots are divided; `None` for a single server.

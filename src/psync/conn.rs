@@ -2,8 +2,8 @@
 //!
 //! This adds connecting, TLS and authentication to [`BlockingClient`].
 //!
-//! Invariants: no error contains the password. Waiting for a reply stops at a timeout, or as soon
-//! as the connection is halted.
+//! Invariants: no error contains the password. Waiting for a reply stops at a timeout, or when the
+//! caller sets the connection's `halt` flag.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -40,15 +40,15 @@ impl Conn {
     /// [`Conn::read_more`] waits at most `tick`, so that its caller can do other work.
     ///
     /// # Errors
-    /// When connecting or authenticating fails.
+    /// Fails if connecting or authenticating fails.
     pub fn open(uri: &Uri, ca: Option<&Path>, tick: Duration) -> anyhow::Result<Conn> {
         Self::open_until(uri, ca, tick, Arc::default())
     }
 
-    /// Like [`Conn::open`], but once `halt` is set, every read fails within a tick.
+    /// Like [`Conn::open`], but setting `halt` cancels reads: they fail after at most `tick`.
     ///
     /// # Errors
-    /// When connecting or authenticating fails.
+    /// Fails if connecting or authenticating fails.
     pub fn open_until(
         uri: &Uri,
         ca: Option<&Path>,
@@ -65,7 +65,7 @@ impl Conn {
     /// Like [`Conn::open_until`], with all TLS options.
     ///
     /// # Errors
-    /// When connecting or authenticating fails.
+    /// Fails if connecting or authenticating fails.
     pub fn open_with(
         uri: &Uri,
         tls: &TlsOptions,
@@ -148,7 +148,7 @@ impl Conn {
     /// Sends the queued requests.
     ///
     /// # Errors
-    /// When the connection is lost.
+    /// Fails if the connection is lost.
     pub fn send(&mut self) -> anyhow::Result<()> {
         Ok(self.client.send_queued()?)
     }
@@ -156,7 +156,7 @@ impl Conn {
     /// Sends raw bytes, bypassing the queue.
     ///
     /// # Errors
-    /// When the connection is lost.
+    /// Fails if the connection is lost.
     pub fn send_bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         Ok(self.client.send_bytes(bytes)?)
     }
@@ -164,7 +164,8 @@ impl Conn {
     /// Reads the next reply, which may be an error reply.
     ///
     /// # Errors
-    /// When the connection is lost, halted or times out, or the reply is invalid or too large.
+    /// Fails if the connection is lost or times out, its `halt` flag is set, or the reply is
+    /// invalid or too large.
     pub fn reply(&mut self) -> anyhow::Result<Value> {
         Ok(self.client.read_reply()?)
     }
@@ -172,7 +173,7 @@ impl Conn {
     /// Sends a command and waits for its reply.
     ///
     /// # Errors
-    /// As for [`Conn::reply`], and when the server replies with an error.
+    /// Fails in the same cases as [`Conn::reply`], and if the server replies with an error.
     pub fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
         self.queue(words);
         self.send()?;
@@ -185,7 +186,7 @@ impl Conn {
     /// Reads one field of INFO.
     ///
     /// # Errors
-    /// When INFO fails.
+    /// Fails if INFO fails.
     pub fn info(&mut self, section: &str, name: &str) -> anyhow::Result<Option<String>> {
         let reply = self.ask(&[b"INFO", section.as_bytes()])?;
         Ok(info_field(&reply, name))
@@ -194,7 +195,7 @@ impl Conn {
     /// Returns the number, key count and expiring key count of each database that holds keys.
     ///
     /// # Errors
-    /// When INFO fails.
+    /// Fails if INFO fails.
     pub fn databases(&mut self) -> anyhow::Result<Vec<(u32, u64, u64)>> {
         let reply = self.ask(&[b"INFO", b"keyspace"])?;
         let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned();
@@ -225,17 +226,18 @@ impl Conn {
     /// Waits for more bytes for at most the read timeout (`tick`), and returns whether any arrived.
     ///
     /// # Errors
-    /// When the connection is lost or halted.
+    /// Fails if the connection is lost or its `halt` flag is set.
     pub fn read_more(&mut self) -> anyhow::Result<bool> {
         Ok(self.client.read_more()?)
     }
 }
 
-/// Connects with `dial` to the first address of the host that accepts.
+/// Resolves the URI's host, and calls `dial` on each address until a connection succeeds.
 fn connect<T>(uri: &Uri, dial: impl Fn(SocketAddr) -> io::Result<T>) -> anyhow::Result<T> {
     let mut failure = None;
     for addr in (uri.host.as_str(), uri.port).to_socket_addrs()? {
-        // A user who names a source must not be able to reach this machine's cloud credentials.
+        // Refuse cloud metadata addresses: a user-supplied URI must not give access to this
+        // machine's cloud credentials.
         if is_clouds_own(addr.ip()) {
             failure = Some(io::Error::other(
                 "connections to cloud metadata addresses are not allowed",

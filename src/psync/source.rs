@@ -1,7 +1,8 @@
 //! The replication protocol: the source sends its whole data set once, then each change in order.
 //!
-//! Invariants: each change is returned once, and the source's transactions are marked. The offset
-//! acknowledged to the source never exceeds what the caller has reported as applied.
+//! Invariants: the caller receives each change once, and can tell which changes form a transaction.
+//! The offset acknowledged to the source never exceeds the offset that the caller has confirmed
+//! with [`Source::applied`].
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -35,7 +36,7 @@ impl ReplOffset {
     /// Reads what [`ReplOffset::text`] wrote.
     ///
     /// # Errors
-    /// When the text has another format.
+    /// Fails if the text is not of the form `ID OFFSET DB`.
     pub fn parse(text: &[u8]) -> anyhow::Result<ReplOffset> {
         let text = std::str::from_utf8(text)?;
         let words: Vec<&str> = text.split(' ').collect();
@@ -96,10 +97,11 @@ pub struct Source {
     position: ReplOffset,
     /// The offset up to which the caller has applied the stream.
     applied: u64,
-    /// The source has sent REPLCONF GETACK.
+    /// Whether the source has sent a REPLCONF GETACK that has not been answered yet.
     ack_requested: bool,
     last_ack: Instant,
-    /// The stream of changes has started. Until then, keepalives are sent instead of offsets.
+    /// Whether the stream of changes has started. Before that, the replica's keepalive is an empty
+    /// line instead of REPLCONF ACK.
     is_streaming: bool,
     parser: Parser,
     /// The stream is between MULTI and EXEC.
@@ -110,7 +112,7 @@ impl Source {
     /// Performs the replica's handshake, announcing `port` as its listening port if given.
     ///
     /// # Errors
-    /// When the connection is lost or the source refuses the handshake.
+    /// Fails if the connection is lost or the source refuses the handshake.
     pub fn open(mut conn: Conn, port: Option<u16>) -> anyhow::Result<Source> {
         if let Some(port) = port {
             let port = port.to_string();
@@ -121,8 +123,9 @@ impl Source {
         let words = "REPLCONF capa eof capa psync2 capa pontoon".split(' ');
         conn.ask(&words.map(str::as_bytes).collect::<Vec<_>>())?;
 
-        // Valkey sends an old RDB version to a replica that announces none, and closes the link if
-        // that cannot hold the data. Redis replies with an error, which does no harm.
+        // If a replica does not announce its version, Valkey sends an old RDB format, and
+        // disconnects if that format cannot hold the data. Redis rejects this option; its error
+        // reply is ignored.
         conn.queue(&[b"REPLCONF", b"version", VALKEY_VERSION]);
         conn.send()?;
         conn.reply()?;
@@ -173,7 +176,7 @@ impl Source {
     /// Sends PSYNC. The source continues at `from` if it can, and otherwise sends a snapshot.
     ///
     /// # Errors
-    /// When the connection is lost or the source refuses PSYNC.
+    /// Fails if the connection is lost or the source refuses PSYNC.
     pub fn begin(&mut self, from: Option<&ReplOffset>) -> anyhow::Result<SyncReply> {
         let (id, next) = from.map_or(("?", "-1".into()), |position| {
             (&*position.id, (position.offset + 1).to_string())
@@ -212,7 +215,7 @@ impl Source {
     /// snapshot through [`Read`].
     ///
     /// # Errors
-    /// When the connection is lost or the source sends no snapshot.
+    /// Fails if the connection is lost or the source sends no snapshot.
     pub fn copy_begins(&mut self) -> anyhow::Result<Data> {
         let head = self.line()?;
         let form = head.strip_prefix('$');
@@ -231,12 +234,12 @@ impl Source {
         })
     }
 
-    /// Finishes a snapshot that was read to its end. `db` is the selected database that the
-    /// snapshot records. A source that is itself a replica relays its primary's stream without a
-    /// new SELECT.
+    /// Consumes the end marker of a snapshot that the caller has read. `db` is the selected
+    /// database recorded in the snapshot. It is needed because a source that is itself a replica
+    /// relays its primary's stream without a new SELECT.
     ///
     /// # Errors
-    /// When the announced end marker does not follow.
+    /// Fails if the snapshot is not followed by the end marker from its header.
     pub fn copy_ends(&mut self, snapshot: &Data, db: u32) -> anyhow::Result<()> {
         let mut end = vec![0; snapshot.mark.len()];
         self.read_exact(&mut end)?;
@@ -263,7 +266,7 @@ impl Source {
     /// at once the first time or if the source requested it, and otherwise with the next keepalive.
     ///
     /// # Errors
-    /// When the connection is lost.
+    /// Fails if the connection is lost.
     pub fn applied(&mut self) -> anyhow::Result<()> {
         self.applied = self.position.offset;
         if std::mem::take(&mut self.ack_requested)
@@ -277,7 +280,7 @@ impl Source {
     /// Sends a keepalive if one is due. Call this regularly while not reading from the source.
     ///
     /// # Errors
-    /// When the connection is lost.
+    /// Fails if the connection is lost.
     pub fn alive(&mut self) -> anyhow::Result<()> {
         if self.last_ack.elapsed() < ACK_INTERVAL {
             return Ok(());
@@ -301,7 +304,7 @@ impl Source {
     /// arrived.
     ///
     /// # Errors
-    /// When the connection is lost.
+    /// Fails if the connection is lost.
     pub fn wait(&mut self) -> anyhow::Result<bool> {
         self.alive()?;
         self.conn
@@ -312,7 +315,7 @@ impl Source {
     /// Returns the next event that has been received completely, without waiting.
     ///
     /// # Errors
-    /// When the received data is not a valid replication stream.
+    /// Fails if the received data is not a valid replication stream.
     pub fn next_told(&mut self) -> anyhow::Result<Option<ReplEvent>> {
         while let Some(request) = self.parser.next(self.conn.buffered(), true)? {
             let words: Vec<Vec<u8>> = request
@@ -495,7 +498,8 @@ mod tests {
         assert_eq!(source.applied, source.place().offset);
     }
 
-    /// Rejecting such a command would make the replica reconnect and receive it again forever.
+    /// If the replica rejected a command with more than `ARGS_MAX` arguments, it would reconnect
+    /// and receive the same command again, forever.
     #[test]
     fn a_change_may_exceed_the_argument_limit_for_clients() {
         let (mut source, mut stream) = source("+CONTINUE\r\n");

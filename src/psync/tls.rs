@@ -4,8 +4,9 @@
 //! version 1, a self-signed CA certificate used as the server certificate, or a common name without
 //! alternative names. These are accepted from an explicitly given CA, never from the system's CAs.
 //!
-//! Invariant: unless [`Verify`] says otherwise, a server proves that it has the key of a current
-//! certificate that is either in the CA file itself, or was issued for the server's name.
+//! Invariant: with [`Verify::Full`], the server must hold the key of an unexpired certificate. That
+//! certificate must either be in the CA file itself, or be issued by a trusted CA for the server's
+//! name.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,12 +34,12 @@ use pontoon_net::tls::{files, provider};
 /// How much of a server's certificate is verified.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Verify {
-    /// The issuer and the name.
+    /// Verify the certificate's issuer and host name.
     #[default]
     Full,
-    /// Only the issuer, as redis-cli does.
+    /// Verify only the certificate's issuer, as redis-cli does.
     Issuer,
-    /// Nothing. The connection is encrypted, but the server can be impersonated.
+    /// Skip verification. The connection is encrypted, but the server can be impersonated.
     Nothing,
 }
 
@@ -46,11 +47,12 @@ pub enum Verify {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct TlsOptions {
-    /// The trusted certificates (PEM); the system's if this is `None`.
+    /// A PEM file of trusted CA certificates. `None` uses the system's trust store.
     pub ca: Option<PathBuf>,
     /// The client's certificate and key.
     pub identity: Option<files::Pair>,
-    /// The name to request (SNI) instead of the host's. The certificate may have either.
+    /// The server name to send with SNI instead of the host name. A certificate for either name is
+    /// accepted.
     pub server_name: Option<String>,
     /// Another name that the certificate may have. The nodes of a cluster announce IP addresses,
     /// but usually share a certificate for the name under which the cluster was reached.
@@ -112,9 +114,9 @@ fn identity(pair: &files::Pair) -> anyhow::Result<SingleCertAndKey> {
 #[derive(Debug)]
 struct Verifier {
     roots: RootCertStore,
-    /// The certificates of the CA file; none if the roots are the system's.
+    /// The certificates in the user's CA file; empty if no CA file was given.
     given: Vec<CertificateDer<'static>>,
-    /// Names that are accepted beside the requested one.
+    /// Host names that the certificate may have instead of the name sent with SNI.
     names: Vec<ServerName<'static>>,
     verify: Verify,
     algorithms: WebPkiSupportedAlgorithms,

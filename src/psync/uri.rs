@@ -1,6 +1,7 @@
-//! The URI of a Redis or Valkey server, as people type and paste it.
+//! A lenient parser for the URI of a Redis or Valkey server.
 //!
-//! Invariant: no error quotes the text, and no part of a password is mistaken for the host.
+//! Invariant: errors never quote the URI, which may contain a password, and no part of a password
+//! is mistaken for the host.
 
 use std::net::Ipv6Addr;
 
@@ -34,7 +35,7 @@ impl Uri {
     /// unescaped `#` in a password, an IPv6 zone, and `user:@host` as opposed to `password@host`.
     ///
     /// # Errors
-    /// When the text is not a valid Redis URI.
+    /// Fails if the text is not a valid Redis URI.
     pub fn parse(text: &str) -> anyhow::Result<Uri> {
         Self::parse_with_password(text, None)
     }
@@ -43,7 +44,7 @@ impl Uri {
     /// A password in the URI takes precedence.
     ///
     /// # Errors
-    /// As [`Uri::parse`].
+    /// Fails in the same cases as [`Uri::parse`].
     pub fn parse_with_password(text: &str, separate: Option<&str>) -> anyhow::Result<Uri> {
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let tls = match scheme.to_ascii_lowercase().as_str() {
@@ -77,8 +78,8 @@ impl Uri {
         })
     }
 
-    /// Whether the query of a URI turns certificate verification off: `insecure=true`, or the
-    /// spelling of redis-py or go-redis.
+    /// Whether the URI's query turns certificate verification off, with `insecure=true`, redis-py's
+    /// `ssl_cert_reqs=none` or go-redis's `skip_verify=true`.
     pub fn is_insecure(text: &str) -> bool {
         let location = text.rsplit('@').next().unwrap_or_default();
         let query = location.split_once('?').unwrap_or_default().1;
@@ -110,7 +111,7 @@ impl Uri {
     }
 }
 
-/// The host and port at the start of `location`.
+/// Parses the host and optional port at the start of `location`, the URI after its credentials.
 fn address(location: &str) -> anyhow::Result<(String, Option<u16>)> {
     let address = location.split(['/', '?', '#']).next().unwrap_or_default();
     let (host, port) = match address.rsplit_once(':') {

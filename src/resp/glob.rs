@@ -1,9 +1,9 @@
 //! Glob matching as in Redis, for KEYS, SCAN MATCH, PSUBSCRIBE, CONFIG GET and ACL key patterns.
 //!
-//! Invariants: a pattern with more than 1000 stars matches nothing, as in Redis. Work is bounded by
-//! pattern length × text length, because a star is never revisited once a later one is reached.
-//! Input is compared as bytes. Edge cases follow Redis: empty text, unclosed classes, escapes
-//! inside classes, and the order and signedness of range bounds.
+//! Invariants: a pattern with more than 1000 runs of `*` matches nothing, as in Redis. Matching
+//! takes at most pattern length × text length steps, because it backtracks only to the most recent
+//! `*`. Input is compared as bytes. Edge cases follow Redis: empty text, unclosed character
+//! classes, escapes inside classes, and the order and signedness of range bounds.
 
 /// Whether `pattern` matches all of `text`. `*` matches any bytes, `?` one byte, `[a-c]` and
 /// `[^a-c]` one byte of a class, and `\` escapes the next byte. Only the empty pattern matches
@@ -96,8 +96,8 @@ fn match_element<const NOCASE: bool>(pattern: &[u8], p: usize, byte: u8) -> Opti
     }
 }
 
-/// Matches `byte` against the class whose first element is at `p`. An unclosed class extends to the
-/// end of the pattern.
+/// Matches `byte` against the character class (`[...]`) whose contents start at `p`, and returns
+/// the position after the class on a match. An unclosed class extends to the end of the pattern.
 fn match_class<const NOCASE: bool>(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
     let fold = |b: u8| if NOCASE { b.to_ascii_lowercase() } else { b };
     let negated = pattern.get(p) == Some(&b'^');

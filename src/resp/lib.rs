@@ -1,8 +1,8 @@
 //! RESP, the Redis protocol: parses requests and encodes replies. This crate also has Redis's
-//! number formats, glob patterns and hash slots. It knows no commands.
+//! number formats, glob patterns and hash slots. It does not implement any commands.
 //!
-//! Invariant: client input is never trusted. Every length is checked before use, and nothing is
-//! allocated merely because a client declared it.
+//! Invariant: client input is never trusted. Every length prefix is checked before use, and memory
+//! is allocated only for data that has arrived.
 
 pub mod glob;
 pub mod limits;

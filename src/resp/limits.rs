@@ -1,4 +1,4 @@
-//! The limits of this crate, each with what happens when it is reached.
+//! The size and count limits that this crate enforces.
 
 /// The maximum number of arguments before authentication. More fail with "ERR Protocol error:
 /// unauthenticated multibulk length".

@@ -1,9 +1,9 @@
 //! An incremental request parser for arrays of bulk strings and inline commands.
 //!
-//! Invariants: `next` gives the same result however the input is split. The contents of a bulk
-//! string are never inspected. State kept between calls grows with the bytes received, never with a
-//! declared length. Error texts are those of Redis 7.2, because drivers and test suites compare
-//! them.
+//! Invariants: [`Parser::next`] gives the same result however the input is split into reads. The
+//! contents of a bulk string are never inspected. The parser's memory grows with the bytes
+//! received, not with the length prefixes that a client sends. Error texts are those of Redis 7.2,
+//! because drivers and test suites compare them.
 
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ impl Span {
     }
 }
 
-/// A request that is complete in the buffer.
+/// A parsed request, all of whose bytes are in the input buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     /// The request's length in the buffer. The next request starts after it.
@@ -119,7 +119,8 @@ pub struct Parser {
     bulk_len: Option<usize>,
     spans: Vec<Span>,
     unquoted: Vec<u8>,
-    /// The request is finished, so the next call starts a new one.
+    /// Whether the previous request is finished, so that [`Parser::next`] must reset the state
+    /// first.
     done: bool,
 }
 
@@ -144,9 +145,9 @@ impl Default for Parser {
 #[derive(Debug, Clone, Copy)]
 pub struct Partial {
     /// The number of bytes from the request's start to the end of the last argument whose length
-    /// has been declared.
+    /// prefix has arrived.
     len: usize,
-    /// The number of arguments whose length has been declared.
+    /// The number of arguments whose length prefix (`$N`) has arrived.
     declared: usize,
     /// The number of remaining arguments, whose lengths are not known yet.
     undeclared: usize,
@@ -155,18 +156,20 @@ pub struct Partial {
 }
 
 impl Partial {
-    /// The minimum number of arguments from which the length of the others is estimated.
+    /// Minimum number of known argument lengths needed to estimate the remaining arguments'
+    /// lengths.
     const SAMPLE_MIN: usize = 3;
     /// If at most this many arguments remain, they are assumed to be short options and are left out
     /// of the length estimate.
     const OPTIONS_MAX: usize = 8;
 
-    /// The request is at least this long, in bytes.
+    /// Returns a lower bound on the request's length in bytes.
     pub fn known_len(self) -> usize {
         self.len
     }
 
-    /// The estimated length of the request, if the remaining arguments resemble those so far.
+    /// Estimates the request's total length in bytes from the average length of its arguments so
+    /// far.
     pub fn likely_len(self) -> usize {
         if self.declared >= Self::SAMPLE_MIN && self.undeclared > Self::OPTIONS_MAX {
             self.len + self.len.div_ceil(self.declared) * self.undeclared
@@ -195,7 +198,8 @@ impl Parser {
     /// arguments.
     ///
     /// # Errors
-    /// On a protocol violation. The caller must send the error's message and close the connection.
+    /// Fails on a protocol violation. The caller must send the error's message and close the
+    /// connection.
     #[inline]
     pub fn next(
         &mut self,
@@ -418,7 +422,8 @@ impl Parser {
 /// the bytes after the line.
 #[inline(always)]
 fn parse_short_length(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
-    // A valid request has at least this many bytes from the start of such a line.
+    // In a valid request with a non-empty argument, at least 7 bytes remain here, as in
+    // `$1\r\na\r\n`.
     let line: &[u8; 7] = bytes.first_chunk()?;
     if line[0] != kind || !matches!(line[1], b'1'..=b'9') {
         return None;

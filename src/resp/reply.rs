@@ -21,7 +21,8 @@ pub enum Proto {
     Resp3,
 }
 
-/// The position of an aggregate whose length is not yet known; see [`ReplyBuffer::deferred`].
+/// The buffer position of an array, map or set whose length is not yet known; see
+/// [`ReplyBuffer::deferred`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use = "a deferred aggregate must be ended"]
 pub struct Deferred {
@@ -84,7 +85,7 @@ impl ReplyBuffer {
         self
     }
 
-    /// The version that replies are written in.
+    /// Returns the protocol version in which replies are encoded.
     pub fn proto(&self) -> Proto {
         self.proto
     }
@@ -131,7 +132,8 @@ impl ReplyBuffer {
         self.buffer.split()
     }
 
-    /// The buffer itself, for a session that writes it to a socket and advances it.
+    /// Returns the underlying bytes, so that a session can write them to its socket and remove the
+    /// part that was sent.
     pub fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
@@ -204,8 +206,8 @@ impl ReplyBuffer {
         std::mem::take(&mut self.overflowed)
     }
 
-    /// Returns and clears the flag that the overflow was due to the memory budget, not the size
-    /// limit.
+    /// Returns whether the last overflow was caused by the memory budget rather than the size
+    /// limit, and clears that flag.
     pub fn take_out_of_memory(&mut self) -> bool {
         std::mem::take(&mut self.out_of_memory)
     }
@@ -219,7 +221,8 @@ impl ReplyBuffer {
     #[cold]
     fn would_overflow_large_buffer(&mut self, additional: usize) -> bool {
         let len = self.buffer.len();
-        // The limit does not apply to the first large string, so that any value can be read.
+        // The size limit does not apply to the first large string in the buffer, so that a client
+        // can read any single value.
         if self.overflowed || len + additional > self.limit && len > LARGE_BUFFER_LEN {
             return true;
         }
@@ -377,21 +380,21 @@ impl ReplyBuffer {
         }
     }
 
-    /// Starts an aggregate of unknown length. Write its elements, then call one of the `end_*`
-    /// methods. Nested aggregates must be ended innermost first. To abandon one, call `truncate`
-    /// instead.
+    /// Starts an array, map or set whose length is not yet known. Write its elements, then call one
+    /// of the `end_*` methods, innermost first if they are nested. To abandon the reply, call
+    /// `truncate` instead.
     pub fn deferred(&mut self) -> Deferred {
         let at = self.buffer.len();
         self.buffer.extend_from_slice(&[0; DEFERRED_HEADER_LEN]);
         Deferred { at }
     }
 
-    /// Ends a deferred array of `n` replies.
+    /// Completes an array started with [`ReplyBuffer::deferred`], setting its length to `n`.
     pub fn end_array(&mut self, deferred: Deferred, n: usize) {
         self.write_deferred_header(deferred, b'*', n);
     }
 
-    /// Ends a deferred map of `pairs` keys and values.
+    /// Completes a map started with [`ReplyBuffer::deferred`], setting its length to `pairs`.
     pub fn end_map(&mut self, deferred: Deferred, pairs: usize) {
         match self.proto {
             Proto::Resp2 => self.write_deferred_header(deferred, b'*', 2 * pairs),
@@ -399,7 +402,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// Ends a deferred set of `n` replies.
+    /// Completes a set started with [`ReplyBuffer::deferred`], setting its length to `n`.
     pub fn end_set(&mut self, deferred: Deferred, n: usize) {
         self.write_deferred_header(deferred, self.type_byte(b'*', b'~'), n);
     }
@@ -473,8 +476,8 @@ impl ReplyBuffer {
         self.buffer.put_slice(b"\r\n");
     }
 
-    /// Writes the header of a deferred aggregate. A one-digit count fits the reserved space; a
-    /// longer one shifts the elements.
+    /// Fills in the header that [`ReplyBuffer::deferred`] reserved. A one-digit count fits the
+    /// reserved space; for a longer count, the elements are moved to make room.
     fn write_deferred_header(&mut self, deferred: Deferred, kind: u8, n: usize) {
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(n).as_bytes();

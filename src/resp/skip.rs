@@ -1,7 +1,7 @@
 //! Discards the rest of a request that was refused before it had arrived in full.
 //!
-//! Invariant: every byte up to the end of the request is consumed as it arrives, and none beyond
-//! it. The next request can therefore be parsed, and only one length line is buffered.
+//! Invariant: the request's bytes are discarded as they arrive, and only the current length prefix
+//! is buffered. No byte after the request is consumed, so the next request can still be parsed.
 
 use super::ProtocolError;
 use crate::number::parse_i64;
@@ -21,7 +21,7 @@ pub struct Skip {
 }
 
 impl Skip {
-    /// Skips `bytes`, and then `args` more arguments.
+    /// Creates a `Skip` that discards `bytes` bytes and then `args` whole arguments.
     pub fn new(bytes: usize, args: usize) -> Skip {
         let line = Vec::new();
         Skip { bytes, args, line }

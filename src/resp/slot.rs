@@ -4,7 +4,8 @@
 /// The number of slots.
 pub const COUNT: u16 = 16384;
 
-/// The slot of a key: CRC16 (XMODEM) of its hash tag, or of all of it, modulo the number of slots.
+/// Returns a key's hash slot: the CRC16 (XMODEM) of its hash tag, or of the whole key if it has no
+/// tag, modulo the number of slots.
 pub fn of(key: &[u8]) -> u16 {
     crc16(hash_tag(key)) % COUNT
 }

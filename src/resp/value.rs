@@ -11,35 +11,35 @@ use crate::number::{parse_f64, parse_i64};
 /// A parsed reply. Each variant is documented with its RESP type byte.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
-    /// `+`
+    /// A simple string, or status reply (`+`).
     Simple(String),
-    /// `-` and `!`: the message, including its error code. Invalid UTF-8 is replaced.
+    /// An error (`-` or `!`): the message, including its error code. Invalid UTF-8 is replaced.
     Error(String),
-    /// `:`
+    /// An integer (`:`).
     Int(i64),
-    /// `$`
+    /// A bulk string (`$`).
     Bulk(Vec<u8>),
-    /// `$-1` and `_`
+    /// A null (`$-1` in RESP2, `_` in RESP3).
     Null,
-    /// `*-1`
+    /// A RESP2 null array (`*-1`).
     NullArray,
-    /// `*`
+    /// An array (`*`).
     Array(Vec<Value>),
-    /// `%`
+    /// A RESP3 map (`%`).
     Map(Vec<(Value, Value)>),
-    /// `~`
+    /// A RESP3 set (`~`).
     Set(Vec<Value>),
-    /// `>`: an out-of-band message.
+    /// A RESP3 out-of-band push message (`>`).
     Push(Vec<Value>),
-    /// `,`
+    /// A RESP3 double (`,`).
     Double(f64),
-    /// `#`
+    /// A RESP3 boolean (`#`).
     Bool(bool),
-    /// `(`
+    /// A RESP3 big number (`(`), as its decimal digits.
     BigNumber(String),
-    /// `=`: the format and the text.
+    /// A RESP3 verbatim string (`=`): its format, such as `txt`, and its text.
     Verbatim([u8; 3], Vec<u8>),
-    /// `|`: the attribute and the reply that it precedes.
+    /// A RESP3 attribute (`|`): its key-value pairs, and the reply that they annotate.
     Attribute(Vec<(Value, Value)>, Box<Value>),
 }
 
@@ -95,7 +95,7 @@ pub enum ValueError {
 /// `None` if the reply is incomplete.
 ///
 /// # Errors
-/// If the bytes are not the start of a valid reply.
+/// Fails if the bytes are not the start of a valid reply.
 pub fn parse_value(buffer: &[u8]) -> Result<Option<(Value, usize)>, ValueError> {
     let mut reader = Reader { buffer, at: 0 };
     Ok(reader.value(0)?.map(|value| (value, reader.at)))
@@ -190,8 +190,8 @@ impl<'a> Reader<'a> {
     }
 
     fn bulk(&mut self, len: usize) -> Result<Option<&'a [u8]>, ValueError> {
-        // A reply can be somewhat longer than a client's argument, but twice as long means
-        // malformed input.
+        // A bulk string in a reply can somewhat exceed `BULK_LEN_MAX`, the limit for requests.
+        // Treat it as malformed only above twice that limit.
         if len > 2 * BULK_LEN_MAX {
             return Err(ValueError::Malformed(len.to_string()));
         }

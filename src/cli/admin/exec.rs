@@ -32,8 +32,8 @@ pub async fn command(
     };
     let mut session = cluster.open_session(&node).await?;
 
-    // REPLICAOF NO ONE makes the loss of any unapplied changes permanent, so read their count first
-    // in order to report it.
+    // After REPLICAOF NO ONE, any of the source's changes that the service failed to apply are lost
+    // for good. Read their count first, so that the loss can be reported.
     let is_cut_over = matches!(
         &command.words.join(" ").to_ascii_lowercase()[..],
         "replicaof no one" | "slaveof no one"

@@ -229,7 +229,8 @@ pub async fn transfer(
         .await
         .with_context(|| format!("switchover to node {to} failed"))?;
 
-    // Earlier releases do not report the new leader, and fail if another node was elected.
+    // Earlier releases leave `reply.leader` at 0. They return an error unless node `to` was
+    // elected, so their success implies that `to` is the leader.
     let elected = if reply.leader == 0 { to } else { reply.leader };
     ensure!(
         args.to.is_none_or(|id| id == elected),

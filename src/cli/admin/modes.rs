@@ -30,7 +30,8 @@ impl Modes {
         Ok(Modes(text.into_owned()))
     }
 
-    /// Reads the modes from the primary. Returns no modes if no primary is serving.
+    /// Reads the service-wide modes (such as an import or CLIENT PAUSE) from the primary's INFO.
+    /// Returns no modes if no primary is serving.
     pub async fn of_primary(cluster: &Cluster, statuses: &ClusterStatus) -> anyhow::Result<Modes> {
         let mut nodes = statuses.nodes.values();
         let Some(primary) = nodes.find(|n| n.status.role == "primary" && n.status.serving) else {

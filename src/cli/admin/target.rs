@@ -57,7 +57,7 @@ impl TargetArgs {
         self.dir.as_deref()
     }
 
-    /// Reads the certificates; connects to nothing yet.
+    /// Determines the nodes' addresses and loads the admin certificate, without connecting.
     pub fn open(self) -> anyhow::Result<Cluster> {
         let timeout = Duration::from_millis(self.timeout_ms.max(1));
         if self.dir.is_some() || self.addr.is_empty() {
@@ -154,7 +154,7 @@ impl Cluster {
         })
     }
 
-    /// Awaits a request with the default timeout. If the node refuses, the error has its message.
+    /// Awaits a gRPC request for at most --timeout-ms. An error includes the node's status message.
     pub async fn call<T>(
         &self,
         request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,

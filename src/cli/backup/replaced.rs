@@ -1,8 +1,8 @@
-//! `pontoon backup archive --replaced`: archives the last writes of the nodes that a restore in
-//! place replaced.
+//! `pontoon backup archive --replaced`: archives the last writes from the disks of the old nodes
+//! that `pontoon backup restore --in-place` replaced.
 //!
-//! Invariant: the command succeeds only if it has read every intact disk, so that a caller may then
-//! delete them.
+//! Invariant: the command succeeds only if it has read every intact disk of the old nodes, so the
+//! caller may then delete those disks.
 
 use anyhow::{Context, ensure};
 

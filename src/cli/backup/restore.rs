@@ -1,7 +1,8 @@
-//! `pontoon backup restore`: creates a node from an archive, in a new cluster directory, in place,
-//! or for a node that is started by hand.
+//! `pontoon backup restore`: restores an archive into a new cluster directory (--to), an existing
+//! cluster (--in-place), or the data directory of a node without a supervisor (--node).
 //!
-//! Invariants: a restore only reads the archive, and one that fails leaves existing data as it was.
+//! Invariants: a restore never modifies the archive, and a failed restore leaves existing data
+//! unchanged.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -28,8 +29,9 @@ use super::{ArchiveArgs, ArchiveSelection, discard, parse_time, rules};
 
 /// How often the progress is written to the cluster directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A restore warns if it ends more than this long before the requested time. A running primary logs
-/// the time twice a second, so a longer gap means that part of the log is missing.
+/// A restore prints a warning if the restored data is older than the requested time by more than
+/// this. A running primary writes the time to the Raft log twice a second, so a longer gap means
+/// that part of the log is missing.
 const RESTORE_GAP_MAX_MS: u64 = 2000;
 /// The flags that describe a new cluster directory.
 const CLUSTER_FLAGS: [&str; 8] = [
@@ -304,7 +306,8 @@ impl Job {
         Ok(finish_cluster(dir, cluster_id, restored))
     }
 
-    /// Replaces the nodes of a stopped cluster. Until the last step, the cluster is unchanged.
+    /// Restores in place, replacing the nodes of a stopped cluster with one restored node. The old
+    /// nodes are replaced only after the restore has succeeded.
     async fn replace_cluster(mut self, dir: &Path) -> anyhow::Result<Outcome> {
         let mut cluster = supervisor::hold(dir)?;
         let old_id = cluster.spec.cluster_id.clone();

@@ -12,27 +12,29 @@ use pontoon_backup::rules::{FILE, SavedRules};
 use pontoon_raft::force_recover;
 use pontoon_supervisor::{self as supervisor, ClusterDir};
 
-/// Reads the file that `--rules` names.
+/// Reads the users, allow-list and settings from the file given with `--rules`.
 pub(super) fn given(path: &Path) -> anyhow::Result<SavedRules> {
     SavedRules::read(path)?.with_context(|| format!("--rules: {} does not exist", path.display()))
 }
 
-/// Reads the rules saved in the cluster directory. Returns `None` if they are missing or unusable.
+/// Reads the users, allow-list and settings saved in the cluster directory. Returns `None` if the
+/// file is missing or unusable.
 pub(crate) fn saved(cluster_dir: &ClusterDir) -> Option<SavedRules> {
     let read = SavedRules::read_of(&cluster_dir.dir.join(FILE), &cluster_dir.spec.cluster_id);
     read.inspect_err(|error| eprintln!("warning: {error:#}"))
         .ok()?
 }
 
-/// Saves the rules in the cluster directory. The cluster works without this file, so a failure is
-/// only a warning.
+/// Saves the users, allow-list and settings in the cluster directory. The cluster works without
+/// this file, so a failure is only a warning.
 pub(crate) fn save(dir: &Path, rules: &SavedRules) {
     if let Err(error) = rules.write(&dir.join(FILE)) {
         eprintln!("warning: {error:#}");
     }
 }
 
-/// The newest rules among the saved copy and the nodes' disks.
+/// Returns a stopped cluster's latest users, allow-list and settings, from either the cluster
+/// directory or a node's disk, whichever has the highest log position.
 pub(super) async fn current(cluster_dir: &ClusterDir) -> Option<SavedRules> {
     let mut found = Vec::from_iter(saved(cluster_dir));
     for node in &cluster_dir.spec.nodes {

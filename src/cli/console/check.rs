@@ -1,7 +1,7 @@
 //! Validates the console's flags and files, for `--check` and at every start.
 //!
-//! **Invariant**: a check changes nothing and contacts no other host, so it can run beside the
-//! console that it checks.
+//! **Invariant**: the checks change nothing and contact no other host, so they are safe to run
+//! while the console is running.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -139,7 +139,8 @@ fn with_flag(flag: &'static str, result: Result<(), String>) -> anyhow::Result<(
     result.map_err(Error::msg).context(flag)
 }
 
-/// A cluster and a console cannot share a directory: their CAs and locks have the same file names.
+/// Fails if `dir` is a cluster directory. A console cannot share it, because both use the same file
+/// names for their CA and lock.
 fn ensure_no_cluster(dir: &Path) -> anyhow::Result<()> {
     ensure!(
         !dir.join("cluster.json").exists(),

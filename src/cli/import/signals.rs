@@ -1,13 +1,15 @@
-//! Receives the operator's requests to a running import: cut over, or stop.
+//! Handles the signals and key presses with which the user stops an import or starts its cut-over.
 //!
-//! **Invariant**: the signal handlers are installed before the prompt that invites a signal.
+//! **Invariant**: the signal handlers are installed before the user is told to send a signal,
+//! because an unhandled SIGUSR1 would kill the process.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_migrate::import::Signals;
 
-/// Sets the flags in `signals` when a signal arrives or the operator presses Enter.
+/// Sets `signals.stop` on a shutdown signal, and `signals.cut_over` on SIGUSR1 or, with `follow` on
+/// a terminal, when the user presses Enter.
 pub fn listen(signals: &Signals, follow: bool) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
 

@@ -68,7 +68,8 @@ pub fn page(document: &Value) -> Page {
     page
 }
 
-/// The entries of an object, sorted by name whichever features serde_json was built with.
+/// Returns a JSON object's entries sorted by name, so that the order does not depend on
+/// serde_json's `preserve_order` feature.
 fn entries(object: &Value) -> Vec<(&String, &Value)> {
     let mut entries: Vec<_> = object.as_object().into_iter().flatten().collect();
     entries.sort_by_key(|(name, _)| *name);

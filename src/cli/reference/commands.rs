@@ -7,7 +7,7 @@ use pontoon_config as config;
 use super::{Page, escape};
 use crate::cli::Cli;
 
-/// An option's spelling and its description.
+/// A table row: an option or subcommand, and its description.
 type Row = [String; 2];
 
 pub fn page() -> Page {
@@ -19,7 +19,8 @@ pub fn page() -> Page {
     page
 }
 
-/// Appends a command and its subcommands, without the options that its parent has listed.
+/// Appends the sections for a command and its subcommands. Omits the options in `listed`, which the
+/// parent command's section already shows.
 fn section(page: &mut Page, command: &Command, path: &str, listed: &[Row]) {
     page.heading(path.split(' ').count().max(2), path);
     let about = command.get_long_about().or(command.get_about());

@@ -1,7 +1,7 @@
 //! `pontoon service` subcommands that create backups and restore from them.
 //!
-//! **Invariant**: a time such as `10m ago` is resolved here, once. The console receives RFC 3339,
-//! which every release accepts.
+//! **Invariant**: the CLI converts a relative time such as `10m ago` to an RFC 3339 timestamp once,
+//! before sending it. Consoles of every release accept that format.
 
 use anyhow::bail;
 use reqwest::Method;
@@ -148,9 +148,9 @@ pub struct Point {
     shift_expiry: bool,
 }
 
-/// A restore point whose time has been resolved.
+/// The point to restore to, with any relative time converted to a timestamp.
 struct Target {
-    /// The fields of the request.
+    /// The JSON fields that select this point in a restore or fork request.
     request: Json,
     text: String,
     /// If the time was given without a zone, the zone that was assumed and a notice for the user.

@@ -43,7 +43,7 @@ pub struct Location {
 }
 
 impl Location {
-    /// The ids of the cloud and the region, as the catalog spells them.
+    /// Looks up --cloud and --region in the console's catalog, and returns their canonical ids.
     pub async fn resolve(&self, console: &Client) -> anyhow::Result<(String, String)> {
         self.find_in(&console.get("catalog").await?)
     }
@@ -83,8 +83,8 @@ impl Location {
     }
 }
 
-/// Returns a plan's id as the catalog spells it. An unknown id is returned unchanged, for the
-/// console to reject.
+/// Looks up a plan in the catalog, ignoring letter case, and returns its canonical id. An unknown
+/// id is returned unchanged, so that the console rejects it.
 pub async fn plan_id(console: &Client, plan: &str) -> anyhow::Result<String> {
     let catalog = console.get("catalog").await?;
     let ids = items(&catalog["plan"]).map(|plan| str_field(plan, "id"));

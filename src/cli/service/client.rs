@@ -18,7 +18,8 @@ use pontoon_term::progress::waited;
 use crate::cli::console::address;
 use crate::cli::failure::{code_of, coded};
 
-/// Where a console listens by default. Consoles of earlier releases do not record their address.
+/// The console's URL if there is no --url and no address file in --dir. Consoles of earlier
+/// releases do not write that file.
 const DEFAULT_URL: &str = "https://localhost:8443";
 /// Timeout for connecting to the console; also the TCP keepalive interval.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +62,8 @@ impl ConsoleArgs {
     pub fn open(&self) -> anyhow::Result<Client> {
         let (token, token_file) = self.token()?;
         let roots = tls::files::roots(&self.file(self.ca.as_deref(), "ca.pem")?)?;
-        // Requests have no timeout, because a fork is answered only when it is complete.
+        // Set no request timeout: the console replies to a request to fork a service only when the
+        // fork is complete.
         let mut http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls::trusting(roots)?)
             .https_only(true)
@@ -71,7 +73,8 @@ impl ConsoleArgs {
         let (url, shown) = match (&self.url, self.recorded_address()?) {
             (Some(url), _) => (url.clone(), url.clone()),
             (None, Some(addr)) => {
-                // The certificate is always valid for localhost, but not for every address.
+                // Connect to the recorded address under the name `localhost`: the console's
+                // certificate always covers that name, but may not cover the IP address.
                 http = http.resolve("localhost", addr).no_proxy();
                 let url = format!("https://localhost:{}", addr.port());
                 (url, format!("https://{addr}"))
@@ -143,7 +146,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Reads a path below `/api/v1/`.
+    /// Sends a GET request for `/api/v1/{path}` and returns the response's body.
     pub async fn get(&self, path: &str) -> anyhow::Result<Json> {
         self.send(Method::GET, path, None).await
     }
@@ -217,7 +220,7 @@ impl Client {
         pontoon_term::print(self.output, || text.into(), || json.clone());
     }
 
-    /// Prints a line on standard error. With `--output json`, every line there is JSON.
+    /// Prints a progress message on standard error, as a line of JSON with `--output json`.
     pub fn progress(&self, text: &str) {
         match self.output {
             Output::Text => eprintln!("{text}"),
@@ -232,7 +235,8 @@ pub fn url_encode(text: &str) -> String {
     form.replace('+', "%20")
 }
 
-/// Explains the error with which an older console rejects a route that it does not have.
+/// Replaces the console's unknown-route error with advice to upgrade the console. Returns other
+/// errors unchanged.
 pub fn needs_upgrade(error: anyhow::Error) -> anyhow::Error {
     if code_of(&error) != NO_ROUTE {
         return error;
@@ -278,7 +282,7 @@ mod tests {
             "{error}"
         );
 
-        // The layout of `pontoon dev --console`.
+        // `pontoon dev --console` keeps the console's files in a `console` subdirectory.
         let console_dir = dir.path().join("console");
         std::fs::create_dir(&console_dir).unwrap();
         std::fs::write(console_dir.join("token"), "secret\n").unwrap();

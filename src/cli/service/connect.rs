@@ -1,7 +1,7 @@
 //! `pontoon service connect` and `ca`: opens a Redis client, or prints the CA for another client.
 //!
-//! **Invariant**: the password is in the client's environment, never in its arguments, and the CA
-//! is in an anonymous file that disappears with the client.
+//! **Invariant**: redis-cli receives the password in an environment variable, never as an argument.
+//! It receives the CA certificate in an in-memory file, which disappears when redis-cli exits.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -50,7 +50,8 @@ Examples:
     Ca(ServiceSelector),
 }
 
-/// Runs the subcommand. `connect` returns only if it fails.
+/// Runs the subcommand. On success, `connect` replaces this process with the Redis client, and so
+/// does not return.
 pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Connect { one, replica, args } => connect(&one.find().await?, replica, &args).await,
@@ -64,7 +65,8 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
     }
 }
 
-/// The connection details in `overview`, or the reason why it has none.
+/// Returns the connection details from a service's `overview`. If there are none, the error says
+/// why.
 async fn connection<'a>(service: &Service, overview: &'a Json) -> anyhow::Result<&'a Json> {
     if overview["connection"].is_object() {
         return Ok(&overview["connection"]);

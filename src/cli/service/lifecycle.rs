@@ -123,13 +123,13 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let service = Service::new(console, &created);
             match wait.until(&service, Goal::Running, 0).await? {
                 Some(mut overview) => {
-                    // Scripts find the id in the same place with and without --wait.
+                    // Add a top-level `id`, as in the JSON output without --wait, for scripts.
                     overview["id"] = json!(service.id);
                     service
                         .console
                         .print(&overview, &format_service(&overview, None));
                 }
-                // Scripts take the first word as the id.
+                // The message must start with the service's id, because scripts parse it.
                 None => {
                     let text = format!("{} is being created", service.id);
                     service.console.print(&created, &text);

@@ -1,7 +1,7 @@
-//! `pontoon service logs` and `events`: what the nodes logged, and what the console recorded.
+//! `pontoon service logs` and `events`: print the nodes' logs and the console's event history.
 //!
-//! The console returns only the end of each log. Following a log reads that end repeatedly, and
-//! says so if lines were missed in between.
+//! The console returns only the tail of each log. With --follow, the command polls that tail, and
+//! warns if lines may have been missed between two polls.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -83,7 +83,7 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
     }
 }
 
-/// The events of one service, which may have been deleted.
+/// Fetches the events of the service whose name or id is `wanted`, even if it has been deleted.
 async fn events_about(console: &Client, path: &str, wanted: &str) -> anyhow::Result<Json> {
     let path_for = |id: &str| format!("{path}&service={}", url_encode(id));
     let all = console.get("services").await?;
@@ -103,7 +103,7 @@ async fn events_about(console: &Client, path: &str, wanted: &str) -> anyhow::Res
     }
 }
 
-/// The end of each node's log, or why it cannot be read.
+/// Each node's id, with the tail of its log or the error from fetching it.
 type Logs = Vec<(u64, anyhow::Result<String>)>;
 
 async fn read(service: &Service, node: Option<u64>) -> anyhow::Result<Logs> {

@@ -1,7 +1,7 @@
-//! Finds the service that a user means by a name or an id.
+//! Looks up a service by the name or id given on the command line.
 //!
-//! **Invariant**: an id takes precedence over a name, and a name that fits several services selects
-//! none of them. Requests always carry the id, so they work with consoles of every release.
+//! **Invariant**: an id takes precedence over a name, and an ambiguous name is an error. Requests
+//! always identify the service by id, so they work with consoles of every release.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ pub struct ServiceSelector {
 }
 
 impl ServiceSelector {
-    /// Finds the service.
+    /// Looks up the selected service, by name or id, in the console's list of services.
     pub async fn find(&self) -> anyhow::Result<Service> {
         let console = self.place.open()?;
         let all = console.get("services").await?;
@@ -58,17 +58,18 @@ impl Service {
         }
     }
 
-    /// Reads a subpath of the service, or its overview if the subpath is empty.
+    /// Sends a GET request for `services/{id}{subpath}`. An empty subpath returns the service's
+    /// overview (its status, nodes and connection details).
     pub async fn get(&self, subpath: &str) -> anyhow::Result<Json> {
         self.send(Method::GET, subpath, None).await
     }
 
-    /// Posts to a subpath of the service.
+    /// Sends a POST request to `services/{id}{subpath}`.
     pub async fn post(&self, subpath: &str, body: Json) -> anyhow::Result<Json> {
         self.send(Method::POST, subpath, Some(body)).await
     }
 
-    /// Changes the service and returns its overview.
+    /// Sends `change` as a PATCH request for the service, and returns its updated overview.
     pub async fn change(&self, change: Json) -> anyhow::Result<Json> {
         self.send(Method::PATCH, "", Some(change)).await
     }
@@ -97,7 +98,7 @@ impl fmt::Display for Service {
     }
 }
 
-/// The `service` objects of a list of overviews.
+/// Extracts the `service` object from each entry of the response to `GET services`.
 pub fn services_of(overviews: &Json) -> Vec<&Json> {
     items(overviews)
         .map(|overview| &overview["service"])
@@ -107,7 +108,7 @@ pub fn services_of(overviews: &Json) -> Vec<&Json> {
 /// Finds the service that has the id or name `wanted`, in any letter case.
 ///
 /// # Errors
-/// When several services have that name.
+/// Fails if `wanted` is the name of several services.
 pub fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<&'a Json>> {
     let wanted = input::trim(wanted);
     let lowercase = wanted.to_lowercase();
@@ -135,15 +136,15 @@ pub fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<
     Err(coded("ambiguous", message))
 }
 
-/// Keeps only the services that are preferred, if there are any.
+/// Narrows `services` to those that satisfy `is_preferred`. Does nothing if none of them does.
 fn prefer(services: &mut Vec<&Json>, is_preferred: impl Fn(&Json) -> bool) {
     if services.iter().any(|service| is_preferred(service)) {
         services.retain(|service| is_preferred(service));
     }
 }
 
-/// The error for a name or id that none of `services` has. `listing` is the subcommand that lists
-/// them.
+/// Builds the error for an unknown service. It suggests a similar name or id from `services`, or
+/// else the subcommand `listing`.
 pub fn not_found(services: &[&Json], wanted: &str, listing: &str) -> anyhow::Error {
     let known = services.iter();
     let known = known.flat_map(|service| [str_field(service, "name"), str_field(service, "id")]);

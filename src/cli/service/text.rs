@@ -49,7 +49,8 @@ pub fn format_services(all: &Json, regions: &Json) -> String {
     titled_table(&titles, rows)
 }
 
-/// Whether a service's nodes are processes on the console's machine, whatever its cloud is called.
+/// Whether a service's nodes are local processes on the console's machine. The cloud's name does
+/// not show this, because it may be only a label.
 fn is_local(overview: &Json, regions: &Json) -> bool {
     let service = &overview["service"];
     let region = region_in(

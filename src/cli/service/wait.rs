@@ -1,9 +1,10 @@
 //! `--wait`: polls a service until a change is complete, and shows its progress.
 //!
 //! **Invariants**
-//! - Only the copying of data, whose duration depends on its size, is awaited without a limit.
-//! - A failure names its cause, as far as the console's events and the nodes' logs have one.
-//! - Giving up does not undo the change; the console keeps trying.
+//! - The wait fails if the service stops making progress. The exception is copying data (a restore,
+//!   or a learner catching up), which has no default time limit unless a problem is reported.
+//! - The error includes the cause, if the console's events or the nodes' logs show one.
+//! - A failed wait does not undo the change; the console keeps trying to complete it.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -24,14 +25,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const EVENTS_INTERVAL: Duration = Duration::from_secs(1);
 /// How many of the newest events are searched for a problem.
 const EVENTS_MAX: usize = 50;
-/// How often the status is repeated while it stays the same.
+/// How often the status line is printed again while the status is unchanged.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// The wait fails if a reported problem lasts this long without progress. This allows several of
 /// the console's retries, which come every few seconds.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(15);
 /// The wait fails if the service makes no progress for this long, even without a reported problem.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The stall timeout while nodes are changed one at a time: a restarted node loads all its data.
+/// Replaces [`STALL_TIMEOUT`] during a rolling change, such as an upgrade. It is longer because
+/// each restarted node must load all its data.
 const CHANGE_STALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// Maximum number of observed service states to remember. Returning to a remembered state, as in a
 /// crash loop, does not count as progress.
@@ -91,7 +93,8 @@ impl Goal {
 }
 
 impl Wait {
-    /// The id of the service's newest event. Call this before a change, for [`Wait::until`].
+    /// Returns the id of the service's newest event, or 0 without --wait. Call this before
+    /// requesting a change, and pass the result to [`Wait::until`].
     pub async fn mark(&self, service: &Service) -> anyhow::Result<i64> {
         if !self.wait {
             return Ok(0);
@@ -145,7 +148,7 @@ impl Wait {
                 return Err(failure("conflict", reason));
             }
 
-            // If this request fails, so will the next poll, which reports the reason.
+            // Ignore a failure to fetch the events: if it persists, the next `poll` reports it.
             if watch.events_are_due(now)
                 && let Ok(recent) = events(service, EVENTS_MAX).await
                 && let Some(problem) = watch.note_events(&recent, now)
@@ -249,20 +252,22 @@ fn restore_failure(events: &Json, mark: i64) -> Option<&str> {
     let was_performed = since_request.iter().any(|event| is_restore(event));
 
     let failure = since_request.into_iter().rfind(|event| {
-        // An earlier console reports a failed local restore like any other problem.
+        // Consoles of earlier releases send no `reason`. For them, assume that a problem event
+        // means a failed restore if no restore event has followed the request.
         let is_implied = event.get("reason").is_none() && !was_performed && is_problem(event);
         is_implied || details_of(event).reason == Some(Reason::RestoreFailed)
     });
     failure.map(|event| str_field(event, "text"))
 }
 
-/// The observations made during a wait, with their times.
+/// The state of one --wait: the service's observed progress and problems, and the last printed
+/// status.
 struct Watch {
     started: Instant,
-    /// The newest overview.
+    /// The console's latest response to `GET services/{id}`.
     overview: Json,
     states: HashSet<String>,
-    /// When the service last entered a state that it had not been in.
+    /// When the service last made progress, meaning that it entered a state not yet in `states`.
     last_progress: Instant,
     /// The id of the newest event that has been read.
     mark: i64,
@@ -316,7 +321,8 @@ impl Watch {
         let mark = self.mark;
         self.mark = events[0]["id"].as_i64().unwrap_or(mark);
         self.events_read = Some(now);
-        // Alerts about nodes that respond, such as high memory usage, block nothing.
+        // Ignore alerts about reachable nodes, such as high memory usage: they do not block a
+        // change.
         let responsive = items(&self.overview["nodes"]).filter(|node| node["answers"] == true);
         let responsive: Vec<u64> = responsive.filter_map(|node| node["id"].as_u64()).collect();
         let may_block = |event: &Json| {
@@ -339,7 +345,8 @@ impl Watch {
         (!is_known).then_some(text)
     }
 
-    /// When the newest problem was noticed, unless there has been progress since.
+    /// Returns when the latest problem was noticed. Returns `None` if there is no problem, or the
+    /// service has made progress since.
     fn blocked_since(&self) -> Option<Instant> {
         let (_, since) = self.problem.as_ref()?;
         (*since >= self.last_progress).then_some(*since)

@@ -3,7 +3,8 @@
 //! They are read from a replication snapshot, which the service streams from its disk. If the
 //! service refuses PSYNC, they are read in pages.
 //!
-//! **Invariant**: each key is passed on at most once, as it was at one moment.
+//! **Invariant**: the caller receives each key at most once, with a value and an expiry time from a
+//! single point in time.
 
 use std::collections::BTreeSet;
 

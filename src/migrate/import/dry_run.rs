@@ -52,7 +52,7 @@ pub struct Preview {
 /// Reads the source and reports whether it would fit. `maxmemory` overrides the service's limit.
 ///
 /// # Errors
-/// When the source cannot be read, or the service cannot be reached.
+/// Fails if the source cannot be read, or the service cannot be reached.
 pub fn dry_run(options: &Options, maxmemory: Option<u64>) -> anyhow::Result<Preview> {
     // Check the connection before the slow read of the source, and reconnect afterwards.
     let connect = || options.service.is_given().then(|| options.service.open());
@@ -206,7 +206,7 @@ impl Preview {
         problems
     }
 
-    /// Whether the import would be complete.
+    /// Whether a real import would skip no data, fit in maxmemory and be accepted by the service.
     pub fn is_clean(&self) -> bool {
         self.problems().is_empty()
     }

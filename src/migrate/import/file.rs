@@ -77,7 +77,7 @@ impl Survey {
     }
 }
 
-/// The sources that the options name, each with the data of one server.
+/// The file sources of an import. Each source is one or more files with the data of one server.
 pub(crate) struct Files {
     inputs: Vec<(Input, Option<Survey>)>,
     notes: Vec<String>,

@@ -1,9 +1,14 @@
 //! Imports a running server, and chooses the method for reading it.
 //!
-//! `topology` finds the servers behind an address. `replicate` imports them with PSYNC: `follower`
-//! applies the stream, and `resync` repairs the effects of an interruption. `scanner` imports them
-//! with SCAN and follows `notifications`. Both methods run one thread per shard in a `session`,
-//! which holds the `lease`, and end in the same `cutover`.
+//! The main modules are:
+//!
+//! - `topology` finds the servers behind the source's address.
+//! - `replicate` imports them with PSYNC. `follower` applies the replication stream, and `resync`
+//!   copies keys again after an interruption.
+//! - `scanner` imports them with SCAN instead, and learns of changed keys from `notifications`.
+//! - `session` runs one thread per shard for either method, and holds the `lease` that keeps other
+//!   imports out of the service.
+//! - `cutover` ends the import: it pauses the source's writers and compares the data.
 //!
 //! **Invariant**: no data in the service changes until every shard has been reached and inspected.
 
@@ -79,7 +84,8 @@ pub(crate) fn run(
     }
 }
 
-/// Reads everything that an import would copy, and returns notes on how the import would go.
+/// Reads a running source for a dry run, and passes each item to `visit`. Returns notes for the
+/// report, such as whether the import would use PSYNC or SCAN.
 pub(crate) fn survey(
     options: &Options,
     uri: &Uri,

@@ -1,8 +1,8 @@
 //! Writes keys into the service, building the next batch while the previous ones are in flight.
 //!
-//! Strings are sent with MSET or SET, other values with RESTORE, and large values in `pieces`. A
-//! key that the service rejects is recorded in the report. An error that would affect every later
-//! command (out of memory, no primary) aborts the import.
+//! Strings are sent with MSET or SET, and other values with RESTORE. Large values are split into
+//! several commands by [`pieces`]. A key that the service rejects is recorded in the report. An
+//! error that would affect every later command (out of memory, no primary) aborts the import.
 //!
 //! **Invariants.** Writes reach the service in the order of the calls. After [`Loader::finish`], no
 //! key holds only a part of its value.
@@ -34,7 +34,7 @@ const MSET_PAIR_LEN_MAX: usize = 512;
 
 const CONNECTION_LOST: &str = "lost the connection to the service";
 
-/// Errors that mean that nothing can be written now.
+/// Error codes that abort the import, because the service would reject every further write too.
 const FATAL_ERRORS: [&str; 7] = [
     "OOM",
     "LOADING",
@@ -53,9 +53,9 @@ pub(crate) fn is_fatal(error: &str) -> bool {
 /// A request that awaits its reply, with the details needed to report a failure.
 enum Pending {
     Key(u32, Vec<u8>),
-    /// An MSET, with its names and values.
+    /// An MSET, with its database and its alternating keys and values.
     Strings(u32, Vec<Vec<u8>>),
-    /// One of the pieces of a large value.
+    /// One of several commands that build a large value, with the key's database and name.
     Piece(u32, Vec<u8>),
     Select,
     Function,
@@ -69,7 +69,7 @@ pub(crate) struct Loader {
     databases: BTreeMap<u32, bool>,
     /// Whether the service may be in redirect mode, where it refuses an MSET that spans hash slots.
     has_slots: bool,
-    /// The names and values of the next MSET.
+    /// The arguments collected for the next MSET: alternating keys and values.
     strings: Vec<Vec<u8>>,
     /// The requests without a reply; the last `unsent` of them are still queued.
     waiting: VecDeque<Pending>,
@@ -95,10 +95,11 @@ impl Loader {
         }
     }
 
-    /// Writes and counts an item of a source, without the keys and fields that expired by `now`.
+    /// Writes a key or function library to the service, and counts it in the report. Skips keys and
+    /// hash fields that expired by `now`.
     ///
     /// # Errors
-    /// As with [`Loader::put`].
+    /// Fails in the same cases as [`Loader::put`].
     pub(crate) fn item(
         &mut self,
         item: Item,
@@ -120,7 +121,7 @@ impl Loader {
     /// Writes a key with its value.
     ///
     /// # Errors
-    /// When the connection is lost, or the service no longer accepts writes.
+    /// Fails if the connection is lost, or the service no longer accepts writes.
     pub(crate) fn put(&mut self, key: &Key, report: &mut Report) -> anyhow::Result<()> {
         if !self.select(key.db, &key.key, report)? {
             return Ok(());
@@ -186,7 +187,7 @@ impl Loader {
     /// Deletes a key.
     ///
     /// # Errors
-    /// As with [`Loader::put`].
+    /// Fails in the same cases as [`Loader::put`].
     pub(crate) fn delete(
         &mut self,
         db: u32,
@@ -202,16 +203,16 @@ impl Loader {
     /// Loads a library of functions.
     ///
     /// # Errors
-    /// As with [`Loader::put`].
+    /// Fails in the same cases as [`Loader::put`].
     pub(crate) fn function(&mut self, code: &[u8], report: &mut Report) -> anyhow::Result<()> {
         let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", code];
         self.request(&words, Pending::Function, report)
     }
 
-    /// Waits until everything is written.
+    /// Sends all queued requests, waits for their replies, and deletes any partially written keys.
     ///
     /// # Errors
-    /// As with [`Loader::put`].
+    /// Fails in the same cases as [`Loader::put`].
     pub(crate) fn finish(&mut self, report: &mut Report) -> anyhow::Result<()> {
         self.drain(report)?;
         for (db, key) in std::mem::take(&mut self.partial) {

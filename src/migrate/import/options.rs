@@ -31,7 +31,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The sources as they were given.
+    /// Returns the paths or URIs of all sources, as the user specified them.
     pub(crate) fn names(&self) -> Vec<&str> {
         let all = std::iter::once(&self.source).chain(&self.more_sources);
         all.map(String::as_str).collect()
@@ -53,7 +53,8 @@ impl Options {
         self.connection.uri(&self.source).map(Some)
     }
 
-    /// Connects to a server of the source. Reads return after `tick`, and fail once `halt` is set.
+    /// Connects to a server of the source. `tick` is the socket's read timeout. Reads fail once
+    /// `halt` is set.
     pub(crate) fn connect_source(
         &self,
         uri: &Uri,
@@ -107,7 +108,7 @@ pub enum ExistingData {
 #[derive(Default)]
 pub struct LiveOptions {
     pub method: Method,
-    /// The operator confirms that no client writes during the final pass of a scan.
+    /// Whether the user has confirmed that no client writes to the source during the final SCAN.
     pub writers_stopped: bool,
     pub source_address_map: Vec<AddressMapping>,
     /// The primary to import, if the source is a Sentinel that monitors several.

@@ -1,7 +1,7 @@
-//! Splits a value that is too large for one RESTORE into the commands of its type.
+//! Writes a value that is too large for one RESTORE as a series of commands, such as RPUSH or HSET.
 //!
-//! **Invariant**: the commands, run in order, leave exactly the value, whatever the key held
-//! before.
+//! **Invariant**: running the commands in order recreates the value exactly, and replaces any
+//! previous value of the key.
 
 use pontoon_keyspace::rdb::file::Key;
 use pontoon_keyspace::rdb::{Value, ValueRef, payload, stream};
@@ -20,7 +20,7 @@ const WHOLE_PENDING_MAX: usize = 50_000;
 /// Approximate number of bytes of a large value that each command carries.
 const PIECE_LEN: usize = 512 * 1024;
 
-/// Sends one command.
+/// A callback that sends one command to the service.
 type Request<'a> = &'a mut dyn FnMut(&[&[u8]]) -> anyhow::Result<()>;
 
 /// Whether a value is too large to write with one command.

@@ -51,7 +51,8 @@ pub struct Report {
     skipped: Vec<serde_json::Value>,
     skipped_count: u64,
     skipped_keys: BTreeSet<(u32, Vec<u8>)>,
-    /// Descriptions and counts of the omissions other than keys.
+    /// Counts, by description, of the data that was not imported and is not listed in `skipped`,
+    /// such as module data and rejected function libraries.
     pub(crate) left_out: BTreeMap<String, u64>,
     pub(crate) compared: Option<ComparisonResult>,
     /// Seconds for which the source's writers were left paused.
@@ -123,7 +124,8 @@ impl Report {
             Item::Unsupported(key) => self.skip(key.db, &key.key, &key.why),
             Item::Dropped { db, key, what } => self.dropped(db, &key, what),
             Item::ModuleAux(name) => self.leave_out(&format!("data of module {name}")),
-            // A server skips an empty collection too.
+            // An empty collection is not reported as lost, because Redis also skips it when
+            // loading.
             Item::Empty { .. } | Item::About { .. } | Item::Size { .. } => {}
         }
         None
@@ -155,7 +157,7 @@ impl Report {
         self.dropped.entry(what).or_insert_with(name);
     }
 
-    /// Records any state that a fetched key loses on its way into the service.
+    /// Records in the report any metadata of a fetched key that Pontoon does not keep.
     pub(crate) fn note_fetched(&mut self, db: u32, key: &[u8], fetched: &Fetched) {
         if let Fetched::Present {
             dropped: Some(what),
@@ -222,7 +224,7 @@ impl Report {
         self.leave_out(&format!("a function library: {reason}"));
     }
 
-    /// Records an omission other than a key.
+    /// Records data that was not imported and is not an individual key, such as a function library.
     pub(crate) fn leave_out(&mut self, what: &str) {
         if self.left_out.len() < LISTED_MAX || self.left_out.contains_key(what) {
             *self.left_out.entry(what.to_string()).or_default() += 1;
@@ -269,7 +271,7 @@ impl Report {
         problems
     }
 
-    /// Every reason for which the result is not complete.
+    /// Returns the reasons why the import is incomplete; empty if it is complete.
     fn problems(&self) -> Vec<String> {
         let mut problems = self.omissions("were");
         problems.extend(self.unverified.iter().cloned());
@@ -302,7 +304,8 @@ impl Report {
         problems
     }
 
-    /// Whether everything was imported, and both sides compared equal while no client wrote.
+    /// Whether all data was imported, and the service matched the source in a comparison during
+    /// which no client wrote to the source.
     pub fn is_clean(&self) -> bool {
         self.problems().is_empty()
     }

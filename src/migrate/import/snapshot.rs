@@ -42,7 +42,7 @@ pub(crate) fn read_through<R: Read>(reader: &mut Reader<R>) -> anyhow::Result<BT
 /// length of the data, or 0 if it is unknown.
 ///
 /// # Errors
-/// When the data is corrupt or the connection is lost. Keys that were already written remain.
+/// Fails if the data is corrupt or the connection is lost. Keys that were already written remain.
 pub(crate) fn load<R: Read>(
     reader: &mut Reader<R>,
     loader: &mut Loader,

@@ -1,6 +1,7 @@
 //! The options for connecting to a running source: its password and TLS.
 //!
-//! **Invariant**: an error that an option can resolve names that option, and never the password.
+//! **Invariant**: if a command-line option can fix a connection error, the message suggests that
+//! option. No message contains the password.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ impl SourceOptions {
         Uri::parse_with_password(source, password.as_deref()).context("invalid source")
     }
 
-    /// Connects to `uri`, which is the server that `source` names or one that it refers to.
+    /// Connects to `uri`: either the server in the user's `source` URI, or a primary that was
+    /// discovered through that server (a cluster node or Sentinel).
     pub(crate) fn connect(
         &self,
         source: &str,

@@ -45,7 +45,8 @@ pub(crate) struct KeyState {
 }
 
 impl KeyState {
-    /// `value` is `None` if it cannot be read; `expiry` has the earliest and latest possible time.
+    /// Summarizes a key. `value` is `None` if the value could not be read. `expiry` holds the lower
+    /// and upper bounds on the key's expiry time.
     pub(crate) fn of(value: Option<&Value>, expiry: Option<(u64, u64)>) -> KeyState {
         let mut found = KeyState {
             fingerprint: None,
@@ -104,7 +105,7 @@ impl KeyState {
         times.into_iter().flatten().any(|at| at < horizon)
     }
 
-    /// The expiring fields that cannot have expired before `horizon`.
+    /// Returns the expiring hash fields whose expiry time is at or after `horizon`.
     fn fields_from(&self, horizon: u64) -> &[(u64, u64)] {
         &self.fields[self.fields.partition_point(|field| field.0 < horizon)..]
     }
@@ -182,7 +183,7 @@ impl Samples {
 /// Decodes a DUMP payload. The inner error explains why the value cannot be imported.
 ///
 /// # Errors
-/// When the payload is corrupt.
+/// Fails if the payload is corrupt.
 pub(crate) fn decode(dump: &[u8]) -> anyhow::Result<Result<Value, String>> {
     payload::open_any(dump).context("wrong checksum in a DUMP payload")?;
     // The payload is intact, so a failure concerns only this value.
@@ -195,7 +196,7 @@ pub(crate) fn decode(dump: &[u8]) -> anyhow::Result<Result<Value, String>> {
 /// Reads keys from a server; `None` for each that does not exist.
 ///
 /// # Errors
-/// When the server does not answer, or its answer cannot be understood.
+/// Fails if the server does not answer, or its answer cannot be understood.
 pub(crate) fn read(
     server: &mut Conn,
     db: u32,
@@ -272,10 +273,11 @@ pub(crate) fn difference(expected: Option<&KeyState>, found: Option<&KeyState>) 
     differs.then(|| "different expiring fields".into())
 }
 
-/// Compares the service with what was written into it.
+/// Checks the service's key counts against the report, and its values against `samples`. Stores the
+/// result in the report.
 ///
 /// # Errors
-/// When the service does not answer.
+/// Fails if the service does not answer.
 pub(crate) fn compare_written(
     service: &mut Conn,
     mut samples: Vec<Sample>,

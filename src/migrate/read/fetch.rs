@@ -1,8 +1,8 @@
-//! Reads keys from a source as a client: with DUMP where that works, else with `plain` commands.
+//! Reads keys from a source with DUMP, or with type-specific commands ([`plain`]) if DUMP fails.
 //!
-//! **Invariants.** Every requested key is passed on exactly once. A key that cannot be read is
-//! passed on with the reason. A value and its expiry time are not read atomically, so the caller
-//! must find out by other means whether the key was being written.
+//! **Invariants.** The caller's [`Sink`] receives every requested key exactly once, with the reason
+//! if the key could not be read. A value and its expiry time are not read atomically, so the caller
+//! must detect concurrent writes itself.
 
 use anyhow::bail;
 
@@ -28,7 +28,8 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(&[u8], Fetched) -> anyhow::Result<(
 /// Reads keys, and remembers which commands the source allows.
 #[derive(Default)]
 pub(crate) struct Fetcher {
-    /// The error with which DUMP is refused.
+    /// The source's error reply to DUMP, if it refused the command. Once set, DUMP is no longer
+    /// tried.
     pub dump_refusal: Option<String>,
     /// Whether to check each key's size before DUMP. Set if the source holds enough data to have an
     /// oversized key.
@@ -66,7 +67,8 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Passes on the keys that DUMP can read, and returns the others with their expiry times.
+    /// Reads keys with DUMP and passes them to `sink`. Returns the keys that DUMP could not read,
+    /// with their expiry times.
     fn dump<'k>(
         &mut self,
         conn: &mut Conn,
@@ -109,7 +111,7 @@ impl Fetcher {
                 Ok(Some(ms)) if is_absolute => u64::try_from(ms).ok().map(|at| (at, at)),
                 Ok(Some(ms)) => u64::try_from(ms).ok().map(|ms| (sent + ms, now_ms() + ms)),
                 Ok(None) => bail!("unexpected reply to a request for a key's expiry time"),
-                // The user may not read this key.
+                // For example, the source's ACL denies access to this key.
                 Err(error) => {
                     sink(key, Fetched::Unreadable(error))?;
                     continue;

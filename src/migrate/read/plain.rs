@@ -1,10 +1,11 @@
-//! Reads values with the commands of their types, where DUMP is refused or a key is too large.
+//! Reads values with type-specific commands, such as LRANGE and HSCAN. This is the fallback when
+//! the server refuses DUMP or a key is too large for it.
 //!
-//! The first requests for a batch of keys are pipelined. Keys that need more are then completed one
-//! at a time, so that only one large value is in memory.
+//! The first few requests for each key of a batch are pipelined. Keys that need further requests
+//! are then completed one at a time, so that only one large value is in memory.
 //!
-//! **Invariant**: a key that no client writes meanwhile is read whole, with its fields' expiry
-//! times and its consumer groups, or is reported as unreadable.
+//! **Invariant**: unless a client modifies a key during the read, the key is either read completely
+//! (including hash field expiry times and consumer groups) or reported as unreadable.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ const PIPELINED_ROUNDS: usize = 3;
 enum Step {
     Type,
     String,
-    /// The rest of a large string.
+    /// Read the next chunk of a large string. Holds the bytes read so far.
     Substring(Vec<u8>),
     List(List),
     /// `Set`, `ZSet` and `Hash` carry the scan's cursor.
@@ -50,7 +51,8 @@ enum Step {
     /// Read the stream's metadata and consumer groups, with at most this many pending entries per
     /// group.
     Groups(Stream, u64),
-    /// Read the pending entries of the listed groups, starting with the last group at this ID.
+    /// Read the pending entries of the listed consumer groups, last group first. The ID is the
+    /// start of that group's next page.
     Pending(Stream, Vec<Vec<u8>>, Id),
 }
 
@@ -84,7 +86,8 @@ impl ReadState {
         self.refusals = 0;
     }
 
-    /// The step to try after the server found the reply to `step` too large.
+    /// Shrinks the request after the server refused `step` for its reply size or for lack of
+    /// memory. Returns the step to retry.
     fn back_off(&mut self, step: Step) -> Step {
         if self.refusals > 0 {
             std::thread::sleep(REFUSAL_DELAY);
@@ -162,7 +165,8 @@ pub(crate) fn read(
                         *lacks_field_expiry = true;
                         Some(done(Value::Hash(hash)))
                     }
-                    // A client has just replaced or deleted the key, which the caller will notice.
+                    // A client has just replaced or deleted the key. Treat it as absent: the caller
+                    // detects concurrent writes separately.
                     (_, Err(error))
                         if error.starts_with("WRONGTYPE") || error == "ERR no such key" =>
                     {
@@ -372,7 +376,8 @@ impl Step {
                 let max_pending = pending.max().unwrap_or(0);
                 let needs_pages = state.is_large && max_pending > count.max(state.page as u64);
                 if max_pending > count && !needs_pages {
-                    // Request more than needed, because consumers may still be reading.
+                    // Repeat XINFO with twice the needed COUNT, because active consumers may add
+                    // pending entries meanwhile.
                     return Some(Next::More(Step::Groups(
                         stream,
                         max_pending.saturating_mul(2),
@@ -419,7 +424,8 @@ impl Step {
     }
 }
 
-/// Continues with the pending entries of the last of the `unread` groups.
+/// Returns the step that reads the pending entries of the next `unread` consumer group, or the
+/// finished stream if no group remains.
 fn next_group(stream: Stream, unread: Vec<Vec<u8>>, state: &ReadState) -> Next {
     if !unread.is_empty() {
         return Next::More(Step::Pending(stream, unread, 0));
@@ -448,7 +454,8 @@ fn add_group(stream: &mut Stream, group: &Reply) -> Option<()> {
     Some(())
 }
 
-/// Adds a pending entry, and returns its ID. `delivered` reads the time of its delivery.
+/// Adds a pending entry to a consumer group, and returns its ID. `delivered` converts the reply's
+/// time field into the delivery time.
 fn add_pending<'r>(
     stream: &mut Stream,
     group: &[u8],
@@ -483,7 +490,7 @@ fn strings(reply: &Reply) -> Option<Vec<&[u8]>> {
     reply.as_slice()?.iter().map(Reply::as_bytes).collect()
 }
 
-/// The cursor of a scan that has more pages.
+/// The cursor for a scan's next page, or `None` after the last page.
 type Cursor = Option<Vec<u8>>;
 
 fn parse_scan_reply(reply: &Reply) -> Option<(Cursor, Vec<&[u8]>)> {

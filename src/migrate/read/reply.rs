@@ -1,6 +1,7 @@
 //! Interprets a server's replies, and classifies its errors.
 //!
-//! **Invariant**: a transient error is never mistaken for a refusal of the command.
+//! **Invariant**: a transient error, such as LOADING, is never taken to mean that the server
+//! forbids or lacks the command.
 
 use anyhow::{Context, bail};
 
@@ -71,7 +72,7 @@ pub(crate) fn field<'v>(pairs: &'v Value, name: &str) -> Option<&'v Value> {
     Some(&pair[1])
 }
 
-/// Whether an error means that the server could answer a request for less data.
+/// Whether an error reply means out of memory or reply too large, so a smaller request may succeed.
 pub(crate) fn is_size_refusal(error: &str) -> bool {
     error.starts_with("OOM") || error.starts_with("ERR the reply exceeds the size limit")
 }

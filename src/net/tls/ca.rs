@@ -1,10 +1,10 @@
-//! The cluster's own certificate authority (CA), for clusters that the supervisor or an operator
-//! sets up.
+//! The cluster's own certificate authority (CA).
 //!
-//! One CA signs the certificates of nodes, operators, gateways and client listeners. They are not
-//! interchangeable: a listener's certificate is valid only for servers and never has a name under
-//! `.pontoon`, admin and gateway certificates are valid only for clients, and a certificate's role
-//! comes from its single identity name.
+//! One CA signs the certificates of nodes, admins, gateways and client listeners. These
+//! certificates are not interchangeable. A client listener's certificate allows only server
+//! authentication, and never has a name under `.pontoon`. Admin and gateway certificates allow only
+//! client authentication. A peer's [`Identity`] comes from its certificate's only name under
+//! `.pontoon`.
 //!
 //! Keys are ECDSA P-256, which all common TLS libraries support. Key files have mode 0600 and are
 //! replaced atomically.
@@ -164,7 +164,7 @@ impl Authority {
         )
     }
 
-    /// Issues an operator's client certificate, for `admin.<cluster>.pontoon`.
+    /// Issues the admin client certificate, for `admin.<cluster>.pontoon`.
     pub fn issue_admin(&self, cluster: &str) -> Result<Issued, Error> {
         self.issue_identity(
             cluster,

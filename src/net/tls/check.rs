@@ -1,7 +1,8 @@
 //! Finds the mistakes in certificate files that would otherwise show only at a handshake.
 //!
-//! Invariant: every error names the file and the fix. The validity period is checked separately,
-//! because an expired certificate can be replaced while its process runs.
+//! Invariant: every error names the file and suggests a fix. Only [`validity`] checks a
+//! certificate's dates. It is separate because an expired certificate can be replaced without a
+//! restart.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ fn validity_at(path: &Path, now: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that peers that trust `ca` accept the certificate of a node, gateway or operator.
+/// Checks that `cert` (a node, gateway or admin certificate) is accepted by peers that trust `ca`.
 pub fn peer_issuer(cert: &Path, ca: &Path) -> anyhow::Result<()> {
     let chain = files::certificates(cert).map_err(explain)?;
     let roots = Arc::new(files::roots(ca).map_err(explain)?);
@@ -113,7 +114,8 @@ fn period(der: &CertificateDer<'_>) -> (u64, u64) {
     (start.try_into().unwrap_or(0), end.try_into().unwrap_or(0))
 }
 
-/// The time closest to now at which a certificate is valid.
+/// Returns the current time, clamped to the certificate's validity period, so that a chain check
+/// does not fail on that certificate's dates.
 fn nearest_valid_time(der: &CertificateDer<'_>) -> UnixTime {
     let (start, end) = period(der);
     let seconds = UnixTime::now().as_secs().min(end).max(start);

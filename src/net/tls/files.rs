@@ -149,7 +149,7 @@ pub fn roots_of<'a>(
 /// The host names and IP addresses in a PEM file's first certificate.
 ///
 /// # Errors
-/// When the file cannot be read or parsed.
+/// Fails if the file cannot be read or parsed.
 pub fn names(path: &Path) -> Result<Vec<String>, Error> {
     let pem_error = |reason: String| Error::Pem {
         path: path.to_owned(),

@@ -1,4 +1,4 @@
-//! The identity in a certificate: a node of this cluster, an operator or a gateway.
+//! The identity in a certificate: a node of this cluster, an admin or a gateway.
 //!
 //! The identity is one of the certificate's DNS names: `node-<id>.<cluster id>.pontoon`,
 //! `admin.<cluster id>.pontoon` or `gateway.<cluster id>.pontoon`. A certificate is rejected if it
@@ -15,7 +15,7 @@ const SUFFIX: &str = ".pontoon";
 pub enum Identity {
     /// The node with this id.
     Node(u64),
-    /// An operator.
+    /// A holder of the cluster's admin certificate, such as `pontoon admin`.
     Admin,
     /// A gateway, which may only ask which node is the primary.
     Gateway,
@@ -97,7 +97,8 @@ pub fn check_cluster_id(id: &str) -> Result<(), Error> {
     }
 }
 
-/// Whether a name is reserved for identities, and so not allowed for a client listener.
+/// Whether a DNS name is under `.pontoon`. Such names encode an [`Identity`], so a client
+/// listener's certificate must not have one.
 pub fn is_reserved(name: &str) -> bool {
     name.trim_end_matches('.')
         .to_ascii_lowercase()

@@ -1,4 +1,4 @@
-//! TLS between nodes, and from an operator or a gateway to a node. It is mutual TLS 1.3 with
+//! TLS between nodes, and from an admin client or a gateway to a node. It is mutual TLS 1.3 with
 //! certificates that the cluster's CA signed.
 //!
 //! Invariant: a handshake succeeds only if the remote end has a certificate of this cluster and,
@@ -27,7 +27,7 @@ pub const ALPN_GRPC: &[u8] = b"h2";
 /// the primary, or an admin session.
 pub const ALPN_RELAY: &[u8] = b"pontoon-relay/1";
 
-/// The credential files of a node, an operator or a gateway.
+/// The CA, certificate and key files of a node, an admin client or a gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
     /// The cluster's CA, PEM; several certificates while a CA is being replaced.
@@ -127,8 +127,8 @@ impl Credentials {
             .await
     }
 
-    /// Like [`Credentials::connect`], but accepts any node of the cluster and returns its id.
-    /// Operators use this when they know only an address.
+    /// Like [`Credentials::connect`], but accepts any node of the cluster and returns its id. Admin
+    /// clients use this when they know only an address.
     pub async fn connect_any(
         &self,
         tcp: TcpStream,
@@ -252,8 +252,8 @@ impl Reload for Credentials {
     }
 }
 
-/// The server name for which `NodeVerifier` accepts any node. It is not a valid [`Identity`], so a
-/// certificate with this name is rejected.
+/// Returns the placeholder server name that makes `NodeVerifier` accept any node of the cluster.
+/// The name is not a valid [`Identity`], so a certificate issued for it is rejected.
 fn any_node_name(cluster: &str) -> String {
     format!("any-node.{cluster}.pontoon")
 }
@@ -280,7 +280,8 @@ impl ServerCertVerifier for NodeVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let identity = Identity::of(end_entity, &self.cluster).map_err(verification_error)?;
         let expected_name = if server_name.to_str() == any_node_name(&self.cluster) {
-            // webpki still checks the chain and key usage, under the certificate's own name.
+            // Any node is acceptable, so expect the name that the certificate itself has. webpki
+            // still checks the chain and key usage.
             ServerName::try_from(identity.dns_name(&self.cluster)).map_err(verification_error)?
         } else {
             server_name.to_owned()

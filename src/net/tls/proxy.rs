@@ -2,8 +2,8 @@
 //! of the client's data. See section 2.2 of
 //! <https://www.haproxy.org/download/1.8/doc/proxy-protocol.txt>.
 //!
-//! Invariant: a header is trusted only if it has a valid signature, in a TLV of an
-//! application-defined type. The signature is an HMAC-SHA256 of the header and a timestamp, under a
+//! Invariant: a header is trusted only if it has a valid signature, which is stored in a custom TLV
+//! (type-length-value) field. The signature is an HMAC-SHA256 of the header and a timestamp, with a
 //! key that gateways and nodes share. A missing or invalid signature closes the connection.
 
 use std::io;
@@ -25,7 +25,7 @@ const TCP6: u8 = 0x21;
 /// The type code of the header's TLV (type-length-value) field that holds the HMAC. The code is
 /// from the range reserved for applications.
 const HMAC_TLV_TYPE: u8 = 0xE1;
-/// The length of that TLV's value: a timestamp in Unix milliseconds, then the HMAC.
+/// The length in bytes of the HMAC field's value: a timestamp in Unix milliseconds, then the HMAC.
 const HMAC_TLV_LEN: usize = 8 + 32;
 /// How far a header's timestamp may differ from this host's clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ impl Key {
     /// Reads a file of 64 hexadecimal digits.
     ///
     /// # Errors
-    /// When the file cannot be read or does not contain a key.
+    /// Fails if the file cannot be read or does not contain a key.
     pub fn read(path: &Path) -> anyhow::Result<Key> {
         let context = || path.display().to_string();
         let text = pontoon_common::input::read_token(path).with_context(context)?;
@@ -145,7 +145,7 @@ impl Key {
     /// if there is no header. The client's own bytes are left unread.
     ///
     /// # Errors
-    /// When the header is invalid or not signed with this key, or the connection closes.
+    /// Fails if the header is invalid or not signed with this key, or the connection closes.
     pub async fn take(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
         let rejected = |reason: &str| {
             let text = format!("PROXY header rejected: {reason}");

@@ -200,7 +200,8 @@ async fn an_unusable_file_keeps_the_previous_certificate() {
     );
 }
 
-/// Simulates a copy by tar or rsync, which changes only the content.
+/// Simulates a copy by tar or rsync, which changes a file's content but keeps its modification
+/// time.
 #[test]
 fn a_copy_that_keeps_length_and_time_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
@@ -249,7 +250,7 @@ async fn the_watcher_reloads_a_renewed_certificate() {
         .unwrap();
 }
 
-/// A CA that issues credentials for nodes and operators.
+/// A CA that issues node and admin credentials.
 struct Cluster {
     dir: TempDir,
     authority: Authority,
@@ -360,7 +361,7 @@ async fn peers_with_the_wrong_identity_are_rejected() {
         Err(Error::Identity { .. })
     ));
 
-    // An operator's certificate is valid only for clients.
+    // The admin certificate allows only client authentication, so a server cannot use it.
     let admin = cluster.admin("c");
     let (a, b) = tcp().await;
     let (client, _) = tokio::join!(one.connect_any(a, ALPN_GRPC), admin.accept(b));

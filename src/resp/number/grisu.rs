@@ -38,7 +38,8 @@ pub(super) fn generate_digits(value: f64, digits: &mut [u8; DIGITS_MAX]) -> (usi
     let shift = significand.leading_zeros();
     let exponent = exponent - shift as i32;
 
-    // Scale by a power of ten that leaves 34 to 60 fractional bits.
+    // Multiply by a cached power of ten, chosen so that the product is a fixed-point number with 34
+    // to 60 fractional bits.
     let at = POWERS.partition_point(|(_, power)| exponent + power + 64 < -60);
     let (scale, power) = POWERS[at];
     let decimal_exponent = POWERS_FIRST + 8 * at as i32;

@@ -1,7 +1,8 @@
 //! Reads a file as Redis does at startup: first the RDB data, if any, and then the commands.
 //!
-//! **Invariants.** Only the end of the file counts as truncation; an I/O or gzip error fails the
-//! read. Memory grows with the bytes that arrive, not with a declared length.
+//! **Invariants.** A command counts as truncated only if the file ends within it; an I/O or gzip
+//! error fails the read. Buffers grow as bytes are read, so a corrupt length prefix cannot cause a
+//! huge allocation.
 
 use std::io::{self, BufRead, Read};
 
@@ -131,7 +132,8 @@ impl<R: BufRead> Commands<R> {
 #[allow(clippy::large_enum_variant, reason = "entries are never stored")]
 pub(crate) enum Entry<'a> {
     Item(Item),
-    /// A command and its database. SELECT, MULTI and EXEC are not passed on.
+    /// A database number and a command to run in that database. [`walk`] handles SELECT, MULTI and
+    /// EXEC itself, so they never appear here.
     Command(u32, &'a mut Words),
 }
 
@@ -167,7 +169,7 @@ pub(crate) enum Until {
     End,
 }
 
-/// Passes the content of a file to `visit`.
+/// Reads a file and calls `visit` for each RDB item and each command. Returns the file's layout.
 pub(crate) fn walk(
     part: &Part,
     until: Until,

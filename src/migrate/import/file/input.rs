@@ -1,4 +1,5 @@
-//! Opens a source that is a file, a directory or standard input, and recognizes it by its content.
+//! Opens an import source (a file, a directory or standard input), and detects its format from its
+//! content.
 //!
 //! **Invariant**: every file of a source is opened before any is read, so a concurrent rewrite of
 //! the append-only file cannot delete a file that is still needed.
@@ -109,10 +110,12 @@ impl Part {
         has(b"aof-preamble\xc0\x01") || has(b"aof-base\xc0\x01")
     }
 
-    /// Whether commands are expected, as far as that is known without reading the whole file.
+    /// Whether the file may contain append-only file commands in addition to any RDB data, judging
+    /// only by its first and last bytes.
     fn may_have_commands(&self) -> bool {
-        // Users sometimes rename an RDB file to make it an append-only file. Its header then has no
-        // such mark, so check whether the file still ends like an RDB file.
+        // Users sometimes rename an RDB file to make it an append-only file. Its header then does
+        // not set `aof-preamble` or `aof-base`, so check whether the file still ends with the RDB
+        // EOF marker.
         let lacks_eof_marker = || {
             let mut tail = [0; 9];
             let at = self.size().saturating_sub(9);
@@ -173,7 +176,7 @@ fn decompressed<'a>(head: &'a [u8], rest: impl Read + 'a) -> Box<dyn Read + 'a> 
 /// The files that hold the data of one server, in the order of loading.
 pub(crate) struct Input {
     pub parts: Vec<Part>,
-    /// The parts come from a manifest.
+    /// Whether `parts` are the files listed in an AOF manifest, as opposed to a single file.
     pub has_manifest: bool,
 }
 

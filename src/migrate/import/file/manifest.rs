@@ -1,7 +1,7 @@
-//! Finds the files that a server would load: in its data directory, and in an AOF manifest.
+//! Finds the files that a Redis server would load from a data directory or an AOF manifest.
 //!
-//! **Invariant**: where several files could be meant, the choice is reported or refused, never made
-//! silently.
+//! **Invariant**: if a directory holds several candidate files, the import either reports which
+//! file it chose or fails. It never chooses silently.
 
 use std::path::{Path, PathBuf};
 

@@ -10,7 +10,7 @@
 //! partition. A script or a SORT with patterns can access any key, so a file that contains one is
 //! replayed as a single partition.
 //!
-//! **Invariant**: each key sees the commands that affect it in the order of the file.
+//! **Invariant**: the commands that affect a key are applied to it in file order.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek, Write};
@@ -80,7 +80,7 @@ enum KeyScope {
     Together(Keys),
     /// Keys that the arguments do not reveal: a script, or SORT with patterns.
     Anything,
-    /// SCRIPT LOAD, which matters only if a script runs.
+    /// SCRIPT LOAD, which affects no key but stores a script for a later EVALSHA.
     Scripts,
 }
 
@@ -109,7 +109,7 @@ fn borrowed(words: &Words) -> Vec<&[u8]> {
     words.iter().map(Vec::as_slice).collect()
 }
 
-/// The keys that the commands affect, as found by the first pass.
+/// The keys that an append-only file's commands affect, as found by a first pass over the file.
 #[derive(Default)]
 pub(crate) struct Plan {
     pub commands: u64,
@@ -171,7 +171,7 @@ pub(crate) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// `now` is the time from which relative expiry times count.
+    /// Starts a replay. Relative expiry times, as in EXPIRE, count from `now` (Unix milliseconds).
     pub(crate) fn new(plan: &'a Plan, now: u64, visit: Visit<'a>) -> anyhow::Result<Self> {
         let partition = |_| spool().map(|f| BufWriter::with_capacity(PARTITION_BUFFER_LEN, f));
         let others = (1..plan.partitions()).map(partition);
@@ -260,7 +260,8 @@ impl<'a> Replay<'a> {
         written.context(SPOOL_FAILED)
     }
 
-    /// Replays the remaining partitions, and passes on the libraries and all resulting keys.
+    /// Replays the partitions that were saved in temporary files, and passes the function libraries
+    /// and all resulting keys to the `visit` callback.
     pub(crate) fn finish(self) -> anyhow::Result<()> {
         let visit = self.visit;
         let mut words = Words::new();

@@ -1,9 +1,11 @@
 //! A data set in the importer's memory, on which the commands of an append-only file are run.
 //!
-//! It uses the engine's own commands, and Lua for the scripts that servers before Redis 7 log.
+//! It uses the engine's command handlers. It also runs Lua, because servers before Redis 7 can
+//! write EVAL and EVALSHA to the file.
 //!
-//! **Invariant**: no key or field expires here. As in a server that loads its file, only a command
-//! deletes one, and relative expiry times count from the time of loading.
+//! **Invariant**: keys and hash fields never expire during the replay; only a command can delete
+//! them. Relative expiry times count from the time of the import. Redis loads its file in the same
+//! way.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Compares a live source with the service: key counts, recently changed keys, then a scan.
 //!
-//! The source's writers may be paused meanwhile, so the scan compares values only until it has
-//! both `--samples` of them and used up [`VALUES_BUDGET`]. A small data set is compared whole.
+//! The source's writers may be paused during the comparison, so its duration is limited: the scan
+//! stops comparing values once it has compared `--samples` values and [`VALUES_BUDGET`] has
+//! elapsed. In a small data set, every value is compared.
 //!
 //! **Invariant**: unless the key counts prove that no key is missing, every key of the source is
 //! looked up in the service.
@@ -25,7 +26,7 @@ const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of differing keys after which the comparison of a shard stops.
 const DIFFERENCES_MAX: usize = 1000;
 
-/// The key counts of a server's databases, without the key that holds the checkpoint.
+/// Returns the key counts of a server's databases, excluding the import's checkpoint key.
 fn counts(server: &mut Conn) -> anyhow::Result<BTreeMap<u32, Counts>> {
     server.ask(&[b"SELECT", b"0"])?;
     // A cluster node answers with a redirection unless it owns the key's slot.
@@ -40,8 +41,9 @@ fn counts(server: &mut Conn) -> anyhow::Result<BTreeMap<u32, Counts>> {
     Ok(databases)
 }
 
-/// Returns whether a database's counts are consistent, and whether every key must still be looked
-/// up to prove that none is missing.
+/// Compares a database's key counts at the source (`expected`) and the service (`found`). Returns
+/// whether they are consistent, and whether every key must still be looked up to prove that none is
+/// missing.
 fn check_counts(expected: Counts, found: Counts, merged: bool) -> (bool, bool) {
     // The two sides delete expired keys at different times, so only the counts of persistent keys
     // must match.
@@ -248,7 +250,7 @@ mod tests {
             ((10, 2, 0), (9, 2, 0), false, (false, false)),
             ((10, 2, 0), (11, 2, 0), false, (false, false)),
             ((10, 2, 0), (11, 2, 0), true, (true, true)),
-            // A hash has lost its last field on one side.
+            // The last field of a hash has expired on only one server, which deleted the key there.
             ((10, 0, 1), (9, 0, 0), false, (true, true)),
             ((9, 0, 0), (10, 0, 1), false, (true, false)),
             ((10, 0, 1), (8, 0, 0), false, (false, false)),

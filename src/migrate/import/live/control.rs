@@ -1,7 +1,8 @@
-//! Ordinary client connections to a live source, which query its kind, its keys and its replication
-//! offset.
+//! Queries a running source over an ordinary client connection: its mode (standalone, cluster or
+//! Sentinel), its keys and its replication offset.
 //!
-//! **Invariants.** An offset is returned only if it belongs to the stream that is being followed.
+//! **Invariant**: a replication offset is returned only if the server's replication ID matches that
+//! of the stream that the import follows.
 
 use std::collections::BTreeMap;
 
@@ -83,8 +84,8 @@ pub(crate) struct Counts {
     pub keys: u64,
     /// The number of keys with an expiry time.
     pub expiring: u64,
-    /// An upper bound on the number of other keys that may expire, such as hashes with expiring
-    /// fields.
+    /// An upper bound on the number of keys that may expire although `expiring` does not count
+    /// them, such as hashes with expiring fields.
     pub uncertain: u64,
 }
 
@@ -139,7 +140,7 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// `count` is the approximate number of keys in a page.
+    /// Starts a SCAN of database `db`, with about `count` keys per page.
     pub(crate) fn new(db: u32, count: usize) -> Scan {
         Scan {
             db: db.to_string(),
@@ -231,8 +232,9 @@ impl Control {
         databases(&mut self.conn)
     }
 
-    /// Returns a token that changes with every write, if the source counts writes. Saving a
-    /// snapshot resets that count, so the token includes the last save.
+    /// Returns an opaque string that changes with every write to the source, or `None` if INFO
+    /// lacks `rdb_changes_since_last_save`. An RDB save resets that counter, so the string also
+    /// includes the time and number of saves.
     pub(crate) fn write_counter(&mut self) -> anyhow::Result<Option<String>> {
         let info = self.info("persistence")?;
         // Pontoon reports the current time as its last save.

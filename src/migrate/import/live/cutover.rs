@@ -1,8 +1,8 @@
 //! The end of a live import: following until the cut-over, catching up, and comparing.
 //!
-//! **Invariants.** A result is complete only if the service was up to date with every shard and no
-//! client wrote to any of them from the start of the comparison to its end. The source's writers
-//! stay paused only after a complete cut-over.
+//! **Invariants.** An import is reported as complete only if the service was up to date with every
+//! shard, and no client wrote to any shard during the comparison. The source's writers are left
+//! paused only if the import is complete.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -23,7 +23,9 @@ use crate::read::fetched::Fetched;
 /// Maximum number of comparison attempts while the source keeps changing.
 const ROUNDS_MAX: usize = 3;
 
-/// With --follow, waits for the cut-over and pauses the writers. Then catches up and compares.
+/// Finishes a live import. With --follow, first applies changes until the user requests the
+/// cut-over, and pauses the source's writers. Then applies the remaining changes and compares the
+/// service with the source.
 pub(crate) fn run<'a, F: Follow<'a>>(
     session: &Session<'a>,
     signals: &Signals,
@@ -75,7 +77,7 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     let owner = topology.nodes.iter().position(|node| node.holds(IMPORT));
     remove_checkpoint(followers[owner.unwrap_or(0)].shard(), owner.is_some())?;
 
-    // Every shard has its own copy of the same libraries.
+    // Every shard has the same function libraries, so report the largest count instead of the sum.
     let mut functions = 0;
     for mut follower in all {
         let part = std::mem::replace(&mut follower.shard().report, Report::new(String::new()));
@@ -96,7 +98,7 @@ pub(crate) fn run<'a, F: Follow<'a>>(
     Ok(report)
 }
 
-/// Follows a shard until the cut-over is requested.
+/// Applies a shard's changes to the service until the user requests the cut-over.
 fn follow<'a>(
     follower: &mut impl Follow<'a>,
     signals: &Signals,
@@ -142,7 +144,8 @@ fn pause(
     }
 }
 
-/// Makes sure that the servers that were read are still the ones that clients write to.
+/// Fails if the source has failed over or been resharded or, with --follow, if it is a replica.
+/// Clients could then be writing to a server that the import does not read.
 fn check_primaries<'a>(
     session: &Session<'a>,
     followers: &mut [impl Follow<'a>],

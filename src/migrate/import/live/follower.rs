@@ -1,9 +1,13 @@
 //! Applies one shard's replication stream to the service, and saves checkpoints.
 //!
-//! **Invariants.** A transaction of the source is split only by a resync, or by a flush of one
-//! shard of a cluster. A checkpoint is never saved in the middle of a resync. A change that cannot
-//! be applied is in the report, in INFO and in the checkpoint. A shard changes only the keys of its
-//! own slots, so the order between shards does not matter.
+//! **Invariants.**
+//!
+//! - A transaction of the source is applied atomically, unless it flushes one shard of a cluster or
+//!   arrives during a [`Resync`] (which copies keys instead of replaying their changes).
+//! - The checkpoint's offset does not advance during a resync.
+//! - A change that cannot be applied is counted in the report, the service's INFO and the
+//!   checkpoint.
+//! - Each shard changes only the keys of its own hash slots, so the shards need no common order.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -42,7 +46,8 @@ const CHECKPOINT_SPREAD_MAX: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Catching up with the source fails after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A source without byte offsets counts as caught up after sending nothing for this long.
+/// If the source's INFO has no replication offset in bytes, the import assumes that it has caught
+/// up once the source has sent nothing for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// If the source deletes a key or field with at most this many milliseconds left to live, the
 /// deletion counts as an expiration and not as a client's write.
@@ -125,8 +130,8 @@ impl<'a> Follow<'a> for Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    /// With `resync`, the changes up to the source's current offset are not replayed. The keys that
-    /// they name are copied instead.
+    /// Creates a follower. If `resync` is set, it does not replay the changes up to the source's
+    /// current offset, but copies the keys that they affect from the source again.
     pub(crate) fn new(
         source: Source,
         shard: Shard<'a>,
@@ -160,7 +165,7 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Applies everything that has happened at the source by now.
+    /// Applies changes until the service has reached the source's current replication offset.
     fn catch_up(&mut self) -> anyhow::Result<()> {
         self.poll()?;
         let target_offset = self.source_offset;
@@ -291,8 +296,9 @@ impl<'a> Follower<'a> {
         let request: Vec<&[u8]> = match &change.words[..] {
             [name, ..] if is(name, "publish") || is(name, "spublish") => return Ok(false),
             [name, key] if is(name, "del") || is(name, "unlink") => {
-                // When a hash's last field expires, Valkey sends HDEL and UNLINK in a transaction.
-                // That HDEL has been classified already.
+                // When a hash's last field expires, Valkey sends HDEL and UNLINK in one
+                // transaction. Ignore the UNLINK: the check of the HDEL has already decided whether
+                // a client wrote.
                 let ends_hash = self.batch.last().is_some_and(|last| {
                     last.within && is(&last.words[0], "hdel") && last.words.get(1) == Some(key)
                 });
@@ -333,8 +339,8 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// If a resync has read keys at or before `offset`, applies the pending batch and then writes
-    /// those keys to the service.
+    /// If [`Resync`] holds copies of keys that it read at or before the replication offset
+    /// `offset`, applies the pending batch and then writes those copies to the service.
     fn install(&mut self, offset: u64) -> anyhow::Result<()> {
         let Some(snapshot) = self.resync.as_mut().and_then(|r| r.take_due(offset)) else {
             return Ok(());

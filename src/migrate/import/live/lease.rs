@@ -1,7 +1,8 @@
-//! The importer's side of the lease that suspends key expiry at the service.
+//! Acquires and renews the import lease (`REPLCONF IMPORT`), which keeps other imports out of the
+//! service and can suspend its key expiry.
 //!
-//! **Invariant**: the lease is released when this is dropped. If the process dies or hangs instead,
-//! the service releases it.
+//! **Invariant**: dropping a [`Lease`] releases it. If the importer dies or hangs, the lease
+//! expires at the service.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};

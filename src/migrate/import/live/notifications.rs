@@ -28,9 +28,10 @@ use crate::read::reply::{ask_optional, read_optional_reply, text};
 const KEY_SET_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Estimated memory per key in a set, in bytes, excluding the key's name.
 const KEY_OVERHEAD: usize = 64;
-/// The time between PINGs, whose replies mark how far the notifications have arrived.
+/// The time between PINGs on the subscription. A reply proves that all notifications sent before
+/// the PING have arrived.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
-/// The classes of events that together cover every key that Pontoon can hold.
+/// The `notify-keyspace-events` flags needed to report changes to every type that Pontoon supports.
 const NEEDED_CLASSES: &str = "g$lshztxe";
 /// Commands that remove or move keys without a notification.
 const SILENT_COMMANDS: [&str; 5] = [
@@ -108,7 +109,8 @@ impl Coverage {
         Ok((coverage, CallCounts::of(&statistics)))
     }
 
-    /// Explains the consequences for an import that follows the source.
+    /// Returns a message that explains how this notification setting affects an import with
+    /// --follow.
     pub(crate) fn explanation(&self) -> String {
         let reads_all = "so the cut-over reads every key again";
         match self {
@@ -125,7 +127,8 @@ impl Coverage {
     }
 }
 
-/// The number of times that the source has run each command that causes no notification.
+/// The source's call counts, from INFO commandstats, for [`SILENT_COMMANDS`] and
+/// [`CONFIG_COMMANDS`]. If a count changes, notifications may have missed changes to keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CallCounts {
     pub silent: [u64; SILENT_COMMANDS.len()],
@@ -133,7 +136,7 @@ pub(crate) struct CallCounts {
 }
 
 impl CallCounts {
-    /// `None` if the source has no command statistics.
+    /// Parses INFO commandstats. Returns `None` if the source has no command statistics.
     pub(crate) fn of(statistics: &Info) -> Option<CallCounts> {
         let calls = |name: &str| statistics.attribute(&format!("cmdstat_{name}"), "calls");
         // The import has already called INFO, so working statistics must include that command.
@@ -149,7 +152,7 @@ struct State {
     changed: KeySet,
     /// The number of notifications caused by clients' writes, as opposed to expirations.
     writes: u64,
-    /// Everything that the source announced before this time has arrived.
+    /// All notifications that the source sent before this time have been received.
     complete_until: Instant,
     lost: Option<String>,
 }

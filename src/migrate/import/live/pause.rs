@@ -51,7 +51,8 @@ impl Pause {
             .context("cannot keep the source's writers paused")
     }
 
-    /// Leaves the writers paused for the full time, while the operator switches them over.
+    /// Leaves the source's writers paused for the `--pause` duration, so that the user can point
+    /// them at the service.
     pub(crate) fn keep(mut self) {
         if let Some(heartbeat) = self.heartbeat.take() {
             heartbeat.finish(&[b"CLIENT", b"PAUSE", self.full_ms.as_bytes(), b"WRITE"]);

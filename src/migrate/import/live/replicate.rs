@@ -29,7 +29,7 @@ use crate::import::spool::{SPOOL_FAILED, spool};
 use crate::import::verify::Samples;
 use crate::read::reply::is_transient;
 
-/// How far the source's clock may be behind the service's.
+/// Maximum time to wait for the source's clock to catch up with the service's clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 
 /// A snapshot that has been received, read and saved in a temporary file.
@@ -97,7 +97,8 @@ pub(crate) fn survey(
     ])
 }
 
-/// Imports sources that are about to send their snapshots.
+/// Runs an import from shards that have accepted PSYNC: loads their snapshots, then cuts over. With
+/// `read_first`, every snapshot is saved and validated before the service is changed.
 pub(crate) fn copy(
     topology: &Topology<'_>,
     signals: &Signals,
@@ -153,7 +154,8 @@ fn load_snapshot<'a>(
 ) -> anyhow::Result<Follower<'a>> {
     let open = || session.topology.options.service.open().map(Loader::new);
     let mut report = Report::new(String::new());
-    // Both sides keep changing, so the keys to compare are chosen at the end.
+    // Take no samples while loading: the data keeps changing, so the final comparison chooses its
+    // own keys.
     let mut unused = Samples::new(0);
     let now = session.expired_before();
 
@@ -221,7 +223,8 @@ pub(crate) fn resume(
         report.resume(saved.place.offset, saved.unapplied);
         let loader = Loader::new(topology.options.service.open()?);
         let mut shard = Shard::open(&session, index, loader, report)?;
-        // The service may hold changes of the old primary that the new one never received.
+        // A new replication ID means a failover at the source. Compare every value then, because
+        // the service may hold changes from the old primary that the new primary never received.
         shard.compares_all = source.place().id != saved.place.id;
         follow(source, shard, true)
     })?;

@@ -1,6 +1,8 @@
-//! Turns a source's changes into requests for the service, and finds the keys that they name.
+//! Converts replicated commands ([`Change`]) into requests for the service, and extracts their
+//! keys.
 //!
-//! **Invariant**: the requests of a change, run in order, have the same effect as the change.
+//! **Invariant**: if a command is rewritten or split, running the resulting requests in order has
+//! the same effect as the original command.
 
 use pontoon_common::limits::ARGS_MAX;
 use pontoon_engine::command::args::is;
@@ -113,7 +115,7 @@ pub(crate) fn make_repeatable(words: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// Whether the service's error only means that a library had already been deleted.
+/// Whether `change` is a FUNCTION DELETE that failed only because the library was already deleted.
 pub(crate) fn was_repeated(change: &Change, error: &str) -> bool {
     matches!(&change.words[..], [name, verb, _] if is(name, "function") && is(verb, "delete"))
         && error == "ERR Library not found"

@@ -1,12 +1,14 @@
-//! Catches up after a period in which the service expired keys on its own.
+//! Brings the service up to date after a period in which its key expiry was not suspended, such as
+//! an interruption of the import.
 //!
-//! The source may have extended the life of such a key, so its changes from that time cannot be
-//! replayed: INCR would start again from zero. Instead, every key that they name is marked stale
-//! and copied from the source again.
+//! A key may have expired in the service although the source extended its TTL. The source's changes
+//! from that period therefore cannot be replayed: an INCR would start again from zero. Instead,
+//! every key that those changes affect is marked *stale* and copied from the source again.
 //!
-//! **Invariants.** No change is applied to a stale key or computed from one; the change's other
-//! keys become stale instead. A copy is installed exactly at the stream offset at which it was
-//! read. Repeating a resync from the same position gives the same result.
+//! **Invariants.** A change that reads or writes a stale key is not applied; all of its keys become
+//! stale instead. A key's fresh copy is written to the service exactly when the replication stream
+//! reaches the offset at which the copy was read. Repeating a resync from the same offset gives the
+//! same result.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +33,7 @@ const STALE_KEY_OVERHEAD: usize = 64;
 /// Maximum number of keys that are read from the source in one transaction.
 const COPY_KEYS_MAX: usize = 128;
 
-/// Keys as the source had them at one offset of its stream.
+/// Copies of several keys, read atomically from the source at the replication offset `offset`.
 pub(crate) struct Snapshot {
     pub offset: u64,
     /// Each key's DUMP payload, if it exists, and its expiry time.
@@ -130,8 +132,9 @@ impl Resync {
         }
     }
 
-    /// Marks the keys of the change that ends at `offset` as stale if the change cannot be
-    /// replayed, and returns whether it did.
+    /// Returns whether `change` must be skipped because it may depend on a key that expired in the
+    /// service. If so, marks its keys as stale, so that they are copied again. `offset` is the
+    /// replication offset at the end of the change.
     pub(crate) fn absorbs(&mut self, change: &Change, offset: u64) -> anyhow::Result<bool> {
         let in_gap = offset <= self.gap_end;
         let is_any = |names: &[&str]| names.iter().any(|name| is(&change.words[0], name));

@@ -1,13 +1,18 @@
 //! Imports a source that refuses PSYNC: copies it with SCAN, and copies changed keys again.
 //!
 //! A *pass* reads every key of a shard, and deletes from the service the keys that the shard no
-//! longer has. A pass is not a snapshot, so it is exact only if no client wrote meanwhile. Changed
-//! keys are copied between its pages, so that their names fit in memory however long it takes.
+//! longer has. A pass is not a snapshot, so it is exact only if no client wrote meanwhile. Keys
+//! that change during a pass are copied between SCAN pages, so that the set of their names fits in
+//! memory however long the pass takes.
 //!
-//! **Invariants.** The subscription is in effect before a pass starts. The result is complete only
-//! if the source's write counter did not change from the start of the last [`Follow::settle`] to
-//! the end of the comparison, or the operator confirms that no client wrote. `settle` runs a pass,
-//! unless the notifications are known to have covered every change since the last one.
+//! **Invariants.**
+//!
+//! - If keyspace notifications are available, the scanner subscribes before each pass starts.
+//! - The import is complete only if the source's write counter (from INFO) did not change between
+//!   the start of the last [`Follow::settle`] and the end of the comparison. If the source has no
+//!   such counter, the user must confirm with --writers-stopped that no client wrote.
+//! - `settle` relies on notifications instead of a new pass only if they are known to have reported
+//!   every change since the previous pass.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -36,7 +41,8 @@ const SCAN_KEYS: usize = 1024;
 /// Maximum number of changed keys to copy per key scanned, so that the scan finishes even under
 /// constant writes.
 const CHANGES_PER_KEY_MAX: usize = 4;
-/// How often the source is checked for flushes, and the lease confirmed.
+/// How often the importer checks whether the source has run a command such as FLUSHDB, and that it
+/// still holds the import lease.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const STOPPED: &str = "stopped; an import by SCAN cannot resume, so start over with --flush";
@@ -51,7 +57,8 @@ pub(crate) fn announcement(reason: &str) -> String {
     )
 }
 
-/// Imports all shards.
+/// Imports all shards with SCAN. With `read_first`, reads the whole source once before changing the
+/// service.
 pub(crate) fn run(
     topology: &Topology<'_>,
     signals: &Signals,
@@ -59,7 +66,8 @@ pub(crate) fn run(
     report: Report,
 ) -> anyhow::Result<Report> {
     if topology.options.follow {
-        // Check this before the cut-over, because the import could not be resumed from the primary.
+        // Reject a replica now instead of at the cut-over: an import by SCAN cannot resume, so the
+        // user would have to copy everything again from the primary.
         let mut control = Control::new(topology.connect(&topology.nodes[0].uri)?)?;
         if let Some(primary) = control.replication()?.primary() {
             bail!("the source is a replica; with --follow, import its primary {primary}");
@@ -149,7 +157,8 @@ fn dump_note(control: &Control) -> Option<String> {
 /// Receives a key's database and name, and the result of reading it.
 type Visit<'a> = &'a mut dyn FnMut(u32, &[u8], Fetched) -> anyhow::Result<()>;
 
-/// Reads every key that exists throughout the scan, some perhaps twice.
+/// Scans all databases of the source and passes each key to `visit`. As with any SCAN, a key may
+/// appear twice, and a key that is created during the scan may be missed.
 fn walk(control: &mut Control, visit: Visit<'_>) -> anyhow::Result<()> {
     for db in control.databases()?.into_keys() {
         let mut scan = Scan::new(db, SCAN_KEYS);
@@ -176,12 +185,12 @@ struct Scanner<'a> {
     shard: Shard<'a>,
     feed: Option<Feed>,
     coverage: Coverage,
-    /// The source's command statistics before the last pass.
+    /// The source's command statistics at the start of the last full scan.
     calls: Option<CallCounts>,
     /// Keys that can change without a notification.
     silent: KeySet,
     libraries: BTreeSet<String>,
-    /// Why the libraries could not be read the last time.
+    /// The error from the last attempt to read the source's function libraries, if it failed.
     missing_libraries: Option<String>,
     passes: u32,
     /// The number of keys to scan before `drain_feed` may copy changed keys again.
@@ -315,7 +324,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Deletes the service's keys that belong to this shard and no longer exist there.
+    /// Deletes the service's keys that belong to this shard but no longer exist at the source.
     fn sweep(&mut self) -> anyhow::Result<()> {
         for (db, ..) in self.shard.loader.service.databases()? {
             let mut scan = Scan::new(db, SCAN_KEYS);
@@ -478,7 +487,8 @@ impl<'a> Follow<'a> for Scanner<'a> {
         self.check_stop()?;
         let poll = self.last_poll.elapsed() >= POLL_INTERVAL;
         let worked = self.repair(poll)? || self.copy_changed()?;
-        // Sleep even after work, so that a key that changes constantly is copied only once a tick.
+        // Sleep even after copying keys, so that a key that changes constantly is copied at most
+        // once per `TICK`.
         std::thread::sleep(TICK);
         Ok(worked)
     }
@@ -504,7 +514,8 @@ impl<'a> Follow<'a> for Scanner<'a> {
         let mark = self.mark()?;
         let is_current =
             matches!(mark, WriteMark::Counter(_)) && self.synced.as_ref() == Some(&mark);
-        // Without --follow the writers are expected to be stopped, so the first pass may be final.
+        // Without --follow, the source's writers should already be stopped, so try the first
+        // comparison without scanning again.
         let is_first = round == 0 && !self.shard.session.topology.options.follow;
 
         if !is_current && !is_first {

@@ -1,8 +1,8 @@
 //! The shared and per-shard state of a live import, which is the same for PSYNC and SCAN.
 //!
-//! **Invariants.** A checkpoint is saved only when every shard has a position, and only if the
-//! lease was held while the changes up to those positions were applied. A shard that waits for the
-//! others keeps following its source.
+//! **Invariants.** A checkpoint is saved only when the replication offset of every shard is known,
+//! and only if the import held its [`Lease`] while applying the changes up to those offsets. A
+//! shard's thread keeps applying changes while it waits for the other shards.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -53,7 +53,8 @@ pub(crate) trait Follow<'a>: Send {
     /// Catches up before the source's writers are paused, to keep the pause short.
     fn prepare(&mut self) -> anyhow::Result<()>;
 
-    /// Brings the service up to date, ahead of comparison number `round` (from 0).
+    /// Brings the service up to date with the shard before a comparison. `round` is the number of
+    /// comparisons that have already run.
     fn settle(&mut self, round: usize) -> anyhow::Result<()>;
 
     /// Whether a client has written to the source since [`Follow::settle`].
@@ -63,14 +64,15 @@ pub(crate) trait Follow<'a>: Send {
     /// could repair it.
     fn request_repair(&mut self) -> bool;
 
-    /// Saves the shard's position. May add notes to its report on how completeness was checked.
+    /// Checks the import lease and saves the shard's final replication offset, if it has one. May
+    /// add notes to the shard's report on how completeness was checked.
     fn finish(&mut self) -> anyhow::Result<()>;
 }
 
 /// A shard's replication offset, and how many of its keys and changes were not imported.
 type Position = (Option<ReplOffset>, u64);
 
-/// A live import that holds the service's lease.
+/// The state that all shards of a live import share, including the import's lease on the service.
 pub(crate) struct Session<'a> {
     pub topology: &'a Topology<'a>,
     pub lease: Lease,
@@ -118,7 +120,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Records a shard's position, confirms the lease, and then saves all positions.
+    /// Records a shard's replication offset and checks that the import still holds its lease. Once
+    /// every shard has an offset, also writes the checkpoint to the service.
     pub(crate) fn save(
         &self,
         service: &mut Conn,
@@ -149,7 +152,8 @@ impl<'a> Session<'a> {
 
     fn write_checkpoint(&self, service: &mut Conn, value: &[u8]) -> anyhow::Result<()> {
         let mut words: Vec<&[u8]> = vec![b"SET", IMPORT, value];
-        // A service that grants no lease stops expiring keys while this key has a time to live.
+        // Set a TTL only if the service supports import leases. A service without them would
+        // suspend all key expiry for as long as the checkpoint key has a TTL.
         if self.lease.is_granted() {
             words.extend([&b"PX"[..], CHECKPOINT_TTL_MS]);
         }
@@ -217,7 +221,7 @@ impl RecentKeys {
     }
 }
 
-/// One server of the source, and its own connection to the service.
+/// The import state for one server of the source, with connections to that server and the service.
 pub(crate) struct Shard<'a> {
     pub session: &'a Session<'a>,
     pub index: usize,
@@ -226,7 +230,8 @@ pub(crate) struct Shard<'a> {
     pub loader: Loader,
     pub report: Report,
     pub recent: RecentKeys,
-    /// A client is known to have written since the last [`Follow::settle`]. Expiry does not count.
+    /// Whether a client is known to have written to this shard since the last [`Follow::settle`].
+    /// Expirations do not count as writes.
     pub written: bool,
     /// Whether every value must be compared, because the replication offset cannot prove that the
     /// service matches the source.
@@ -263,8 +268,9 @@ impl<'a> Shard<'a> {
     }
 }
 
-/// Scans one or all databases of the service, and deletes the keys that `choose` leaves in each
-/// page. The checkpoint is never deleted.
+/// Deletes selected keys from database `only` of the service, or from all databases. `choose`
+/// receives each SCAN page and must retain only the keys to delete. The checkpoint key is never
+/// deleted.
 pub(crate) fn sweep(
     service: &mut Conn,
     only: Option<u32>,

@@ -94,7 +94,7 @@ impl Member {
         })
     }
 
-    /// Whether the node is the primary of a shard that can hold keys.
+    /// Whether the node is a primary with at least one hash slot.
     pub(crate) fn serves_slots(&self) -> bool {
         self.is_primary && !self.slots.0.is_empty()
     }

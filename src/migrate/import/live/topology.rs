@@ -45,17 +45,17 @@ impl Node {
 /// The Sentinel through which the primary was found.
 struct Sentinel {
     uri: Uri,
-    /// The name under which it monitors the primary.
+    /// The primary's name in the Sentinel's configuration (the master name).
     name: String,
 }
 
 /// The servers of a source.
 pub(crate) struct Topology<'a> {
     pub options: &'a Options,
-    /// Never empty. The nodes of a cluster are ordered by their slots.
+    /// The servers to import; never empty. The nodes of a cluster are ordered by their slots.
     pub nodes: Vec<Node>,
     sentinel: Option<Sentinel>,
-    /// Set by a signal, or when the work on one node has failed.
+    /// Stops the import. Set by a signal handler, or when the thread for one node fails.
     stop: Arc<AtomicBool>,
 }
 
@@ -128,7 +128,8 @@ impl<'a> Topology<'a> {
             return open(sentinel).context("with --sentinel-password");
         }
         match open(uri.clone()) {
-            // A Sentinel without a password refuses the one that is meant for its primary.
+            // The URI's password is meant for the primary, and a Sentinel that has no password
+            // rejects AUTH. Retry without credentials, in case the server is such a Sentinel.
             Err(error) if format!("{error:#}").contains("AUTH: ") => {
                 let anonymous = open(sentinel).ok();
                 anonymous.filter(|(seed, _)| seed.is_sentinel).ok_or(error)
@@ -208,7 +209,8 @@ impl<'a> Topology<'a> {
         self.nodes[0].slots.is_some()
     }
 
-    /// A checksum of a cluster's division into shards.
+    /// Returns a checksum of how the hash slots are divided into shards; `None` unless the source
+    /// is a cluster.
     pub(crate) fn layout(&self) -> Option<u64> {
         let shards = self.nodes.iter().filter_map(|node| node.slots.as_ref());
         self.is_cluster().then(|| slots::layout(shards))
@@ -226,7 +228,8 @@ impl<'a> Topology<'a> {
             .then(|| format!("the source is a cluster of {count} {shards}"))
     }
 
-    /// Fails if the nodes are no longer the primaries of the same keys.
+    /// Fails if the source's Sentinel or cluster has failed over, or slots have moved, since
+    /// discovery.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         let advice = format!("if the import uses PSYNC: {HOW_TO_RESUME}");
         if let Some(Sentinel { uri, name }) = &self.sentinel {
@@ -300,7 +303,7 @@ impl<'a> Topology<'a> {
         self.stop.load(Relaxed)
     }
 
-    /// Names the shard in an error, if there are several.
+    /// Adds the shard's address to an error, if the source has several shards.
     pub(crate) fn add_shard_context(&self, node: &Node, error: anyhow::Error) -> anyhow::Error {
         if self.nodes.len() == 1 {
             return error;
@@ -308,7 +311,8 @@ impl<'a> Topology<'a> {
         error.context(format!("shard {}", node.uri.shown()))
     }
 
-    /// Runs `work` for all nodes at once, each with its item. The first failure stops the others.
+    /// Calls `work(index, item)` in one thread per node; `items` has one item for each node. The
+    /// first failure sets the stop flag for the other threads, and is returned.
     pub(crate) fn parallel<T: Send, R: Send>(
         &self,
         items: impl IntoIterator<Item = T>,
