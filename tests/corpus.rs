@@ -1,6 +1,6 @@
 //! Runs the fuzz targets on their corpus, and then on random mutations of it for a limited time.
 //!
-//! No input may cause a panic, or an allocation based only on a length that it declares.
+//! No input may cause a panic, or cause a large allocation merely by declaring a large length.
 //! `tests/fuzz/README.md` describes longer fuzzing runs.
 
 #[path = "fuzz/targets.rs"]
@@ -93,7 +93,8 @@ fn corpus_is_replayed() {
     }
 }
 
-/// Applies one to four random mutations, which favor bytes that are special in the formats.
+/// Makes one to four random edits to `input`. New bytes are often ones that have a special meaning
+/// in the parsed formats, such as RESP and RDB.
 fn mutate(rng: &mut StdRng, input: &mut Vec<u8>, other: &[u8]) {
     const EDGES: &[u8] = &[
         0, 1, 0x7f, 0x80, 0x81, 0xc0, 0xc3, 0xe0, 0xf0, 0xfe, 0xff, b'*', b'$', b'\\', b'[',

@@ -1,8 +1,9 @@
-//! Programs written against a release still compile, and `pontoon::` exports nothing new.
+//! Checks that Rust code written against an earlier release still compiles, and that the `pontoon`
+//! crate exports no new names.
 //!
 //! This test does not build if a released item was removed or changed its type, if an enum gained a
 //! variant, if a struct with only public fields gained a field, or if a trait gained a requirement.
-//! `tests/e2e/upgrade/record_rust_api.py` writes the programs.
+//! `tests/e2e/upgrade/record_rust_api.py` generates the code that uses each release's API.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +24,8 @@ fn release_6c20397() {
     include!("e2e/releases/6c20397/rust_api.in");
 }
 
-/// The paths that the source of `module` exports. A glob gives a path that ends in `*`.
+/// Returns the paths of the public items in `source`, the source text of `module`. A glob re-export
+/// yields a path that ends in `*`.
 fn exports(module: &str, source: &str) -> Vec<String> {
     let mut modules = vec![module];
     let mut paths = Vec::new();

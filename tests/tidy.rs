@@ -1,6 +1,6 @@
 //! The style rules that every file follows, and the dependencies that some crates must not have.
 //!
-//! Each style rule is shown to fail on an example that breaks it.
+//! A self-test checks that each style rule rejects an example that breaks it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -53,7 +53,8 @@ fn has_misplaced_test(path: &str, text: &str) -> bool {
         .any(|line| line == "#[test]" || line.starts_with("#[tokio::test"))
 }
 
-/// Finds a marker of unfinished work. The words are assembled so that this file contains none.
+/// Finds a marker of unfinished work in `line`. The markers are concatenated from parts, so that
+/// this file passes its own check.
 fn banned_word(line: &str) -> Option<String> {
     let ignored = ["#[ign", "ore"].concat();
     if line.contains(&ignored) {

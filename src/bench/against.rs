@@ -1,7 +1,8 @@
 //! Compares this binary with another build of Pontoon, to find regressions.
 //!
-//! Each binary runs one node with the same keys. Restarts are measured first, because their check
-//! reads the loaded values, which the write workloads overwrite.
+//! Each binary runs one node with the same keys. Restart time is measured before throughput,
+//! because the preloaded values are verified after each restart, and the write workloads would
+//! overwrite them.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Measures write latency during full backups, at half of the peak write rate.
 //!
-//! The latency is compared with that of the same load just before. Backups are repeated for at
-//! least as long as that baseline: a single backup takes seconds, so one stall of 100 ms would be
-//! its 99th percentile. The last backup is verified at the end.
+//! The baseline is the latency of the same load just before the backups. Backups are repeated for
+//! at least the duration of the baseline run. A single backup takes only seconds, so one stall of
+//! 100 ms would determine the 99th percentile. The last backup is verified at the end.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     impact: impact::ImpactArgs,
 }
 
-/// The highest acceptable ratio of the p99 write latency to its baseline.
+/// Maximum acceptable ratio of the p99 write latency during backups to the p99 before them.
 const P99_RATIO_MAX: f64 = 1.5;
 
 /// Runs the benchmark.

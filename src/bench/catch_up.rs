@@ -1,6 +1,7 @@
 //! Measures how long a restarted standby takes to catch up while clients write at their peak rate.
 //!
-//! The load runs from before the outage until the end, and no election may happen meanwhile.
+//! The clients write from before the standby stops until it has caught up. The benchmark fails if a
+//! Raft election happens in that time.
 
 use std::time::{Duration, Instant};
 

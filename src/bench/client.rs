@@ -40,7 +40,7 @@ pub(crate) struct Target {
 /// Builds a TLS client configuration that trusts the CA in the file `ca`.
 ///
 /// # Errors
-/// When the file cannot be read.
+/// Fails if the CA file cannot be read.
 pub(crate) fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     let mut provider = tls::provider().as_ref().clone();
     provider
@@ -69,7 +69,7 @@ impl Client {
     /// Connects and authenticates.
     ///
     /// # Errors
-    /// When connecting or authenticating fails or times out.
+    /// Fails if the connection or the AUTH command fails or times out.
     pub(crate) async fn connect(target: &Target) -> anyhow::Result<Client> {
         let connect = async {
             let tcp = TcpStream::connect(target.addr).await?;
@@ -107,7 +107,7 @@ impl Client {
     /// Sends a command and waits for its reply.
     ///
     /// # Errors
-    /// When the server replies with an error, or does not reply.
+    /// Fails if the server replies with an error, or does not reply.
     pub(crate) async fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
         match self.answers(&request(words), 1).await?.remove(0) {
             Value::Error(text) => bail!(text),
@@ -118,7 +118,7 @@ impl Client {
     /// Sends encoded `requests` at once and returns their `count` replies, including error replies.
     ///
     /// # Errors
-    /// When a reply does not arrive.
+    /// Fails if the connection breaks or a reply times out.
     pub(crate) async fn answers(
         &mut self,
         requests: &[u8],
@@ -131,7 +131,7 @@ impl Client {
     /// Sends encoded `requests` at once and counts their `count` replies without decoding them.
     ///
     /// # Errors
-    /// When a reply is an error or does not arrive.
+    /// Fails if any reply is an error or does not arrive.
     pub(crate) async fn ask_many(&mut self, requests: &[u8], count: u64) -> anyhow::Result<()> {
         self.inner.send_bytes(requests).await?;
 
@@ -164,7 +164,7 @@ impl Client {
     /// Reads a field of INFO; `None` if the server does not report it.
     ///
     /// # Errors
-    /// When INFO fails.
+    /// Fails if the INFO request fails.
     pub(crate) async fn info(&mut self, field: &str) -> anyhow::Result<Option<String>> {
         let reply = self.ask(&[b"INFO", b"everything"]).await?;
         Ok(info_field(&reply, field))

@@ -2,8 +2,8 @@
 //!
 //! - Pontoon has three nodes with delayed links and slow log syncs. The benchmark fails unless each
 //!   node's own statistics show the slow syncs.
-//! - Valkey has two replicas and no persistence. Its links are not delayed: no reply waits for
-//!   them, and the proxy's CPU time would count against it.
+//! - Valkey has two replicas and no persistence. Its replication links are not delayed, because
+//!   Valkey replies without waiting for replicas, and the delay proxy would take CPU time from it.
 
 use std::time::Duration;
 
@@ -204,7 +204,7 @@ struct Report {
     /// One row of results for each load in `Args::load`, in the same order.
     rows: Vec<Row>,
     valkey_version: String,
-    /// The median sync time of the fastest node.
+    /// The lowest of the nodes' median log sync times, in microseconds.
     sync_p50_us: u64,
     async_replies: u64,
     async_waits: u64,

@@ -49,7 +49,7 @@ pub(crate) struct LogStats {
     pub backlog_bytes: u64,
 }
 
-/// How long the cluster may take to become available, or its stores to catch up.
+/// Timeout for the cluster to become available, and for its stores to write their backlog.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -115,7 +115,8 @@ impl Pontoon {
         self.target(SocketAddr::from(([127, 0, 0, 1], status.port)), &status)
     }
 
-    /// The primary's node ID and direct address.
+    /// Returns the primary's node ID, and the address and credentials for connecting to it without
+    /// the gateway.
     pub(crate) fn leader(&self) -> anyhow::Result<(u64, Target)> {
         let status = self.status()?;
         let node = status.nodes.iter().find(|n| n.role == "primary");
@@ -170,7 +171,7 @@ impl Pontoon {
         Ok(grpc::connect(&self.credentials, addr, Some(id), REQUEST_TIMEOUT).await?)
     }
 
-    /// Waits until the stores have written their backlog.
+    /// Waits until the nodes have written their buffered changes to their RocksDB stores.
     pub(crate) async fn wait_settled(&self) -> anyhow::Result<()> {
         wait_settled(async || Ok(self.log_stats().await?.backlog_bytes)).await
     }

@@ -1,9 +1,9 @@
 //! Runs every data command on a large value in Pontoon and in Valkey, and compares the cost.
 //!
-//! Each round builds the value in an empty server and sends the calls as one pipeline. Time is
-//! measured until the last reply, so it includes the log sync. Peak memory and bytes written are
-//! measured until Pontoon's store has been flushed. The median of the rounds is reported, which
-//! hides most of the compactions and log preallocations that fall into a round.
+//! Each round builds the value in an empty server and sends all calls of the command as one
+//! pipeline. Time is measured until the last reply, so it includes the log sync. Peak memory and
+//! bytes written are measured until Pontoon's store has been flushed. The median of the rounds is
+//! reported, so that an occasional compaction or log preallocation does not distort the result.
 
 mod cases;
 mod fixtures;
@@ -63,11 +63,11 @@ pub(crate) struct Args {
     output: Output,
 }
 
-/// The cost of one case on one server.
+/// The time, memory and disk writes that one benchmark case took on one server.
 #[derive(Debug, Clone, Copy)]
 struct Cost {
     us_per_call: f64,
-    /// The CPU time of all threads, up to the last reply.
+    /// CPU time per call in microseconds, summed over the server's threads until the last reply.
     cpu_us_per_call: f64,
     peak_bytes: f64,
     written_bytes: f64,
@@ -169,7 +169,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         progress!("{}", row.cells().join("  "));
         rows.push(row);
 
-        // Valkey's log would otherwise keep the setup of every case.
+        // Rewrite Valkey's append-only file, which would otherwise grow with every case.
         theirs.send(&["FLUSHALL SYNC", "BGREWRITEAOF"]).await?;
         valkey.wait_settled().await?;
     }
@@ -262,7 +262,7 @@ fn report(args: &Args, version: &str, rows: &[Row]) {
     print(args.output, text, json);
 }
 
-/// One side of the comparison.
+/// One of the two servers being compared: Pontoon or Valkey.
 struct Server<'a> {
     client: Client,
     pid: u32,

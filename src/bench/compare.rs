@@ -1,5 +1,5 @@
-//! The throughput comparison. Each workload is measured in pairs of runs, and the side that runs
-//! first alternates.
+//! Compares Pontoon's throughput with that of Redis and Valkey. Each workload runs several times on
+//! every server, and the order of the servers is reversed each time.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -113,7 +113,8 @@ struct Run {
     kernel_syncs: Result<u64, String>,
     /// Number of log syncs during the run by Pontoon's own count: at the primary, and at all nodes.
     log_syncs: Option<(u64, u64)>,
-    /// The store backlog at the start and at the end of the run, in bytes.
+    /// Number of bytes that Pontoon had not yet written to its store, at the start and at the end
+    /// of the run.
     backlog: Option<(u64, u64)>,
     cpu_us: f64,
     generator_cpu: f64,
@@ -127,7 +128,7 @@ struct Sides {
     scratch: Scratch,
 }
 
-/// Fails if the deepest pipeline exceeds `BATCH_LEN_MAX`.
+/// Fails if the values of the deepest pipeline add up to more than `BATCH_LEN_MAX` bytes.
 pub(crate) fn check_batch_len(pipelines: &[u64], value_size: u32) -> anyhow::Result<()> {
     let widest = pipelines.iter().max().copied().unwrap_or(1) * u64::from(value_size);
     ensure!(
@@ -253,8 +254,8 @@ fn goal(args: &CompareArgs, shape: Shape) -> Option<Goal> {
     Some(Goal::AtLeast(ratio))
 }
 
-/// Measures one workload on every side. Returns the report as text and as JSON, and whether the
-/// result is valid.
+/// Measures one workload on every server. Returns the report as text and as JSON, and whether the
+/// result is valid: the load generator was fast enough, and Pontoon's store kept up.
 async fn measure_row(
     args: &CompareArgs,
     sides: &mut Sides,
@@ -265,7 +266,8 @@ async fn measure_row(
     series.extend(args.via.iter().map(|v| (Side::Pontoon(*v), Vec::new())));
     series.extend((1..sides.peers.len()).map(|peer| (Side::Peer(peer), Vec::new())));
 
-    // The generator's limit is measured again for each pair, because the machine's speed drifts.
+    // Measure the load generator's maximum rate again before each pair of runs, because the
+    // machine's speed drifts.
     let mut limits = Vec::new();
     for pair in 0..args.pairs {
         let limit = noop_server::generator_limit(shape).await?.rate();

@@ -1,7 +1,7 @@
 //! Compares the rate of writes into a full cache with Valkey's.
 //!
-//! Both servers have the same `maxmemory`, and are evicting before the first run. Every write adds
-//! a new key with a TTL. Each policy gets new servers.
+//! Both servers have the same `maxmemory`, and are filled until they evict keys before the first
+//! run. Every write adds a new key with a TTL. New servers are started for each eviction policy.
 
 use std::time::{Duration, Instant};
 
@@ -128,7 +128,7 @@ async fn measure(
     pairs::measure(policy.into(), &mut servers, shape, args.schedule.pairs).await
 }
 
-/// Writes until the server evicts.
+/// Writes new keys until the server reaches `maxmemory` and starts evicting.
 async fn fill(target: &Target, shape: Shape) -> anyhow::Result<()> {
     let burst = Shape {
         pipeline: 32,

@@ -34,7 +34,7 @@ pub(crate) struct Args {
     impact: impact::ImpactArgs,
 }
 
-/// The highest acceptable ratio of the p99 write latency to its baseline.
+/// Maximum acceptable ratio of the p99 write latency during the full sync to the p99 before it.
 const P99_RATIO_MAX: f64 = 2.0;
 /// How often the replica's state is polled at the primary.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -110,7 +110,8 @@ async fn sync(
 ) -> anyhow::Result<Duration> {
     let ca = half_load.dir.join("ca.pem").display().to_string();
     let mut client = Client::connect(replica).await?;
-    // The copy is loaded from the socket, so that the replica does not use the primary's disk.
+    // Make the replica load the RDB straight from the socket, so that it does not compete with the
+    // primary for the disk.
     for (name, value) in [
         ("appendonly", "no"),
         ("repl-diskless-load", "on-empty-db"),

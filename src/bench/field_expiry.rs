@@ -1,8 +1,9 @@
 //! Measures expiring hash fields on Pontoon and on Valkey or Redis: their resident memory, and the
 //! longest wait of other clients while they expire.
 //!
-//! Each run starts both servers empty, and only one of them expires fields at a time. A single
-//! large hash keeps one field without expiry, so it cannot be deleted as a whole.
+//! Each run starts both servers empty, and only one server expires fields at a time. If all fields
+//! are in one hash, that hash gets an extra field without expiry, so that a server cannot save work
+//! by deleting the whole hash.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -23,13 +24,13 @@ use super::stats::rounded;
 use super::workdir::WorkDir;
 use super::workload::{key, value_of};
 
-/// The pipeline depth while loading.
+/// Number of requests per pipeline when creating the fields or setting their expiry times.
 const BATCH: u64 = 1000;
 /// The expiry time of the fields while memory is measured, in the year 2100.
 const DISTANT_MS: u64 = 4_102_444_800_000;
 /// Duration of the baseline latency measurement, which runs before the first field expires.
 const BASELINE: Duration = Duration::from_secs(5);
-/// The pause between two requests of a measuring client.
+/// The pause between two requests of a client that measures latency.
 const PROBE_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a server is asked how many fields have expired.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -124,7 +125,8 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut sides = Vec::new();
     for (n, (side, target, _)) in servers.iter().enumerate() {
         progress!("{side}: expiring the fields");
-        // The lead time must suffice to set every expiry time and then measure the baseline.
+        // Schedule the first expiry far enough ahead to leave time for setting every field's expiry
+        // and then measuring the baseline latency.
         let lead = 2 * (load_times[n] + BASELINE);
         let start = Instant::now() + lead;
         let start_ms = Clock::system().wall_ms();
@@ -135,7 +137,8 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         );
 
         tokio::time::sleep_until((start - BASELINE).into()).await;
-        // The baseline ends early, because cluster time can be slightly ahead of this clock.
+        // Stop the baseline measurement shortly before the first expiry, because the server's clock
+        // (cluster time) can be slightly ahead of the local clock.
         let before = measure_waits(target, async {
             tokio::time::sleep(BASELINE - PROGRESS_INTERVAL).await;
             Ok(())
@@ -156,7 +159,7 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 }
 
 impl Args {
-    /// The name of the hash that holds a field.
+    /// Returns the key of the hash that holds field number `field`.
     fn hash_of(&self, field: u64) -> Vec<u8> {
         format!("hash:{}", field.checked_div(self.hash_size).unwrap_or(0)).into_bytes()
     }

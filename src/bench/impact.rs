@@ -71,13 +71,14 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
-    /// The p99 latencies during and before the operation, in microseconds.
+    /// Returns the p99 latencies during and before the operation, in microseconds.
     fn p99(&self) -> (f64, f64) {
         (self.during.percentile(99.0), self.before.percentile(99.0))
     }
 }
 
-/// The ratios of the p99 latency during the operation to that before it.
+/// Divides each pair's p99 latency during the operation by its p99 before the operation. Returns
+/// the median, minimum and maximum of these ratios.
 pub(crate) fn p99_ratio(pairs: &[Pair]) -> anyhow::Result<Spread> {
     Spread::of_ratios(pairs.iter().map(Pair::p99)).context("no write was acknowledged")
 }
@@ -121,7 +122,8 @@ impl HalfLoad {
         })
     }
 
-    /// Measures the load alone and then during `work`. Also returns the result of `work`.
+    /// Measures the write load twice: first by itself, and then while `work` runs. Also returns the
+    /// result of `work`.
     pub(crate) async fn pair<T>(
         &self,
         label: &str,

@@ -1,8 +1,9 @@
 //! Measures write latency while a fourth node joins a three-node cluster by snapshot, at half of
 //! the peak write rate.
 //!
-//! The latency is compared with that of the same load just before. After each join the node must be
-//! a voter and all four digests must match; the node is then removed and the next one joins.
+//! The latency is compared with that of the same load just before. After each join, the new node
+//! must be a voter, and all four nodes must have the same digest (checksum of the data set). The
+//! new node is then removed and the next one joins.
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +32,7 @@ pub(crate) struct Args {
     impact: impact::ImpactArgs,
 }
 
-/// The highest acceptable ratio of the p99 write latency to its baseline.
+/// Maximum acceptable ratio of the p99 write latency during a join to the p99 before it.
 const P99_RATIO_MAX: f64 = 3.0;
 /// The id of the first node that joins.
 const FIRST_NEW_ID: u64 = 4;
@@ -95,7 +96,8 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         let (pair, node) = half_load.pair("during the join", join).await?;
         pairs.push(pair);
 
-        // A node that had replayed the log would have no snapshot of the purged entries.
+        // Check that the node received a snapshot that covers the purged entries, and did not catch
+        // up by replaying the log.
         let mut new_node_admin = pontoon.admin_client_at(id, &node.member.peer_addr).await?;
         ensure!(
             new_node_admin.status(Empty {}).await?.into_inner().snapshot >= purged,

@@ -1,18 +1,25 @@
 //! `pontoon bench`: runs Pontoon and Redis side by side on this machine, over TLS and on the same
 //! disk.
 //!
-//! - Only ratios of consecutive runs count, because a machine's speed drifts by more than a few
-//!   percent.
-//! - Both sides get the same client, cipher suite and kind of certificate. Both sync before they
-//!   reply, except in `cloud` and `traces`.
-//! - Every process listens on loopback and is stopped by its pid, and its directory is removed.
+//! - Results are ratios between back-to-back runs, because a machine's speed drifts by more than a
+//!   few percent over time.
+//! - Both servers get the same client, cipher suite and kind of certificate. Both sync writes to
+//!   disk before they reply, except in the `cloud` and `traces` benchmarks.
+//! - Every server listens on loopback. Afterwards, it is stopped by its pid and its directory is
+//!   removed.
 //!
-//! `load` generates the requests of a `workload`, using `tls_stream` and `replies`; `noop_server`
-//! measures the generator's own limit. `cluster` and `redis` run the two sides, which `compare`,
-//! `memory`, `restart`, `scripts` and `field_expiry` compare. `failover`, `zones`, `catch_up`,
-//! `join`, `backup` and `export` measure Pontoon alone, the last three through `impact`.
-//! `cloud`, `traces`, `per_key` and `eviction` compare a cache with Valkey, and `against` compares
-//! two Pontoon builds. `nodes` runs Pontoon without a supervisor, for delayed links and slow disks.
+//! The modules:
+//!
+//! - `load` is the load generator. It sends the requests of a `workload`, using `tls_stream` and
+//!   `replies`. `noop_server` measures the generator's own maximum rate.
+//! - `cluster` runs Pontoon, and `redis` runs Redis or Valkey. `nodes` runs Pontoon without a
+//!   supervisor, to simulate delayed links and slow disks.
+//! - `compare`, `memory`, `restart`, `scripts` and `field_expiry` compare Pontoon with Redis or
+//!   Valkey.
+//! - `cloud`, `traces`, `per_key` and `eviction` compare Pontoon with Valkey as a cache.
+//! - `failover`, `zones`, `catch_up`, `join`, `backup` and `export` measure Pontoon alone. The last
+//!   three share the code in `impact`.
+//! - `against` compares two Pontoon builds.
 
 /// Prints a progress message to standard error.
 macro_rules! progress {

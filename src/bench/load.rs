@@ -1,9 +1,10 @@
 //! The load generator. Each connection sends a batch, waits for all its replies and sends the next.
 //!
-//! - One thread does all the work, so the generator's limit is known and it uses at most one core.
-//! - The loop is closed: a request's latency runs from the sending of its batch to its own reply.
-//!   At a fixed rate it runs from the time the batch was due, so a slow reply also counts against
-//!   the requests that it delays.
+//! - One thread does all the work, so the generator has a measurable maximum rate and uses at most
+//!   one core.
+//! - A request's latency is the time from sending its batch to receiving its reply. If the load has
+//!   a fixed rate, latency starts at the batch's scheduled time instead, so that a slow reply also
+//!   counts against the requests that it delays (avoiding coordinated omission).
 //! - Only replies within the measured window, after the warm-up, are counted.
 
 use std::cell::RefCell;
@@ -47,12 +48,12 @@ pub(crate) struct Shape {
 #[derive(Debug, Clone)]
 pub(crate) struct Measurement {
     pub replies: u64,
-    /// The length of the window.
+    /// The duration of the measurement, excluding the warm-up.
     pub seconds: f64,
     /// Latencies in microseconds.
     pub latency: Histogram<u64>,
-    /// Latencies from the actual send time. At a fixed rate, this excludes the lateness of the
-    /// generator's timer, which is about a millisecond.
+    /// Latencies measured from the actual send time instead of the scheduled one. For a load with a
+    /// fixed rate, this excludes the delay of the generator's timer, about a millisecond.
     pub from_send: Histogram<u64>,
     /// The share of one core that the generator used.
     pub generator_cpu: f64,
@@ -89,7 +90,7 @@ pub(crate) struct Load {
 
 /// How often the thread checks the `stop` and `finish` flags.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for outstanding replies after the window.
+/// How long to wait for outstanding replies after the measurement has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The limit on concurrent connection attempts, because TLS handshakes are expensive for the
 /// server.
@@ -170,7 +171,7 @@ async fn wait_for_flag(stop: &AtomicBool) {
     }
 }
 
-/// The measured window and the totals of all connections.
+/// The start and end of the measurement, and the reply count and latencies of all connections.
 struct Totals {
     from: Instant,
     until: Instant,

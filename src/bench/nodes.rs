@@ -117,7 +117,7 @@ impl Member {
 
 /// A running cluster.
 pub(crate) struct Nodes {
-    /// The first element is the most recently observed primary.
+    /// The running nodes. The first element is the most recently observed primary.
     running: Vec<(Member, Process)>,
     credentials: Arc<Credentials>,
 }
@@ -214,7 +214,8 @@ impl Nodes {
         self.find_primary().await
     }
 
-    /// Changes a replicated setting of a new cluster.
+    /// Runs CONFIG SET on the primary. Retries for up to `SETTING_TIMEOUT`, because a new cluster
+    /// may refuse the setting at first.
     pub(crate) async fn config_set(&self, name: &str, value: &str) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {

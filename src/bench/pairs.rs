@@ -1,6 +1,7 @@
-//! Runs one load against two servers in alternation, and reports the ratio within each pair.
+//! Runs the same load against two servers, one after the other, and repeats this pair of runs.
+//! Reports the ratio of the two results in each pair.
 //!
-//! The side that runs first alternates too, and no run starts while a server has background work.
+//! The servers take turns to go first, and no run starts while either has background work.
 
 use std::time::Duration;
 
@@ -72,7 +73,8 @@ impl Server<'_> {
         }
     }
 
-    /// Waits until the server has written its backlog or rewritten its log.
+    /// Waits for background work to finish: store writes in Pontoon, or a rewrite of the
+    /// append-only file in Redis or Valkey.
     pub(crate) async fn wait_settled(&mut self) -> anyhow::Result<()> {
         match self {
             Server::Pontoon(pontoon) => pontoon.wait_settled().await,
@@ -90,7 +92,7 @@ struct Run {
     cpu_us: f64,
 }
 
-/// The results of one load.
+/// The results of running one load on both servers: one row of the report.
 pub(crate) struct Row {
     pub load: String,
     /// The median results of this Pontoon binary (first) and of the other server (second).
@@ -189,7 +191,8 @@ async fn run(server: &Server<'_>, shape: Shape, seed: u64) -> anyhow::Result<Run
     })
 }
 
-/// Formats the rows as a table, with each of this binary's figures beside that of `other`.
+/// Formats the rows as a table that shows each of this binary's results beside the other server's.
+/// `other` is the heading of the other server's columns.
 pub(crate) fn table(rows: &[Row], other: &str) -> String {
     let header = [
         "", "rate/s", other, "ratio", "p50 ms", other, "p99 ms", other, "CPU us", other,

@@ -1,7 +1,7 @@
 //! Compares the memory that a key takes in Pontoon and in Valkey, for common shapes of cached data.
 //!
-//! Each shape gets new servers. A figure is the growth since the server was empty, divided by the
-//! number of keys, so it includes the buffers that loading leaves behind.
+//! New servers are started for each shape. The result is the growth in memory since the server was
+//! empty, divided by the number of keys, so it includes buffers that stay allocated after loading.
 
 use std::time::Duration;
 

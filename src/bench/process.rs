@@ -48,7 +48,8 @@ impl Process {
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
-            // Keep Ctrl-C from reaching the child. This process stops it cleanly instead.
+            // Use a separate process group, so that Ctrl-C does not reach the child. `Drop` stops
+            // the child cleanly instead.
             .process_group(0)
             .spawn()
             .with_context(|| {

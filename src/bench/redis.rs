@@ -189,8 +189,8 @@ fn spawn_server(program: &Path, dir: &Path) -> anyhow::Result<Process> {
     })
 }
 
-/// The text of `redis.conf`. Other settings, such as `io-threads` and the rewrite thresholds, keep
-/// their defaults.
+/// Generates `redis.conf`. Settings that it omits, such as `io-threads` and the AOF rewrite
+/// thresholds, keep their defaults.
 fn config_text(
     dir: &Path,
     tls_dir: &Path,

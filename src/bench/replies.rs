@@ -1,4 +1,5 @@
-//! Counts replies in a byte stream, however it is split, without building values.
+//! Counts the RESP replies in a byte stream without decoding them. The stream may arrive in chunks
+//! of any size.
 //!
 //! - It reads the five RESP2 types, with arrays nested to any depth, in constant memory.
 //! - It also counts requests, which are arrays of bulk strings.
@@ -43,7 +44,7 @@ impl Counter {
     /// Consumes the next bytes and returns the number of replies that they complete.
     ///
     /// # Errors
-    /// When the bytes are not valid RESP2. The connection is then unusable.
+    /// Fails if the bytes are not valid RESP2. The connection is then unusable.
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> Result<u64, NotResp> {
         let mut completed = 0;
         while !bytes.is_empty() {

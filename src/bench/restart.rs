@@ -1,8 +1,8 @@
 //! Measures the time from kill -9 until a server returns correct values for random keys again.
 //!
-//! Both sides keep their data on the same disk and get the same requests. Pontoon's node is
-//! restarted by its supervisor, whose delay is included; Redis is restarted at once by this
-//! process.
+//! Both servers keep their data on the same disk and get the same requests. Pontoon's node is
+//! restarted by its supervisor, so its time includes the supervisor's reaction time. Redis is
+//! restarted immediately by the benchmark.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -144,8 +144,8 @@ impl ExpectedValues {
         ExpectedValues { requests, values }
     }
 
-    /// Retries until no request fails, and returns the seconds since `started`. All values must
-    /// then be correct, because a server must not serve partially loaded data.
+    /// Repeats the GETs until none returns an error, and returns the seconds since `started`. Fails
+    /// if a value is wrong at that point, because a server must not serve partially loaded data.
     async fn wait_until_served(&self, target: &Target, started: Instant) -> anyhow::Result<f64> {
         loop {
             let attempt = async {

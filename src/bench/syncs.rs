@@ -2,9 +2,9 @@
 //! Redis.
 //!
 //! Redis does not count its fdatasync calls (INFO reports only delayed ones), and strace would slow
-//! each of them down. `perf stat` counts system calls at the cost of an increment. It needs root or
-//! `kernel.perf_event_paranoid` set to -1; otherwise the report says so and only Pontoon's own
-//! count remains.
+//! each of them down. `perf stat` counts system calls with almost no overhead, but needs root or
+//! `kernel.perf_event_paranoid` set to -1. If `perf` fails, the report gives the reason and has
+//! only the sync count that Pontoon keeps itself.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

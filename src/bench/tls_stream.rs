@@ -1,4 +1,4 @@
-//! A TLS stream that is driven directly, with no task, copy or lock beyond what TLS needs.
+//! A low-overhead TLS stream. It calls rustls directly, without extra tasks, copies or locks.
 //!
 //! The load generator and the no-op server both use it.
 
@@ -44,7 +44,8 @@ where
 {
     /// Takes over a connection whose handshake is done.
     pub(crate) fn new(tcp: TcpStream, mut tls: T) -> Self {
-        // Only one batch is buffered at a time, and the caller limits its size.
+        // The send buffer needs no limit: it holds one pipeline at a time, whose size the caller
+        // limits.
         tls.set_buffer_limit(None);
         DirectTlsStream {
             tcp,

@@ -1,4 +1,5 @@
-//! Measures misses by replaying access traces against full caches.
+//! Measures cache miss ratios by replaying recorded key accesses (traces) against Pontoon and
+//! Valkey.
 //!
 //! - Caches are compared with room for the same number of keys, not with the same memory, so that
 //!   only their eviction policies differ.
@@ -36,7 +37,8 @@ use super::valkey_args::ValkeyArgs;
 const CAPACITY_MIN: u64 = 200;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Dozens of nodes share the machine, so they get small files and tolerate long pauses.
+/// Configuration overrides for the nodes. Dozens of nodes share one machine, so they get small
+/// files and long election timeouts.
 const NODE_SETTINGS: [(&str, &str); 4] = [
     ("log_segment_bytes", "4194304"),
     ("disk_ballast_mib", "0"),
@@ -183,7 +185,8 @@ async fn measure<'a>(args: &Args, trace: &'a Trace, sizes: Sizes) -> anyhow::Res
     let name = &trace.name;
     let scratch = args.common.work_dir.scratch()?;
 
-    // Calibrate on a separate node, so that the measured nodes start without any access history.
+    // Find the right `maxmemory` on a separate node, so that the measured nodes start without any
+    // access history.
     progress!("{name}: finding the memory for {} keys", sizes.capacity);
     let maxmemory = {
         let node = start_pontoon(args, &scratch.create_dir("calibration")?, 1, sizes).await?;

@@ -34,7 +34,8 @@ impl Scratch {
     /// Syncs the file system of `parent` and creates a scratch directory there.
     ///
     /// # Errors
-    /// When `parent` is on tmpfs, where syncing costs nothing, or the directory cannot be created.
+    /// Fails if `parent` is on an in-memory file system, where syncs would be unrealistically fast,
+    /// or if the directory cannot be created.
     pub(crate) fn on_disk(parent: &Path) -> anyhow::Result<Scratch> {
         std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
         let kind = statfs(parent)

@@ -1,7 +1,7 @@
 //! The workloads: the kinds of request, and their encoding with random keys and values.
 //!
-//! - A request is a copy of a template with the key's digits and the value overwritten; nothing is
-//!   formatted.
+//! - For speed, a request is built by copying an encoded template and overwriting the key's digits
+//!   and the value.
 //! - Keys are uniformly distributed, and have 16 bytes unless a workload says otherwise. Values are
 //!   random bytes, so they cannot be compressed.
 

@@ -1,7 +1,7 @@
 //! Measures write latency on three nodes whose links are delayed, as between availability zones.
 //!
-//! Each load is compared with a preceding run of a single client, whose writes take one round trip
-//! between the nodes.
+//! The latency of each load is compared with that of a single client, measured just before. A
+//! single client's write takes one round trip between the nodes.
 
 use std::time::Duration;
 

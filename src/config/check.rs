@@ -1,6 +1,6 @@
 //! Validates a configuration as a whole: ranges, required keys, and relations between keys.
 //!
-//! Paths only have to be set. The node's preflight checks the files that they name.
+//! For a path, this module checks only that it is set. The node checks the files at startup.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -336,7 +336,7 @@ impl Node {
 /// Checks a cluster's id.
 ///
 /// # Errors
-/// Describes why the ID is invalid.
+/// Returns a message that says why the ID is invalid.
 pub fn check_cluster_id(id: &str) -> Result<(), String> {
     cluster_id_problem(id).map_or(Ok(()), Err)
 }
@@ -344,7 +344,7 @@ pub fn check_cluster_id(id: &str) -> Result<(), String> {
 /// Parses a cluster id, in any letter case.
 ///
 /// # Errors
-/// Describes why the ID is invalid, and the fix.
+/// Returns a message that says why the ID is invalid and how to fix it.
 pub fn parse_cluster_id(text: &str) -> Result<String, String> {
     let id = input::trim(text).to_ascii_lowercase();
     match cluster_id_problem(&id) {

@@ -1,8 +1,8 @@
 //! The configuration keys. To add one, add an entry here and its validation in `check.rs`.
 //!
-//! The order is that of the printed file. A key that is an `Option` or has no sensible default is
-//! printed as a commented example. A new key goes after `@extras`, because a new field would break
-//! users of the released API that construct `Node`.
+//! `pontoon node --print-config` prints the keys in the order of this file. A key that is an
+//! `Option` or has no sensible default is printed as a commented-out example. A new key goes after
+//! `@extras`, because a new field would break users of the released API that construct `Node`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ macro_rules! keys {
             }
         }
 
-        /// Every key, in the order of the printed file.
+        /// Every configuration key, in the order in which `--print-config` prints them.
         pub const KEYS: &[Key] = &[
             $( Key { name: stringify!($name), doc: &[$($doc),+], kind: Kind::$kind, example: $example }, )+
             $( Key { name: stringify!($x_name), doc: &[$($x_doc),+], kind: Kind::$x_kind, example: "" }, )+

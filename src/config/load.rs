@@ -83,7 +83,8 @@ impl Node {
     /// The keys of [`Extras`] are validated, but not returned.
     ///
     /// # Errors
-    /// When the file is unreadable or the configuration is invalid. All problems are listed.
+    /// Fails if the file is unreadable or the configuration is invalid. The error lists all
+    /// problems found.
     pub fn load(
         file: Option<&Path>,
         variables: &[(String, String)],
@@ -96,7 +97,7 @@ impl Node {
     /// Like [`Node::load`], but takes the text of the file.
     ///
     /// # Errors
-    /// When the configuration is invalid. All problems are listed.
+    /// Fails if the configuration is invalid. The error lists all problems found.
     pub fn parse(
         text: &str,
         variables: &[(String, String)],

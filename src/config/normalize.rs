@@ -27,7 +27,8 @@ pub(super) fn keys(table: Table, problems: &mut Vec<Problem>) -> Table {
     renamed
 }
 
-/// Converts the value of the key `name`. The caller reports a value of the wrong type.
+/// Normalizes the value of the key `name`, for example by converting `"4GB"` to a number. A value
+/// of the wrong TOML type is returned unchanged, for the caller to report.
 pub(super) fn value(name: &str, kind: Kind, value: Value) -> Result<Value, Problem> {
     match (kind, value) {
         (_, Value::String(text)) => string(name, kind, &text).ok_or_else(|| {

@@ -1,6 +1,7 @@
 //! Fits a node's client limit to the open file limit of this process.
 //!
-//! Invariant: a node that starts can serve at least as many clients as the smallest plan has.
+//! A node does not start unless the open file limit allows 10,000 clients, the client limit of the
+//! smallest plan.
 
 use pontoon_common::limits::{CLIENTS_RESERVED, FILES_RESERVED};
 use pontoon_common::rlimit::{ensure_open_files, open_files_limit};
@@ -21,7 +22,7 @@ pub fn clients(memory_mib: u64) -> u64 {
 /// warning if the client limit has to be reduced instead.
 ///
 /// # Errors
-/// When the open file limit is too low even for the smallest plan.
+/// Fails if the open file limit cannot be raised enough for the minimum client limit of 10,000.
 pub fn ensure(memory_mib: u64) -> Result<Option<String>, String> {
     let ensure_for = |clients: u64| {
         let purpose = format!("{clients} clients and the node's own files");

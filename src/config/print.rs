@@ -1,4 +1,5 @@
-//! The documented configuration: every key, its meaning and its default, as a TOML file.
+//! Generates the output of `--print-config`: a TOML file with every key, its description and its
+//! default.
 //!
 //! The defaults come from `Node::default`, so the text cannot drift from the code.
 

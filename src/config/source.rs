@@ -1,7 +1,7 @@
 //! The file, variables and flags that a configuration comes from, and which of them set each key.
 //!
-//! Invariant: the file is read once, so a pipe works, and line numbers refer to the text that was
-//! parsed.
+//! The file is read only once, so it may be a pipe, and line numbers in errors always match the
+//! text that was parsed.
 
 use std::path::{Path, PathBuf};
 
@@ -20,10 +20,11 @@ pub struct Source {
 }
 
 impl Source {
-    /// Reads `file`. `variables` and `flags` are pairs of a key's name and its text.
+    /// Reads the configuration file, if there is one. `variables` (from the environment) and
+    /// `flags` are pairs of a key's name and its unparsed value.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn read(
         file: Option<&Path>,
         variables: &[(String, String)],
@@ -52,7 +53,8 @@ impl Source {
     /// Builds and validates the configuration.
     ///
     /// # Errors
-    /// When the configuration is invalid. Lists all problems, with their [origins](Source::locate).
+    /// Fails if the configuration is invalid. The error lists the problems, each with the flag,
+    /// environment variable or line that set the key.
     pub fn load(&self) -> Result<Node, Error> {
         load_with_extras(self).map(|(node, _)| node)
     }
@@ -65,7 +67,8 @@ impl Source {
         })
     }
 
-    /// Builds an error from `problems`, adding their [origins](Source::locate).
+    /// Builds an error from `problems`, adding to each the flag, environment variable or line that
+    /// set its key (see [`Source::locate`]).
     pub fn error(&self, problems: Vec<Problem>) -> Error {
         Error {
             source: self.name(),

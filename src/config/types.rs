@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Key {
     /// The name in the TOML file, for example `client_addr`.
     pub name: &'static str,
-    /// The lines of its documentation.
+    /// The lines of the key's documentation.
     pub doc: &'static [&'static str],
     /// The type of the key's value.
     pub kind: Kind,
@@ -18,13 +18,13 @@ pub struct Key {
 }
 
 impl Key {
-    /// The environment variable that overrides the file: `PONTOON_CLIENT_ADDR`.
+    /// Returns the name of this key's environment variable, such as `PONTOON_CLIENT_ADDR`.
     #[must_use]
     pub fn variable(&self) -> String {
         format!("PONTOON_{}", self.name.to_uppercase())
     }
 
-    /// The name of the flag that overrides the file and the variable: `client-addr`.
+    /// Returns the name of this key's command-line flag, such as `client-addr`.
     #[must_use]
     pub fn flag(&self) -> String {
         self.name.replace('_', "-")
@@ -77,7 +77,8 @@ pub struct Member {
     /// The `host:port` in `-MOVED` replies. Defaults to `client_addr`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub announced: String,
-    /// False for a witness, which keeps the log and no data.
+    /// Whether the member holds the data set. False for a witness, which only votes and keeps the
+    /// log.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
     pub data: bool,
 }

@@ -35,7 +35,8 @@ struct NodeChannel {
     served: Mutex<Served>,
 }
 
-/// The open connections that were handed off to a node. None is added once the node has exited.
+/// The open connections that were handed off to a node. No connection is added after the node has
+/// exited.
 #[derive(Default)]
 struct Served {
     next: u64,

@@ -1,13 +1,14 @@
 //! The service endpoint: a TCP gateway that routes clients to the primary.
 //!
-//! - TLS passes through. The gateway holds no key of a client listener and sees no commands.
-//! - A new connection goes to the primary. While there is none, a limited number of connections
-//!   wait for a limited time.
+//! - The gateway does not terminate TLS. It does not have the private key of the certificate that
+//!   clients see, and cannot read their commands.
+//! - A new connection goes to the primary. While there is no primary, connections wait, subject to
+//!   a timeout and the connection limit.
 //! - An optional second listener, the replica endpoint, routes to a standby that is caught up, or
-//!   to the primary if there is none.
+//!   to the primary if there is no such standby.
 //! - After a failover, connections to the old primary are closed if that node is unreachable. If it
-//!   is running, it forwards their sessions and they stay open.
-//! - The gateway takes part in no decision: nodes fail over and serve clients without it.
+//!   is running as a standby, the connections stay open and it forwards them to the new primary.
+//! - The gateway plays no part in elections: nodes can fail over and serve clients without it.
 //!
 //! `listen` has the listeners and their threads, and `routing` chooses a connection's node.
 //! `handoff` passes sockets to nodes on the same machine, and `proxy` copies the data for other

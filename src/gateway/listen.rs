@@ -1,9 +1,9 @@
 //! The gateway's listeners, its worker threads and the life cycle of a connection.
 //!
 //! One thread accepts connections and distributes them to one worker per core. Each worker has its
-//! own single-threaded runtime, so a connection's data never moves between threads. A table lists
-//! every connection by its node, so that all connections to a lost node can be closed at once.
-//! Both listeners share the workers, the table and the connection limit.
+//! own single-threaded runtime, so a connection's data never moves between threads. A table indexes
+//! the connections by node, so that all connections to a failed node can be closed at once. The
+//! service endpoint and the replica endpoint share the workers, the table and the connection limit.
 
 use std::collections::HashMap;
 use std::io;
@@ -33,7 +33,7 @@ use crate::limits;
 pub struct Options {
     /// The address to which clients connect.
     pub listen: SocketAddr,
-    /// How long a new connection waits for a primary. Then it is closed.
+    /// How long a new connection may wait for a primary before the gateway closes it.
     pub wait: Duration,
     /// The connection limit. Further connections are closed immediately.
     pub connections_max: usize,
@@ -99,7 +99,7 @@ impl Gateway {
     /// Listens at `options.listen` and routes connections according to `topology`.
     ///
     /// # Errors
-    /// When the address cannot be listened on.
+    /// Fails if the address cannot be bound or a worker thread cannot be started.
     pub fn start(options: Options, topology: watch::Receiver<Topology>) -> io::Result<Gateway> {
         Gateway::start_with_replica(options, None, topology)
     }
@@ -107,7 +107,8 @@ impl Gateway {
     /// Like [`Gateway::start`], with a second listener at `replica` that routes to the standbys.
     ///
     /// # Errors
-    /// When an address cannot be listened on; the error names it.
+    /// Fails if an address cannot be bound or a worker thread cannot be started. A bind error
+    /// includes the address.
     pub fn start_with_replica(
         options: Options,
         replica: Option<SocketAddr>,
@@ -309,7 +310,7 @@ async fn serve(
 
     let (handle, registration) = AbortHandle::new_pair();
     let _entry = TableEntry::new(state, (node, endpoint), handle);
-    // If the node was lost (see `Topology::lost`) before this connection was entered in the table,
+    // If the node failed (see `Topology::lost`) before this connection was added to the table,
     // `close_lost_connections` has missed the connection. Check for that here.
     let is_lost = {
         let topology = state.topology.borrow();
@@ -330,7 +331,8 @@ async fn serve(
                 return Ok(());
             }
 
-            // Closing our descriptor is not enough, because the node has its own.
+            // Shut the socket down. Closing our descriptor would not disconnect the client, because
+            // the node has its own descriptor.
             client.shutdown(std::net::Shutdown::Both)?;
             Err(lost())
         }
@@ -449,7 +451,7 @@ impl Drop for TableEntry<'_> {
 /// still act as the primary of an older term. Also closes the replica endpoint's connections to
 /// nodes that are cut off from the primary.
 ///
-/// The check runs whenever the topology changes, and when a grace period may have passed.
+/// The check runs whenever the topology changes, and also periodically, to notice timeouts.
 async fn close_lost_connections(state: Arc<State>) {
     let mut topology = state.topology.clone();
     let mut cut_off = CutOff::default();

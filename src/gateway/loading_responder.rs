@@ -1,7 +1,7 @@
 //! Listens at a service's endpoint during a restore and answers every request with `LOADING`, which
 //! drivers treat as a reason to retry.
 //!
-//! Invariants: it checks no password and stores nothing. Dropping it frees the address.
+//! The responder checks no password and stores nothing. Dropping it frees the listening address.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ impl LoadingResponder {
     /// Listens with the service's certificate. Replies include the text of the file `progress`.
     ///
     /// # Errors
-    /// When the certificate cannot be read or the address cannot be bound.
+    /// Fails if the certificate cannot be read or the address cannot be bound.
     pub async fn start(
         addr: SocketAddr,
         pair: Pair,
@@ -123,7 +123,8 @@ async fn serve_client(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
         };
 
         if got_request != Ok(false) {
-            // The timeout frees the slot of a client that does not read its replies.
+            // Write with a timeout, so that a client that never reads its replies does not count
+            // against the connection limit forever.
             let reply = loading_reply(&progress).await;
             let write = async {
                 stream.write_all(reply.as_bytes()).await?;

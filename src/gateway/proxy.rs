@@ -21,8 +21,8 @@ thread_local! {
 /// The state of the copy in one direction.
 #[derive(Default)]
 struct Direction {
-    /// Data that the destination did not accept immediately. The first `sent` bytes have been
-    /// written since.
+    /// Data that the destination did not accept immediately. `pending[sent..]` remains to be
+    /// written.
     pending: Vec<u8>,
     sent: usize,
     /// Whether the source has reached end of file.
@@ -35,7 +35,7 @@ struct Direction {
 /// wait for `client` to close, which could otherwise hold a connection slot indefinitely.
 ///
 /// # Errors
-/// When either socket fails. The caller then drops both.
+/// Fails on an I/O error on either socket. The caller then drops both sockets.
 pub(crate) async fn copy_bidirectional<A, B>(client: &mut A, node: &mut B) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
@@ -46,7 +46,8 @@ where
 
     poll_fn(|cx| {
         CHUNK.with_borrow_mut(|chunk| {
-            // Deliver the node's last replies first: once it has closed, writing to it fails.
+            // Copy from the node to the client first. If the node has closed its socket, writing to
+            // it fails, and that error would discard its last replies.
             let finished = down.poll(cx, node, client, chunk);
             if finished.is_pending() {
                 let _ = up.poll(cx, client, node, chunk)?;

@@ -1,4 +1,5 @@
-//! Chooses the nodes for a connection, by the endpoint at which it arrived.
+//! Chooses the node to which a client is routed: the primary for the service endpoint, and
+//! preferably a standby for the replica endpoint.
 //!
 //! Invariants: the replica endpoint never routes to a witness, a learner, or a standby that is
 //! loading, lagging or cut off from the primary. This module uses no clock and no network.
@@ -41,7 +42,8 @@ pub(crate) fn targets(
     found
 }
 
-/// Whether a node is a healthy standby that is caught up.
+/// Whether the replica endpoint may route to a node: it must be a running standby, in contact with
+/// the primary if there is one, and at most `LAG_MAX` log entries behind.
 fn serves_reads(topology: &Topology, id: u64, node: &ObservedNode, now: Instant) -> bool {
     let Some(node_status) = node.status.as_ref() else {
         return false;

@@ -45,7 +45,7 @@ fn start(topology: Topology, options: Options) -> (Gateway, watch::Sender<Topolo
     (gateway, sender)
 }
 
-/// Connects and reads the name of the upstream that was reached.
+/// Connects through the gateway. Returns the stream and the name of the mock node that answered.
 async fn connect(gateway: &Gateway) -> (TcpStream, u8) {
     let mut stream = TcpStream::connect(gateway.addr()).await.unwrap();
     let name = stream.read_u8().await.unwrap();
@@ -325,7 +325,7 @@ fn the_reachable_primary_with_the_highest_term_is_the_target() {
     ]);
     assert_eq!(cluster.target(), Some((2, "b")));
 
-    // When node 2 times out, the deposed primary is the best remaining choice.
+    // When node 2 times out, the gateway falls back to node 1, the primary of an older term.
     let later = now + SILENCE * 2;
     cluster.nodes.get_mut(&1).unwrap().heard = Some(later);
     assert!(cluster.settle(later));

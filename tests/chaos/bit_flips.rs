@@ -1,8 +1,8 @@
 //! Flips a bit in the files of a suspended node.
 //!
-//! Invariant: a bit that is flipped in the log is always in data that recovery must verify, which
-//! includes the last record. A bit in an SST file may never be read; if the node does not detect
-//! it, the test flips it back.
+//! In the log, bits are flipped only in data that recovery must verify, including the last record,
+//! so the node must always detect them. A flipped bit in a RocksDB SST file may never be read. If
+//! the node does not detect such a bit, the test flips it back.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-/// The offset of a segment's first record, which contains the vote.
+/// The byte offset of the first record in a log segment. That record holds the node's Raft vote.
 const FIRST_RECORD_OFFSET: usize = 4096;
 const VOTE_LEN: usize = 64;
 /// Number of bytes just before a segment's trailing zeros that are certain to belong to its last
@@ -39,8 +39,8 @@ impl BitFlip {
         "the last record",
     ];
 
-    /// Flips a bit in the data directory, at the location `wanted` if that exists and otherwise in
-    /// the last segment. Returns `None` if the log is empty.
+    /// Flips a bit in a node's data directory. `wanted` is one of [`BitFlip::KINDS`]; if there is
+    /// no such file, the last log segment is used. Returns `None` if the log is empty.
     pub(crate) fn flip(
         data: &Path,
         wanted: &str,
@@ -89,8 +89,8 @@ impl BitFlip {
         flip_in_range(location, path, bytes, from, to, rng).map(Some)
     }
 
-    /// Whether the corruption is still present in a place where recovery should have detected it. A
-    /// bit in an SST file may never be read, so it is restored instead.
+    /// Returns whether the flipped bit is still in the log, where recovery should have detected it.
+    /// A bit in an SST file may never be read, so this flips it back and returns false.
     pub(crate) fn missed(&self) -> anyhow::Result<bool> {
         let Ok(file) = OpenOptions::new().read(true).write(true).open(&self.path) else {
             return Ok(false);
@@ -118,8 +118,8 @@ fn flip_in_range(
     to: usize,
     rng: &mut StdRng,
 ) -> anyhow::Result<BitFlip> {
-    // Zero bytes may be padding, which is not verified. Do not produce a zero either, because in
-    // the last record it would look like a torn write.
+    // In the log, choose a byte that is nonzero before and after the flip. A zero may be padding,
+    // which is not verified, and a new zero in the last record would look like a torn write.
     let (offset, flipped) = loop {
         let offset = rng.random_range(from..to);
         let flipped = bytes[offset] ^ (1 << rng.random_range(0..8));

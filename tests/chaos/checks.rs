@@ -45,7 +45,8 @@ const CHECK_TIME_PER_OPERATION: Duration = Duration::from_micros(200);
 /// Runs every check on a cluster whose load has stopped.
 ///
 /// # Errors
-/// When the data cannot be read. Violations are returned in the findings instead.
+/// Fails if the cluster does not recover or its data cannot be read. A consistency violation is not
+/// an error: it is returned in [`Findings::violations`].
 pub(crate) fn run_all(cluster: &Cluster, load: &Shared) -> anyhow::Result<Findings> {
     let mut findings = Findings::default();
     check_data_with_retry(
@@ -111,7 +112,8 @@ fn check_data_with_retry(
     }
 }
 
-/// Reads all keys, checks them against the clients' records, and compares the nodes' digests.
+/// Reads all keys and checks them against the writes that the clients recorded. Also checks that
+/// all nodes have the same digest (checksum of the data set).
 fn check_data(
     cluster: &Cluster,
     load: &Shared,
@@ -204,7 +206,8 @@ fn read_pipelined(
     Ok(values)
 }
 
-/// Checks the history of every key, using all cores.
+/// Checks each key's recorded operations for linearizability and for overly stale standby reads,
+/// using all cores.
 fn check_histories(load: &Shared, findings: &mut Findings) {
     let keys = load.keys.all();
     let operations: usize = keys.iter().map(|key| key.history().len()).sum();

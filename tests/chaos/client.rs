@@ -1,7 +1,7 @@
 //! A blocking RESP client that verifies the server's certificate and name, as a driver does.
 //!
-//! Invariant: no request is sent twice. An error shows whether the request may have reached a
-//! server.
+//! The client never resends a request. Each method documents whether a request may have reached the
+//! server when it fails.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -51,7 +51,8 @@ impl Client {
     /// Connects and authenticates.
     ///
     /// # Errors
-    /// When connecting or authenticating fails. No command other than AUTH has been sent.
+    /// Fails if the connection or AUTH fails. No command other than AUTH has been sent in that
+    /// case.
     pub(crate) fn connect(target: &Target, timeout: Duration) -> anyhow::Result<Client> {
         let tcp = TcpStream::connect_timeout(&target.addr, CONNECT_TIMEOUT)?;
         tcp.set_nodelay(true)?;
@@ -85,7 +86,7 @@ impl Client {
     /// Sends requests without waiting.
     ///
     /// # Errors
-    /// When the connection fails. The server may still have received the requests.
+    /// Fails if the connection breaks. The server may still have received the requests.
     pub(crate) fn send(&mut self, requests: &[Request]) -> anyhow::Result<()> {
         let mut bytes = Vec::new();
         for request in requests {
@@ -105,7 +106,7 @@ impl Client {
     /// Waits for the next reply.
     ///
     /// # Errors
-    /// On a disconnect, a timeout or a protocol error. The connection is then unusable.
+    /// Fails on a disconnect, a timeout or a protocol error. The connection is then unusable.
     pub(crate) fn receive(&mut self) -> anyhow::Result<Value> {
         let deadline = Instant::now() + self.timeout;
         let mut chunk = [0; 16 * 1024];

@@ -78,7 +78,7 @@ pub(crate) struct Setup {
     pub plan: Option<&'static str>,
     /// Configuration settings for every node, as `key=value`.
     pub settings: Vec<String>,
-    /// Another binary with which to start the nodes.
+    /// The binary with which to start the nodes. `None` uses the supervisor's own binary.
     pub program: Option<PathBuf>,
     /// The name of the bug to inject. Both this and `failpoint` need the feature `planted-bugs`.
     pub bug: Option<&'static str>,
@@ -137,7 +137,8 @@ impl Cluster {
     /// Starts a cluster in `dir` and waits until it is healthy.
     ///
     /// # Errors
-    /// When the cluster does not become healthy. The error includes the end of its logs.
+    /// Fails if the cluster does not become healthy in time. If a node is not ready, the error
+    /// includes the last lines of the logs.
     pub(crate) fn start(bin: &Path, dir: &Path, setup: &Setup) -> anyhow::Result<Cluster> {
         // Avoid the ephemeral ports and those that `pontoon dev` assigns to nodes, so that the port
         // stays free until the gateway binds it.
@@ -188,12 +189,13 @@ impl Cluster {
         Service::read(&self.dir)
     }
 
-    /// The service endpoint.
+    /// Returns the address and credentials for connecting through the gateway.
     pub(crate) fn endpoint(&self) -> anyhow::Result<Target> {
         self.service()?.endpoint()
     }
 
-    /// The ID and direct address of each node.
+    /// Returns each node's ID, with the address and credentials for connecting to it without the
+    /// gateway.
     pub(crate) fn direct(&self) -> anyhow::Result<Vec<(u64, Target)>> {
         let service = self.service()?;
         let target = |n: &Node| Ok((n.id, service.target_at(n.client_addr)?));
@@ -237,7 +239,8 @@ impl Cluster {
         Ok(nodes)
     }
 
-    /// Waits for a primary other than the process `old`. The same node counts if it has restarted.
+    /// Waits until the primary is a different process than `old`: either another node, or the same
+    /// node after a restart.
     pub(crate) fn wait_other_primary(&self, old: &Node, timeout: Duration) -> anyhow::Result<Node> {
         let other = || {
             self.primary()
@@ -246,8 +249,8 @@ impl Cluster {
         wait_for("another primary", timeout, other)
     }
 
-    /// Runs `pontoon admin` and parses its JSON output. Exit code 3, a negative result, is not an
-    /// error.
+    /// Runs `pontoon admin` and parses its JSON output. Exit code 3 is not treated as an error: it
+    /// means that the command ran but its answer is "no", for example because digests differ.
     pub(crate) fn admin(&self, args: &[&str]) -> anyhow::Result<serde_json::Value> {
         self.run("admin", args)
     }

@@ -1,9 +1,10 @@
-//! The combined-fault run (`chaos storm`). Each kind of fault has its own thread, which injects and
-//! pauses independently of the others. `nemesis.rs` has the faults, and the testkit's `pace.rs`
-//! their quotas.
+//! The combined-fault run (`chaos storm`), which injects all kinds of fault concurrently, each from
+//! its own thread. `nemesis.rs` implements the faults, and the testkit's `pace.rs` sets how many of
+//! each kind are required.
 //!
-//! Invariant: a run fails if it tested too little: if a kind of fault missed its quota, a variant
-//! never took effect in a long run, or most operations were not acknowledged.
+//! Besides failing on a violation, a run fails if it tested too little. That is the case if a kind
+//! of fault took effect too rarely, if a variant of a fault never took effect in a long run, or if
+//! most operations were not acknowledged.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +28,8 @@ use crate::testbed::{Testbed, print_findings};
 
 /// A run of at least this many minutes must inject every variant of every kind of fault.
 const LONG_RUN_MINUTES: usize = 10;
-/// The minimum number of operations per minute whose histories are checked.
+/// Minimum number of operations that must be checked for linearizability, per planned minute of the
+/// run.
 const CHECKED_OPS_PER_MINUTE: usize = 10_000;
 /// The number of clients whose operations are checked for linearizability. Many are needed to reach
 /// `CHECKED_OPS_PER_MINUTE`, because each waits for its reply and the cluster is often unavailable.
@@ -37,7 +39,8 @@ const CLIENTS: usize = 36;
 const EXTENSION_FACTOR: u32 = 3;
 /// How long the cluster may take to recover after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Small log segments, so that the run rotates and purges some.
+/// A node setting that makes log segments small, so that some are rotated and purged during the
+/// run.
 const SEGMENT_SETTING: &str = "log_segment_bytes=4194304";
 
 /// The parameters of a combined-fault run.
@@ -68,19 +71,21 @@ pub(crate) struct Nemesis<'a> {
     planned_end: Instant,
     /// The time at which the run stops even if it has had too few faults or operations.
     deadline: Instant,
-    /// Held by a fault that changes the membership.
+    /// A lock that allows only one fault at a time to change the cluster's membership.
     pub members: Mutex<()>,
-    /// Held by a fault that has installed packet filter rules.
+    /// A lock that allows only one fault at a time to have iptables rules installed.
     pub firewall: Mutex<()>,
     fault_counts: Mutex<FaultCounts>,
-    /// For each kind, the number of attempts that failed or had no effect, and the last reason.
+    /// For each kind of fault, the number of attempts that failed or had no effect, and the reason
+    /// for the latest one.
     failed: Mutex<BTreeMap<&'static str, (usize, String)>>,
 }
 
-/// Runs combined faults on a new cluster, and then the checks.
+/// Starts a cluster, injects all kinds of fault concurrently under load, and then checks the data
+/// and the clients' histories.
 ///
 /// # Errors
-/// When a check fails, or too little was tested.
+/// Fails if a check finds a violation, or if the run had too few faults or operations.
 pub(crate) fn run(
     bin: &Path,
     other: Option<&Path>,
@@ -280,8 +285,8 @@ impl<'a> Nemesis<'a> {
         self.load.keys.all().iter().map(|t| t.history_len()).sum()
     }
 
-    /// Injects one kind of fault until the run is over, in rounds of all its variants in random
-    /// order.
+    /// Repeatedly injects one kind of fault until the run is over. It cycles through the fault's
+    /// variants, and shuffles them for each round.
     fn run_injector(&self, injector: &Injector<'a>, rng: &mut StdRng) {
         let kind = injector.kind;
         let mut round = Vec::new();

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const CHUNKS_MAX: usize = 256;
 const CHUNK_LEN: usize = 16 * 1024;
 
-/// A set of listeners that share one delay.
+/// A TCP proxy with any number of listeners, which all delay their data by the same time.
 pub(crate) struct DelayProxy {
     runtime: Runtime,
     delay: Duration,

@@ -12,8 +12,9 @@ use anyhow::{Context, bail, ensure};
 
 use crate::cluster::wait_for;
 
-/// A Python script that writes an unsynced marker file and then issues `EXT4_IOC_SHUTDOWN`. Flag 1
-/// flushes the journal and flag 2 does not. Flag 0 would sync everything, unlike a power cut.
+/// A Python script that simulates a power cut. It writes an unsynced marker file, and then shuts
+/// the file system down with `EXT4_IOC_SHUTDOWN`. The ioctl's flag 1 flushes the ext4 journal, and
+/// flag 2 does not. Flag 0 is not used, because it would sync all data.
 const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys\n\
     for path, flag in zip(sys.argv[1::2], sys.argv[2::2]):\n    \
         os.write(os.open(path + '/unsynced', os.O_CREAT | os.O_WRONLY), b'1' * 4096)\n    \
@@ -23,7 +24,7 @@ const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys\n\
 const SIZE: u64 = 3 << 30;
 /// The block size of the file system, in bytes.
 const BLOCK: u64 = 4096;
-/// The name of the file that fills a disk.
+/// The name of the file that [`Disks::fill`] creates to use up all free space.
 const FILLER: &str = "filler";
 /// The name of the marker file that [`SHUTDOWN_SCRIPT`] writes.
 const UNSYNCED: &str = "unsynced";

@@ -1,7 +1,8 @@
 //! Single faults, each injected into a healthy cluster under load.
 //!
-//! Invariants: a fault leaves no process paused. It reports whether it had its intended effect,
-//! such as interrupting a write or causing a failover, and a run fails if it never did.
+//! Each fault resumes any process that it paused. It also reports whether it had its intended
+//! effect, such as interrupting a write or causing a failover. A run fails if one of its faults
+//! never had that effect.
 
 use std::time::Duration;
 
@@ -56,7 +57,8 @@ impl Fault {
                 injector.pause_leader(length)
             }
             Fault::PauseLease => {
-                // Most pauses are slightly longer than a lease plus an election.
+                // Most pauses are just long enough for the leader's lease to expire and for another
+                // node to be elected.
                 let length = match injector.rng.random_range(0..20) {
                     0 => 8000..30_000,
                     1..4 => 4000..8000,
@@ -135,7 +137,7 @@ impl FaultInjector<'_> {
         Ok((primary, standbys))
     }
 
-    /// Waits until a write is in flight, and returns how many are.
+    /// Waits until at least one write is awaiting its reply, and returns the number of such writes.
     fn in_flight(&self) -> anyhow::Result<usize> {
         wait_for("a write in flight", RECOVERY_TIMEOUT, || {
             Some(self.load.in_flight()).filter(|n| *n > 0)
@@ -223,8 +225,8 @@ impl FaultInjector<'_> {
         })
     }
 
-    /// Pauses the leader, and queues reads in its sockets once its successor has acknowledged
-    /// writes. The old leader must not answer them with stale data when it resumes.
+    /// Pauses the leader with SIGSTOP. Once a new leader has acknowledged writes, sends reads to
+    /// the paused node and resumes it. The old leader must not answer those reads with stale data.
     pub(crate) fn pause_leader(&mut self, length: Duration) -> anyhow::Result<FaultReport> {
         let (leader, _) = self.healthy_nodes()?;
         let pid = pid_of(&leader)?;
@@ -255,7 +257,8 @@ impl FaultInjector<'_> {
 
         let sent_probes = self.send_probes(&mut probes);
         signal(pid, Signal::CONT);
-        // A stale read was only possible if a probed key was written during the pause.
+        // The test could detect a stale read only if one of the keys that were read at the old
+        // leader was overwritten during the pause.
         was_superseded &= sent_probes.iter().any(|(_, keys, call)| {
             let mut operations = keys.iter().flat_map(|k| k.history());
             operations.any(|o| {
@@ -354,7 +357,8 @@ impl FaultInjector<'_> {
             (lag > 0 && self.load.in_flight() > 0).then_some(lag)
         });
 
-        // These writes execute in memory but cannot commit, so they must be undone.
+        // Send writes that the leader executes in memory but cannot commit while the standbys are
+        // paused. It must roll them back if it loses leadership.
         let keys = self.load.keys.live();
         let registers = keys
             .iter()
@@ -504,9 +508,9 @@ impl FaultInjector<'_> {
         })
     }
 
-    /// Fills the disks of the leader, of all nodes or of a standby. A full leader must refuse
-    /// writes that add data, but still serve reads and deletes. No node may exit, and writes must
-    /// resume when space is freed.
+    /// Fills the disks of the leader, of all nodes or of a standby. A leader with a full disk must
+    /// refuse writes that add data, but still serve reads and deletes. No node may exit, and writes
+    /// must resume when space is freed.
     pub(crate) fn fill_disks(&mut self) -> anyhow::Result<FaultReport> {
         let disks = self.disks.context("disks")?;
         let (leader, standbys) = self.healthy_nodes()?;
@@ -544,7 +548,7 @@ impl FaultInjector<'_> {
             deleted == pontoon_resp::Value::Int(1)
         } else {
             wait_for("a standby without room", RECOVERY_TIMEOUT, || {
-                // Also take the space that the node frees by releasing its ballast.
+                // Fill the disk again, because the node frees space by deleting its ballast file.
                 disks.fill(ids[0]).ok()?;
                 let status = self.cluster.admin(&["status"]).ok()?;
                 let nodes = status["nodes"].as_array()?;

@@ -1,7 +1,8 @@
 //! The keys under load, and the history of operations on each.
 //!
-//! Invariant: a history stays small enough to be checked. A key has at most [`CLIENTS_PER_KEY_MAX`]
-//! clients, and is replaced after [`OPS_MAX`] operations or [`UNKNOWN_MAX`] unknown outcomes.
+//! Each history must stay small enough for the linearizability checker. A key is therefore shared
+//! by at most [`CLIENTS_PER_KEY_MAX`] clients, and is replaced by a new key after [`OPS_MAX`]
+//! operations, or after [`UNKNOWN_MAX`] writes with an unknown outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -31,12 +32,12 @@ pub(crate) enum Kind {
     Counter,
     /// A string that is used with APPEND and GET.
     Text,
-    /// A list that is used with RPUSH and LRANGE. A push is replicated as a relative change, so
-    /// applying it twice is visible.
+    /// A list that is used with RPUSH and LRANGE. A replicated push is not idempotent, so the list
+    /// reveals a log entry that was applied twice.
     List,
 }
 
-/// One key and its history.
+/// A key and the recorded history of the operations on it.
 pub(crate) struct TrackedKey {
     pub name: String,
     pub kind: Kind,
@@ -48,7 +49,8 @@ pub(crate) struct TrackedKey {
 }
 
 impl TrackedKey {
-    /// Records an operation. A read without a reply constrains nothing and is left out.
+    /// Adds an operation to the key's history. `reply` is `None` if the outcome is unknown. A read
+    /// without a reply is skipped, because it gives the checker no information.
     pub(crate) fn record(&self, client: usize, op: Op, reply: Option<Reply>, call: u64, end: u64) {
         if reply.is_none() {
             if op == Op::Get {
@@ -85,7 +87,7 @@ impl TrackedKey {
         self.standby_reads.lock().push(read);
     }
 
-    /// The history so far.
+    /// Returns a copy of the operations recorded for this key so far.
     pub(crate) fn history(&self) -> Vec<Operation> {
         self.ops.lock().clone()
     }
@@ -101,7 +103,7 @@ impl TrackedKey {
     }
 }
 
-/// The harness's clock, one for all clients.
+/// A monotonic clock that all test clients share, so that their timestamps are comparable.
 #[derive(Clone, Copy)]
 pub(crate) struct Clock(Instant);
 
@@ -127,7 +129,8 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Creates `live` keys of each kind. No earlier load on this cluster may have used `prefix`.
+    /// Creates `live` keys of each kind. Their names start with `prefix`, which must be new to this
+    /// cluster so that the keys start out empty.
     pub(crate) fn new(prefix: &str, live: usize, kinds: &[Kind], clients: usize) -> Keys {
         let mut keys = Keys {
             live: Vec::new(),
@@ -181,7 +184,8 @@ impl Keys {
         self.live.iter().map(|t| t.lock().clone()).collect()
     }
 
-    /// Every key, including the retired ones.
+    /// Returns every key, including those that were replaced because their history reached its
+    /// limit.
     pub(crate) fn all(&self) -> Vec<Arc<TrackedKey>> {
         self.all.lock().clone()
     }

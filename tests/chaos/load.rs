@@ -1,10 +1,10 @@
 //! The load: clients that continuously write and read, and record their replies.
 //!
-//! - Most clients share keys whose histories are checked for linearizability.
-//! - Journal writers set each key once. An acknowledged key must never be lost.
-//! - Some clients transfer between accounts by EXEC or by script, while auditors check that the sum
-//!   of all accounts is constant.
-//! - `multi_key.rs` adds a queue, a stream and reads at standbys.
+//! - Most clients read and write shared keys, whose histories are checked for linearizability.
+//! - "Journal writers" set a new key with every write. No acknowledged key may ever be lost.
+//! - Some clients transfer amounts between account keys with MULTI/EXEC or a script, while
+//!   "auditors" check that the sum of all accounts stays constant.
+//! - `multi_key.rs` adds clients that use a queue or a stream, or read at standbys.
 //!
 //! Invariant: a client has one request or pipeline in flight at a time, and never resends it.
 
@@ -27,10 +27,11 @@ use crate::history::{Clock, Keys, Kind, TrackedKey};
 use crate::model::{Op, Reply};
 use crate::multi_key::MultiKeyHistory;
 
-/// The number of clients whose histories are checked, in a round of single faults.
+/// Number of clients whose operations are checked for linearizability, in the runs that inject one
+/// fault at a time.
 pub(crate) const CLIENTS: usize = 12;
-/// One in this many of the clients whose histories are checked connects directly to a node. The
-/// others use the service endpoint.
+/// Of the clients whose operations are checked for linearizability, one in this many connects
+/// directly to a node. The others connect through the gateway.
 const DIRECT_ONE_IN: usize = 3;
 const KINDS: [Kind; 4] = [Kind::Register, Kind::Counter, Kind::Text, Kind::List];
 const JOURNAL_WRITERS: usize = 3;
@@ -44,8 +45,8 @@ pub(crate) const STANDBY_READERS: usize = 2;
 /// The number of accounts, whose balances add up to `SUM`.
 const ACCOUNTS: usize = 8;
 const SUM: i64 = 8000;
-/// The TTL of the keys that journal writers set. It outlasts a test round but is less than the
-/// injected clock skew, so a node that used a skewed clock would expire the keys.
+/// The TTL of the write-once keys that detect lost writes. It outlasts a test round but is less
+/// than the injected clock skew, so a node that used a skewed clock would expire the keys.
 const JOURNAL_TTL_SECONDS: &[u8] = b"3000";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between requests of a client whose history is checked. It leaves CPU time for the
@@ -62,7 +63,8 @@ pub(crate) struct Outcome {
     /// The times at which the pipeline was sent, and at which it completed or failed.
     pub call: u64,
     pub end: u64,
-    /// `None` if the outcome is unknown.
+    /// The replies, or `None` if the connection failed or timed out, so that the outcome is
+    /// unknown.
     pub replies: Option<Vec<Value>>,
 }
 
@@ -121,8 +123,9 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Creates the accounts and starts all clients, of which `clients` use the keys whose histories
-    /// are checked. No earlier load on this cluster may have used `prefix`.
+    /// Creates the account keys and starts all client threads. `clients` is the number of clients
+    /// whose operations are checked for linearizability. All key names start with `prefix`, which
+    /// must be new to this cluster.
     pub(crate) fn start(
         dir: &Path,
         prefix: &str,
@@ -235,7 +238,8 @@ impl Load {
         Ok(Load { shared, threads })
     }
 
-    /// Stops all clients and waits for them, which completes the histories.
+    /// Stops all client threads and waits for them to exit, so that all their operations are
+    /// recorded.
     pub(crate) fn stop(&mut self) {
         self.shared.stop.store(true, SeqCst);
         for thread in self.threads.drain(..) {
@@ -264,14 +268,15 @@ impl Shared {
         self.acks.lock().len()
     }
 
-    /// The numbers of operations that were sent, and that were answered without an error.
+    /// Returns the number of operations sent, and the number answered without an error.
     pub(crate) fn operations(&self) -> (usize, usize) {
         (self.sent.load(SeqCst), self.answered.load(SeqCst))
     }
 
-    /// Chooses a journal entry to read at a standby, and returns its key and acknowledgement time.
-    /// It is usually the newest entry that is older than the staleness limit `bound`, which the
-    /// standby must therefore have. Otherwise it is a random entry.
+    /// Chooses an acknowledged write-once key (see [`Journal`]) to read at a standby, and returns
+    /// it with its acknowledgement time. Usually this is the newest key that is older than the
+    /// staleness limit `bound`, which the standby must therefore have. Otherwise it is a random
+    /// key.
     pub(crate) fn choose_journal_entry(
         &self,
         now: u64,
@@ -353,7 +358,8 @@ impl Shared {
         format!("{}:journal:{journal}:{number}", self.prefix).into_bytes()
     }
 
-    /// The key of each journal entry, and whether it was acknowledged.
+    /// Returns every write-once key (see [`Journal`]) that may have been set, and whether its SET
+    /// was acknowledged.
     pub(crate) fn entries(&self) -> Vec<(Vec<u8>, bool)> {
         let mut entries = Vec::new();
         for (i, journal) in self.journals.iter().enumerate() {
@@ -426,8 +432,8 @@ impl Worker {
         service.target_at(node.client_addr).ok()
     }
 
-    /// Sends a pipeline, or returns `None` if it cannot connect. If `write`, the pipeline counts as
-    /// a write in flight.
+    /// Sends a pipeline and waits for its replies. Returns `None` if the client cannot connect. If
+    /// `write` is true, the pipeline counts toward [`Shared::in_flight`] until it completes.
     fn send(&mut self, requests: &[Request], write: bool) -> Option<Outcome> {
         if self.client.is_none() {
             let target = self.target();
@@ -640,7 +646,7 @@ impl Worker {
         }
     }
 
-    /// Writes the next entry of this client's journal.
+    /// Sets this client's next write-once key, and records the outcome in its [`Journal`].
     fn write_journal(&mut self) {
         let journal = self.id - self.shared.clients;
         let key = self.shared.entry(journal, self.number);
@@ -663,7 +669,8 @@ impl Worker {
         (self.shared.account(i), self.shared.account(j), amount)
     }
 
-    /// Transfers between two accounts in a transaction, either by increments or under WATCH.
+    /// Transfers an amount between two accounts in a transaction: either with DECRBY and INCRBY, or
+    /// with WATCH, GET and SET.
     fn transfer(&mut self) {
         let (from, to, amount) = self.choose_transfer();
         if self.rng.random_bool(0.7) {
@@ -710,7 +717,8 @@ impl Worker {
     }
 }
 
-/// Converts the reply to a read into the model's value. Returns `None` for any other reply.
+/// Converts a GET or LRANGE reply to a value for the linearizability checker. A list's elements are
+/// concatenated. Returns `None` for any other reply, such as an error.
 pub(crate) fn value_of(reply: Value) -> Option<crate::model::Value> {
     match reply {
         Value::Null => Some(None),

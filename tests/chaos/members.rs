@@ -13,10 +13,12 @@ pub(crate) const ADMIN_TIMEOUT_MS: &str = "3000";
 /// How long a new node may take to catch up.
 const CATCH_UP_TIMEOUT_S: &str = "30";
 
-/// Takes one step toward three healthy voters, and removes nodes that are not members.
+/// Takes one step toward restoring the membership to three healthy voters: it removes, promotes,
+/// adds or replaces a member. Also deletes leftover nodes that are not members.
 ///
 /// # Errors
-/// When a step failed or the membership had to be changed. Callers repeat it until it succeeds.
+/// Fails if a command fails, and also after every membership change, because more steps may be
+/// needed. Callers retry until it returns `Ok`, which means that the membership is intact.
 pub(crate) fn repair_membership(cluster: &Cluster) -> anyhow::Result<()> {
     let output = cluster.admin(&["members", "--timeout-ms", ADMIN_TIMEOUT_MS])?;
     let members = output["members"].as_array().context("members")?;
@@ -97,10 +99,11 @@ impl NewNode {
     }
 }
 
-/// Replaces `old` by a new node of the same kind.
+/// Replaces the member `old` by a new node with the same role (data node or witness).
 ///
 /// # Errors
-/// When the replacement fails or times out. [`repair_membership`] then cleans up.
+/// Fails if a step fails or times out. A later [`repair_membership`] completes or reverts the
+/// change.
 pub(crate) fn replace(cluster: &Cluster, old: &Node) -> anyhow::Result<()> {
     cluster.leaving.store(old.id, SeqCst);
     let new = NewNode::start(cluster, old.witness)?;

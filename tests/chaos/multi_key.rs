@@ -1,7 +1,7 @@
 //! The workloads with checks other than linearizability: a queue, a stream, transfers by script,
 //! and reads at standbys.
 //!
-//! Invariant: every element and entry is unique, because it consists of a client's ID and a
+//! Every queue element and stream entry is unique, because it consists of a client's ID and a
 //! counter.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -40,7 +40,7 @@ pub(crate) struct Counts {
     pub entries: usize,
     /// Number of journal entries (write-once keys) that were read at standbys.
     pub looks: usize,
-    /// Number of reads at standbys of the keys whose histories are checked.
+    /// Number of successful standby reads of the keys that are checked for linearizability.
     pub values: usize,
     pub scripts: usize,
 }
@@ -249,8 +249,9 @@ impl Worker {
         }
     }
 
-    /// Reads a key whose history is checked, at a standby. With linearizable standby reads, the
-    /// read is part of that history. Otherwise only its staleness is checked.
+    /// Reads one of the shared keys (`Shared::keys`) at a standby. If standby reads are configured
+    /// as linearizable, the read is included in the key's linearizability check. Otherwise it is
+    /// only checked against the staleness limit.
     fn read_key_at_standby(&mut self) {
         let keys = &self.shared.keys;
         let answered = if self.shared.staleness_limit == 0 {
@@ -277,7 +278,8 @@ impl Worker {
             .fetch_add(usize::from(answered), SeqCst);
     }
 
-    /// Reads a journal entry, or a key whose history is checked, at a standby.
+    /// Performs one read at a standby, to check its staleness: either of a write-once key or of one
+    /// of the shared keys that other clients keep changing.
     pub(crate) fn read_at_standby(&mut self) {
         if self.client.is_none() {
             // Without READONLY, the standby would forward the reads to the primary.

@@ -1,7 +1,7 @@
 //! The faults of a combined-fault run.
 //!
-//! Invariants: a fault undoes itself before it returns: it resumes processes, removes filter rules
-//! and resets clocks. A fault that had no effect is not counted.
+//! Each fault cleans up before it returns: it resumes paused processes, removes its iptables rules
+//! and resets skewed clocks. A fault that had no effect does not count toward the required number.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -45,13 +45,13 @@ const DETECTION_TIME: Duration = Duration::from_secs(20);
 /// Maximum total wait for a node to detect a flipped bit. It is longer than `DETECTION_TIME`,
 /// because other faults can interrupt the node's startup.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long repairing the membership may take before the next change.
+/// Timeout for completing an interrupted membership change before a fault starts another one.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may take to connect and authenticate.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node may take to exit after a failed sync.
 const SYNC_FAILURE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long strace may take to attach and to affect a first call.
+/// How long strace may take to attach to a node and delay its first system call.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The text that a node logs when a sync fails.
 const SYNC_ERROR: &str = "Input/output error";
@@ -59,18 +59,21 @@ const SYNC_ERROR: &str = "Input/output error";
 const CLOCK_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_POLL_MS: u64 = 500;
 
-/// The variant that was injected, or `None` if it had no effect.
+/// The result of injecting a fault: the name of the variant that took effect, or `None` if the
+/// fault had no effect.
 type Injected = anyhow::Result<Option<&'static str>>;
 /// Injects the named variant of a fault once.
 type InjectFn<'a> = fn(&Nemesis<'a>, &'static str, &mut StdRng) -> Injected;
 
-/// A kind of fault.
+/// A kind of fault, such as partitions or kills, with the function that injects it and its
+/// schedule.
 pub(crate) struct Injector<'a> {
     pub kind: &'static str,
     pub inject: InjectFn<'a>,
     /// The range of the pause between two injections.
     pub pause_ms: std::ops::Range<u64>,
-    /// The variants, which take turns. One that is listed twice is injected twice as often.
+    /// The names of the fault's variants, which take turns. A variant that is listed twice is
+    /// injected twice as often.
     pub variants: Vec<&'static str>,
 }
 
@@ -141,7 +144,8 @@ impl Nemesis<'_> {
         self.cluster.primary().context("no primary now")
     }
 
-    /// Chooses the primary two times out of three, and otherwise any running node.
+    /// Chooses the target of a fault: the primary two times out of three, and otherwise any running
+    /// node. Returns the node and its process ID.
     fn victim(&self, rng: &mut StdRng) -> anyhow::Result<(Node, u32)> {
         let nodes = self.nodes()?;
         let runs: Vec<&Node> = nodes.iter().filter(|n| n.pid.is_some()).collect();
@@ -169,7 +173,8 @@ impl Nemesis<'_> {
         chosen.with_context(|| format!("no {which} now"))
     }
 
-    /// Repairs the membership. The caller must hold the `members` lock.
+    /// Retries [`repair_membership`] until the cluster has three healthy voters, the run is over or
+    /// `REPAIR_TIMEOUT` passes. The caller must hold the `members` lock.
     fn repair_membership(&self) -> anyhow::Result<()> {
         let mut last = Ok(());
         let waited = wait_for("members in order", REPAIR_TIMEOUT, || {
@@ -337,7 +342,8 @@ impl Nemesis<'_> {
         Ok((fault.count() > 0 && !has_exited(pid)).then_some(variant))
     }
 
-    /// Performs a rolling restart with the other of the two builds.
+    /// Performs a rolling upgrade or downgrade: restarts the nodes one at a time with whichever of
+    /// the two Pontoon builds they are not running.
     fn upgrade(&self, _: &'static str, _: &mut StdRng) -> Injected {
         let now = self.cluster.service()?.program;
         let other = |p: &&Program| p.wrapper != now;

@@ -5,8 +5,8 @@
 //! the sender of a packet. Each connection is marked with the node that opened it, so that packets
 //! in the reply direction can be matched too.
 //!
-//! Invariant: the rules exist only in this run's network namespace (see `main.rs`), and each table
-//! is replaced as a whole.
+//! The iptables rules exist only in this run's network namespace (see `main.rs`). Every change
+//! replaces a whole iptables table.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -43,18 +43,19 @@ pub(crate) struct Program {
     pub binary: PathBuf,
 }
 
-/// The network of a run.
+/// Controls the nodes' network faults and wall clocks, and holds the two builds that they can run.
 pub(crate) struct Net {
     pub programs: [Program; 2],
     dir: PathBuf,
 }
 
 impl Net {
-    /// Writes the wrappers of two builds to `dir`, and installs the rules that mark connections.
-    /// Without `other`, a copy of `bin` is the second build.
+    /// Writes a wrapper script for each of the builds `bin` and `other` to `dir`, and installs the
+    /// iptables rules that mark each connection with the node that opened it. If `other` is `None`,
+    /// a copy of `bin` is the second build.
     ///
     /// # Errors
-    /// When iptables or libfaketime is missing.
+    /// Fails if iptables or libfaketime is not installed.
     pub(crate) fn create(bin: &Path, other: Option<&Path>, dir: &Path) -> anyhow::Result<Net> {
         let faketime = std::fs::read_dir("/usr/lib")?
             .filter_map(|e| Some(e.ok()?.path().join(FAKETIME)))
@@ -173,7 +174,7 @@ impl Net {
         Ok(proxy)
     }
 
-    /// The number of packets that were dropped since the rules were set.
+    /// Returns the number of packets that iptables has dropped since the last [`Net::set`].
     pub(crate) fn dropped(&self) -> anyhow::Result<u64> {
         let out = Command::new("iptables")
             .args(["-L", "OUTPUT", "-v", "-x", "-n"])
@@ -194,8 +195,8 @@ impl Net {
     }
 }
 
-/// The rules that apply `action` to packets in the direction of `cut`, whichever node opened the
-/// connection.
+/// Returns the iptables rules that apply `action` to packets from `cut.from` to `cut.to`,
+/// regardless of which node opened the connection.
 fn rules_for(cut: &Cut, nodes: &[Node], action: &str) -> anyhow::Result<String> {
     let ports = |id| {
         let node = nodes.iter().find(|n| n.id == id);

@@ -1,7 +1,8 @@
-//! Validates the chaos tests: each injected bug must be caught under its faults.
+//! Validates the chaos tests by enabling deliberate bugs in the server. Each bug must be detected
+//! under the faults listed for it.
 //!
-//! Invariant: the run is repeated without the bug, with the same faults and failpoint, and must
-//! then find no violation.
+//! As a control, each run is repeated with the same faults and failpoint but without the bug, and
+//! must then find no violation.
 
 use std::path::Path;
 
@@ -76,7 +77,8 @@ const CASES: [Case; 6] = [
 /// Tests the bugs in `only`, or all if it is empty.
 ///
 /// # Errors
-/// When a bug is not caught, or a run without it finds a violation.
+/// Fails if an injected bug is not detected, or if the control run without the bug finds a
+/// violation.
 pub(crate) fn run(bin: &Path, only: &[String], rng: &mut StdRng) -> anyhow::Result<()> {
     ensure!(
         cfg!(feature = "planted-bugs"),

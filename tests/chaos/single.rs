@@ -20,7 +20,8 @@ const ROUNDS_MAX: u64 = 3;
 const GAP_MEDIAN_MAX_MS: u64 = 1000;
 const GAP_MAX_MS: u64 = 3000;
 
-/// Drops the disk faults from `faults` if this process is not root. In CI that is an error.
+/// Returns the `faults` that this process can inject. Disk faults need root: without it they are
+/// skipped, or cause an error in CI.
 fn available_faults(faults: &[Fault]) -> anyhow::Result<Vec<Fault>> {
     if disk::can_mount() {
         return Ok(faults.to_vec());

@@ -1,4 +1,5 @@
-//! A cluster with its temporary directory and disks, and one round of single faults on it.
+//! Sets up a cluster with its temporary directory and disks, and runs test rounds on it. A round
+//! starts a load, injects faults one at a time, and checks the results.
 
 use std::path::Path;
 use std::time::Duration;

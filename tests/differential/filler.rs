@@ -1,4 +1,4 @@
-//! Keeps Pontoon nearly full during a run with `--nearly-full`.
+//! Keeps Pontoon's memory use close to `maxmemory` during a run with `--nearly-full`.
 //!
 //! The filler keys, which only occupy memory, are in a database that no test sequence selects, so
 //! the other server does not need them.
@@ -16,7 +16,7 @@ const FILLED: f64 = 0.97;
 /// `FILLED`, because defragmentation may lower memory use a little.
 const FILLED_MIN: f64 = 0.95;
 
-/// Writes 500 expiring strings of many lengths.
+/// A Lua script that writes 500 strings of different lengths, each with a TTL.
 const WRITE_KEYS: &str = "for n = 1, 500 do \
     redis.call('SET', ARGV[1] .. ':' .. n, string.rep('x', 2 * n), 'EX', 10000000) end";
 
@@ -54,7 +54,7 @@ pub(crate) fn protect(sequence: &mut [Request]) {
     }
 }
 
-/// Fails unless the service is still nearly full.
+/// Fails unless Pontoon still uses at least `FILLED_MIN` of its `maxmemory`.
 pub(crate) fn check(pontoon: &mut Conn) -> anyhow::Result<()> {
     let share = used_share(pontoon)?;
     println!("differential: {:.1}% of maxmemory is in use", share * 100.0);

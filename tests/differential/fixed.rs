@@ -1,4 +1,5 @@
-//! Fixed sequences: behavior at `maxmemory`, WAIT, and errors that quote an argument.
+//! Request sequences that are written out instead of generated at random. They cover behavior at
+//! `maxmemory`, WAIT, and errors that quote an argument.
 //!
 //! Invariant: each sequence restores the settings that it changes. If a sequence stops early
 //! because the replies differ, the settings are reset before the next sequence.
@@ -13,8 +14,8 @@ SET t v EX 1000
 RPUSH l a b
 XADD x 1-1 f v
 CONFIG SET maxmemory 1";
-/// Commands that run while memory is full. Reads and commands that free memory succeed, but a
-/// transaction queues nothing. Then each eviction policy evicts the keys that it is allowed to.
+/// Commands that run at `maxmemory`. Reads and commands that free memory succeed, but commands
+/// inside MULTI are refused. The sequence then checks which keys two eviction policies evict.
 const WHILE_FULL: &str = "GET s
 LPOP l
 DEL x
@@ -71,7 +72,7 @@ fn lines(text: &str) -> impl Iterator<Item = Request> {
         .map(|line| -> Request { line.split(' ').map(Into::into).collect() })
 }
 
-/// Returns the fixed sequences.
+/// Returns the three non-random request sequences: for `maxmemory`, WAIT and quoted arguments.
 pub(crate) fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
     // At `maxmemory`, a command that may allocate is refused before its arguments are parsed, so
     // placeholder arguments suffice.

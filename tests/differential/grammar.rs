@@ -1,7 +1,8 @@
 //! Generates random requests. The generator chooses a command uniformly, and then one of its
 //! *shapes*, which is a pattern of these words:
 //!
-//! - `k`: a key; `K`: the key of the command's family; `f`: a field or member; `v`: a value.
+//! - `k`: a key; `K`: the key set aside for the command's data type.
+//! - `f`: a field or member; `v`: a value.
 //! - `i`: an integer, possibly invalid; `w`: a short integer; `u`: a small unsigned one; `n`: a
 //!   TTL.
 //! - `s`: a score; `r`: a score bound; `l`: a lexicographic bound.
@@ -9,12 +10,12 @@
 //! - `(a|b)`: one of the alternatives; `[a|b c]`: one of them, or nothing.
 //! - Any other word is literal.
 //!
-//! A shape that starts with `@` is a *scenario* on a second connection, whose steps are separated
-//! by `;`. A step with `>` runs on the main connection instead. One with `~` may block and is not
-//! awaited. One with `!` reads exactly one reply.
+//! A shape that starts with `@` is a *scenario*: a series of steps, separated by `;`, that runs on
+//! a second connection. A step marked `>` runs on the main connection instead. A step marked `~`
+//! may block, so its reply is not awaited. A step marked `!` reads exactly one reply.
 //!
-//! Invariants: there are few keys and fields, so that types and contents collide. The same seed
-//! generates the same requests.
+//! There are deliberately few keys and fields, so that commands often hit existing data and keys of
+//! the wrong type. The same seed always generates the same requests.
 
 mod hash_fields;
 mod redis_7_2;
@@ -280,7 +281,8 @@ impl Grammar {
         let mut group = Vec::new();
         for _ in 0..rng.random_range(0..6) {
             let inner = generate_request(&all[rng.random_range(0..all.len())], rng);
-            // Redis 7.0 would abort the transaction on a command that 7.2 added or relaxed.
+            // Leave out commands that Redis 7.2 added or whose arity it relaxed, because Redis 7.0
+            // would abort the transaction on them.
             let name = command(&inner);
             let newer = is_new(name) || name.starts_with("command|getkeys");
             // Redis 7.2 omits the error of a failed AUTH from EXEC's reply, so the client would

@@ -1,7 +1,7 @@
 //! The differences between Redis 7.0, which distributions ship, and 7.2, which Pontoon follows.
 //! Each cites the title and number of the Redis pull request or release note that introduced it.
 //!
-//! Invariant: they are accepted only if the other server is Redis 7.0.
+//! These differences are accepted only when Pontoon is compared with Redis 7.0.
 
 use std::collections::BTreeSet;
 
@@ -110,7 +110,8 @@ pub(crate) fn diverges_from_7_0(pontoon: &Reply, redis: &Reply) -> bool {
         || of_exec.any(|(a, b)| diverges_from_7_0(a, b))
 }
 
-/// An XINFO STREAM reply without `active-time`, and without consumers that have nothing pending.
+/// Returns a copy of an XINFO STREAM reply without the `active-time` fields, and without the
+/// consumers that have no pending entries.
 fn without_idle_consumers(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     let position_of =

@@ -1,8 +1,8 @@
 //! The accepted differences from Redis 8.8 and Valkey 9.1, which docs/compatibility.md lists too.
 //!
-//! Pontoon keeps Redis 7.2's behavior for 7.2's commands, and follows Valkey where the two later
-//! servers disagree about a newer feature. A rule applies only to the servers that it names, so
-//! each reply is still compared exactly with that of the server which Pontoon follows.
+//! Pontoon keeps Redis 7.2's behavior for 7.2's commands. Where Redis 8.8 and Valkey 9.1 disagree
+//! about a newer feature, it follows Valkey. Each exception (a [`Rule`]) applies only to the
+//! servers that it lists, so a reply must still exactly match the server that Pontoon follows.
 
 use pontoon_testkit::ADDITIONS;
 
@@ -15,7 +15,7 @@ const VALKEY: &[Peer] = &[Peer::Valkey91];
 const BOTH: &[Peer] = &[Peer::Redis88, Peer::Valkey91];
 const OLDER: &[Peer] = &[Peer::Redis70, Peer::Redis72];
 
-/// One accepted difference.
+/// A known difference between Pontoon's replies and another server's that does not fail the test.
 pub(crate) struct Rule {
     /// A description of the difference, for the summary of a run.
     pub name: &'static str,
@@ -367,7 +367,7 @@ const RULES: &[Rule] = &[
     },
 ];
 
-/// The rule that accepts this difference, if there is one.
+/// Returns the entry of [`RULES`] that allows these two replies to differ, if there is one.
 pub(crate) fn rule(
     peer: Peer,
     request: &[Vec<u8>],
@@ -387,7 +387,8 @@ pub(crate) fn rule(
     })
 }
 
-/// Whether only one server refused a write, so that their data or state may differ from here on.
+/// Whether the servers' data or transaction state may differ after this request: only one of them
+/// refused a write or a queued command, or only the other server aborted its transaction.
 pub(crate) fn diverges(request: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     let is_write = grammar::is_write(request) || theirs.text == b"QUEUED";
     aborts_only_theirs(ours, theirs) || is_write && (ours.kind == b'-') != (theirs.kind == b'-')

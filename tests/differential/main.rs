@@ -134,7 +134,8 @@ fn main() -> anyhow::Result<ExitCode> {
     if args.nodes == 1 && !args.nearly_full {
         for sequence in fixed::all(&grammar) {
             let mut pair = servers.try_connect(args.resp.unwrap_or(3))?;
-            // The fixed sequences do not count toward the coverage of commands.
+            // Discard the statistics: only random sequences count toward the minimum number of
+            // calls per command.
             if let Some(found) = pair.run(&sequence, None, &mut Stats::default())? {
                 shrink_and_report(&mut pair, &sequence, found)?;
                 differences += 1;
@@ -247,7 +248,8 @@ const PLANTED_SEQUENCES: usize = 200;
 /// injected difference can affect.
 const PLANTED_DRAWS: usize = 50 * PLANTED_SEQUENCES;
 
-/// Checks that each injected difference is found.
+/// Validates the test itself: simulates each bug in `planted.rs`, and checks that the comparison
+/// detects it.
 fn find_planted(servers: &Servers, grammar: &Grammar, seed: u64) -> anyhow::Result<ExitCode> {
     let mut missed = 0;
     for injection in planted::INJECTIONS {

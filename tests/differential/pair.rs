@@ -1,5 +1,5 @@
-//! Runs a sequence on both servers, compares every reply and the final data, and shortens a
-//! sequence that differs.
+//! Runs a sequence of requests on both servers, and compares every reply and the final data. If
+//! they differ, it shrinks the sequence to a short one that still reproduces a difference.
 //!
 //! Every sequence starts from flushed servers with the same settings.
 
@@ -15,14 +15,15 @@ use crate::servers::{REPLY_TIMEOUT, Servers};
 use crate::wire::{Conn, Reply, Request, line};
 use crate::{grammar, known, later, same};
 
-/// A connection to each server.
+/// Two connections that get the same requests: one to Pontoon, and one to Redis or Valkey.
 pub(crate) struct Pair<'a> {
     pub servers: &'a Servers,
     pub pontoon: Conn,
     pub redis: Conn,
     pub resp: u8,
     pub peer: Peer,
-    /// Set once an accepted difference may have left the servers with different data.
+    /// Set once a known, tolerated difference (see `later.rs`) may have left the servers with
+    /// different data. The rest of the sequence is then skipped.
     pub diverged: Cell<bool>,
     pub readers: known::Readers,
 }
@@ -169,10 +170,12 @@ impl Pair<'_> {
         Ok(None)
     }
 
-    /// Runs a scenario (see `grammar.rs`) on a second pair of connections.
+    /// Runs a multi-step test (a "scenario", see `grammar.rs`), which uses a second connection to
+    /// each server.
     ///
-    /// A blocking command is awaited until it blocks or is served. If it is still blocked after the
-    /// last step, CLIENT UNBLOCK times it out, so no reply depends on the machine's speed.
+    /// After sending a blocking command, this waits until the command has blocked or finished. If
+    /// it is still blocked after the last step, CLIENT UNBLOCK times it out, so no reply depends on
+    /// the machine's speed.
     fn run_scenario(
         &mut self,
         at: usize,

@@ -1,10 +1,11 @@
-//! Injected differences, which show that the comparison would find such bugs.
+//! Simulated Pontoon bugs, used to verify that the differential test detects such bugs.
 //!
-//! Invariant: an injection changes only Pontoon's requests or replies, never those of Redis.
+//! Each bug is simulated by altering a request to Pontoon or a reply from it. The other server's
+//! requests and replies are never altered.
 
 use super::wire::{Reply, Request};
 
-/// An injected difference.
+/// A simulated bug, which alters requests to Pontoon or its replies.
 pub(crate) struct Injection {
     pub name: &'static str,
     /// Changes a request before it is sent to Pontoon.
@@ -18,7 +19,7 @@ impl Injection {
     /// Whether this injection can affect the sequence. This lets the caller skip the many sequences
     /// that lack the request which the injection changes.
     pub(crate) fn affects(&self, sequence: &[Request]) -> bool {
-        // These words separate the steps of a scenario.
+        // These tokens separate the steps of a multi-step request (see `grammar.rs`).
         let is_mark = |word: &Vec<u8>| [&b"@"[..], b";", b"~", b">", b"!"].contains(&&word[..]);
         let changes = |request: &[Vec<u8>]| {
             let mut sent = request.to_vec();

@@ -1,6 +1,7 @@
 //! Decides whether two replies are equivalent, comparing only what the command guarantees.
 //!
-//! Invariant: errors are compared exactly. Every exception is listed here with its reason.
+//! Error replies must match exactly, unless `by_design` lists the difference. Wherever this file
+//! relaxes the comparison, it gives the reason.
 
 use pontoon_resp::number::format_significant;
 
@@ -171,7 +172,8 @@ fn masked(reply: &Reply) -> Reply {
     reply
 }
 
-/// Removes the parts that always differ: the default user, with its password, and idle times.
+/// Removes the parts of a reply that always differ between the servers: the default user in ACL
+/// LIST, whose password differs, and the idle times of pending stream entries.
 fn normalized(command: &str, reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     match command {
@@ -233,7 +235,8 @@ fn parse_monitor_line(reply: &Reply) -> Option<(&str, &str)> {
     is_monitor_line.then_some((client.split_once(' ')?.0, words))
 }
 
-/// Whether the replies agree.
+/// Whether the two servers' replies to `request` are equivalent, ignoring what the command leaves
+/// unspecified, such as the order of a set's members.
 pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
     let command = grammar::command(request);
     if let Some(line) = parse_monitor_line(redis) {
@@ -277,7 +280,8 @@ pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool 
             sorted(pontoon) == sorted(redis)
         }
         "hgetall" | "hscan" | "zscan" => sorted_pairs(pontoon) == sorted_pairs(redis),
-        // BY can skip the sorting, or give all elements the same weight.
+        // Ignore the order with SORT BY, which can skip sorting or give all elements the same
+        // weight.
         "sort" | "sort_ro" if has_word("by") => sorted(pontoon) == sorted(redis),
         _ if UNORDERED.contains(&command) => sorted(pontoon) == sorted(redis),
         "xinfo|consumers" => masked(pontoon) == masked(redis),

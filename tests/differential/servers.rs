@@ -36,7 +36,7 @@ pub(crate) struct Servers {
     forwarded: bool,
     /// Whether Pontoon's memory is kept nearly full with the keys of `filler.rs`.
     pub nearly_full: bool,
-    /// How often each rule of `later.rs` accepted a difference.
+    /// Number of times that each known difference in `later.rs` occurred, by its description.
     pub accepted: RefCell<BTreeMap<&'static str, u64>>,
 }
 

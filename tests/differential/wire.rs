@@ -66,7 +66,7 @@ impl Conn {
     /// Sends a request and waits for its reply.
     ///
     /// # Errors
-    /// On a disconnect, a timeout or a protocol error.
+    /// Fails on a disconnect, a timeout or a protocol error.
     pub(crate) fn call(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Reply> {
         self.send(request)?;
         self.reply()

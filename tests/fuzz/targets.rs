@@ -163,7 +163,8 @@ pub fn mutation(data: &[u8]) {
     codec::Reader::new(data).take_while(Result::is_ok).count();
 }
 
-/// Parses the input as a log record. Its first twelve bytes choose the salt and the offset.
+/// Parses the input as a write-ahead log record. The first twelve bytes of the input are not part
+/// of the record: they select the segment's checksum salt and the record's offset in the segment.
 pub fn log_record(data: &[u8]) {
     let Some((front, rest)) = data.split_first_chunk::<12>() else {
         return;

@@ -1,7 +1,8 @@
 //! The simulated clients, their single-key workload, and the record of their replies.
 //!
-//! Invariant: no request is sent twice. A missing reply or `UNKNOWNOUTCOME` is recorded as an
-//! unknown outcome. A rejected request is not recorded, so any effect of it is a violation.
+//! No request is sent twice. A missing reply or an `UNKNOWNOUTCOME` error is recorded as an unknown
+//! outcome. A rejected request is left out of the history, so the linearizability check fails if it
+//! took effect anyway.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,8 +35,8 @@ use crate::trace::Trace;
 const CLIENTS: usize = 6;
 /// The number of keys in use at a time.
 const KEYS: usize = 6;
-/// A key is retired after this many operations, or `UNKNOWN_MAX` unknown outcomes, so that its
-/// history can be checked quickly.
+/// Maximum number of operations on one key. After that, or after `UNKNOWN_MAX` writes with an
+/// unknown outcome, a new key replaces it, so that each history can be checked quickly.
 const OPS_MAX: usize = 300;
 const UNKNOWN_MAX: usize = 8;
 /// The TTL of expiring values. It is less than the injected clock skew, so a node that used a
@@ -70,7 +71,7 @@ pub(crate) struct Observations {
     keys: Vec<Key>,
     keys_created: usize,
     values: u64,
-    /// Every key's history.
+    /// The recorded operations on each key, by key name.
     pub histories: BTreeMap<String, Vec<Operation>>,
     kinds: BTreeMap<String, Kind>,
     /// The IDs of the nodes that clients connect to.
@@ -80,9 +81,9 @@ pub(crate) struct Observations {
     /// The numbers of operations that were acknowledged, and of writes with an unknown outcome.
     pub acknowledged: u64,
     pub unknown: u64,
-    /// The marks (unique numbers in written values) that replies and messages have confirmed since
-    /// the last round, each with a description of the reply. The writes of all these marks must
-    /// already be committed.
+    /// The writes that a reply or a Pub/Sub message has revealed since the invariants were last
+    /// checked. All of them must already be committed. Each entry has the unique number in the
+    /// written value (its "mark") and a description of the reply.
     pub received_marks: Vec<(u64, &'static str)>,
     /// The number of messages that the subscriber received.
     pub messages: u64,
@@ -204,7 +205,7 @@ pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Whether an error reports that the cluster version is too old for the command. That is expected
-/// in a new cluster, whose version is not raised until all members have reported their own.
+/// in a new cluster, until all members have reported which version they support.
 pub(crate) fn needs_newer_version(error: &str) -> bool {
     CommandError::text(error.to_owned()).is_vocabulary()
 }
@@ -472,7 +473,7 @@ impl Observations {
 
         match operation.reply {
             Some(_) => self.acknowledged += 1,
-            // A read without a reply constrains nothing.
+            // Skip a read without a reply, because it gives the checker no information.
             None if operation.op == model::Op::Get => return,
             None => {
                 self.unknown += 1;

@@ -1,6 +1,7 @@
 //! Counts the faults and events of a run, so that a run which tested too little can fail.
 
-/// How often each event occurred in a run. A seed only tests the events that occurred in it.
+/// Counts how often each kind of fault or event occurred in one simulation run, to show what the
+/// run actually tested.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Coverage {
     /// Number of times that a different node became the leader.
@@ -27,30 +28,32 @@ pub(crate) struct Coverage {
     pub corrupt_logs: u64,
     /// Number of bits that were flipped in a node's store.
     pub corrupt_stores: u64,
-    /// Number of duplicated Raft append requests that were answered. The next field counts votes.
+    /// Number of duplicated Raft append requests that were answered.
     pub duplicate_appends: u64,
+    /// Number of duplicated Raft vote requests that were answered.
     pub duplicate_votes: u64,
     /// Number of terms in which a witness was the leader.
     pub witness: u64,
     pub acknowledged: u64,
     pub unknown: u64,
-    /// Number of acknowledged transfers between accounts by EXEC. The next field counts those by
-    /// script.
+    /// Number of acknowledged transfers between accounts that used MULTI/EXEC.
     pub execs: u64,
+    /// Number of acknowledged transfers between accounts that used a script.
     pub scripts: u64,
     /// Number of READONLY reads that were answered.
     pub standby_reads: u64,
     /// Number of Pub/Sub messages that the subscriber received.
     pub messages: u64,
-    /// Number of times that a hash field was seen with an expiry time. The next field counts the
-    /// fields that were seen to have expired.
+    /// Number of times that a hash field was seen with an expiry time.
     pub expiring: u64,
+    /// Number of hash fields that were seen to have expired.
     pub expired: u64,
     /// Number of asynchronous writes that were acknowledged before they were committed.
     pub early_replies: u64,
     /// Number of acknowledged asynchronous writes that were lost.
     pub lost_writes: u64,
-    /// Number of idle connections that a running node closed after they had seen a lost write.
+    /// Number of idle connections that a running node closed after they had made or read an
+    /// asynchronous write that was then lost.
     pub idle_closed: u64,
     /// Number of asynchronous writes that WAIT, WAITAOF or CLIENT DURABILITY SYNC confirmed.
     pub barriers: u64,

@@ -1,8 +1,8 @@
 //! A simulated disk: real files, normally on tmpfs, and a record of which sectors were synced.
 //!
-//! Invariants: synced data is never lost, unless corruption is injected. Unsynced data survives a
-//! process crash, but a power cut loses random sectors of it. That includes unsynced data that an
-//! earlier process wrote.
+//! Synced data is never lost, unless corruption is injected. Unsynced data survives a process
+//! crash, but a power cut loses random sectors of it, including sectors that were written before
+//! the node's last restart.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -38,7 +38,7 @@ struct Inner {
     /// Whether the next sync fails.
     next_sync_fails: bool,
     slow: bool,
-    /// The number of sectors lost so far.
+    /// Number of unsynced sectors that power cuts have reverted so far.
     lost_sectors: u64,
     /// The number of failed syncs so far.
     failed_syncs: u64,

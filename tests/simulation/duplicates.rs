@@ -48,12 +48,13 @@ impl Recording {
     }
 }
 
-/// The state of the replays so far.
+/// The connections on which duplicate requests are being replayed, and counts of the replies.
 #[derive(Default)]
 pub(crate) struct Replays {
     /// The open replay connections, each with the time at which it may be closed.
     open: Vec<(Instant, Socket)>,
-    /// The numbers of duplicate appends and votes that were answered.
+    /// The number of duplicated Raft append requests that were answered, followed by the number of
+    /// such vote requests.
     answered: [u64; 2],
 }
 
@@ -115,7 +116,7 @@ impl Net {
         }
     }
 
-    /// The numbers of duplicate appends and votes that were answered.
+    /// Returns how many duplicated Raft requests were answered, as `[appends, votes]`.
     pub(crate) fn replayed_counts(&self) -> [u64; 2] {
         self.inner().replays.answered
     }

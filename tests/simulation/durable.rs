@@ -1,8 +1,8 @@
 //! Tracks which log entries are durable on a node's disk. It parses the written bytes itself, so
-//! that it does not have to trust the log.
+//! that a bug in the write-ahead log cannot hide from the checks.
 //!
-//! Invariant: an entry is durable from the time its whole record is synced until a truncation of it
-//! is synced. `src/wal/record.rs` describes the record format.
+//! An entry becomes durable when its whole record has been synced. It stays durable until a
+//! truncation record that removes it has been synced. `src/wal/record.rs` describes the format.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,9 +1,11 @@
 //! Schedules and injects random, overlapping faults.
 //!
-//! Invariants: the cluster can survive the faults without losing a committed write. Only one disk
-//! at a time is lost or corrupt, and its node is replaced under a new ID before the next. Only one
-//! clock at a time is skewed, and none once a node may be the only voter, because that node has no
-//! other clock to compare with.
+//! The faults are limited to those that the cluster must survive without losing a committed write:
+//!
+//! - Only one disk at a time is lost or corrupt. Its node is replaced under a new ID before another
+//!   disk fails.
+//! - Only one clock at a time is skewed. No clock is skewed once the cluster may have shrunk to one
+//!   voter, because that node has no other clock to compare its own with.
 
 mod members;
 
@@ -27,7 +29,8 @@ use crate::world::World;
 /// Maximum time to wait for the leader to have unreplicated writes before it is cut off from the
 /// other nodes anyway.
 const ISOLATION_WAIT_MAX: Duration = Duration::from_millis(500);
-/// The longest time that a node is kept down while the others purge the entries that it needs.
+/// Maximum time that a killed node is kept down while waiting for the leader to purge the log
+/// entries that the node needs, which forces a snapshot transfer.
 const LAGGING_DOWN_MAX: Duration = Duration::from_secs(16);
 /// The offset of a skewed wall clock: one hour.
 pub(crate) const CLOCK_SKEW_US: i64 = 3_600_000_000;
@@ -42,8 +45,8 @@ const DEPOSE: u32 = 85;
 /// Number of switchovers at the start of each run. They come first because few switchovers succeed
 /// among the later, overlapping faults.
 const INITIAL_TRANSFERS: usize = 4;
-/// Maximum number of faults that are added after the initial ones because a required event, such as
-/// a log truncation, has not occurred yet.
+/// Maximum number of extra faults that are injected on purpose because an event that every run
+/// should cover, such as a log truncation, has not occurred yet.
 const RETRIES_MAX: u32 = 4;
 /// The interval between two replays of duplicate requests.
 const REPLAY_INTERVAL_MS: std::ops::Range<u64> = 50..1500;
@@ -59,7 +62,8 @@ pub(crate) struct Faults {
     repaired_at: Instant,
     /// When duplicate requests are next replayed.
     replay_at: Instant,
-    /// The ID of a leader that was isolated, if the next elected leader is to be isolated too.
+    /// The ID of the leader that was last cut off from the other nodes. It is set only if that
+    /// leader's successor is to be cut off too (see `isolate_successor`).
     deposed: Option<u64>,
     heal_at: Option<Instant>,
     disks_recover_at: Option<Instant>,
@@ -72,9 +76,11 @@ pub(crate) struct Faults {
     /// A stack of faults that are injected one at a time before the random ones, so that every seed
     /// covers the important cases.
     initial: Vec<u32>,
-    /// The number of initial faults that were retried.
+    /// Number of extra faults that were added to `initial` because a required event had not
+    /// occurred yet.
     retries: u32,
-    /// Whether a leader was isolated with an acknowledged write that it had not yet proposed.
+    /// Whether this run has cut off a leader that had acknowledged an asynchronous write but not
+    /// yet proposed it to Raft.
     has_cut_exposed: bool,
     /// Whether a node may have become the only voter.
     may_have_single_voter: bool,
@@ -83,7 +89,7 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Schedules the first fault late enough for the nodes to elect a leader.
+    /// Creates the fault schedule. The first fault is delayed so that the nodes can elect a leader.
     pub(crate) fn new(seed: u64) -> Faults {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut initial = if rng.random() {
@@ -161,15 +167,16 @@ impl Faults {
             self.initial.push(fault);
         }
 
-        // An initial fault waits until there is a leader and all nodes are up.
+        // The scripted faults in `initial` are injected only while there is a leader and all nodes
+        // are up.
         let is_healthy =
             self.leader(world).is_some() && world.nodes.iter().all(|n| n.is_lost || n.is_up());
         if !self.initial.is_empty() && !is_healthy {
             return;
         }
 
-        // An occasional long pause lets clients make progress, and lets the log be purged past a
-        // node that is down.
+        // Occasionally leave a long gap between faults. It lets clients make progress, and lets the
+        // leader purge log entries that a stopped node still needs.
         let pause = match self.rng.random_range(0..12) {
             0 => 4000..7000,
             1..7 => 20..300,
@@ -354,7 +361,7 @@ impl Faults {
                 1 => world.net.cut(id, *other),
                 // Only incoming traffic is blocked.
                 2 => world.net.cut(*other, id),
-                // A single link is cut, so another node still reaches both ends.
+                // Only the link to one other node is cut, so the third node can still reach both.
                 _ if i == 0 => {
                     world.net.cut(id, *other);
                     world.net.cut(*other, id);
@@ -369,7 +376,8 @@ impl Faults {
         }
     }
 
-    /// Restarts the node that was kept down, once it needs a snapshot.
+    /// Restarts the node in `self.lagging` once the leader has purged log entries that the node
+    /// needs, so that it must catch up by snapshot. After the deadline, restarts it regardless.
     fn restart_lagging_node(&mut self, world: &mut World) {
         let Some((id, last, until)) = self.lagging else {
             return;
@@ -395,8 +403,8 @@ impl Faults {
         }
     }
 
-    /// Schedules the isolation of the current leader. [`Faults::isolate_leader`] carries it out
-    /// once the leader has unreplicated writes.
+    /// Schedules a partition that cuts the current leader off from the other nodes.
+    /// [`Faults::isolate_leader`] applies it once the leader has unreplicated writes.
     fn plan_isolation(&mut self, world: &mut World) {
         if let Some((index, _)) = self.leader(world) {
             let id = world.nodes[index].id;
@@ -404,9 +412,10 @@ impl Faults {
         }
     }
 
-    /// Carries out a pending isolation once the leader has a log entry that no other node has, and
-    /// has acknowledged a write that it has not yet proposed to Raft. The entry and the write are
-    /// then lost. After the deadline, the leader is isolated regardless.
+    /// Applies the partition that [`Faults::plan_isolation`] scheduled. It waits until the leader
+    /// has a log entry that no other node has, and has acknowledged a write that it has not yet
+    /// proposed to Raft, so that both are lost. After the deadline, the leader is cut off
+    /// regardless.
     fn isolate_leader(&mut self, world: &mut World) {
         let Some((leader_id, until)) = self.pending_isolation else {
             return;
@@ -526,7 +535,8 @@ impl Faults {
     }
 }
 
-/// A fault that would produce a required event that has not occurred yet.
+/// Returns a fault that should cause an event that this run still lacks: a log truncation, a
+/// rollback of uncommitted writes, or the loss of unsynced sectors.
 fn fault_for_missing_coverage(world: &World) -> Option<u32> {
     if world.coverage.truncations == 0 || world.coverage.undos == 0 {
         return Some(DEPOSE);

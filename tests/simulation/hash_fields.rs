@@ -1,10 +1,11 @@
 //! Clients that give hash fields short TTLs, extend, persist and overwrite them, and watch them
 //! expire.
 //!
-//! Each field has a twin: a string key that the same script changes in the same way. Key expiry is
-//! thus the model for field expiry, and no client needs to know which of its writes took effect.
+//! Each field has a twin: a string key that the same script changes in the same way. The test
+//! compares field expiry with ordinary key expiry, so no client needs to know which of its writes
+//! took effect.
 //!
-//! Invariant: within any one script, a field and its twin have the same value and expiry time.
+//! Whenever a script reads a field and its twin, both must have the same value and expiry time.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,5 +1,6 @@
-//! The invariants, one per file. They are checked between rounds, from the nodes' metrics, logs and
-//! memory, and at the end from the clients' histories.
+//! Checks the simulation's invariants, each of which has its own submodule. Some are checked while
+//! the simulation runs, by inspecting the nodes' metrics, logs and memory. The others are checked
+//! at the end, against the operations that the clients recorded.
 
 mod acknowledged;
 mod atomicity;
@@ -103,8 +104,9 @@ impl Invariants {
         world.coverage.early_replies += early.count() as u64;
     }
 
-    /// Whether all data nodes have applied the same entries and hold the same data, and the
-    /// membership is complete with no change in progress.
+    /// Whether the cluster has settled: all data nodes are up, have applied the same entries and
+    /// hold the same data; all short-lived hash fields have been deleted; and the voters are
+    /// exactly the nodes with intact disks, with no membership change in progress.
     pub(crate) fn has_converged(&self, world: &World) -> bool {
         let mut digests = Vec::new();
         for node in world.nodes.iter().filter(|n| !n.is_lost && !n.witness) {
@@ -127,7 +129,7 @@ impl Invariants {
                 return false;
             }
 
-            // The voters must be exactly the nodes that were not lost.
+            // The voters must be exactly the nodes whose disks were not lost or corrupted.
             let voters: Vec<u64> = membership.voter_ids().collect();
             if world
                 .nodes

@@ -1,11 +1,11 @@
 //! Clients that look for stale reads at a leader that has been replaced.
 //!
-//! The other clients rarely find one: at a leader that is cut off, they soon wait for a write of
-//! their own, and a read of a key with an uncommitted write waits for that write. Here one writer
-//! moves on quickly to another key and node. One reader stays at each node and reads only the key
-//! that was acknowledged last, so only the lease can delay its read.
+//! The other workloads rarely provoke such a read. At a leader that is cut off, their clients soon
+//! block on a write that cannot commit, or on a read of a key with such a write. Here, a single
+//! writer times out quickly and moves on to another key and node. One reader per node reads only
+//! the key whose INCR was acknowledged last, so only the leader's lease check can stop that read.
 //!
-//! Invariant: a read returns at least the count that was acknowledged before the read was sent.
+//! Each read must return at least the counter value that was acknowledged before the read was sent.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,8 +1,10 @@
-//! The record of the clients in `mixed.rs`: their replies, and when and in which epoch each of
-//! their writes was executed. `invariants/durability.rs` checks it.
+//! Records what the synchronous and asynchronous clients in `mixed.rs` did: the replies that they
+//! received, and when and under which primary each write was executed. `invariants/durability.rs`
+//! checks this record.
 //!
-//! Invariant: execution is observed in the primary's memory after each of its turns, during which
-//! time stands still. The times are therefore exact, and independent of the node's own accounting.
+//! To find out when a write was executed, the simulation inspects the primary's memory each time
+//! that it has polled the node's tasks (a "turn"). Simulated time does not advance during a turn,
+//! so these times are exact and do not rely on the node's own bookkeeping.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,16 +15,17 @@ use pontoon_keyspace::Keys;
 use crate::invariants::marks;
 use crate::model::Operation;
 
-/// Number of recent writes that `has_unproposed_reply` examines. The primary's pending batch always
-/// has fewer writes than this from the clients in `mixed.rs`.
+/// Number of recent writes that `has_unproposed_reply` examines. It exceeds the number of writes
+/// that the clients in `mixed.rs` can have in the primary's pending batch.
 const RECENT_WRITES: usize = 32;
 
 /// A write that atomically appends the same mark, a unique number, to each of its keys.
 pub(crate) struct Write {
     pub keys: Vec<String>,
     pub acknowledged: bool,
-    /// When the primary executed the write. It is `None` if that was not observed, as when the
-    /// write ran after its client had given up, or was undone within the same turn of the node.
+    /// When the primary executed the write. It is `None` if that was not observed, for example
+    /// because the write ran after its client had timed out, or was rolled back before the
+    /// simulation next inspected the node.
     pub execution: Option<Execution>,
 }
 
@@ -39,14 +42,15 @@ pub(crate) struct Access {
     pub connection: u64,
     pub key: String,
     pub sent_at: Instant,
-    /// The mark that the operation wrote, or the newest mark in the value that it read.
+    /// The unique number (mark) that the operation appended, or the last such number in the value
+    /// that it read.
     pub mark: Option<u64>,
     pub operation: Operation,
     /// Whether this is a read on a READONLY connection, which may return stale data.
     pub readonly: bool,
 }
 
-/// A node's state as observed after its most recent turn in the simulation.
+/// A node's state as observed after the simulation last polled its tasks.
 #[derive(Default, Clone, Copy)]
 pub(crate) struct NodeState {
     pub turns: u64,
@@ -61,7 +65,7 @@ pub(crate) struct Ledger {
     /// Number of clients in `mixed.rs` that have not stopped yet.
     pub running: usize,
 
-    /// All writes, by their mark.
+    /// All writes, by the unique number (mark) that each appends.
     pub writes: BTreeMap<u64, Write>,
     /// The marks of the writes that a client is waiting for and whose execution has not been
     /// observed.
@@ -73,10 +77,11 @@ pub(crate) struct Ledger {
     pub accesses: Vec<Access>,
     /// Number of successful replies to WAIT, WAITAOF and CLIENT DURABILITY SYNC after a write.
     pub barriers: u64,
-    /// For each idle connection that a running node closed, the last mark that it wrote or read.
+    /// For each idle connection that a running node closed, the number (mark) of the last write
+    /// that the connection made or read.
     pub closed: Vec<u64>,
-    /// For each idle connection that stayed open long after a new epoch began, the last mark that
-    /// it wrote or read.
+    /// For each idle connection that stayed open long after a change of primary, the number (mark)
+    /// of the last write that the connection made or read.
     pub left_open: Vec<u64>,
     /// The value of every key after all clients have stopped.
     pub final_values: BTreeMap<String, Vec<u8>>,
@@ -100,7 +105,8 @@ pub(crate) fn leading_epoch(engine: &EngineState) -> Option<u64> {
 }
 
 impl Ledger {
-    /// Records what a node did in the turn that has just ended.
+    /// Inspects a node after its tasks were polled. Records its role, the last batch that it
+    /// applied and, if it is the primary, which pending writes it has executed.
     pub(crate) fn observe(&mut self, node: u64, engine: &EngineState) {
         let sequence = engine.sequence;
         let applied = self.applied.entry(sequence.epoch).or_default();

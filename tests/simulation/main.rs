@@ -1,5 +1,6 @@
-//! The simulation: the production node in one process, on simulated time, network and disks, from a
-//! seed. `tests/simulation/run` builds and starts it.
+//! A deterministic simulation test. It runs a cluster of production nodes in one process, with
+//! simulated time, network and disks, and derives all randomness from a seed.
+//! `tests/simulation/run` builds and starts it.
 //!
 //! Each seed runs in its own process, in which `world.c` replaces the C library's clocks and
 //! randomness. Two runs of a seed therefore produce exactly the same events.
@@ -38,7 +39,7 @@ use tracing_subscriber::prelude::*;
 use coverage::REQUIRED_COVERAGE;
 use world::{Plan, World};
 
-/// Coverage is enforced only in runs of at least this many seeds.
+/// Minimum number of seeds for which a run enforces `REQUIRED_COVERAGE`.
 const COVERAGE_SEEDS_MIN: u64 = 100;
 /// The percentage of seeds in which each required event must occur.
 const COVERAGE_PERCENT_MIN: f64 = 90.0;
@@ -137,7 +138,7 @@ fn run_in_process(seed: u64, args: &Args) -> anyhow::Result<bool> {
     println!("coverage {}", list.join(" "));
 
     let passed = world.violations.is_empty();
-    // The world has reference cycles, so exit instead of dropping it.
+    // `World` has reference cycles, so exit the process instead of dropping it.
     drop(dir);
     std::process::exit(if passed { 0 } else { 3 });
 }

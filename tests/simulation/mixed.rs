@@ -1,8 +1,9 @@
-//! Synchronous and asynchronous clients on the same keys, at the primary and through standbys.
+//! A workload in which clients with `sync` and `async` durability use the same keys, connected
+//! either to the primary or through a standby.
 //!
-//! Invariant: every write appends a unique mark and is sent once. A key's final value therefore
-//! shows which writes survived and in which order. The keys of `clients.rs` cannot show that,
-//! because an overwritten value looks like a lost one.
+//! Every write appends a unique number (its "mark") to a key and is sent only once. A key's final
+//! value therefore shows which writes survived and in which order. The workload in `clients.rs`
+//! cannot show that, because an overwritten value looks like a lost one.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,8 +21,9 @@ use crate::ledger::{Access, Write};
 use crate::messages::CHANNEL;
 use crate::model::{NEVER, Op, Operation, Reply};
 
-/// The values of `async-lag-ms`, of which each seed uses one. All are shorter than the lease, whose
-/// expiry would otherwise hide that a node ignores the limit.
+/// The values of `async-lag-ms`, of which each seed uses one. All are shorter than the leader's
+/// lease. With a longer value, lease expiry would stop replies first, and a node that ignored the
+/// limit would go unnoticed.
 const LAG_LIMITS_MS: [u64; 3] = [20, 50, 100];
 /// Number of writes after which the clients move to a new pair of keys, so that histories stay
 /// short.
@@ -29,13 +31,14 @@ const WRITES_PER_KEY_PAIR: usize = 60;
 /// How long a client waits for a reply. It is longer than a failover, so that a connection can
 /// outlive its primary.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1200);
-/// Maximum number of turns that a node may take, once it has applied a later epoch, to close a
-/// connection that saw a lost write. This is about 1.5 s, more than the network's longest delay.
+/// Time limit for a node to close a connection that saw a lost write, starting when the node
+/// applies an entry from a newer primary. It is counted in the node's scheduling turns, and amounts
+/// to about 1.5 s, more than the network's longest delay.
 const CLOSE_TURNS_MAX: u64 = 750;
 
-/// Commands whose reply means that the connection's earlier writes are committed. Half of the seeds
-/// leave out the first command: it blocks, which stops the leader from delaying replication to a
-/// follower.
+/// Commands whose reply confirms that the connection's earlier writes are committed. Half of the
+/// seeds leave out `WAIT 2 1`: a blocked WAIT makes the leader replicate to all followers at once,
+/// so deferred replication would otherwise go untested.
 const BARRIERS: [&str; 5] = [
     "WAIT 2 1",
     "WAIT 1 0",
@@ -309,7 +312,7 @@ impl MixedClient {
         replies[..keys.len()].iter().map(length).collect()
     }
 
-    /// Reads a key, records the read, and returns the last mark in the value.
+    /// Reads a key and records the read. Returns the number (mark) of the last write in the value.
     async fn read(&mut self, key: &str) -> io::Result<Option<u64>> {
         let sent_at = Instant::now();
         let value = match self.call(&format!("GET {key}")).await? {
@@ -351,7 +354,9 @@ impl MixedClient {
         self.call("CLIENT DURABILITY ASYNC").await.map(drop)
     }
 
-    /// Sends nothing until the write with this mark is committed or the connection is closed.
+    /// Keeps the connection idle until the write `number` is committed or the node closes the
+    /// connection. If neither happens soon after a change of primary, records the connection in
+    /// `Ledger::left_open`.
     async fn stay_idle(&self, number: u64) -> io::Result<()> {
         let execution = self.client.observed.lock().ledger.execution(number);
         let Some((execution, (node, stream, _))) = execution.zip(self.client.stream.as_ref())
@@ -418,8 +423,8 @@ impl MixedClient {
     }
 }
 
-/// Returns the command that publishes the mark `number`. The subscriber in `messages.rs` must not
-/// receive the mark before its write is committed.
+/// Returns a PUBLISH command whose message identifies the write `number`. The subscriber in
+/// `messages.rs` must not receive the message before that write is committed.
 fn publish(number: u64) -> String {
     format!("PUBLISH {CHANNEL} {}", mark(number))
 }

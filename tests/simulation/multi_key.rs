@@ -29,7 +29,7 @@ pub(crate) struct MultiKeyHistory {
     pub increments: Vec<(u64, i64)>,
     /// The call time and the result of each READONLY read of the counter.
     pub standby_reads: Vec<(u64, i64)>,
-    /// The old values of the successful increments under WATCH.
+    /// The value that each successful increment under WATCH replaced. No value may occur twice.
     pub exchanged: Vec<i64>,
     /// The numbers of acknowledged transfers by EXEC and by script.
     pub transfers: [u64; 2],
@@ -186,7 +186,8 @@ impl Client {
         self.check_reply(words, reply)
     }
 
-    /// Turns an error reply into an error, and records it as a violation unless it is expected.
+    /// Converts an error reply to `Err`. Also records it as a violation, unless it is an error that
+    /// faults can legitimately cause.
     pub(crate) fn check_reply(&self, words: &[u8], reply: Value) -> io::Result<Value> {
         if let Value::Error(text) = &reply {
             const EXPECTED: [&str; 5] = [

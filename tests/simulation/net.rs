@@ -43,9 +43,10 @@ pub(crate) struct Inner {
     pub replays: Replays,
     /// The links that are cut, as (source, destination).
     cut: BTreeSet<(u64, u64)>,
-    /// The minimum and maximum delay of a chunk.
+    /// The minimum and maximum time that written data takes to arrive, in microseconds.
     delay_us: (u64, u64),
-    /// How many of 10,000 chunks are lost, and thus delayed by a retransmission.
+    /// The packet loss rate, per 10,000 socket writes. Lost data arrives late, as after a TCP
+    /// retransmission.
     loss: u32,
     listeners: BTreeMap<u64, mpsc::UnboundedSender<Accepted>>,
     pools: BTreeMap<u64, Pool>,
@@ -157,7 +158,7 @@ impl Net {
         }
     }
 
-    /// Sets the range of delays, and the number of lost chunks per 10,000.
+    /// Sets the range of network delays, and the packet loss rate per 10,000 socket writes.
     pub(crate) fn set_slow(&self, delay_us: (u64, u64), loss: u32) {
         let mut inner = self.0.lock();
         inner.delay_us = delay_us;

@@ -1,5 +1,5 @@
-//! Runs the production node in a simulated environment. Each node has its own runtime, which can be
-//! paused or dropped between turns, as a process can be stopped or killed.
+//! Runs the production node in a simulated environment. Each node has its own tokio runtime. The
+//! simulation pauses a node by not polling that runtime, and kills it by dropping the runtime.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -258,7 +258,8 @@ impl Node {
         });
     }
 
-    /// Runs the node for one turn, during which time stands still. If the node exited, returns why.
+    /// Polls the node's tasks a limited number of times, without advancing simulated time. Returns
+    /// the exit reason if the node exited.
     pub(crate) fn run_turn(&mut self) -> Option<String> {
         let process = self.process.as_ref()?;
         run_turn(&process.runtime, &process.local);
@@ -291,7 +292,7 @@ impl Node {
         self.process.as_ref()?.handles.lock().clone()
     }
 
-    /// Spawns a future on the node's runtime, where it runs during the node's turns.
+    /// Spawns a future on the node's runtime, so that it pauses and dies with the node.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         if let Some(process) = &self.process {
             drop(process.runtime.spawn(future));
@@ -299,7 +300,8 @@ impl Node {
     }
 }
 
-/// Polls the tasks of a runtime for one turn, without advancing time.
+/// Gives a simulated host one turn: polls its tasks a limited number of times, without advancing
+/// simulated time.
 pub(crate) fn run_turn(runtime: &Runtime, local: &LocalSet) {
     runtime.block_on(local.run_until(async {
         for _ in 0..YIELDS_PER_TURN {

@@ -16,7 +16,8 @@ struct Case {
     bug: &'static str,
     /// A failpoint that triggers the rare condition under which the bug shows.
     failpoint: Option<&'static str>,
-    /// The invariants that the bug breaks, by the prefix of their messages. One must be reported.
+    /// The invariants that the bug should break, given as prefixes of violation messages. The bug
+    /// counts as caught if any of them is reported.
     breaks: &'static [&'static str],
 }
 
@@ -56,8 +57,8 @@ const CASES: [Case; 18] = [
     case("lossy-switchover", &["switchover"]),
 ];
 
-/// Tests the bugs in `only`, or all if it is empty, and prints a Markdown table. Returns whether
-/// each was caught, and its seed passed without it.
+/// Tests the bugs in `only`, or all bugs if it is empty, and prints a Markdown table. Returns true
+/// if every bug was caught by a seed that passes when the bug is disabled.
 pub(crate) fn run(only: &[String], from: u64, steps: u64) -> anyhow::Result<bool> {
     ensure!(
         cfg!(feature = "planted-bugs"),

@@ -1,8 +1,9 @@
 //! A deterministic replacement for RocksDB. Each store directory has one file with all key-value
 //! pairs (rows), which is rewritten on every flush.
 //!
-//! It keeps the guarantees that the store relies on: a write buffer and its position are stored
-//! atomically and are durable when `write` returns, and corruption is detected.
+//! It keeps the guarantees that the store relies on. A flush stores the buffered changes and the
+//! log position that they reach atomically, and is durable when `write` returns. Corruption is
+//! detected by a checksum.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

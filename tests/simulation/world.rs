@@ -133,7 +133,8 @@ impl World {
         }
     }
 
-    /// Gives every running host one turn. Returns the number of turns.
+    /// Advances simulated time, and then polls the tasks of each running node and of the clients,
+    /// in random order. Returns the number of hosts that were polled.
     pub(crate) fn round(&mut self) -> u64 {
         // Simulated time advances only here.
         std::thread::sleep(Duration::from_millis(self.rng.random_range(1..=3)));
@@ -180,7 +181,8 @@ impl World {
             if exit_reason.is_some() || node.disk.is_offline() {
                 self.coverage.power_cuts += u64::from(node.disk.is_offline());
                 let reason = exit_reason.unwrap_or_else(|| "its power went".into());
-                // The directory's name differs between runs, so it must not enter the trace.
+                // Remove the temporary directory's path from the message. It differs between runs,
+                // and two runs of a seed must produce the same trace.
                 let id = node.id;
                 let reason = reason.replace(&*self.dir.to_string_lossy(), "…");
                 self.trace.record(|| format!("node {id} is down: {reason}"));

@@ -1,15 +1,20 @@
 //! Checks whether the history of one key is linearizable. The algorithm is Wing and Gong's search
 //! with Lowe's state cache, as described by Horn and Kroening and implemented in Porcupine.
 //!
-//! Invariants: the verdict is exact or `Undecided`, and time and memory are limited. An operation
-//! with an unknown outcome may take effect at any time after its call, or never. A history of 500
-//! operations by 8 clients, with 10 unknown outcomes, is normally decided within seconds.
+//! The checker never returns a wrong verdict: if it reaches its time or memory limit, it returns
+//! `Undecided`. An operation with an unknown outcome may take effect at any time after its call, or
+//! never. A history of 500 operations by 8 clients, with 10 unknown outcomes, is normally decided
+//! within seconds.
 //!
-//! These rules prune the search without changing the verdict:
-//! - A read that can be ordered next and matches the state is ordered next.
-//! - A unique value is not overwritten while another operation must still see it ([`Needs`]).
-//! - A write whose value is never observed is ordered as early as possible.
-//! - An append-only value must be a prefix or an extension of the longest value that was read.
+//! The search builds a sequential order of the operations. It prunes as follows, which never
+//! changes the verdict:
+//!
+//! - If a read may come next and returned the current value, no alternative is tried.
+//! - If all written values are distinct, a value is not overwritten while a remaining operation
+//!   must still observe it (see [`Needs`]).
+//! - A write whose value is never observed is placed as early as possible.
+//! - If a key is only appended to, each of its values must be a prefix or an extension of the
+//!   longest value that was read.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Instant;
@@ -35,8 +40,8 @@ pub struct Violation {
     pub explained: usize,
     /// The key's value after the longest valid ordering.
     pub held: Value,
-    /// The operation that could not be placed, those concurrent with it, and later operations that
-    /// must observe the value.
+    /// The operation that could not be added to the ordering, the operations concurrent with it,
+    /// and later operations that must observe the value `held`.
     pub blocked: Vec<Operation>,
 }
 
@@ -134,11 +139,12 @@ impl Interner {
     }
 }
 
-/// For each value, the number of reads and compare-and-swaps that observe it and are not yet
-/// ordered.
+/// For each value, the number of reads and compare-and-swaps that observe it and that the search
+/// has not yet linearized.
 ///
 /// This is only tracked if all written values are distinct and there are no increments or appends.
-/// An overwritten value then never returns, so it must not be overwritten while it is needed.
+/// An overwritten value can then never reappear, so the search must not overwrite a value whose
+/// count is above zero.
 struct Needs(HashMap<Value, usize>);
 
 impl Needs {
@@ -296,7 +302,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether it is always safe to order `op` next, so that no alternative has to be tried.
+    /// Whether the search can linearize `op` next without having to try any alternative. `before`
+    /// and `after` are the interned IDs of the key's value before and after `op`.
     fn is_safe_choice(&self, op: usize, before: u32, after: u32) -> bool {
         match (&self.ops[op].op, &self.needs) {
             (Op::Get, _) => before == after,
@@ -330,7 +337,8 @@ impl<'a> Search<'a> {
         let mut ordered = BitSet(vec![0; self.ops.len().div_ceil(64)].into());
         let mut cache: HashSet<(BitSet, u32)> = HashSet::new();
 
-        // Each ordered operation, the state before it, and whether alternatives must be tried.
+        // The operations linearized so far, each with the key's value before it and whether
+        // backtracking must try alternatives to it.
         let mut stack: Vec<(usize, u32, bool)> = Vec::new();
         let mut state = self.values.intern(None);
         let mut best: Option<Violation> = None;
@@ -372,7 +380,8 @@ impl<'a> Search<'a> {
                 .as_ref()
                 .is_none_or(|b| b.explained < total - remaining)
             {
-                // An operation returned before it could be placed. Keep the furthest such failure.
+                // This is the return of an operation that is not linearized yet, so the current
+                // order is a dead end. Remember the longest such order for the report.
                 best = Some(self.violation_at(at, total - remaining, state));
             }
 
@@ -396,7 +405,8 @@ impl<'a> Search<'a> {
         Verdict::Linearizable
     }
 
-    /// The state after `op`, or `None` if `op` cannot be ordered next.
+    /// Returns the interned ID of the key's value after `op`, or `None` if `op` cannot be
+    /// linearized next.
     fn step(&mut self, op: usize, state: u32) -> Option<u32> {
         let operation = self.ops[op];
         let current = &self.values.values[state as usize];
@@ -418,8 +428,8 @@ impl<'a> Search<'a> {
         Some(self.values.intern(after))
     }
 
-    /// Describes a failure at the return event `at`, with the unordered operations called before
-    /// it.
+    /// Builds the report for a search that got stuck at the return event `at`. It lists the
+    /// operations that were called before that event and are not linearized yet.
     fn violation_at(&self, at: usize, explained: usize, state: u32) -> Violation {
         let mut blocked = Vec::new();
         let mut cursor = self.next[self.head()];

@@ -47,11 +47,11 @@ pub struct Operation {
     /// The client's number, which is only used in reports.
     pub client: usize,
     pub op: Op,
-    /// `None` if the outcome is unknown.
+    /// The server's reply, or `None` if the outcome is unknown.
     pub reply: Option<Reply>,
-    /// A time before the request was sent.
+    /// The time just before the request was sent.
     pub call: u64,
-    /// A time after the reply arrived, or [`NEVER`] if the outcome is unknown.
+    /// The time just after the reply arrived, or [`NEVER`] if the outcome is unknown.
     pub end: u64,
 }
 

@@ -2,13 +2,14 @@
 //! returns the violations that it finds. All times are in nanoseconds.
 //!
 //! An operation with an unknown outcome may have taken effect at any time after its call, or never.
-//! A violation is reported only if no such choice explains the replies.
+//! A violation is reported only if the replies are wrong in all of these cases.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::model::{NEVER, Op, Operation, Reply, Value};
 
-/// An element with the times of its operation. `end` is [`NEVER`] if the outcome is unknown.
+/// A queue element or stream entry, with the send and reply times of the request that added or
+/// removed it. `end` is [`NEVER`] if the outcome is unknown.
 #[derive(Debug, Clone)]
 pub struct Timed<T> {
     pub item: T,
@@ -42,7 +43,8 @@ pub struct Stream {
     pub held: Vec<(Id, String)>,
 }
 
-/// A read at a standby of a key that is set once.
+/// The result of looking up a write-once key at a standby, to test whether the write is visible
+/// there.
 #[derive(Debug, Clone)]
 pub struct VisibilityProbe {
     pub found: bool,
@@ -89,8 +91,9 @@ pub fn check_queue(queue: &Queue) -> Vec<String> {
         .clone()
         .filter(|p| !pop_times.contains_key(p.item.as_str()))
         .collect();
-    // Each missing element needs its own pop with an unknown outcome. That pop must have been sent
-    // before any element that was pushed strictly later was delivered.
+    // An acknowledged element may be missing only if a pop with an unknown outcome removed it, and
+    // each such pop explains one element. By FIFO order, that pop must have been sent before any
+    // element that was pushed strictly later was delivered.
     let pop_deadline = |lost: &&Timed<String>| {
         let behind = queue.pushed.iter().filter(|p| p.call > lost.end);
         let delivered = behind.filter_map(|p| pop_times.get(p.item.as_str()));

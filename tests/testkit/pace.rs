@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Minimum number of injections of each kind of fault per minute.
 const FAULTS_PER_MINUTE: usize = 2;
-/// A run that is shorter than this needs only one fault of each kind.
+/// A run of fewer minutes than this needs only one fault of each kind.
 const SHORT_RUN_MINUTES: usize = 5;
 /// Number of seconds in which one minute's faults are due. It is less than 60, so that the quota is
 /// met before the run ends.
@@ -24,8 +24,9 @@ pub fn quota(minutes: usize) -> usize {
     }
 }
 
-/// The pause before the next fault of a kind that was injected `injected` times in `elapsed`. It is
-/// `normal_ms`, unless the kind is behind schedule.
+/// Returns the pause before the next fault of one kind, given that `injected` such faults took
+/// effect in the first `elapsed` of a run of `minutes`. The pause is `normal_ms`, or less if that
+/// count is behind schedule.
 pub fn pause_ms(normal_ms: u64, injected: usize, elapsed: Duration, minutes: usize) -> u64 {
     let quota = quota(minutes);
     let due = quota * elapsed.as_secs() as usize / (MINUTE_S * minutes).max(1);

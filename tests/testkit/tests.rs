@@ -152,7 +152,7 @@ fn unknown_outcomes_take_effect_late_or_never() {
     assert_violation("set 1-? x, get 2-3 x, set 4-5 y, get 6-7 x");
     // A compare-and-swap takes effect only if the key holds the expected value.
     assert_violation("swap 1-? a>b, set 2-3 c, get 4-5 b");
-    // A read without a reply constrains nothing.
+    // A read without a reply cannot cause a violation.
     let mut ops = history("set 1-2 x, get 3-4 x");
     ops.push(operation(9, 0, NEVER, Op::Get, None));
     assert!(matches!(check(&ops, deadline()), Verdict::Linearizable));
@@ -315,7 +315,8 @@ fn histories_with_one_wrong_reply_are_rejected() {
     }
 }
 
-/// The chaos tests rely on finding a read that misses a write which completed before it.
+/// The checker must detect a read that misses an earlier, completed write, even in a long history.
+/// The chaos tests rely on this.
 #[test]
 fn stale_reads_in_long_histories_are_refused() {
     let mut rng = StdRng::seed_from_u64(seed());

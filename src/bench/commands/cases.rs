@@ -1,6 +1,6 @@
-//! Reads `cases.txt`, and turns a case into requests.
+//! Parses the benchmark cases in `cases.txt`, and generates the requests for each case.
 //!
-//! Invariant: every data command has a case, or the test names the reason why it has none.
+//! A test checks that every data command has a case, or is listed in `UNMEASURED` with a reason.
 
 use super::fixtures::{self, member};
 
@@ -38,7 +38,7 @@ impl Case {
         self.line.split(' ').any(|word| word == argument)
     }
 
-    /// The requests that build this case's values in an empty server.
+    /// Returns the requests that create the values on which this case's command runs.
     pub(super) fn setup(&self, elements: usize) -> anyhow::Result<Vec<String>> {
         let mut requests = fixtures::requests(self.value, "k", 0..elements)?;
         if self.has_argument("o") {

@@ -1,6 +1,6 @@
 //! Reads an access trace. Its compression and format are detected from its content.
 //!
-//! A file is read only as far as it is replayed, and the names of its keys are not kept.
+//! Reading stops after the requested number of accesses. Key names are replaced by numbers.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,8 +1,9 @@
 //! Replays requests as a cache-aside client would: a GET, and a SET if it misses.
 //!
-//! - Requests are pipelined in batches, to save CPU time. Each request is exactly one GET, and a
-//!   key that repeats within a batch is read again only after its SET.
-//! - A batch is at most a fiftieth of the cache, so the order within it hardly affects eviction.
+//! - Requests are pipelined in batches, to save CPU time. Each access in the trace is exactly one
+//!   GET. If a key occurs twice in a batch and misses, its second GET is sent after the SET.
+//! - A batch has at most a fiftieth as many keys as the cache holds, so reordering requests within
+//!   a batch hardly affects eviction.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -24,10 +25,10 @@ const VALUE_LEN_MIN: u64 = 224;
 /// Maximum number of retries of failed batches in one run. A batch can fail when a busy machine
 /// causes an unplanned election.
 const RETRIES_MAX: u32 = 5;
-/// How many times the calibration fills the cache.
+/// Number of keys that `calibrate` inserts, as a multiple of the cache's capacity.
 const CALIBRATION_TURNOVERS: u32 = 4;
 
-/// The sizes that all caches of a trace share.
+/// The cache capacity, value length and batch length used for every replay of one trace.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sizes {
     /// The number of keys that a cache has room for.
@@ -67,7 +68,7 @@ pub(super) struct Batch {
     pub held: u32,
 }
 
-/// The counters from which Pontoon estimates hit ratios.
+/// The INFO counters from which Pontoon estimates its hit ratio at half and at twice the memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Estimate {
     pub lookups: f64,
@@ -186,7 +187,8 @@ pub(super) async fn calibrate(target: &Target, sizes: Sizes) -> anyhow::Result<u
 /// A cache-aside client.
 struct Session {
     client: Client,
-    /// Added to each key's number, so that repetitions differ in the keys that a server samples.
+    /// An offset that is added to each key's number. It gives each repetition different key names,
+    /// so that a server does not sample the same keys every time.
     key_offset: u64,
     value: Vec<u8>,
     retries: u32,
@@ -243,7 +245,8 @@ impl Session {
         Ok(batch)
     }
 
-    /// Sends one pipeline. Returns the keys of the GETs that missed, and the number of keys held.
+    /// Sends the SETs and then the GETs in one pipeline. Returns the keys of the GETs that missed,
+    /// and the number of keys in the cache afterwards.
     async fn exchange(&mut self, sets: &[u32], gets: &[u32]) -> anyhow::Result<(Vec<u32>, u32)> {
         let name = |number: &u32| key(self.key_offset + u64::from(*number));
         let mut requests = Vec::new();

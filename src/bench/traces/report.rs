@@ -1,4 +1,5 @@
-//! Turns the replays of one trace into figures. Runs are compared within their repetition.
+//! Computes and formats the results for one trace. A run is compared only with runs from the same
+//! repetition.
 //!
 //! - Misses count over the whole trace, including the first use of each key.
 //! - An estimated hit ratio is compared with the measured one over the second half of the trace,
@@ -15,7 +16,8 @@ use super::file::Trace;
 use super::replay::{Batch, Estimate, Outcome, Sizes};
 use crate::stats::{Spread, rate, rounded};
 
-/// By how much the numbers of keys in the compared caches may differ.
+/// Maximum difference between the key counts of the compared caches, in percent. A larger
+/// difference makes the result invalid.
 const HELD_TOLERANCE_PERCENT: f64 = 2.0;
 const MISS_RATIO_TARGET: f64 = 0.95;
 /// Maximum acceptable error of a hit ratio estimate, and maximum acceptable loss of hit ratio after
@@ -35,7 +37,8 @@ pub(super) struct Report<'a> {
 struct Figure {
     field: &'static str,
     title: String,
-    /// `None` if a run has no value, as when Pontoon sampled no lookups.
+    /// The metric's median and range over the repetitions. `None` if the metric is undefined in any
+    /// run, for example because Pontoon's hit ratio estimator sampled no lookups.
     spread: Option<Spread>,
     at_most: f64,
 }
@@ -133,7 +136,8 @@ impl Report<'_> {
         }
     }
 
-    /// Whether the compared caches held the same number of keys.
+    /// Whether the comparison was fair: both Valkey caches and the failover cluster held as many
+    /// keys as `Side::Pontoon`, within `HELD_TOLERANCE_PERCENT`.
     pub(super) fn is_valid(&self) -> bool {
         let held = |side| self.median(side, Outcome::keys_held);
         let percent_more = |side| 100.0 * (held(side) / held(Side::Pontoon) - 1.0);

@@ -7,13 +7,14 @@
 use super::replay::{Batch, Sizes};
 use crate::client::Client;
 
-/// The number of adjustments per turnover, in which as many keys are inserted as the cache holds.
-/// Counting insertions instead of time lets the cache grow into one adjustment before the next.
+/// Number of times that `maxmemory` is adjusted while a full cache's worth of keys is inserted.
+/// Pacing by insertions instead of time lets the cache reach each new size before the next change.
 const STEPS_PER_TURNOVER: u64 = 20;
 
 pub(super) struct Sizer {
     sizes: Sizes,
-    /// `None` until the cache first holds enough keys.
+    /// The `maxmemory` that was last set. `None` until the cache first reaches its target number of
+    /// keys.
     pub maxmemory: Option<u64>,
     /// Number of batches since the last adjustment. The next two fields are sums over these
     /// batches.
@@ -33,7 +34,7 @@ impl Sizer {
         }
     }
 
-    /// Changes the server's `maxmemory` if that is due after `batch`.
+    /// Records `batch`, and changes the server's `maxmemory` if an adjustment is due.
     pub(super) async fn adjust(&mut self, client: &mut Client, batch: Batch) -> anyhow::Result<()> {
         let maxmemory = match self.maxmemory {
             Some(maxmemory) => maxmemory.saturating_add_signed(self.correction(batch)),

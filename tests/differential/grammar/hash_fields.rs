@@ -1,4 +1,4 @@
-//! Request shapes for hash-field expiry.
+//! Request patterns for the hash field expiry commands. `grammar.rs` describes their syntax.
 //!
 //! Times are in the past or far in the future, so no field expires during a run. Times that are
 //! compared with each other (GT, LT) are absolute or far apart.

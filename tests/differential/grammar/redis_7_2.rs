@@ -1,4 +1,4 @@
-//! Request shapes for the commands of Redis 7.2.
+//! Request patterns for the commands of Redis 7.2. `grammar.rs` describes their syntax.
 
 /// The request patterns, grouped into families of related commands. Each family has a key that its
 /// commands use at least half of the time, so most commands find a value of the right type, but
@@ -51,7 +51,7 @@ pub(super) const FAMILIES: &[(&str, &[&str])] = &[
             "BITFIELD_RO k GET (i8|u64|u63) i",
         ],
     ),
-    // Any type.
+    // Generic commands, which work on keys of any type.
     (
         "b",
         &[
@@ -509,8 +509,8 @@ pub(super) const FAMILIES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Requests that give each family's key a value of its type, so that commands have data after a
-/// flush.
+/// Request patterns that create one key of each data type, so that commands have data to work on
+/// after a flush. Each entry is a key and the requests that fill it.
 pub(super) const SETUP: &[(&str, &[&str])] = &[
     ("a", &["SET K v [EX 1000]"]),
     ("c", &["RPUSH K v v v v"]),

@@ -1,6 +1,7 @@
 //! Request patterns for the stream, bitmap, sorted set and geo features added after Redis 7.2.
 //!
-//! Invariant: no reply depends on timing. Minimum idle times are 0 or longer than any run.
+//! No reply may depend on timing, so every minimum idle time (as in XCLAIM) is either 0 or longer
+//! than any test run.
 
 use super::{Addition, BOTH, REDIS, VALKEY};
 

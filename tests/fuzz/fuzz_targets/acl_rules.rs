@@ -1,4 +1,4 @@
-//! Fuzzes `acl_rules` of targets.rs.
+//! The cargo-fuzz target for the ACL rule parser. See `acl_rules` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,4 +1,4 @@
-//! Fuzzes `dump` of targets.rs.
+//! The cargo-fuzz target for the DUMP payload decoder. See `dump` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,4 +1,4 @@
-//! Fuzzes `globs` of targets.rs.
+//! The cargo-fuzz target for glob matching. See `globs` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

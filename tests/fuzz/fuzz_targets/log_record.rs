@@ -1,4 +1,4 @@
-//! Fuzzes `log_record` of targets.rs.
+//! The cargo-fuzz target for the write-ahead log's record parser. See `log_record` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

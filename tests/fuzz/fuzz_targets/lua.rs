@@ -1,4 +1,4 @@
-//! Fuzzes `lua` of targets.rs.
+//! The cargo-fuzz target for the Lua library functions. See `lua` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,4 +1,4 @@
-//! Fuzzes `mutation` of targets.rs.
+//! The cargo-fuzz target for the log entry and mutation decoders. See `mutation` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,4 +1,4 @@
-//! Fuzzes `rdb_file` of targets.rs.
+//! The cargo-fuzz target for the RDB file reader. See `rdb_file` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

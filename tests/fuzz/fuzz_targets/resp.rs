@@ -1,4 +1,4 @@
-//! Fuzzes `resp` of targets.rs.
+//! The cargo-fuzz target for the RESP parsers. See `resp` in `targets.rs`.
 #![no_main]
 
 #[path = "../targets.rs"]

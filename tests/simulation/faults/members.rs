@@ -30,15 +30,15 @@ impl Faults {
             .is_none_or(|at| at.elapsed() > CHANGE_DURATION_MAX)
     }
 
-    /// Loses a follower's disk, or flips a bit on it that the node must detect when it restarts.
-    /// The node is replaced under a new ID.
+    /// Simulates the loss of a follower's disk, or flips a bit on it that the node must detect when
+    /// it restarts. The node is replaced under a new ID.
     pub(super) fn lose_disk(&mut self, world: &mut World) {
         let Some((leader_index, handles)) = self.leader(world) else {
             return;
         };
 
-        // The other two nodes must be a majority without the victim. While a witness leads, the
-        // victim might be the only data node that is up to date.
+        // Proceed only if the two remaining voters form a majority. Also skip the fault while a
+        // witness is the leader, because the chosen node might be the only up-to-date data node.
         let voters = voters(&handles);
         let others: Vec<usize> = (0..world.nodes.len())
             .filter(|index| *index != leader_index && !world.nodes[*index].is_lost)
@@ -152,8 +152,9 @@ async fn join(admin: &Service, id: u64, witness: bool) {
     }
 }
 
-/// Asks the leader for the next step toward a full membership: replacing a lost voter or adding a
-/// missing one. It is called repeatedly, because a request can be lost with its leader.
+/// Sends the leader one request toward restoring the membership: to replace or remove a voter that
+/// lost its disk, or to add a missing voter. Callers repeat this, because the leader can fail
+/// before it completes the request.
 pub(crate) fn repair_membership(world: &World) {
     let Some(index) = (0..world.nodes.len()).find(|index| leads(world, *index)) else {
         return;
@@ -215,7 +216,7 @@ fn log_files(dir: &Path) -> Vec<PathBuf> {
     segments
 }
 
-/// The files of a node's live store.
+/// Returns the data files in a node's current store directory, which the file `store/live` names.
 fn store_files(dir: &Path) -> Vec<PathBuf> {
     let root = dir.join("store");
     let live = std::fs::read_to_string(root.join("live"));

@@ -1,14 +1,19 @@
-//! Limits on the loss of asynchronous writes. Each write appends a unique number, its mark, to a
-//! key. The write is lost if the key's final value lacks that mark.
+//! Checks the limits on the loss of asynchronous writes. Each write appends a unique number, its
+//! mark, to a key. The write is lost if the key's final value lacks that mark. An epoch is a period
+//! in which one primary executes commands. Each violation is reported under one of these names:
 //!
-//! - `durable`: nothing is lost that a synchronous client, a subscriber or WAIT has confirmed.
-//! - `suffix`: an epoch loses only its last writes, in whole transactions and log entries.
-//! - `lag`: no acknowledged write is lost that ran more than `async-lag-ms` after the epoch's first
-//!   lost write.
-//! - `switchover`: a successful switchover loses no acknowledged write.
-//! - `closed`: a connection that wrote or read a lost write ends with that write's epoch.
-//! - `linearizable`: without the lost writes and the reads that saw them, the history of both kinds
-//!   of client together is linearizable. By `durable`, that leaves out no synchronous reply.
+//! - `durable`: a write must not be lost once a synchronous client or a subscriber has seen it, or
+//!   WAIT has confirmed it.
+//! - `suffix`: if a write is lost, all later writes of the same epoch must be lost too. A
+//!   transaction or a log entry must be lost entirely or not at all.
+//! - `lag`: the primary must not acknowledge a write that ran more than `async-lag-ms` after the
+//!   first lost write of its epoch.
+//! - `switchover`: a successful switchover must not lose any acknowledged write.
+//! - `closed`: if a connection made or read a write that is later lost, the server must close that
+//!   connection when the epoch ends, instead of letting it continue without the write.
+//! - `linearizable`: the combined history of the synchronous and asynchronous clients must be
+//!   linearizable after removing the lost writes and the reads that saw them. The `durable` check
+//!   ensures that no reply to a synchronous client is among those removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -24,7 +29,8 @@ const FINDINGS_MAX: usize = 3;
 
 struct Losses<'a> {
     ledger: &'a Ledger,
-    /// The marks of all writes that took no effect, acknowledged or not.
+    /// The marks (unique numbers) of the writes that are missing from the final values, whether or
+    /// not they were acknowledged.
     lost: BTreeSet<u64>,
 }
 
@@ -149,9 +155,9 @@ impl Losses<'_> {
         findings
     }
 
-    /// Whether `access` must have run after the write with the mark `lost` was undone. That is so
-    /// if the access was sent after that write's epoch ended, read the write's key without seeing
-    /// the write, or is itself a write that survived.
+    /// Whether `access` must have run after the write numbered `lost` was rolled back. That is the
+    /// case if `access` was sent after that write's primary stepped down, if it read the same key
+    /// without seeing the write, or if it is itself a write that survived.
     fn follows_undo(&self, access: &Access, lost: u64) -> bool {
         let write = &self.ledger.writes[&lost];
         let epoch = write.execution.map(|execution| execution.epoch);

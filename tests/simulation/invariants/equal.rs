@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::RunningNode;
 use crate::coverage::Coverage;
 
-/// The digest after each log index, with the node at which it was first observed.
+/// For each log index, the digest (checksum) of the data after that entry was applied, and the
+/// first node that reported it.
 #[derive(Default)]
 pub(super) struct Equal {
     digests: BTreeMap<u64, (u128, u64)>,

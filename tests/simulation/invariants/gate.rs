@@ -1,8 +1,9 @@
-//! The commit gate: whatever a synchronous client or a subscriber receives was committed before.
-//! That is, its entry was durable on the disks of a majority of the voters.
+//! Checks that a synchronous client or a subscriber never sees a write before it is committed, that
+//! is, before its log entry is durable on the disks of a majority of the voters.
 //!
-//! Each written value contains a unique number, its mark. A reply that a client receives in one
-//! round was sent in an earlier round, so it is checked against the state after the previous round.
+//! Each written value contains a unique number, its mark, which identifies the write in replies and
+//! log entries. A reply that arrives in one round of the simulation was sent in an earlier round,
+//! so it is checked against the writes that were committed by the end of the previous round.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,17 +26,18 @@ type Voters = Vec<BTreeSet<u64>>;
 #[derive(Default)]
 pub(super) struct Gate {
     pub committed: BTreeSet<u64>,
-    /// The marks that a client may assume to be committed, each with a description of the first
-    /// reply or message that implied it.
+    /// The writes that a client may assume to be committed, by their marks. Each has a description
+    /// of the first reply or message that revealed it.
     pub confirmed: BTreeMap<u64, &'static str>,
-    /// The marks of every entry that was ever in a log, by its index and term.
+    /// The marks (write IDs) in every entry that was ever in a log, by the entry's index and term.
     pub entries: BTreeMap<(u64, u64), Vec<u64>>,
     /// The entries that are not committed yet.
     uncommitted: BTreeMap<(u64, u64), Vec<u64>>,
     /// The last index and term of each node's log when it was last read.
     log_ends: BTreeMap<u64, (u64, u64)>,
-    /// The memberships that any node had in this round and in the previous one. A leader counts a
-    /// majority by the membership in its own log, so a majority of any of them suffices.
+    /// The voter sets that any node had in the current round of the simulation and in the previous
+    /// one. A leader uses the membership in its own log, so an entry counts as committed if it has
+    /// a majority under any of these memberships.
     voters: [BTreeSet<Voters>; 2],
 }
 
@@ -44,7 +46,7 @@ pub(crate) fn mark(number: u64) -> String {
     format!("<{number}>")
 }
 
-/// Extracts all marks from a value or a log entry.
+/// Extracts all marks, the write IDs of the form `<123>`, from a value or a log entry.
 pub(crate) fn marks(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.split(|b| *b == b'<').skip(1).filter_map(|rest| {
         let end = rest.iter().take(20).position(|b| *b == b'>')?;
@@ -53,8 +55,8 @@ pub(crate) fn marks(bytes: &[u8]) -> impl Iterator<Item = u64> {
 }
 
 impl Gate {
-    /// Checks that the marks that clients just received were already committed, and then updates
-    /// the set of committed marks.
+    /// Checks that the writes that clients have just seen (`received_marks`) were already
+    /// committed. Then updates the set of committed writes from the nodes' logs and disks.
     pub(super) fn check(
         &mut self,
         running: &[RunningNode],
@@ -117,7 +119,8 @@ impl Gate {
         self.uncommitted = self.uncommitted.split_off(&old);
     }
 
-    /// Collects the marks of the new entries in a node's log.
+    /// Reads the entries that were appended to a node's log since the last call, and records which
+    /// writes they contain.
     fn read_new_entries(&mut self, node: &RunningNode) {
         let log = &node.handles.group.log;
         let Some(last) = log.last() else {

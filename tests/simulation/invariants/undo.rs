@@ -1,5 +1,5 @@
-//! Undo: a standby holds exactly the committed data, even if it executed uncommitted writes while
-//! it was the primary.
+//! Checks that a standby holds exactly the committed data. A former primary must therefore have
+//! rolled back the writes that it executed but did not commit.
 
 use pontoon_engine::Role;
 
