@@ -1,8 +1,7 @@
 //! Runs blocking work without stalling asynchronous tasks.
 //!
-//! A node's runtime has dedicated threads for it. The simulation has one thread, and its time
-//! stands still during the work, so there the work runs inline. The kind of runtime decides which
-//! applies.
+//! On a multi-threaded Tokio runtime, as in a real node, the work runs on a separate thread. On a
+//! single-threaded runtime, as in the simulation tests, it runs inline and takes no simulated time.
 
 use std::cell::Cell;
 use std::io;
@@ -19,8 +18,8 @@ pub const NICENESS: i32 = 10;
 /// yields the CPU again.
 const TURN_MIN: Duration = Duration::from_micros(150);
 const TURN_MAX: Duration = Duration::from_millis(10);
-/// A turn lasts as long as the preceding yield divided by this ratio, clamped to `TURN_MIN` and
-/// `TURN_MAX`.
+/// After a yield, background work runs for the duration of that yield divided by this ratio,
+/// clamped to `TURN_MIN` and `TURN_MAX`.
 const YIELD_RATIO: u32 = 4;
 /// Number of calls of [`step`] between two readings of the clock.
 const STEPS_PER_CLOCK_READ: u32 = 32;
@@ -74,7 +73,7 @@ fn turn_after(waited: Duration) -> Duration {
 /// tasks instead of threads.
 pub type SimulatedLatency = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// Whether the current runtime is single-threaded, as in the simulation.
+/// Whether the current Tokio runtime is single-threaded, as it is in the simulation tests.
 pub fn one_thread() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
@@ -83,7 +82,7 @@ pub fn one_thread() -> bool {
 /// task, because it runs inline in the simulation.
 ///
 /// # Errors
-/// If `f` panics.
+/// Fails if `f` panics.
 pub async fn blocking<T: Send + 'static>(
     f: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
@@ -96,7 +95,7 @@ pub async fn blocking<T: Send + 'static>(
 /// Like [`blocking`], but on a new low-priority thread, for long work that is not urgent.
 ///
 /// # Errors
-/// If `f` panics, or the thread cannot be started.
+/// Fails if `f` panics or the thread cannot be started.
 pub async fn lower<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     if one_thread() {
         return Ok(f());

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The delay after `failures` earlier failures: `first`, doubled each time, and at most `max`.
+/// Returns the delay before the next retry: `first`, doubled once for each of the earlier
+/// `failures`, and capped at `max`.
 pub fn doubling(first: Duration, max: Duration, failures: u32) -> Duration {
     first.saturating_mul(2u32.saturating_pow(failures)).min(max)
 }

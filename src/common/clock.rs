@@ -73,7 +73,7 @@ impl Source for System {
     }
 
     fn wall_us(&self) -> u64 {
-        // A time before 1970 means that the clock was never set. Return 0, which is no more wrong.
+        // A time before 1970 means that the system clock was never set, so report it as 0.
         SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |d| d.as_micros() as u64)
@@ -117,7 +117,8 @@ impl Source for Manual {
     }
 }
 
-/// The kernel's boot ID (see random(4)). Boot times are comparable only if it is unchanged.
+/// Returns the kernel's boot ID (see random(4)), which changes at every reboot. Two readings of the
+/// boot time are comparable only if they have the same boot ID.
 pub fn boot() -> Option<String> {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(id.trim().to_string())

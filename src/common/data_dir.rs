@@ -1,7 +1,7 @@
 //! The marker files in a node's data directory, which both the node and its supervisor use.
 //!
-//! Invariant: a data directory names the cluster that it belongs to, and a node of another cluster
-//! does not start on it.
+//! Invariant: a file in the data directory records which cluster the data belongs to, and a node
+//! that is configured for another cluster refuses to start.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -10,18 +10,20 @@ use anyhow::{Context, bail};
 
 use super::fs;
 
-/// The file that names the cluster.
+/// The marker file that records which cluster the data directory belongs to.
 pub const CLUSTER: &str = "cluster";
 /// The marker file of a node that is known never to have been a cluster member. The node removes it
 /// at its first start.
 pub const NEW: &str = "new";
-/// The marker file that a node creates when it finds its data corrupt. Only an operator removes it.
+/// The marker file that a node creates when it finds its data corrupt. Only an administrator
+/// removes it.
 pub const CORRUPT_MARKER: &str = "damaged";
 
 /// Checks that the directory belongs to `cluster`. An unclaimed directory is assigned to `cluster`.
 ///
 /// # Errors
-/// When it belongs to another cluster, or cannot be read or written.
+/// Fails if the directory belongs to another cluster, or if its [`CLUSTER`] file cannot be read or
+/// written.
 pub fn claim(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
     if is_claimed(data_dir, cluster)? {
         Ok(())
@@ -33,7 +35,7 @@ pub fn claim(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
 /// Returns true if the directory belongs to `cluster`, and false if no cluster has claimed it.
 ///
 /// # Errors
-/// When it belongs to another cluster, or cannot be read.
+/// Fails if the directory belongs to another cluster, or if its [`CLUSTER`] file cannot be read.
 pub fn is_claimed(data_dir: &Path, cluster: &str) -> anyhow::Result<bool> {
     let path = data_dir.join(CLUSTER);
     match std::fs::read_to_string(&path) {
@@ -55,13 +57,14 @@ pub fn mark(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
     result.with_context(|| path.display().to_string())
 }
 
-/// Creates the directory durably, so that a power failure cannot lose it with the writes in it.
+/// Creates the data directory and syncs its ancestors, so that a power failure cannot lose the
+/// directory and the data in it.
 ///
 /// # Errors
-/// When it cannot be created.
+/// Fails if the directory cannot be created.
 pub fn make_folder(data_dir: &Path) -> std::io::Result<()> {
-    // Skip the syncs only if a cluster has claimed the directory. An unclaimed one may have been
-    // created by a process that did not sync it.
+    // Skip the syncs only if the cluster marker file exists. A directory without that file may have
+    // been created by a process that did not sync it.
     if data_dir.join(CLUSTER).exists() {
         return Ok(());
     }
@@ -77,13 +80,14 @@ pub fn make_folder(data_dir: &Path) -> std::io::Result<()> {
 /// not mistake the missing data for a lost disk.
 ///
 /// # Errors
-/// When it cannot be written.
+/// Fails if the directory or the marker file cannot be created.
 pub fn make_new(data_dir: &Path) -> std::io::Result<()> {
     make_folder(data_dir)?;
     std::fs::write(data_dir.join(NEW), "")
 }
 
-/// Removes the [`NEW`] marker and returns whether it existed, which is true for at most one start.
+/// Removes the [`NEW`] marker file and returns whether it existed. Only a new node's first start
+/// can therefore get `true`.
 pub fn take_new(data_dir: &Path) -> bool {
     std::fs::remove_file(data_dir.join(NEW)).is_ok()
 }

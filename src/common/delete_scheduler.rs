@@ -1,12 +1,12 @@
 //! Deletes large files gradually.
 //!
-//! A file system that discards freed blocks (ext4 with `discard`) does so for the whole file at
-//! once, and a concurrent sync of the log waits for it: about 100 ms for the 200 MB of one
-//! compaction. So a background thread truncates a file that has no other link in steps, and syncs
-//! each step before the next. The file's name is removed immediately; after a crash the file system
-//! frees the rest.
+//! A file system that discards freed blocks (ext4 with `discard`) does so for a whole deleted file
+//! at once, which stalls a concurrent fsync of the log: about 100 ms for the 200 MB that one
+//! compaction deletes. Instead, the file is unlinked but kept open. Unless it has another hard
+//! link, a background thread then truncates it in steps, and syncs after each step. After a crash,
+//! the file system frees the remaining blocks.
 //!
-//! The simulation has no threads, so there files are simply removed.
+//! The simulation tests are single-threaded, so they delete files in one step.
 
 use std::fs::{self, File};
 use std::io;

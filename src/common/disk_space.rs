@@ -29,7 +29,7 @@ impl From<u8> for Space {
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     local: AtomicU8,
-    /// On a leader, the [`Space`] state of the followers that it needs for a majority.
+    /// On the leader, the disk state of the followers that are needed for a quorum.
     followers: AtomicU8,
     room: AtomicU64,
 }
@@ -40,8 +40,9 @@ impl DiskSpace {
         self.local.load(Ordering::Relaxed).into()
     }
 
-    /// Returns the state that decides whether a command may write: the worse of this node's and its
-    /// followers', because a write must fit on a majority of disks.
+    /// Returns the disk state that decides whether a command may write. It is the worse of this
+    /// node's state and that of the followers needed for a quorum, because a write must fit on a
+    /// majority of disks.
     pub fn for_commands(&self) -> Space {
         let followers = self.followers.load(Ordering::Relaxed).into();
         self.get().max(followers)

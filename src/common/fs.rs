@@ -1,7 +1,7 @@
 //! Crash-safe file operations: directory fsync and atomic replacement.
 //!
-//! Invariant: when [`sync_dir`] returns, the directory's entries are on disk. The contents of files
-//! that [`replace`] did not write must be synced by their writer.
+//! Invariant: when [`sync_dir`] returns, the directory's entries are on disk. It does not sync the
+//! files' contents: the caller must do that, unless it wrote them with [`replace`].
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// Makes the creation, renaming or deletion of a file in `dir` durable.
 ///
 /// # Errors
-/// If the directory cannot be opened or synced.
+/// Fails if the directory cannot be opened or synced.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     // The parent of a bare file name is the empty path, which means the working directory.
     let dir = if dir.as_os_str().is_empty() {
@@ -25,7 +25,7 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 /// Syncs `dir` and its parent, for a directory that may have just been created.
 ///
 /// # Errors
-/// If either directory cannot be opened or synced.
+/// Fails if either directory cannot be opened or synced.
 pub fn sync_dir_and_name(dir: &Path) -> io::Result<()> {
     sync_dir(dir)?;
     sync_name(dir)
@@ -34,7 +34,7 @@ pub fn sync_dir_and_name(dir: &Path) -> io::Result<()> {
 /// Makes the directory entry of `path` durable, by syncing its parent.
 ///
 /// # Errors
-/// If the parent cannot be opened or synced.
+/// Fails if the parent directory cannot be opened or synced.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_dir)
 }
@@ -42,7 +42,7 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
 /// Replaces a file atomically and durably. The new file has the permissions `mode`.
 ///
 /// # Errors
-/// If the file cannot be written, renamed or synced.
+/// Fails if the temporary file cannot be written or renamed to `path`, or if a sync fails.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     put(&write_beside(path, content, mode)?, path)
 }
@@ -51,7 +51,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// may leave the file incomplete or empty.
 ///
 /// # Errors
-/// If the file cannot be written or renamed.
+/// Fails if the temporary file cannot be written or renamed to `path`.
 pub fn replace_unsynced(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let (temp_path, _) = write_temp_file(path, content, mode)?;
     fs::rename(temp_path, path)
@@ -61,7 +61,7 @@ pub fn replace_unsynced(path: &Path, content: &[u8], mode: u32) -> io::Result<()
 /// path.
 ///
 /// # Errors
-/// If the file cannot be written or synced.
+/// Fails if the temporary file cannot be written or synced.
 pub fn write_beside(path: &Path, content: &[u8], mode: u32) -> io::Result<PathBuf> {
     let (temp_path, file) = write_temp_file(path, content, mode)?;
     file.sync_all()?;
@@ -71,7 +71,7 @@ pub fn write_beside(path: &Path, content: &[u8], mode: u32) -> io::Result<PathBu
 /// The second half of [`replace`]: durably renames the temporary file to `path`.
 ///
 /// # Errors
-/// If the rename or the sync fails.
+/// Fails if the file cannot be renamed, or its directory cannot be synced.
 pub fn put(temp_path: &Path, path: &Path) -> io::Result<()> {
     fs::rename(temp_path, path)?;
     sync_name(path)

@@ -1,7 +1,7 @@
 //! A file writer that syncs incrementally, so that it does not stall other syncs on the same disk.
 //!
-//! Invariant: all but the most recently written bytes are on disk, so no single sync has much to
-//! do.
+//! Invariant: after each successful write, fewer than `interval_bytes` bytes are unsynced, so no
+//! single fsync has much data to flush.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -27,7 +27,7 @@ impl IncrementalSyncWriter {
     /// and syncs once `interval_bytes` are unsynced. Returns whether it synced.
     ///
     /// # Errors
-    /// If the sync fails.
+    /// Fails if the file cannot be synced.
     pub fn wrote(&mut self, bytes: usize) -> io::Result<bool> {
         self.unsynced += bytes as u64;
         let due = self.unsynced >= self.interval_bytes;
@@ -41,7 +41,7 @@ impl IncrementalSyncWriter {
     /// Syncs the file's data and metadata.
     ///
     /// # Errors
-    /// If the sync fails.
+    /// Fails if the file cannot be synced.
     pub fn sync_all(&self) -> io::Result<()> {
         self.file.sync_all()
     }

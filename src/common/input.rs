@@ -1,5 +1,5 @@
-//! Reads input as people type and save it: in any letter case, with units, with stray spaces, and
-//! in the encodings that editors on Windows write.
+//! Lenient parsers for user input. They accept any letter case, units, stray spaces, and the text
+//! encodings that editors on Windows write.
 //!
 //! - A number without a unit is taken to be in the setting's own unit.
 //! - Ambiguous input is refused. An error names the value and the fix, and never quotes the

@@ -12,13 +12,14 @@ pub const ARGS_MAX: usize = 1024 * 1024;
 pub const ENTRY_LEN_MAX: usize = 8 * 1024 * 1024;
 /// The largest batch, in bytes. A command that exceeds it is rolled back and refused.
 pub const BATCH_LEN_MAX: usize = 1024 * 1024 * 1024;
-/// The maximum bytes of changes that are executed but not yet proposed. Further requests wait until
-/// the batch is proposed. Plans below 2 GiB have a lower limit; see `memory::turn_len_max`.
+/// The maximum bytes of changes that the primary has executed but not yet proposed to Raft. Further
+/// requests wait until the batch is proposed. Plans with less than 2 GiB of memory have a lower
+/// limit; see `memory::turn_len_max`.
 pub const TURN_LEN_MAX: usize = 64 * 1024 * 1024;
 /// The highest value of `databases`, in the configuration or as a setting.
 pub const DATABASES_MAX: u32 = 16384;
-/// The memory usage that an empty node reports, in bytes. It stands for the node's tables and the
-/// first client's buffers.
+/// The memory usage that an empty node reports, in bytes. It is a fixed allowance for the node's
+/// internal data structures and the first client's buffers.
 pub const MEMORY_BASE: u64 = 512 << 10;
 /// The maximum bytes of one reply, or of all replies of an EXEC. A reply that is a single string is
 /// exempt. The limit is needed because MGET, for example, can repeat a key a million times. A
@@ -53,9 +54,9 @@ pub const LOG_SEGMENT_LEN: u32 = 32 * 1024 * 1024;
 pub const LOG_READ_LEN: u32 = 1024 * 1024;
 /// With fewer free bytes on disk than this, commands that add data are refused.
 pub const LOG_SPACE_LOW: u64 = 512 * 1024 * 1024;
-/// The default maximum size of the log, in bytes. A quarter of the disk applies instead if that is
-/// more. Above the limit, the node stops retaining entries, first for the archive and then for
-/// lagging nodes.
+/// The default maximum size of the Raft log, in bytes. A quarter of the disk applies instead if
+/// that is more. Above the limit, the node deletes old entries even if they are still needed: first
+/// those not yet archived, then those that lagging nodes lack.
 pub const LOG_CAP: u64 = 8 << 30;
 /// The size of the ballast file in bytes. It reserves space so that deletes and the log can
 /// continue on a full disk. With less than a quarter of this space left, all writes are refused and
@@ -75,9 +76,9 @@ pub const REMAINS_MAX: usize = 160;
 // end.
 const _: () = assert!(ENTRY_LEN_MAX * 4 <= LOG_SEGMENT_LEN as usize);
 
-/// The maximum number of forwarded connections to one node. Further ones are closed after the
-/// handshake. This is Linux's default ceiling on open files, so that maxclients is the effective
-/// limit.
+/// The maximum number of client connections that other nodes may forward to one node. Further ones
+/// are closed after the handshake. The value equals Linux's default ceiling on open files, so that
+/// maxclients is the effective limit.
 pub const RELAYS_MAX: usize = 1024 * 1024;
 /// A snapshot with more files than this is refused.
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;

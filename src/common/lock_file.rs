@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 /// Acquires the lock, or returns `None` if another process holds it. Closing the file releases it.
 ///
 /// # Errors
-/// If the file cannot be created or opened.
+/// Fails if the file cannot be created or opened, or if `flock` reports an unexpected error.
 pub fn take(path: &Path) -> io::Result<Option<File>> {
     let file = open(path)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -24,15 +24,15 @@ pub fn take(path: &Path) -> io::Result<Option<File>> {
 /// Blocks until the lock is acquired.
 ///
 /// # Errors
-/// If the file cannot be created or opened.
+/// Fails if the file cannot be created, opened or locked.
 pub fn wait(path: &Path) -> io::Result<File> {
     let file = open(path)?;
     flock(&file, FlockOperation::LockExclusive)?;
     Ok(file)
 }
 
-/// Whether a process holds the lock. The test briefly acquires a shared lock, which can make a
-/// concurrent [`take`] fail.
+/// Whether a process holds the lock. This check briefly acquires a shared lock, which can make a
+/// concurrent [`take`] return `None`.
 pub fn held(path: &Path) -> bool {
     let Ok(file) = File::open(path) else {
         return false;

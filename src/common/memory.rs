@@ -1,4 +1,5 @@
-//! The memory budget of a node process: its plan's memory plus [`OVERHEAD_MIB`].
+//! The memory budget of a node process: the memory size of the service's plan, plus
+//! [`OVERHEAD_MIB`].
 //!
 //! Code that is about to allocate a megabyte or more for a client checks the budget first. The
 //! check uses the process's measured resident memory, so it includes fragmentation, RocksDB and
@@ -26,16 +27,17 @@ use super::limits::TURN_LEN_MAX;
 
 const MIB: usize = 1 << 20;
 
-/// The memory that a node may use in addition to its plan's, in MiB. Its container's limit is the
-/// sum.
+/// The memory that a node may use in addition to its plan's memory size, in MiB. The memory limit
+/// of the node's container is the sum of the two.
 pub const OVERHEAD_MIB: u64 = 128;
 /// A request, transaction or reply may grow by this many bytes between two checks of the budget.
 pub const STEP: usize = MIB;
 /// The safety margin below the process's memory limit, in bytes. It is never granted to a
 /// reservation, so that it can absorb small allocations that do not check the budget.
 const MARGIN: usize = 32 * MIB;
-/// Extra bytes that must stay free when a reservation is granted while others exist. They are kept
-/// for transactions and replies, which cannot wait for memory.
+/// Number of extra bytes that must stay free for a reservation to be granted while other
+/// reservations exist. This memory is kept for transactions and replies, which cannot wait for
+/// memory.
 const UNRESERVED: usize = 32 * MIB;
 /// With fewer free bytes than this, [`relieve`] returns the allocator's unused pages to the system.
 const PURGE_THRESHOLD: usize = 64 * MIB;
@@ -51,15 +53,15 @@ struct Plan {
 }
 
 static PLAN: OnceLock<Plan> = OnceLock::new();
-/// Whether the budget is disabled, because the operator has set `maxmemory` to 0 or to more than
-/// the plan's memory.
+/// Whether the budget is disabled, because `maxmemory` is set to 0 or to more than the plan's
+/// memory.
 static LIFTED: AtomicBool = AtomicBool::new(false);
 /// The resident size of this process, in bytes, at which its cgroup would reach its memory limit
 /// and the kernel would kill a process.
 static CGROUP_CEILING: AtomicUsize = AtomicUsize::new(usize::MAX);
-/// The sum of all reservations.
+/// The total number of bytes in all [`Reservation`]s.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
-/// The store's part of `RESERVED`.
+/// The number of bytes in `RESERVED` that belong to [`StoreReservation`]s.
 static STORE_RESERVED: AtomicUsize = AtomicUsize::new(0);
 /// The free bytes measured by the last [`relieve`].
 static LAST_FREE: AtomicUsize = AtomicUsize::new(usize::MAX);
@@ -67,13 +69,14 @@ static LAST_FREE: AtomicUsize = AtomicUsize::new(usize::MAX);
 thread_local! {
     /// The part of `RESERVED` that belongs to the request that this thread is executing.
     static CREDIT: Cell<usize> = const { Cell::new(0) };
-    /// The part of `CREDIT` that [`draw`] has not handed out yet.
+    /// The number of bytes in `CREDIT` that the running request has not yet used through [`draw`].
     static UNDRAWN: Cell<usize> = const { Cell::new(0) };
     /// Whether this thread is executing a command that frees memory.
     static FREEING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Limits this process to a plan of `memory_mib`. Only the first call has an effect.
+/// Enables the memory budget, and sets it to `memory_mib` plus [`OVERHEAD_MIB`]. Only the first
+/// call has an effect.
 pub fn set_plan(memory_mib: u64) {
     let statm = match File::open("/proc/self/statm") {
         Ok(file) => file,
@@ -186,7 +189,8 @@ fn anonymous_pages(statm: &[u8]) -> Option<usize> {
     next()?.checked_sub(next()?)
 }
 
-/// Whether `bytes` may be allocated right now. Costs a system call.
+/// Whether the memory budget allows allocating `bytes` now. The check measures resident memory,
+/// which costs a system call.
 pub fn fits(bytes: usize) -> bool {
     plan().is_none_or(|plan| plan.fits(bytes, CREDIT.get()))
 }
@@ -200,7 +204,8 @@ pub fn draw(bytes: usize) -> bool {
     bytes <= undrawn
 }
 
-/// Like [`fits`] for the scratch space of a command. Less than [`STEP`] is always allowed.
+/// Like [`fits`], for a command's temporary buffers. Fewer than [`STEP`] bytes are always allowed,
+/// without a measurement.
 pub fn fits_scratch(bytes: usize) -> bool {
     bytes < STEP || fits(bytes)
 }
@@ -225,14 +230,15 @@ pub fn relieve() -> usize {
     (plan.resident() + pressure::CRITICAL).saturating_sub(plan.ceiling())
 }
 
-/// The free bytes at the last [`relieve`], for callers that cannot afford a system call.
+/// Returns the free bytes of the budget as measured by the last call of [`relieve`]. Unlike
+/// [`fits`], it needs no system call.
 pub fn recently_free() -> usize {
     LAST_FREE.load(Relaxed)
 }
 
-/// A guard that marks this thread as running a command that frees memory. The command's request,
-/// log entry and reply may exceed the plan, but not the cgroup's limit: a killed node would free
-/// nothing.
+/// A guard that marks this thread as running a command that frees memory, such as DEL. The
+/// command's request, log entry and reply may exceed the memory budget. They may not exceed the
+/// cgroup's limit, at which the kernel would kill the node.
 pub struct Freeing {
     was_freeing: bool,
 }
@@ -261,7 +267,8 @@ pub struct Reservation(usize);
 impl Reservation {
     /// Resizes the reservation to `bytes` if the budget allows it. Returns whether it did.
     pub fn try_resize(&mut self, bytes: usize) -> bool {
-        // Two requests must not both be granted the last free bytes.
+        // Hold a lock across the check and the resize, so that two requests cannot both be granted
+        // the same free bytes.
         static GRANTING: Mutex<()> = Mutex::new(());
         let _granting = GRANTING.lock();
         let needed = bytes + if self.has_rivals() { UNRESERVED } else { 0 };
@@ -347,7 +354,8 @@ impl Drop for Credit {
     }
 }
 
-/// Returns the allocator's unused pages to the system. By itself jemalloc takes ten seconds.
+/// Releases the allocator's unused pages to the operating system now. Otherwise jemalloc would
+/// release them over ten seconds.
 pub fn purge() -> Result<(), tikv_jemalloc_ctl::Error> {
     // A concurrent call would read the temporary 0 below as the value to restore.
     static PURGING: Mutex<()> = Mutex::new(());

@@ -3,13 +3,14 @@
 //! An ordinary load stalls the instructions after it, so few cache misses can overlap. A prefetch
 //! instruction does not.
 //!
-//! Invariant: every address comes from a reference, and the bytes at it are never interpreted.
+//! Invariant: every prefetched address is derived from a valid reference, and this module never
+//! dereferences it.
 
 #![allow(unsafe_code)]
 
 const CACHE_LINE: usize = 64;
 
-/// Prefetches every cache line of `value`. The caller limits its size.
+/// Prefetches every cache line of `value`. The caller should pass only the start of a large value.
 #[inline]
 pub fn prefetch<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<u8>();

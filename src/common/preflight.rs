@@ -1,7 +1,7 @@
 //! Checks that a process could use its directories, log file and listen addresses.
 //!
-//! Invariant: a check creates no file and accepts no connection, so it is safe to run beside the
-//! process that it checks.
+//! Invariant: a check creates no file and accepts no connection, so it is safe even while the
+//! checked process is running.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -13,7 +13,8 @@ use tokio::net::TcpSocket;
 /// Checks that `path` is a writable directory, or could be created as one.
 ///
 /// # Errors
-/// A message that names the path and the fix.
+/// Fails if `path`, or its nearest existing ancestor, is not a writable directory. The message
+/// names that path and suggests a fix.
 pub fn directory(path: &Path) -> Result<(), String> {
     let mut ancestors = path.ancestors();
     let existing = ancestors.find(|ancestor| ancestor.symlink_metadata().is_ok());
@@ -30,7 +31,8 @@ pub fn directory(path: &Path) -> Result<(), String> {
 /// Checks that the log file `path` could be opened for writing.
 ///
 /// # Errors
-/// A message that names the path and the fix.
+/// Fails if `path` is a directory, is not writable or could not be created. The message names the
+/// path and suggests a fix.
 pub fn log_file(path: &Path) -> Result<(), String> {
     let shown = path.display();
     if path.is_dir() {
@@ -44,11 +46,11 @@ pub fn log_file(path: &Path) -> Result<(), String> {
     })
 }
 
-/// Checks that this process may listen on `addr`. A port that is in use passes, because the
-/// process that is being checked may be running.
+/// Checks that this process may listen on `addr`. A port that is already in use is not an error,
+/// because the process whose configuration is being checked may be running.
 ///
 /// # Errors
-/// A message that names the address and the fix.
+/// Fails if binding fails for any other reason. The message names the address and suggests a fix.
 pub fn listen_address(addr: SocketAddr) -> Result<(), String> {
     let Err(error) = bind(addr) else {
         return Ok(());

@@ -25,7 +25,7 @@ pub fn open_files_limit() -> u64 {
 /// the hard limit.
 ///
 /// # Errors
-/// A message that explains how to raise the limit.
+/// Fails if the limit is too low and cannot be raised. The message explains how to raise it.
 pub fn ensure_open_files(needed: u64, purpose: &str) -> Result<(), String> {
     let current = open_files_limit();
     if current >= needed {

@@ -1,8 +1,8 @@
 //! Passwords and tokens: generating them, redacting them from messages, and writing files that only
 //! their owner can read.
 //!
-//! Invariant: a written file and its name survive a power failure, because data encrypted with a
-//! lost key cannot be recovered.
+//! Invariant: a secret's file and its directory entry are synced to disk before a write returns,
+//! because data encrypted with a lost key cannot be recovered.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -26,7 +26,7 @@ pub fn make() -> String {
 /// Writes a new file that only its owner can read.
 ///
 /// # Errors
-/// When it exists, or cannot be written.
+/// Fails if the file already exists, or cannot be written or synced.
 pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = File::options()
         .write(true)
@@ -41,7 +41,7 @@ pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Atomically writes a line to a file that only its owner can read.
 ///
 /// # Errors
-/// When it cannot be written.
+/// Fails if the file cannot be written or synced.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
     replace(path, format!("{text}\n").as_bytes(), 0o600)
 }
@@ -80,8 +80,8 @@ pub fn redact_uri(value: &str) -> String {
     format!("{scheme}{shown}")
 }
 
-/// Masks the credentials of every URI in a message, which may be JSON. Placeholders in usage texts
-/// are kept.
+/// Masks the credentials of every URI in a message, which may be JSON. Placeholders in help text,
+/// such as `[user:password@]`, are not masked.
 pub fn redact(message: &str) -> String {
     let ends_word = |c: char| c.is_whitespace() || "\"\\\x1b".contains(c);
     let word = |word: &str| {

@@ -3,8 +3,8 @@
 //! - Text is coloured only on a terminal. JSON is one object per line.
 //! - `PONTOON_LOG` sets the filter, such as `info` or `warn,pontoon_raft=debug`, until
 //!   `CONFIG SET loglevel` overrides it.
-//! - A line that cannot be written (a full disk, a closed pipe) is dropped with no other effect. A
-//!   log file reports that on standard error.
+//! - A line that cannot be written (a full disk, a closed pipe) is dropped, and the process
+//!   continues. Failed writes to a log file are reported on standard error.
 //! - Standard output is reserved for a command's result.
 
 pub mod file;
@@ -32,9 +32,10 @@ const LEVELS: &[(&str, &str)] = &[
     ("nothing", "off"),
 ];
 
-/// Silences warnings that libraries repeat for every failed attempt to reach a peer. The Raft crate
-/// logs each such state change once instead. Errors still pass. These directives are not added to a
-/// filter that names openraft, or whose default level is neither `info` nor `warn`.
+/// Filter directives that silence the warnings that libraries repeat for every failed attempt to
+/// reach a peer. `pontoon_raft` instead logs once when a peer's reachability changes. Errors are
+/// still logged. The directives are not added to a filter that names openraft, or whose default
+/// level is neither `info` nor `warn`.
 const QUIET: &str = "openraft=warn,openraft::replication=error,openraft::engine=error,\
     openraft::core::heartbeat=error,openraft::core::raft_core=error,\
     openraft::raft::responder=error,h2::proto::streams::recv=error";
@@ -84,7 +85,7 @@ impl LevelControl {
     }
 }
 
-/// Redis's name of the level that this process was started with.
+/// Returns the Redis `loglevel` name that is closest to this process's initial log filter.
 pub fn own_level() -> &'static str {
     LEVEL.get().map_or("notice", |level| level.initial.0)
 }
@@ -125,7 +126,7 @@ impl<W: Write> Write for Redacted<W> {
 /// is set. Only the first call has an effect.
 ///
 /// # Errors
-/// A message that describes the invalid filter or the file error.
+/// Returns a message for the user if the filter is invalid or the log file cannot be opened.
 pub fn start(format: Format, level: &str, log_file: Option<&Path>) -> Result<(), String> {
     let text = std::env::var(FILTER).ok().filter(|t| !t.trim().is_empty());
     let text = text.as_deref().unwrap_or(level);

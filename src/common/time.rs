@@ -3,7 +3,8 @@
 /// Parses a timestamp such as 2026-11-25T14:03:07Z into Unix milliseconds.
 ///
 /// # Errors
-/// A message that shows the expected format.
+/// Fails if `text` is not an RFC 3339 timestamp, or is before 1970. The message shows the expected
+/// format.
 pub fn millis(text: &str) -> Result<u64, String> {
     use time::format_description::well_known::Rfc3339;
     time::OffsetDateTime::parse(text, &Rfc3339)

@@ -1,10 +1,11 @@
 //! A write batch: the row changes that one committed entry makes to the store, encoded in order.
 //!
-//! One buffer holds the whole batch, so building it needs no allocation per row and passing it on
-//! moves a pointer. Only the chunks of a large string stay outside, shared with the keyspace.
+//! One buffer holds the whole batch, so building the batch needs no allocation per row, and passing
+//! it to the store copies no data. The exception is a large string, whose buffer the batch shares
+//! with the keyspace by reference counting.
 //!
-//! Invariant: each record is complete, and its key does not start with `RESERVED`, the first byte
-//! of the store's own rows.
+//! Invariants: the buffer holds only complete records, one for each change. No key starts with the
+//! byte `RESERVED`, which is the prefix of the store's internal rows.
 
 use std::ops::Range;
 use std::sync::Arc;

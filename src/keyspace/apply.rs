@@ -1,7 +1,8 @@
 //! Applies mutations. This is the only code that changes the data set.
 //!
-//! Each step keeps the data, the digest, the byte count and the expiry index consistent. It also
-//! records the rows to write to the store and how to undo the step.
+//! Applying a mutation updates the data, the digest, the memory usage and the expiry index
+//! together. It also records, in [`Effects`], the rows to write to the store and how to undo the
+//! mutation.
 
 use pontoon_common::write_batch::{RowOp, WriteBatch};
 
@@ -286,7 +287,7 @@ impl Keyspace {
     /// into `slices` parts, and only the part `slice` is changed.
     ///
     /// # Errors
-    /// If one of the resulting mutations cannot be applied.
+    /// Fails if one of the generated `Expire` or `HashExpire` mutations cannot be applied.
     pub fn shift_expiry(
         &mut self,
         by_ms: u64,
@@ -392,7 +393,8 @@ impl Keyspace {
         Some(())
     }
 
-    /// Frees an entry that no undo needs. A large one is freed in the background.
+    /// Frees a replaced entry that the undo log does not need. A large entry is freed in the
+    /// background.
     fn discard(old: Box<Entry>, effects: &mut Effects) {
         if old.bytes() > LAZY_FREE_THRESHOLD_BYTES {
             let objects = lazyfree::count_lazy_objects(&old);
@@ -400,8 +402,8 @@ impl Keyspace {
         }
     }
 
-    /// Keeps a key's previous entry for the undo, or frees it if no undo is recorded. `None` means
-    /// that the key did not exist.
+    /// Saves a key's previous entry in the undo log, or frees the entry if there is no undo log.
+    /// `old` is `None` if the key did not exist.
     fn retire_entry(db: u32, key: &[u8], old: Option<Box<Entry>>, effects: &mut Effects) {
         match (&mut effects.undo, old) {
             (Some(undo), entry) => undo.push(Undo::Entry {

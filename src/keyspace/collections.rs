@@ -1,6 +1,7 @@
 //! Applies mutations of hashes, sets and sorted sets, each of which changes one element.
 //!
-//! Each step updates the element, the collection's digest sum, the row and the undo log together.
+//! Each function updates four things together: the element in memory, the sum of the collection's
+//! element digests, the element's row in the store, and the undo log.
 
 use pontoon_common::fault_injection;
 
@@ -67,7 +68,8 @@ impl Keyspace {
         Some(result)
     }
 
-    /// Sets a field, or deletes it for `None`. Either way the field loses its expiry time.
+    /// Sets a hash field, or deletes it if `value` is `None`. In both cases the field's expiry time
+    /// is cleared.
     pub(super) fn update_hash_field(
         &mut self,
         db: u32,

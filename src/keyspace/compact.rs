@@ -6,7 +6,8 @@
 //! record, so commands and mutations are written once for both forms. Only the most frequent
 //! operations (`strings`, `eviction`, and reads through `KeyRef`) use records directly.
 //!
-//! Invariant: every change of a table drops the unpacked copies, so none is ever stale.
+//! Invariant: the unpacked copies are cached only until the next change to any table, so a copy is
+//! never stale.
 
 pub(crate) mod defrag;
 mod eviction;
@@ -27,11 +28,13 @@ use crate::keys::KeyRef;
 use crate::types::Seed;
 use crate::value::Entry;
 
-/// The tables of all databases. There are none in the classic layout.
+/// The keys of all databases in the compact memory layout, with one table per database. It is empty
+/// if the keyspace uses `Layout::Classic`.
 #[derive(Default)]
 pub(crate) struct Compact {
     tables: Vec<CompactTable>,
-    /// The first record that was unpacked since the last change. Most commands read only one key.
+    /// A cached [`Entry`] copy of the first packed record that was read since the last change. It
+    /// is kept separately because most commands read only one key.
     unpacked: OnceLock<Unpacked>,
     /// The other unpacked records, for a command that reads several keys at once.
     more_unpacked: OnceLock<Box<boxcar::Vec<Unpacked>>>,

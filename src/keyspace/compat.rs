@@ -1,4 +1,5 @@
-//! Functions that exist only because a release exported them. Product code never uses this module.
+//! Functions that are kept only because they are in the public Rust API of an earlier release.
+//! Pontoon itself never calls them.
 
 use std::io::Read;
 
@@ -21,12 +22,13 @@ impl Keyspace {
         Some(self.unpack(db, self.position(db, hash, key)?))
     }
 
-    /// The entry at a position in the classic layout. The caller may change only its access word.
+    /// Returns the entry at `place` in the classic layout. The caller may modify only
+    /// [`Entry::access`].
     pub fn entry_at_mut(&mut self, db: u32, place: Place) -> &mut Entry {
         self.dbs[db as usize].table.at_mut(place)
     }
 
-    /// A key's entry in the classic layout. The caller may change only its access word.
+    /// Looks up a key's entry in the classic layout. The caller may modify only [`Entry::access`].
     pub fn entry_mut(&mut self, db: u32, key: &[u8]) -> Option<&mut Entry> {
         self.dbs
             .get_mut(db as usize)?

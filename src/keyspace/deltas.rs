@@ -1,4 +1,5 @@
-//! Delta rows: changes to a string that is stored in its key's row, without rewriting that row.
+//! Delta rows: small rows in the store that record a partial change to a short string. Such a
+//! string is stored in one row (the *key's row*), which would otherwise be rewritten in full.
 //!
 //! The key of a delta row is `D`, the database's slot, the escaped key name, two zeros and an index
 //! byte. A row with an index below 128 holds that 128-byte *piece* of the string, and the row with
@@ -6,8 +7,8 @@
 //! Delta rows sort like their keys' rows, so a reader merges the two in one pass. They exist from
 //! cluster version 3, and do not affect the digest.
 //!
-//! Invariant: [`Index`] lists exactly the delta rows that exist. They are deleted whenever their
-//! key's row is written or deleted.
+//! Invariant: the in-memory [`Index`] lists exactly the delta rows that exist in the store. A key's
+//! delta rows are deleted whenever the key's row is rewritten or deleted.
 
 use std::borrow::Cow;
 use std::io;
@@ -83,7 +84,8 @@ impl Index {
 }
 
 impl Keyspace {
-    /// Writes the row that holds a key's new expiry time.
+    /// Writes a key's new expiry time to the store, either as a delta row or by rewriting the key's
+    /// row.
     pub(super) fn put_expiry_row(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
         let slot = self.dbs[db as usize].slot;
         let Some(stored) = self.key(db, key) else {
@@ -103,7 +105,8 @@ impl Keyspace {
         self.index_deltas(db, key, EXPIRY..EXPIRY + 1, effects);
     }
 
-    /// Adds the delta rows that were just written to the index.
+    /// Records in the in-memory [`Index`] that `key` now has the delta rows with the numbers in
+    /// `new`.
     pub(super) fn index_deltas(
         &mut self,
         db: u32,
@@ -294,7 +297,8 @@ impl<C: RowCursor> Overlay<C> {
         Ok(overlay)
     }
 
-    /// A row's value with its deltas applied. Call it for every key's row, in order.
+    /// Returns the value of a key's row with the key's delta rows applied. The caller must pass the
+    /// rows of all keys, in ascending order.
     pub fn resolve<'v>(&mut self, row: &[u8], value: &'v [u8]) -> io::Result<Cow<'v, [u8]>> {
         let Some(deltas) = self.next.take_if(|next| next.key_row() == row) else {
             return Ok(value.into());
@@ -342,7 +346,8 @@ pub(crate) struct KeyDeltas {
 }
 
 impl KeyDeltas {
-    /// Creates the set from a key's first delta row. Returns `None` if the row is malformed.
+    /// Starts collecting a key's delta rows, beginning with this row. Returns `None` if the row is
+    /// malformed.
     pub(crate) fn new(row: &[u8], value: &[u8]) -> Option<KeyDeltas> {
         let (_, prefix) = row.split_last()?;
         let (slot, escaped) = prefix.strip_prefix(&[DELTA])?.split_first_chunk()?;
@@ -381,12 +386,13 @@ impl KeyDeltas {
         true
     }
 
-    /// The key of the row that these deltas override.
+    /// Returns the store's row key of the string to which these deltas apply.
     pub(crate) fn key_row(&self) -> &[u8] {
         &self.key_row
     }
 
-    /// The value of the key's row with the deltas applied. Returns `None` if it holds no string.
+    /// Applies the deltas to `row_value`, the value of the key's row, and returns the result.
+    /// Returns `None` if that row is malformed or does not hold a short string.
     pub(crate) fn merge(&self, row_value: &[u8]) -> Option<Vec<u8>> {
         let (expire_at, Kind::Str(string)) = rows::read_key(row_value)? else {
             return None;

@@ -1,4 +1,5 @@
-//! The digest of the data set. It is independent of order and updated by each mutation.
+//! The digest: a checksum of the whole data set. It does not depend on the order of the keys, and
+//! each mutation updates it incrementally.
 //!
 //! A key's digest covers its name, type, expiry, and either its string or the sum of its elements'
 //! digests. A database's digest is the sum over its keys, and the data set's is a hash over its
@@ -76,8 +77,9 @@ pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
     sum
 }
 
-/// Returns the sum of the digests of a long string's pieces or chunks that overlap the byte range
-/// `range`. The range may extend past the end of the string.
+/// Returns the part of a long string's digest sum that covers the bytes in `range`. The string is
+/// hashed in 128-byte pieces or 16 KiB chunks, and each one that overlaps the range is included.
+/// The range may extend past the end of the string.
 pub(crate) fn string_range(string: &Str, range: Range<usize>) -> u64 {
     let bytes = string.as_bytes();
     if !string.is_digested_by_piece() {
@@ -232,13 +234,15 @@ pub fn zset_element(member: &[u8], score: f64) -> u64 {
 }
 
 impl Keyspace {
-    /// The digest of the whole data set, in time that depends on the number of databases alone.
+    /// Returns the digest of the whole data set. It combines the cached digests of the databases,
+    /// so its cost does not depend on the number of keys.
     pub fn digest(&self) -> u128 {
         self.digest_with(self.system.digest())
     }
 
-    /// Returns the digest that clients see. It excludes the cluster version and the marker of
-    /// asynchronous writes, so it is 0 for an empty service and does not change with an upgrade.
+    /// Returns the digest that clients see. It excludes two internal system table entries, the
+    /// cluster version and `ASYNC_MARKER`, so it is 0 for an empty service and does not change with
+    /// an upgrade.
     pub fn digest_without_version(&self) -> u128 {
         self.digest_with(self.system.digest_for_clients())
     }

@@ -3,7 +3,8 @@
 //! One command can change millions of elements. Consecutive changes to one key's short elements
 //! therefore share one undo step, and their old values are concatenated in an [`ElementLog`].
 //!
-//! Invariant: undoing restores the data, the labels of list elements and the digest exactly.
+//! Invariant: undoing a step exactly restores the data, the digest and the labels (sort keys) of
+//! list elements.
 
 use super::deltas::{Index, RowSet};
 use super::undo::{Key, Step};
@@ -77,7 +78,8 @@ pub(crate) struct ElementLog {
     pub shared: usize,
 }
 
-/// The value length that marks an element that did not exist.
+/// A special value length in the [`ElementLog`], which means that the element did not exist before
+/// the change.
 const ABSENT: u8 = u8::MAX;
 
 impl ElementLog {
@@ -203,7 +205,8 @@ impl Keyspace {
         log.bytes.truncate(rest.len());
     }
 
-    /// Gives an element its old value, or removes it for `None`. See [`ElementLog`].
+    /// Restores the element `name` to the value `old`, or removes it if `old` is `None`. The name
+    /// and the value are encoded as in the [`ElementLog`].
     pub(super) fn restore_element(
         &mut self,
         db: u32,

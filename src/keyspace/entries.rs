@@ -1,7 +1,8 @@
-//! Inserts, removes and edits entries in either layout. Mutations and undo are built on these.
+//! Low-level functions that insert, remove and edit a key's entry, in both the classic and the
+//! compact memory layout. They are used to apply and to undo mutations.
 //!
-//! Invariant: each function keeps the digest, the counts and the expiry indexes consistent with the
-//! keys. None of them writes rows or undo steps.
+//! Invariant: each function keeps the database's digest, memory usage, collection count and expiry
+//! indexes consistent with its keys. None of the functions writes store rows or undo steps.
 
 use crate::compact::table::CompactTable;
 use crate::keys::Layout;
@@ -74,7 +75,9 @@ impl Keyspace {
         Some(entry)
     }
 
-    /// Changes an entry's value or expiry time. Its name and generation must stay as they are.
+    /// Runs `edit` on a key's entry, and updates the digest, the memory usage and the expiry index.
+    /// `edit` must not change the key's name or the value's generation. Returns `None` if the key
+    /// does not exist.
     pub(super) fn change<R>(
         &mut self,
         db: u32,
@@ -133,7 +136,8 @@ impl Keyspace {
 }
 
 impl Db {
-    /// Updates the classic layout's expiry index. A time of 0 means none.
+    /// Moves `key` from the expiry time `from` to the time `to` in the classic layout's expiry
+    /// index. A time of 0 means that the key does not expire.
     fn move_expiry(&mut self, key: &[u8], from: u64, to: u64) {
         if from == to {
             return;

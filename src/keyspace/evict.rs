@@ -1,12 +1,14 @@
 //! Chooses the key to evict: by sampled LRU or LFU as in Redis, by S3-FIFO, by TTL, or at random.
 //!
 //! Each key has a 32-bit *access word*, which records how recently or how often it was used. Access
-//! words are local to each node. A standby does not evict, but it records writes and learns of
-//! reads through `hints`. `estimator` predicts the hit ratio with another amount of memory.
+//! words are not replicated through the log. A standby does not evict, but it updates the words for
+//! the writes that it applies, and learns of the primary's reads through the `hints` module. The
+//! `estimator` module predicts the hit ratio at half and at twice maxmemory.
 //!
-//! LRU stores seconds in 24 bits. LFU stores minutes in 16 bits and a logarithmic counter in 8, as
-//! Redis's documentation of eviction describes: the counter grows with probability 1/(c·factor+1)
-//! and loses one every `decay` minutes.
+//! Under LRU, the access word is the time of the last access in seconds (24 bits). Under LFU, it is
+//! that time in minutes (16 bits) and a logarithmic counter (8 bits), as in Redis's documentation
+//! of eviction: an access increments the counter with probability 1/(c·factor+1), and the counter
+//! drops by one for every `lfu-decay-time` idle minutes.
 
 mod estimator;
 pub mod hints;
@@ -154,7 +156,7 @@ impl Ranking<'_> {
     }
 }
 
-/// The access word of a newly created key.
+/// Returns the initial LRU or LFU state (the access word) of a key that is created at `now_ms`.
 pub fn fresh(now_ms: u64, settings: &Settings) -> u32 {
     if settings.policy.is_lfu() {
         (((now_ms / 60_000) as u32 & 0xffff) << 8) | LFU_INIT
@@ -169,7 +171,7 @@ pub fn lru_clock(now_ms: u64) -> u32 {
     (now_ms / 1000) as u32 & 0x00ff_ffff
 }
 
-/// Updates an access word for an access at `now_ms`.
+/// Updates a key's LRU time or LFU counter, stored in `access`, for an access at `now_ms`.
 pub fn touch(access: &mut u32, now_ms: u64, settings: &Settings, rng: &mut impl Rng) {
     if !settings.policy.is_lfu() {
         *access = lru_clock(now_ms);

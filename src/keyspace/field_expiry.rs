@@ -1,8 +1,8 @@
 //! The index of hashes by the earliest expiry time of their fields, for active expiry.
 //!
-//! Invariant: a hash is in the index once, under its earliest time, if and only if one of its
-//! fields has an expiry time. The indexes are keyed by `Db::slot`, so they follow their databases
-//! through SWAPDB.
+//! Invariant: the index contains exactly the hashes that have a field with an expiry time. Each
+//! appears once, sorted by the earliest such time. A database's index is looked up by `Db::slot`
+//! instead of the database number, so SWAPDB need not move it.
 
 use std::collections::BTreeSet;
 

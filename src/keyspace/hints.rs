@@ -1,8 +1,8 @@
-//! Carries a key's hash and slot from the prefetch to the command, which then neither hashes the
-//! key nor searches the index again.
+//! Remembers the hash and the likely location of each prefetched key (a *hint*), so that the
+//! command that uses the key need not hash it or search the index again.
 //!
-//! Invariant: a hint's slot is only a guess. It is checked against the key's name when it is used,
-//! so the data may change in any way in between.
+//! Invariant: a hint's location is used only after checking that it holds the expected key. The
+//! data may therefore change in any way between the prefetch and the command.
 
 use smallvec::SmallVec;
 

@@ -1,4 +1,5 @@
-//! Reads keys in either layout, without unpacking records.
+//! Read access to keys in both memory layouts, classic and compact. Keys that the compact layout
+//! stores as packed records are read without unpacking them.
 //!
 //! The classic layout keeps every key in the public fields [`Db::table`](crate::Db) and
 //! `Db::expires`, for programs that use the Rust API of an earlier release. The binary selects the
@@ -21,7 +22,8 @@ use crate::{Keyspace, field_expiry};
 
 static COMPACT_BY_DEFAULT: AtomicBool = AtomicBool::new(false);
 
-/// How keys are held in memory. Rows, digests and SCAN cursors are the same for both.
+/// How keys are stored in memory. The store's rows, the digests and SCAN cursors are the same in
+/// both layouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
     Classic,
@@ -99,7 +101,8 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// See [`Value::earliest_field_expiry`]. A hash with expiring fields is never a record.
+    /// See [`Value::earliest_field_expiry`]. Returns `None` for a packed record, because a hash
+    /// with expiring fields is never packed.
     #[inline]
     pub fn earliest_field_expiry(&self) -> Option<u64> {
         match self {
@@ -193,8 +196,8 @@ pub struct DbSize {
     pub expiry_bytes: usize,
 }
 
-/// Access to keys in either layout. These methods are in a trait to keep them out of the stable
-/// public API of [`Keyspace`].
+/// Access to keys, regardless of the memory [`Layout`]. These methods are in a trait to keep them
+/// out of the stable public API of [`Keyspace`].
 pub trait Keys {
     fn layout(&self) -> Layout;
 
@@ -221,7 +224,7 @@ pub trait Keys {
 
     fn set_access(&mut self, db: u32, position: Position, access: u32);
 
-    /// Updates the access word of a key, if it exists.
+    /// Runs `update` on a key's eviction state ([`Entry::access`]), if the key exists.
     fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32));
 
     fn db_size(&self, db: u32) -> DbSize;
@@ -430,7 +433,8 @@ impl Keyspace {
         count as u64
     }
 
-    /// At most `max` keys that have expired, sorted by database and then by time.
+    /// Returns the database and name of up to `max` expired keys, sorted by database and then by
+    /// expiry time.
     pub fn due(&self, now_ms: u64, max: usize) -> Vec<(u32, Vec<u8>)> {
         let mut due: Vec<(u32, u64, &[u8])> = Vec::new();
         for (db, classic) in (0..).zip(&self.dbs) {

@@ -59,11 +59,11 @@ pub use system::System;
 pub use undo::{Undo, Undos};
 pub use value::{Coll, Entry, Value};
 
-/// The key in database 0 in which `pontoon import` saves its position. To the server it is a key
-/// like any other.
+/// The key in database 0 in which `pontoon import` saves its progress. The server treats it like
+/// any other key.
 pub const IMPORT: &[u8] = b"pontoon:import";
-/// The row of [`system::Table::Source`] that holds an import's lease. Its first word is the cluster
-/// time until which key expiry is suspended.
+/// The name of the entry in [`system::Table::Source`] with which a running import suspends key
+/// expiry. Its value starts with the cluster time at which the suspension ends.
 pub const IMPORT_LEASE: &[u8] = b"import";
 
 /// The side effects of applying mutations, which the caller must process.
@@ -73,7 +73,7 @@ pub struct Effects {
     pub rows: WriteBatch,
     /// The undo log, oldest step first. `None` if the changes will never be undone.
     pub undo: Option<Undos>,
-    /// The initial access word of new keys; see [`evict`].
+    /// The initial eviction state ([`Entry::access`]) of the keys that the mutations create.
     pub access: u32,
     /// Large replaced values, to be freed in the background.
     pub garbage: Garbage,
@@ -165,15 +165,17 @@ pub struct Keyspace {
     dbs: Vec<Db>,
     /// Returned for reads of a database that is not allocated yet.
     empty_db: Db,
-    /// The number of databases, unless the `databases` setting overrides it.
+    /// The number of databases that the keyspace was created with. The `databases` setting
+    /// overrides it.
     configured: u32,
     next_gen: u64,
     /// Eviction candidates kept from earlier samples, in the classic layout.
     eviction_pool: evict::Candidates,
     usage: evict::Usage,
-    /// The hashes with expiring fields, by the slot of their database.
+    /// For each database, the index of hashes with expiring fields. Indexed by [`Db::slot`].
     hashes_by_slot: Vec<field_expiry::Hashes>,
-    /// The keys that have delta rows, by the slot of their database.
+    /// For each database, the keys that have partial updates in the store (see [`deltas`]). Indexed
+    /// by [`Db::slot`].
     deltas_by_slot: Vec<deltas::Index>,
     layout: Layout,
     /// In the compact layout, one table for each of `dbs`.
@@ -265,20 +267,22 @@ impl Keyspace {
         Some(self.unpack(db, self.locate(db, key)?))
     }
 
-    /// Whether a running import has suspended key expiry, so that only its source expires keys.
+    /// Whether a running import has suspended key expiry. In that case a key is deleted only when
+    /// it expires on the server that is being imported.
     pub fn imports(&self, now_ms: u64) -> bool {
         let lease = self.system.get(system::Table::Source, IMPORT_LEASE);
         let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
         until.is_some_and(|until| until > now_ms)
     }
 
-    /// Whether an expiry time has taken effect at the cluster time `now_ms`. A time of 0 never
-    /// does.
+    /// Whether a key or field with the expiry time `expire_at` has expired at the cluster time
+    /// `now_ms`. Returns false if `expire_at` is 0 (no expiry), or while an import suspends expiry.
     pub fn is_past(&self, expire_at: u64, now_ms: u64) -> bool {
         expire_at != 0 && expire_at <= now_ms && !self.imports(now_ms)
     }
 
-    /// Whether a key is still stored but has expired at the cluster time `now_ms`.
+    /// Whether a key is still stored but has expired at the cluster time `now_ms`. Returns false
+    /// while an import suspends expiry.
     pub fn has_expired(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
         let entry = self.key(db, key);
         entry.is_some_and(|e| e.expired(now_ms) && !self.imports(now_ms))
@@ -322,7 +326,8 @@ impl Keyspace {
         self.next_gen
     }
 
-    /// Sets the next generation number after an undo or a load.
+    /// Sets the counter that [`Keyspace::next_gen`] returns, after undoing a batch or loading a
+    /// data set.
     pub fn set_next_gen(&mut self, next_gen: u64) {
         self.next_gen = next_gen;
     }

@@ -6,7 +6,8 @@
 //! a short list, the elements on the shorter side move by one position and their rows are
 //! rewritten.
 //!
-//! Invariant: labels depend only on the log, never on a node's settings or memory layout.
+//! Invariant: labels depend only on the replicated mutations, never on a node's settings or memory
+//! layout, so all nodes assign the same labels.
 
 mod spacing;
 
@@ -22,11 +23,13 @@ use super::{Effects, Keyspace, digest};
 use crate::types::list::Label;
 use crate::types::{Limits, List};
 
-/// A list of at most this many elements and bytes keeps contiguous positions, so that the compact
-/// layout can pack it into a record. Changing either number needs a new cluster version.
+/// In a list of at most this many elements and bytes, a change in the middle renumbers elements
+/// instead of leaving gaps in their positions. The compact layout can pack only lists without gaps.
+/// Changing either limit needs a new cluster version.
 const SHORT_LEN_MAX: usize = 16;
 const SHORT_BYTES_MAX: usize = 512;
-/// A popped element of up to this many bytes is copied for the undo. A longer one is moved.
+/// A popped element of up to this many bytes is copied into the undo log. For a longer element, the
+/// undo log takes over the allocation instead.
 const COPIED_LEN_MAX: usize = 8192;
 
 impl Keyspace {

@@ -1,10 +1,11 @@
 //! Loads the data set from the store's rows. [`build`] produces the classic layout, and
 //! [`streaming`] the compact one.
 //!
-//! Each partition is read in key order on its own thread: first the keys, then the elements, which
-//! refer to their key by generation. Strings are hashed and digested on the reading thread and
-//! distributed so that the table is built in one step. Collections wait for all their elements. The
-//! result is compared with the digest recorded with the rows, which detects a lost or changed row.
+//! The store is divided into key ranges ([`Part`]), and each is read on its own thread. That thread
+//! also computes the hashes and digests of short strings, and partitions them so that the hash
+//! table can be bulk-built. A collection is assembled once all parts have been read; its element
+//! rows are matched to its key by its generation (its ID in the store). Finally the digest of the
+//! result is compared with the digest recorded in the store, which detects a lost or changed row.
 
 pub mod streaming;
 
@@ -99,7 +100,7 @@ impl Strings {
 #[derive(Default)]
 struct Elements(Vec<Row>);
 
-/// An element's name in its row, and its value.
+/// The name and the value of a collection element or a system table entry, as read from its row.
 type Row = (Box<[u8]>, Box<[u8]>);
 
 impl Part {
@@ -184,8 +185,8 @@ fn ensure_database(keyspace: &mut Keyspace, db: u32) -> Result<(), Error> {
     }
 }
 
-/// Creates a keyspace that has the database slots and system tables found in `parts`, but no keys
-/// yet.
+/// Creates a keyspace without keys. It gets the system tables found in `parts`, and each database's
+/// number in the store (`Db::slot`).
 fn without_keys(
     layout: Layout,
     parts: &mut [Part],
@@ -271,7 +272,7 @@ pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Resul
 
     for (generation, part) in elements {
         background::step();
-        // Rows without a key belong to a deleted collection, and are ignored.
+        // Element rows that match no key belong to a deleted collection, and are ignored.
         if let Some((_, entry)) = collections.get_mut(&(generation & !rows::EXPIRY_BIT)) {
             for (name, value) in part.0 {
                 add_element_row(

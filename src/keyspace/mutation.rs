@@ -4,10 +4,10 @@
 //! members already chosen. Applying the same mutations in the same order to equal data gives equal
 //! data, with no clock, randomness or script involved. A node stops if it meets an unknown kind.
 //!
-//! To add one: add a variant here, number it in `kind.rs`, encode it in `codec.rs`, apply and undo
-//! it in `apply.rs`, and assign its cluster version in `version.rs` (a new version if the newest
-//! has been released). The mutation is refused until every member supports that version, so
-//! existing features must work without it until then.
+//! To add a kind of mutation: add a variant here, number it in `kind.rs`, encode it in `codec.rs`,
+//! apply it in `apply.rs`, undo it in `undo.rs`, and assign its cluster version in `version.rs` (a
+//! new version if the newest has been released). The mutation is refused until every member
+//! supports that version, so existing features must work without it until then.
 
 pub mod codec;
 pub mod entry;
@@ -28,7 +28,7 @@ pub enum Mutation<'a> {
         expire_at: u64,
     },
     /// Overwrites the bytes of a string from `offset` on. A shorter or absent string is first
-    /// padded with zeros. An append is a range at the end.
+    /// padded with zeros. For an append, `offset` is the string's current length.
     StrRange {
         db: u32,
         key: &'a [u8],

@@ -1,8 +1,8 @@
 //! Sorts the keys that have element rows by their generation, the number that prefixes those rows.
 //!
-//! Element rows are ordered by generation, and key rows by name. Visiting the keys in the order of
-//! their generations reads the elements in one sequential pass; in the order of their names, each
-//! key would cost a read in every run of the store.
+//! Element rows are ordered by generation, and key rows by name. If the keys are visited in
+//! generation order, their elements can be read in one sequential pass. In name order, each key
+//! would need a seek in every sorted run of RocksDB.
 //!
 //! Invariant: memory usage stays within a few times `Owners::limit`, however many keys there are.
 //! Keys that do not fit are written to one temporary file as sorted runs, which are merged as they
@@ -23,7 +23,8 @@ const OWNER_COST: usize = 96;
 const READ_LEN_MIN: usize = 512;
 const READ_LEN_MAX: usize = 64 * 1024;
 
-/// The generation of a key's element rows, if it has any.
+/// Returns the generation (the ID that prefixes a value's element rows), or `None` for a short
+/// string, which has no element rows.
 pub fn generation_of(kind: &Kind<'_>) -> Option<u64> {
     match *kind {
         Kind::Str(_) => None,
@@ -44,7 +45,7 @@ pub trait Spill {
     fn read(&self, range: Range<u64>, buffer_len: usize) -> Box<dyn BufRead + '_>;
 }
 
-/// The row of a key that owns element rows.
+/// The store's row for the key of a collection or long string, whose elements are in separate rows.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
     pub generation: u64,

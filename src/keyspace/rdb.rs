@@ -34,15 +34,15 @@ pub use value::{Value, ValueRef};
 /// The RDB version of Redis 7.2, the last that Redis and Valkey have in common.
 pub const VERSION: u16 = 11;
 
-/// The name, for messages, of the state with which a stream of Redis 8.6 or later detects a
-/// repeated XADD. Decoding drops that state.
+/// How messages to the user refer to the state that a stream in Redis 8.6 or later keeps to detect
+/// a repeated XADD. Decoding drops that state.
 pub const PRODUCER_STATE: &str = "idempotent-producer state";
-/// The name, for messages, of the metadata that modules attach to a key in Redis 8.6 or later.
-/// Decoding drops that metadata.
+/// How messages to the user refer to the metadata that modules attach to a key in Redis 8.6 or
+/// later. Decoding drops that metadata.
 pub const KEY_METADATA: &str = "module key metadata";
 
 /// The type bytes of values and the opcodes of an RDB file. Redis and Valkey have assigned numbers
-/// independently since version 11; Valkey's are prefixed.
+/// independently since version 11. The constants that apply only to Valkey start with `VALKEY_`.
 pub mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;

@@ -1,6 +1,7 @@
 //! Computes the digest of a data set from the store's rows, without building the data set.
 //!
-//! A key that has element rows is added in a second step, with those rows in order.
+//! A collection or long string takes two steps: [`RowDigest::add_row`] reads the key's row, and the
+//! caller then passes the element rows, in order, to a [`KeyDigest`].
 //!
 //! Invariants: the result equals [`Keyspace::digest`] of the loaded rows. Memory grows only with the
 //! number of databases and with the system tables.
@@ -39,7 +40,7 @@ pub struct RowDigest {
     keyspace: Keyspace,
     /// Maps a slot in the store to its database number, for the databases that SWAPDB has swapped.
     databases: BTreeMap<u32, u32>,
-    /// The sum of the keys' digests in each slot.
+    /// The sum of the keys' digests for each database, by its number in the store (`Db::slot`).
     sums: BTreeMap<u32, u128>,
     keys: u64,
 }
@@ -79,7 +80,8 @@ impl RowDigest {
         Some(Added::Done)
     }
 
-    /// Adds a key that has received all its elements.
+    /// Adds a key's digest to the total. All of the key's element rows must have been added to
+    /// `key`.
     pub fn add_key(&mut self, key: KeyDigest<'_>) {
         let sum = self.sums.entry(key.slot).or_default();
         *sum = sum.wrapping_add(key.finish());
@@ -176,7 +178,8 @@ impl<'a> KeyDigest<'a> {
         Some(())
     }
 
-    /// Adds a chunk, and the chunks of zeros before it, which have no rows.
+    /// Adds a chunk of a long string to the digest. Any preceding chunks that have no rows are
+    /// first added as zeros.
     fn add_stored_chunk(&mut self, string_len: u64, chunk: &Chunk) {
         while self.len < chunk.start as u64 {
             self.add_chunk(string_len, &[]);

@@ -1,4 +1,4 @@
-//! The data set as rows of the store.
+//! Defines how the data set is encoded as rows (key-value pairs) of the store.
 //!
 //! A database's *slot* is the number that identifies it in the store, so that SWAPDB rewrites no
 //! keys. A *generation* is the unique number of a collection or long string, so that RENAME
@@ -14,9 +14,9 @@
 //! `strings` defines the rows of a long string, and `deltas` the `D` rows that override parts of a
 //! key's row.
 //!
-//! The store's format row records the version of these encodings. Kinds of rows that a later
-//! cluster version introduced are guarded by that cluster version instead, which a node checks
-//! before it loads them.
+//! The store records the version of these encodings in its format row. That version is not raised
+//! when a cluster version adds a kind of row. Instead, a node checks that it supports the cluster
+//! version before it loads the rows.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -39,7 +39,8 @@ pub const SYSTEM: u8 = b'X';
 /// because every reader of the store holds all range deletions in memory.
 pub(crate) const RANGE_DELETE_MIN: usize = 32;
 
-/// Returns the store's row key for a Redis key in the database with this slot.
+/// Returns the store's row key for a Redis key. `slot` is the number of its database in the store
+/// (`Db::slot`).
 pub fn key_row(slot: u32, key: &[u8]) -> Box<[u8]> {
     let mut row = Vec::with_capacity(5 + key.len());
     row.push(KEY);
@@ -69,8 +70,9 @@ pub fn element_row(generation: u64, element: &[u8]) -> Box<[u8]> {
 /// times. The generation counter never reaches it.
 pub(super) const EXPIRY_BIT: u64 = 1 << 63;
 
-/// Returns the generation (the row key prefix) for the expiry times of a hash's fields. It differs
-/// from the hash's own, where any row name could collide with a field's name.
+/// Returns the generation (the row key prefix) for the expiry times of a hash's fields. The times
+/// need a separate prefix, because under the hash's own prefix their row keys could collide with
+/// those of fields.
 pub fn expiry_generation(generation: u64) -> u64 {
     generation | EXPIRY_BIT
 }
@@ -204,7 +206,7 @@ pub fn put_key(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
     });
 }
 
-/// Writes the same row as [`put_key`], for a short string that is not an [`Entry`].
+/// Writes the same row as [`put_key`] for a short string, without needing an [`Entry`].
 pub(crate) fn put_string(
     slot: u32,
     key: &[u8],
@@ -260,9 +262,9 @@ pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
     Some((expire_at, kind))
 }
 
-/// Writes the rows of a long string's chunks that overlap `from..to`. Trailing zeros are omitted,
-/// because one SETBIT at a high offset creates hundreds of MiB of them. The key's row has the
-/// length.
+/// Writes the rows of a long string's chunks that overlap the byte range `from..to`. Each chunk's
+/// trailing zeros are omitted, because one SETBIT at a high offset creates hundreds of MiB of them.
+/// The string's full length is stored in the key's row.
 pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &mut WriteBatch) {
     for i in from / STR_ROW_MAX..to.min(bytes.len()).div_ceil(STR_ROW_MAX) {
         let chunk = &bytes[i * STR_ROW_MAX..bytes.len().min((i + 1) * STR_ROW_MAX)];

@@ -1,9 +1,11 @@
-//! A service's rules: its users with their passwords, and its settings, the allow-list included.
+//! A service's users, passwords and settings (including the allow-list), which this module calls
+//! its *rules*.
 //!
 //! Rules are stored in the data set, so a backup or a lagging node's disk holds outdated rules.
 //! This module replaces them with the current ones after a restore or a recovery.
 //!
-//! Invariant: the values of rules never appear in a message, because they include secrets.
+//! Invariant: the stored values of users and settings never appear in a message, because they
+//! include secrets.
 
 use std::collections::BTreeMap;
 
@@ -24,25 +26,28 @@ const COPYING: &[u8] = b"copying";
 /// configuration.
 const CONFIGURED_PASSWORD: &[u8] = b"operator-password";
 
-/// The rows of one table, by name.
+/// The entries of one system table (users or settings), as a map from name to value.
 pub type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Users and settings, as they are stored.
+/// A copy of a service's users and settings, in the encoding of the system tables.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Rules {
     pub users: Entries,
     pub settings: Entries,
-    /// `settings` is incomplete, because a node of an earlier release cannot list all settings.
+    /// Whether `settings` is incomplete. That happens if they were read from a node of an earlier
+    /// release, which cannot list all its settings.
     pub partial: bool,
 }
 
-/// The rules that a restored or recovered node must start with.
+/// The users and settings that a restored or recovered node must start with, in place of those
+/// stored with its data.
 #[derive(Clone, Default)]
 pub struct Replacement {
-    /// The service's current rules. If `None`, the rules stored with the data are kept.
+    /// The service's current users and settings. If `None`, those stored with the data are kept.
     pub current: Option<Rules>,
-    /// The log position at which `current` was read, if it is in the same log as the data. Data
-    /// that ends after this position has newer rules, so `current` is then ignored.
+    /// The log position at which `current` was read, if it is in the same log as the restored data.
+    /// If the data extends past this position, its users and settings are newer, and `current` is
+    /// ignored.
     pub read_at: Option<LogId>,
     /// Whether to reset the `default` user, so that it accepts only the password in the new node's
     /// configuration.
@@ -53,9 +58,10 @@ pub struct Replacement {
 #[derive(Clone, Default)]
 pub struct Installed {
     pub rules: Rules,
-    /// False if the rules are those stored with the data, rather than the current ones.
+    /// Whether these are the service's current users and settings. If false, they came with the
+    /// restored data.
     pub is_current: bool,
-    /// Adjustments that the operator should know about.
+    /// Messages for the administrator that describe any adjustments to the settings or the data.
     pub notes: Vec<String>,
 }
 
@@ -117,15 +123,16 @@ impl Rules {
 }
 
 impl Replacement {
-    /// Returns the rules to install, if there are any and they are not older than the data, which
-    /// ends at the log entry `last`.
+    /// Returns the users and settings to install. Returns `None` if none were given, or if they
+    /// were read before `last`, the final log entry of the restored data.
     pub fn applicable(&self, last: LogId) -> Option<&Rules> {
         let is_outdated = |at: LogId| (at.term, at.index) < (last.term, last.index);
         let current = self.current.as_ref();
         current.filter(|_| !self.read_at.is_some_and(is_outdated))
     }
 
-    /// Replaces the rules of `keyspace`, whose data ends at the log entry `last`.
+    /// Replaces the users and settings in `keyspace`. `last` is the final log entry that was
+    /// applied to the keyspace.
     pub fn install(
         &self,
         keyspace: &mut Keyspace,
@@ -180,7 +187,9 @@ impl Replacement {
     }
 }
 
-/// Does what `REPLICAOF NO ONE` does: forgets the replication offset and drops an unfinished copy.
+/// Clears the state of replication from a Redis server, as `REPLICAOF NO ONE` does. If a full sync
+/// was unfinished, also deletes its keys and function libraries, and returns a message that says
+/// so.
 fn forget_source(keyspace: &mut Keyspace, effects: &mut Effects) -> anyhow::Result<Option<String>> {
     let was_copying = keyspace.system.get(Table::Source, COPYING).is_some();
     write_table(keyspace, effects, Table::Source, &Entries::new())?;

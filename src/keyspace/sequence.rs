@@ -1,13 +1,14 @@
-//! Decides which batches take effect. Every node applies this rule to the live log, at a restart
-//! and in a restore.
+//! Decides which batches in the log are applied. Every node uses the same check during replication,
+//! when it replays the log at a restart, and in a restore.
 //!
-//! A batch takes effect only if it belongs to the current epoch and has the next number. All nodes
-//! skip anything else, such as a batch that a deposed primary still got into the log, or one that
-//! follows a gap.
+//! A batch is applied only if it belongs to the current epoch and has the next sequence number. All
+//! nodes skip any other batch, such as one that a former primary appended after its epoch had
+//! ended, or one whose predecessor is missing.
 
 use crate::mutation::Header;
 
-/// The position in the stream of batches.
+/// Tracks the current epoch and the last applied batch, which determine the batch that must come
+/// next.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sequence {
     /// The current epoch; 0 before the first.
@@ -26,7 +27,8 @@ impl Sequence {
         self.time_ms = self.time_ms.max(time_ms);
     }
 
-    /// Whether a batch, or a part of one, takes effect. Call [`Sequence::advance`] once it has.
+    /// Whether the batch with this header must be applied: it is in the current epoch and has the
+    /// next sequence number. Call [`Sequence::advance`] after applying the whole batch.
     pub fn accepts(&self, header: &Header) -> bool {
         header.epoch == self.epoch && header.sequence == self.number + 1
     }

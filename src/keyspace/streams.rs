@@ -2,12 +2,12 @@
 //!
 //! A stream's rows in the store, as row name → value. Each name starts with a type byte:
 //!
-//! - 0 → the header
+//! - 0 → the header: the last ID, the greatest deleted ID and the count of entries ever added
 //! - 1, ID → the count of entries ever added up to this one, then the fields
-//! - 2, group → its position
-//! - 3, length-prefixed group, consumer → its times
-//! - 4, length-prefixed group, ID → a pending entry; a released one ends with its rank in the
-//!   release order
+//! - 2, group → the group's last delivered ID and count of entries read
+//! - 3, length-prefixed group, consumer → when the consumer was last seen and last active
+//! - 4, length-prefixed group, ID → a pending entry; if XNACK released it from its consumer, the
+//!   value ends with its rank among the released entries
 //!
 //! Adding an entry does not rewrite the header's row. When the stream is loaded, an entry whose ID
 //! exceeds the header's last ID updates that ID and the count of entries ever added.
@@ -28,9 +28,9 @@ use crate::types::Limits;
 use crate::types::stream::{Consumer, Header, Id, OrderedGroup, Pending, Place, Stream, Trimmed};
 
 const HEADER: u8 = 0;
-/// The first byte of the name of an entry's row.
+/// The type byte in the row key of a stream entry. It follows the stream's generation.
 pub const ENTRY: u8 = 1;
-/// The first byte of the name of a group's row.
+/// The type byte in the row key of a consumer group. It follows the stream's generation.
 pub const GROUP: u8 = 2;
 const CONSUMER: u8 = 3;
 const PENDING: u8 = 4;
@@ -77,7 +77,8 @@ pub enum Step {
 
 // ---- rows ----------------------------------------------------------------------------------------
 
-/// The part of a row key after the generation: the kind, the enclosing group, and an ID or name.
+/// Builds the name of a stream's row, which is the part of the row key after the generation. It
+/// consists of the type byte `kind`, the consumer group if any, and `rest` (an ID or a name).
 fn name(kind: u8, group: Option<&[u8]>, rest: &[u8]) -> Vec<u8> {
     let mut name = vec![kind];
     if let Some(group) = group {
@@ -117,7 +118,7 @@ fn delete_row(generation: u64, name: &[u8], rows: &mut WriteBatch) {
     rows.delete(&element_row(generation, name));
 }
 
-/// Deletes a group's rows of one kind.
+/// Deletes the rows of all consumers or of all pending entries of a group, depending on `kind`.
 fn delete_group_rows(generation: u64, kind: u8, group: &[u8], rows: &mut WriteBatch) {
     let from = element_row(generation, &name(kind, Some(group), &[]));
     let mut to = from.to_vec();
@@ -184,7 +185,8 @@ pub(super) fn put_all(stream: &Coll<Stream>, rows: &mut WriteBatch) {
     });
 }
 
-/// Adds a row to a stream. Rows must arrive in key order. Returns `None` if the row is malformed.
+/// Decodes a row of the store into the stream that is being loaded. Rows must arrive in key order.
+/// Returns `None` if the row is malformed.
 pub fn load_row(stream: &mut Stream, name: &[u8], mut value: &[u8], limits: &Limits) -> Option<()> {
     let (&kind, mut rest) = name.split_first()?;
     let value = &mut value;

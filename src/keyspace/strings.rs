@@ -10,8 +10,9 @@
 //!
 //! A row omits its trailing zeros, and bytes that no row covers are zeros.
 //!
-//! Invariants: markers and pieces are written only from cluster version 3. A string has the marker
-//! if it became long under that version, so older data keeps its digest.
+//! Invariants: marker rows and piece rows are written only from cluster version 3. A string gets
+//! the marker only if it is set to, or grows to, more than 16 KiB under version 3 or later. The
+//! digests of older strings therefore do not change with an upgrade.
 
 use std::ops::Range;
 
@@ -58,8 +59,9 @@ impl Keyspace {
         Value::Long(Box::new(long))
     }
 
-    /// Writes into a string in place. Returns `None`, with nothing changed, if the key must be
-    /// replaced instead: it is absent, not a string, very short, or about to become long.
+    /// Writes `bytes` into a string at `offset`, in place. Returns `None`, with nothing changed, if
+    /// the key is absent or not a string, if the string has at most `REPLACED_LEN_MAX` bytes, or if
+    /// this write would first take it above `STR_ROW_MAX` bytes.
     pub(super) fn write_in_place(
         &mut self,
         db: u32,
@@ -158,8 +160,8 @@ pub(super) fn restore(value: &mut Value, offset: usize, old: &[u8], old_len: usi
 impl Coll<Str> {
     /// Writes `bytes` at `offset`, and updates the string's digest sum.
     fn write(&mut self, offset: usize, bytes: &[u8]) {
-        // A write past the end pads the string with zeros. They must be hashed if the string is
-        // digested by chunk, but add nothing if it is digested by piece.
+        // A write past the end pads the string with zeros. A digest over 16 KiB chunks must include
+        // that padding, whereas a digest over 128-byte pieces ignores pieces of zeros.
         let from = if self.data.is_digested_by_piece() {
             offset
         } else {
@@ -262,7 +264,8 @@ pub struct Chunk {
     pub bytes: Vec<u8>,
 }
 
-/// A row that cannot belong to a long string.
+/// The error for a long string's row that has an invalid name, or whose data does not fit at its
+/// position.
 #[derive(Debug, thiserror::Error)]
 #[error("a row of a long string is malformed")]
 pub struct MalformedRow;
@@ -301,7 +304,7 @@ impl ChunkReader {
         Ok(complete)
     }
 
-    /// Returns the last chunk, after the last row.
+    /// Returns the final chunk. Call it after passing all rows to [`ChunkReader::row`].
     pub fn finish(&mut self) -> Option<Chunk> {
         self.current.take()
     }

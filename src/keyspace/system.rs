@@ -1,7 +1,7 @@
 //! System tables: the scripts, functions, users and settings that are replicated with the
 //! databases.
 //!
-//! Each table maps names to values that are opaque here.
+//! Each table maps names to byte strings, which the code that uses the table interprets.
 //!
 //! Invariant: only mutations change an entry. Each entry is included in the digest and is one row
 //! in the store.
@@ -18,14 +18,15 @@ use super::rows;
 use super::undo::Undo;
 use super::{Effects, Keyspace};
 
-/// The tables. Their numbers are in the log and the store, and are never reused.
+/// Identifies a system table. The numbers are stored in the log and the store, so they must never
+/// be reassigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
     /// SHA-1 in hexadecimal -> the body of a script (SCRIPT LOAD, EVAL).
     Scripts = 1,
     /// Name -> the code of a library of functions.
     Libraries = 2,
-    /// Name -> the rules of a user, as ACL SETUSER takes them.
+    /// User name -> the user's ACL rules, in the syntax of ACL SETUSER.
     Users = 3,
     /// Name -> value of a setting of the service.
     Settings = 4,
@@ -36,7 +37,8 @@ pub enum Table {
     Vocabulary = 6,
 }
 
-/// The row of [`Table::Source`] that exists while a primary may reply before the commit.
+/// The name of the entry in [`Table::Source`] that exists while the primary may acknowledge writes
+/// before they are committed (asynchronous durability).
 pub const ASYNC_MARKER: &[u8] = b"async-writes";
 
 type Name = (u8, Box<[u8]>);
@@ -134,7 +136,7 @@ impl System {
         }
     }
 
-    /// Sets an entry, or removes it for `None`. Returns the old value.
+    /// Sets an entry, or removes it if `value` is `None`. Returns the old value.
     pub(super) fn set(&mut self, table: u8, name: &[u8], value: Option<Bytes>) -> Option<Bytes> {
         if table == Table::Vocabulary as u8 {
             self.cluster_version = value.as_deref().map(version::of_entry);

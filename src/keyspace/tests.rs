@@ -188,7 +188,7 @@ fn random_mutation<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
     }
 }
 
-/// Whether each database has the correct count of values with element rows.
+/// Whether each database's `generations` counter equals its number of collections and long strings.
 fn counts_generations(keyspace: &Keyspace) -> bool {
     (0..).zip(&keyspace.dbs).all(|(number, db)| {
         let stored = keyspace
@@ -303,7 +303,7 @@ fn digests_undos_followers_and_loads_agree() {
 
 #[test]
 fn an_undo_step_is_small() {
-    // Every write records a step, so its size affects all commands.
+    // Every write records an undo step, so the size of a step affects the cost of all writes.
     assert!(
         size_of::<undo::Step>() <= 96,
         "{} bytes",

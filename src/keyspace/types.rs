@@ -3,10 +3,10 @@
 //! Reading order: `seed` and `size`, `hash_table` (used by every large collection), `view`,
 //! `bytes`, then one file per type: `string`, `hash`, `set`, `zset`, `list`, `stream`.
 //!
-//! Invariants: with the same seed and the same operations, every structure gives the same results.
-//! Compact encodings only convert to large ones, except that a list also converts back. Growth
-//! never moves more than a bounded amount of data at once. `heap_bytes` is O(1) everywhere. This
-//! module knows nothing of keys, clocks or the log.
+//! Invariants: with the same hash seed and the same operations, every structure gives the same
+//! results. A small encoding (such as a listpack) converts to a large one as the value grows, and
+//! only a list ever converts back. Growth never moves more than a bounded amount of data at once.
+//! Every `heap_bytes` method is O(1). This module does not depend on keys, clocks or the log.
 
 mod btree;
 pub mod bytes;

@@ -12,8 +12,8 @@ use super::entries::Contents;
 use super::value::{Entry, Value};
 use super::{Db, Effects, Keyspace, lazyfree, streams, strings};
 
-/// Once `Undos::images` holds this many bytes, further replaced records are saved in separate
-/// allocations, because growing that vector would double its size.
+/// Once the buffer of old values (`Undos::images`) holds this many bytes, further packed records
+/// are saved in separate allocations, because growing the buffer would double its capacity.
 const IMAGES_LEN_MAX: usize = 1 << 20;
 
 /// The key name in an undo step for one element. A long name is reference-counted, because one
@@ -222,7 +222,8 @@ pub struct Undos {
     pub(super) elements: ElementLog,
     /// See [`Undos::objects`].
     objects: u64,
-    /// The most recent long key, which the next step can share.
+    /// The most recently recorded key name that is too long to be stored inline. Further steps for
+    /// that key share this allocation.
     last_long_key: Option<Arc<[u8]>>,
 }
 
@@ -263,7 +264,8 @@ impl Undos {
         self.objects
     }
 
-    /// Copies a key for a step, or shares the previous long key if it is equal.
+    /// Returns an owned copy of a key name for an undo step. A long name shares the allocation of
+    /// the previous long name if the two are equal.
     pub(super) fn key(&mut self, key: &[u8]) -> Key {
         if key.len() <= INLINE_MAX {
             return Key::Short(Small::new(key));

@@ -3,7 +3,8 @@
 use crate::rows::expiry_generation;
 use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet, alloc_size};
 
-/// Strings up to this many bytes are one row of the store; longer ones are kept in chunks.
+/// Maximum length in bytes of a *short* string, which the store keeps in a single row. A *long*
+/// string is split into chunks of this size, with one row each.
 pub const STR_ROW_MAX: usize = 16 * 1024;
 /// Estimated bytes per key that the hash table uses in the classic layout.
 pub(crate) const TABLE_SLOT_BYTES: usize = 14;
@@ -34,7 +35,7 @@ impl<T> Coll<T> {
 pub enum Value {
     /// A string of at most [`STR_ROW_MAX`] bytes.
     Str(Str),
-    /// A longer string.
+    /// A string of more than [`STR_ROW_MAX`] bytes, which the store keeps in several rows.
     Long(Box<Coll<Str>>),
     List(Box<Coll<List>>),
     Set(Box<Coll<Set>>),

@@ -1,8 +1,8 @@
-//! Numbers, sizes and durations, with or without a unit.
+//! Parses numbers, sizes and durations, with or without a unit.
 //!
-//! Invariants: a number without a unit is returned unchanged. A value above zero never becomes
-//! zero, which often means "unlimited". A comma inside a number is refused, because `1,500` means
-//! different things in different countries.
+//! Invariants: a number without a unit is returned unchanged. A positive value is never rounded
+//! down to zero, because zero often means "unlimited". A comma inside a number is refused, because
+//! `1,500` means different things in different countries.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ const TIME_UNITS: [(Duration, &[&str]); 6] = [
 /// Parses a whole number, which may contain underscores.
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if `text` is not a whole number that fits in a `u64`.
 pub fn number(text: &str) -> Result<u64, String> {
     let digits = trim(text).replace('_', "");
     let invalid = |_| format!("invalid number {text:?}: use a whole number, 0 or more");
@@ -55,7 +55,8 @@ pub fn number(text: &str) -> Result<u64, String> {
 /// prefixes are powers of 1024.
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if the size is malformed, too large, or positive but less than
+/// one `unit`.
 pub fn size(text: &str, unit: u64) -> Result<u64, String> {
     if let Ok(bare) = number(text) {
         return Ok(bare);
@@ -99,7 +100,8 @@ fn parse_bytes(text: &str) -> Option<Fraction> {
 /// Parses a duration such as `90s`, `1h 30m` or `2 days` into a whole number of `unit`s.
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if the duration is malformed, too long, or not a multiple of
+/// `unit`.
 pub fn duration(text: &str, unit: Duration) -> Result<u64, String> {
     if let Ok(bare) = number(text) {
         return Ok(bare);
@@ -145,27 +147,28 @@ pub(super) fn milliseconds_with_units(text: &str) -> Option<u128> {
     }
 }
 
-/// [`size`] in MiB, for use as a flag's parser.
+/// Parses a [`size`] into a number of MiB.
 pub fn mebibytes(text: &str) -> Result<u64, String> {
     size(text, MIB)
 }
 
-/// [`duration`] in milliseconds, for use as a flag's parser.
+/// Parses a [`duration`] into a number of milliseconds.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     duration(text, MILLISECOND)
 }
 
-/// [`duration`] in seconds, for use as a flag's parser.
+/// Parses a [`duration`] into a number of seconds.
 pub fn seconds(text: &str) -> Result<u64, String> {
     duration(text, SECOND)
 }
 
-/// [`duration`] in days, for use as a flag's parser.
+/// Parses a [`duration`] into a number of days.
 pub fn days(text: &str) -> Result<u64, String> {
     duration(text, DAY)
 }
 
-/// A decimal number, kept exact: `1.1h` is 3960 seconds, which floating point would miss.
+/// A decimal number as an exact fraction. With floating point, `1.1h` would not be exactly 3960
+/// seconds.
 struct Fraction {
     numerator: u128,
     denominator: u128,

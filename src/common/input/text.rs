@@ -1,4 +1,5 @@
-//! Text files in UTF-8 or UTF-16, with or without a byte order mark, and with any line ending.
+//! Reads text files in UTF-8 or UTF-16, with or without a byte order mark, and with any line
+//! ending.
 //!
 //! Invariant: an error never quotes the content, which may be a secret.
 
@@ -13,7 +14,7 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Reads a text file that a person may have written; see [`decode`].
 ///
 /// # Errors
-/// When it cannot be read, is larger than 16 MiB, or is not text.
+/// Fails if the file cannot be read, is larger than 16 MiB, or is neither UTF-8 nor UTF-16.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     let mut bytes = Vec::new();
     let mut file = File::open(path)?.take(FILE_LEN_MAX + 1);
@@ -27,7 +28,7 @@ pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
 /// Reads the first line of a file. Spaces are kept, because a password may start or end with one.
 ///
 /// # Errors
-/// As [`read_text`].
+/// Fails in the same cases as [`read_text`].
 pub fn read_password(path: impl AsRef<Path>) -> io::Result<String> {
     let text = read_text(path)?;
     let line = text.lines().next().unwrap_or_default();
@@ -37,7 +38,7 @@ pub fn read_password(path: impl AsRef<Path>) -> io::Result<String> {
 /// Reads a file that holds a token or a key, without the white space around it.
 ///
 /// # Errors
-/// As [`read_text`].
+/// Fails in the same cases as [`read_text`].
 pub fn read_token(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(trim(&read_text(path)?).to_string())
 }
@@ -45,7 +46,7 @@ pub fn read_token(path: impl AsRef<Path>) -> io::Result<String> {
 /// Decodes UTF-8 or UTF-16, removes the byte order mark, and converts line endings to `\n`.
 ///
 /// # Errors
-/// When the bytes are in another encoding.
+/// Fails if the bytes are neither valid UTF-8 nor valid UTF-16.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match bytes {
         [0xff, 0xfe, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
@@ -87,7 +88,7 @@ pub fn line_at(text: &str, offset: usize) -> usize {
     before.filter(|&byte| byte == b'\n').count() + 1
 }
 
-/// Whether a character is white space, or one of the invisible ones that pasted text contains.
+/// Whether a character is white space, or a zero-width character that is common in pasted text.
 pub(super) fn is_blank(c: char) -> bool {
     c.is_whitespace() || matches!(c, BYTE_ORDER_MARK | '\u{200b}' | '\u{2060}')
 }

@@ -1,9 +1,9 @@
-//! Points in time as people write them: `now`, `10m ago`, `2026-12-26 14:03`, with or without a
-//! time zone.
+//! Parses points in time as users write them, such as `now`, `10m ago` or `2026-12-26 14:03`, with
+//! or without a time zone.
 //!
-//! Invariants: every RFC 3339 timestamp keeps its meaning. The result records any zone that was
-//! assumed. A local time that a clock change skips or repeats is refused, and so is a date that
-//! does not start with the year.
+//! Invariants: an RFC 3339 timestamp is always interpreted as that standard defines. If a time zone
+//! had to be assumed, the result names it. A local time that a clock change (daylight saving time)
+//! skips or repeats is refused, and so is a date that does not start with the year.
 
 use std::path::PathBuf;
 
@@ -40,7 +40,7 @@ impl Zone {
     /// zones.
     ///
     /// # Errors
-    /// A message for the user.
+    /// Returns a message for the user if the time zone is unknown.
     pub fn parse(text: &str) -> Result<Zone, String> {
         let lower = trim(text).to_ascii_lowercase();
         let mut prefixes = ["utc", "gmt"].into_iter();
@@ -87,8 +87,8 @@ impl Zone {
         })
     }
 
-    /// Loads a zone from the time zone database. Each part of the name is looked up in a directory
-    /// listing, so `..` never matches.
+    /// Loads a zone from the time zone database. Each path component of the name is matched against
+    /// a directory listing, so a name with `..` cannot escape from the database's directory.
     fn named(text: &str) -> Option<Zone> {
         let root = std::env::var_os("TZDIR").unwrap_or_else(|| ZONE_DIRECTORY.into());
         let mut path = PathBuf::from(root);
@@ -119,7 +119,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// A notice for the user, if a zone was assumed.
+    /// Returns a notice that tells the user which time zone was assumed, or `None` if none was.
     pub fn note(&self) -> Option<String> {
         let zone = self.assumed_zone.as_ref()?;
         let at = stamp(self.ms);
@@ -128,10 +128,12 @@ impl Moment {
 }
 
 /// Parses a point in time. Relative times count back from `now_ms`, and `zone` applies if the text
-/// names none. A date alone means its start, and a time of day alone means today.
+/// has no time zone. A date without a time means 00:00 on that day, and a time without a date means
+/// today.
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if the time is malformed, ambiguous or before 1970, or if its
+/// time zone is unknown.
 pub fn time(text: &str, now_ms: u64, zone: &Zone) -> Result<Moment, String> {
     let lower = trim(text).to_ascii_lowercase();
     let exact = |ms| Moment {
@@ -260,7 +262,7 @@ fn parse_field(text: &str) -> Option<i8> {
 /// Parses a full hour of the day, such as `3`, `03:00` or `3pm`.
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if `text` is not a full hour from 0 to 23.
 pub fn hour(text: &str) -> Result<u8, String> {
     let lower = trim(text).to_ascii_lowercase();
     let typed = trim(lower.strip_suffix("utc").unwrap_or(&lower));

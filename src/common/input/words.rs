@@ -1,6 +1,7 @@
-//! Choices, switches and lists, in any letter case.
+//! Parses user input that is one of a fixed set of names, a boolean or a list. Names and booleans
+//! are case-insensitive.
 //!
-//! Invariant: a choice is returned in its canonical spelling, never as it was typed.
+//! Invariant: a matched name is returned in its canonical spelling, not in the user's.
 
 use super::text::{is_blank, trim};
 
@@ -36,7 +37,7 @@ pub fn find<'a>(text: &str, choices: impl IntoIterator<Item = &'a str>) -> Optio
 /// in that message, such as "policy".
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if `text` matches none of the choices.
 pub fn choice<'a>(what: &str, text: &str, choices: &[&'a str]) -> Result<&'a str, String> {
     find(text, choices.iter().copied()).ok_or_else(|| {
         let expected = choices.join(", ");
@@ -47,7 +48,7 @@ pub fn choice<'a>(what: &str, text: &str, choices: &[&'a str]) -> Result<&'a str
 /// Parses `true`, `yes`, `on`, `enabled` or `1`, and their opposites.
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if `text` is none of these words.
 pub fn switch(text: &str) -> Result<bool, String> {
     match trim(text).to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "enabled" | "1" => Ok(true),
@@ -59,7 +60,7 @@ pub fn switch(text: &str) -> Result<bool, String> {
 /// Parses a day's name, or its first three or more letters, into an index of [`WEEKDAYS`].
 ///
 /// # Errors
-/// A message for the user.
+/// Returns a message for the user if `text` matches no day of the week.
 pub fn weekday(text: &str) -> Result<usize, String> {
     let typed = trim(text).to_ascii_lowercase();
     let is_meant = |day: &&str| typed.len() >= 3 && day.starts_with(&typed);

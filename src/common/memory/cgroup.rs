@@ -1,7 +1,8 @@
-//! The memory limits of a process's cgroup and of its ancestors, under cgroup v1 and v2.
+//! Reads the memory limits and usage of this process's cgroup and its ancestors, under cgroup v1
+//! and v2.
 //!
-//! Usage is what the kernel cannot reclaim. The kernel's own totals include the page cache, which
-//! the log and the store fill up to any limit.
+//! Only memory that the kernel cannot reclaim counts as usage. The kernel's own totals are not used
+//! because they include the page cache, which the log's and the store's I/O fills up to the limit.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// A limit of this size or more means "no limit", which cgroup v1 reports as a number just below
 /// 2^63.
 const UNLIMITED: usize = usize::MAX / 4;
-/// The fields of `memory.stat` that cannot be reclaimed without swap.
+/// The fields of `memory.stat` that count memory which the kernel cannot reclaim without swap.
 const V1_FIELDS: [&str; 2] = ["total_rss", "total_shmem"];
 const V2_FIELDS: [&str; 7] = [
     "anon",

@@ -23,11 +23,13 @@ use super::{CGROUP_CEILING, MARGIN, MIB, STEP, plan};
 /// When fewer bytes than this are left below the process's memory limit, connections pause and the
 /// server's memory guard frees memory.
 pub const CRITICAL: usize = MARGIN / 2;
-/// With fewer bytes than this below the cgroup's limit, writes that add data do not run.
+/// When fewer bytes than this are left below the cgroup's limit, writes that add data are delayed
+/// or refused.
 const EXHAUSTED_HEADROOM: usize = MARGIN / 4;
 /// How long writes wait for eviction and the store to release memory before they are refused.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// With fewer bytes than this below the cgroup's limit, its usage is read at every poll.
+/// When at most this many bytes are left below the cgroup's limit, [`read_cgroups`] reads the usage
+/// at every call, instead of once per `LOOKUP_INTERVAL`.
 const NEAR_LIMIT_BYTES: usize = 256 * MIB;
 /// How often the cgroups are looked up again: a process can be moved, and a limit changed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +38,7 @@ const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resident bytes at the last measurement.
 pub(super) static RESIDENT: AtomicUsize = AtomicUsize::new(0);
-/// The process's resident bytes at the end of the last [`Round`].
+/// The process's resident bytes at the end of the last attempt to free memory (a [`Round`]).
 static RESIDENT_AT_RESUME: AtomicUsize = AtomicUsize::new(0);
 /// Bytes that [`make_room`] is waiting for.
 static DEMAND: AtomicUsize = AtomicUsize::new(0);
@@ -106,7 +108,8 @@ pub fn is_low() -> bool {
     headroom() < MARGIN
 }
 
-/// Whether the kernel is about to kill the process.
+/// Whether fewer than `EXHAUSTED_HEADROOM` bytes are left below the cgroup's limit, so that an OOM
+/// kill is imminent.
 #[inline]
 pub fn is_exhausted() -> bool {
     cgroup_headroom() < EXHAUSTED_HEADROOM
@@ -133,7 +136,8 @@ pub fn set_data_limit(bytes: Option<u64>) {
     DATA_LIMIT.store(bytes.unwrap_or(u64::MAX), Relaxed);
 }
 
-/// Reports that about `bytes` were allocated for a client without asking the budget.
+/// Records that about `bytes` were allocated for a client without checking the memory budget. After
+/// every `STEP` bytes on a thread, it measures memory and may pause all connections.
 #[inline]
 pub fn note_growth(bytes: usize) {
     UNMEASURED.set(UNMEASURED.get() + bytes);
@@ -146,7 +150,8 @@ pub fn note_growth(bytes: usize) {
 fn measure() {
     UNMEASURED.set(0);
 
-    // Pause only after growth, so that a node that stays near its limit is not slowed down.
+    // Pause connections only if memory has grown since the last attempt to free some, so that a
+    // node that stays near its limit is not slowed down.
     let has_grown =
         plan().is_some_and(|plan| plan.resident() > RESIDENT_AT_RESUME.load(Relaxed) + STEP);
     if has_grown && headroom() < CRITICAL {
@@ -206,7 +211,7 @@ pub async fn resumed() {
 /// One attempt of the server's memory guard to free memory. Dropping it resumes the paused
 /// connections.
 pub struct Round {
-    /// Whether connections were paused when it started.
+    /// Whether connections were paused for lack of memory when this attempt started.
     pub urgent: bool,
     /// Number of bytes that a caller of [`make_room`] is waiting to allocate.
     pub demand: usize,

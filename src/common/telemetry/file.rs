@@ -1,8 +1,8 @@
 //! A log file of bounded size. When it is full it is renamed to `FILE.1`, replacing the previous
 //! one.
 //!
-//! A line that cannot be written is dropped and counted. Standard error reports the first failure,
-//! and the number of dropped lines once writing works again.
+//! A line that cannot be written is dropped and counted. The first failure is reported on standard
+//! error, and so is the number of dropped lines once writing works again.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -30,7 +30,7 @@ impl Rotating {
     /// Opens `path` for appending, and creates its directory if necessary.
     ///
     /// # Errors
-    /// When the file cannot be opened.
+    /// Fails if the directory cannot be created or the file cannot be opened.
     pub fn open(path: &Path, len_max: u64) -> io::Result<Rotating> {
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
@@ -46,7 +46,8 @@ impl Rotating {
         })
     }
 
-    /// Reports on standard error. Unlike `eprintln!`, it does not panic if that fails too.
+    /// Prints a message about the log file to standard error. Unlike `eprintln!`, it does not panic
+    /// if standard error is not writable.
     fn report(&self, message: std::fmt::Arguments<'_>) {
         let _ = writeln!(io::stderr(), "log file {}: {message}", self.path.display());
     }

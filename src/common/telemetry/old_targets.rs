@@ -1,4 +1,5 @@
-//! Translates log filters that name the `pontoon::…` module paths of the single-crate layout.
+//! Translates log filters that were written for earlier releases, in which Pontoon was a single
+//! crate and all module paths started with `pontoon::`.
 //!
 //! A log target is a module path, such as `pontoon_raft::group`. Filters match targets by plain
 //! prefix, so `pontoon=debug` covers every crate, but `pontoon::raft=debug` would match nothing.

@@ -1,10 +1,11 @@
-//! Defragments the values that live outside the slabs, by allocating their blocks again.
+//! Active defragmentation: copies values that have their own heap allocations to new allocations.
+//! Values that are packed into slabs do not fragment.
 //!
 //! jemalloc serves a new block from its oldest page that has room. Copying every block therefore
 //! empties the sparsely used pages, provided that the calling thread has no allocation cache.
 //!
-//! Invariants: a step copies a bounded amount, and changes no content. A pass may skip or repeat
-//! keys that move between its steps.
+//! Invariants: each step copies a bounded amount of memory and changes no data. A pass may skip a
+//! key, or visit it twice, if the key moves to another slot between two steps.
 
 use super::table::Handle;
 use crate::Keyspace;
@@ -19,7 +20,8 @@ pub struct DefragPass {
     db: u32,
     slab: usize,
     slot: usize,
-    /// The position within a large value, or within the index once the slabs are done.
+    /// Where the next step resumes: within the current large value or, once all slabs have been
+    /// visited, within the database's hash index.
     cursor: u128,
 }
 

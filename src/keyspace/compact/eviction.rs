@@ -1,11 +1,13 @@
 //! Chooses keys to evict in the compact layout.
 //!
-//! Slabs are dense, so a sample is a random slot number and needs no hashing. Expiring keys have
-//! slabs of their own, so the volatile policies cost no more than the others. The samples for
-//! several evictions are drawn together, so that their cache misses overlap.
+//! Keys are stored in arrays without gaps (slabs), so sampling a key only takes a random array
+//! index. Keys with a TTL have separate slabs, so the `volatile-*` policies cost no more than the
+//! others. The samples for several evictions are drawn together, so that their CPU cache misses
+//! overlap.
 //!
-//! Invariant: a candidate is evicted only if its slot still has the access word that was sampled.
-//! Another key may have moved into the slot, but that key is then just as idle.
+//! Invariant: a candidate is evicted only if the access word (the recency or frequency of use) in
+//! its slot is unchanged since it was sampled. Another key may have moved into the slot, but with
+//! an equal access word that key is just as idle.
 
 use std::ops::ControlFlow;
 
@@ -22,11 +24,12 @@ use crate::types::hash_table::below;
 
 /// Maximum number of evictions whose candidates are sampled together, in one *round*.
 const ROUND_EVICTIONS_MAX: usize = 16;
-/// Number of adjacent slots that each sample covers in a round of the maximum size. Adjacent slots
-/// mostly share a page of memory, so they are cheaper to read.
+/// Number of adjacent keys that are read at each random position when sampling for
+/// `ROUND_EVICTIONS_MAX` evictions. Adjacent keys mostly share a page of memory, so they are
+/// cheaper to read.
 const RUN_LEN: usize = 4;
-/// A sampling round covers one eviction for every this many evictable keys. A small data set is
-/// therefore sampled again for each eviction.
+/// The number of evictable keys is divided by this value to get the number of evictions that share
+/// one round of sampling. A small data set is therefore sampled again for each eviction.
 const KEYS_PER_ROUND_EVICTION: usize = 1024;
 
 #[derive(Default)]

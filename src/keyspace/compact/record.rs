@@ -1,12 +1,12 @@
 //! A record: a small key and its value, packed into one byte string.
 //!
-//! A record is the access word (4 bytes), the kind (1), the lengths of the key and the payload
-//! (LEB128), the key and the payload. The kind has room for 250 more types. The slab stores the
-//! expiry time.
+//! A record consists of the eviction policy's access word (4 bytes), the value's [`Kind`] (1 byte,
+//! with 250 values unused), the lengths of the key and the payload (LEB128), the key and the
+//! payload. The expiry time is stored separately, by the slab that holds the record.
 //!
-//! A string's payload is its bytes. A collection's payload is its generation, the sum of its
-//! elements' digests (omitted if it is quick to recompute), and its *image*: the elements as
-//! serialized by the type's `write_record`.
+//! A string's payload is its bytes. A collection's payload is its generation (its ID in the store),
+//! the sum of its elements' digests (omitted if it is quick to recompute), and its *image*: the
+//! elements as serialized by the type's `write_record`.
 //!
 //! Invariants: unpacking returns an entry with the same content, encoding and digest. Records
 //! exist only in memory, so the format has no version and reads do not validate it.
@@ -15,7 +15,8 @@ use crate::types::{Hash, INLINE_MAX, List, Set, Small, Str, ZSet, alloc_size, pa
 use crate::value::{Coll, Entry, TABLE_SLOT_BYTES, Value};
 use crate::{compact::slab, digest};
 
-/// The longest record, in bytes. Most commands work on an unpacked copy, so this bounds their cost.
+/// Maximum length of a packed record, in bytes. Most commands unpack the record into a copy first,
+/// so this limit bounds their cost.
 pub(crate) const RECORD_LEN_MAX: usize = 8192;
 /// Maximum bytes of a collection, or of a string modified in place, that is packed as a record. The
 /// limit is low because each modification copies the value twice, to unpack and repack it.

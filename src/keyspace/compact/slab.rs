@@ -183,7 +183,8 @@ impl Slab {
         }
     }
 
-    /// Appends an item of this slab's class.
+    /// Appends a key, which must have this slab's [`Class`]: the same slot size, and an expiry time
+    /// only if the other keys have one.
     pub(crate) fn push(&mut self, item: Item<'_>) {
         if self.class.expires {
             self.times.push(item.view().expire_at());
@@ -195,7 +196,7 @@ impl Slab {
         }
     }
 
-    /// Replaces a key by an item of this slab's class.
+    /// Replaces the key in slot `index` with `item`, which must have this slab's [`Class`].
     #[inline]
     pub(crate) fn overwrite(&mut self, index: usize, item: Item<'_>) {
         if self.class.expires {
@@ -230,7 +231,8 @@ struct Pages {
     pages: Vec<Vec<u8>>,
     slot_len: usize,
     slots_per_page: usize,
-    /// 2^64 / `slots_per_page`, rounded up. Multiplying by it divides any 32-bit index exactly.
+    /// 2^64 / `slots_per_page`, rounded up. It lets `locate` replace a division with a
+    /// multiplication and a shift, which is exact for any 32-bit index.
     reciprocal: u64,
     len: usize,
 }

@@ -1,7 +1,9 @@
-//! Sets and deletes packed strings without unpacking them, which is most of what a cache does.
+//! Fast paths that set and delete packed strings without unpacking them. These operations make up
+//! most of a cache's writes.
 //!
-//! Invariant: the digest and rows are the same as on the general path in `apply.rs`. A function
-//! that returns `None` has changed nothing, and leaves the mutation to that path.
+//! Invariant: the fast paths produce the same digest and store rows as the general code in
+//! `apply.rs`. A function that returns `None` has changed nothing, and the caller falls back to the
+//! general code.
 
 use super::record::Record;
 use super::slab::Item;

@@ -1,7 +1,9 @@
-//! The keys of one database in the compact layout: slabs, and a hash index of their slots.
+//! The keys of one database in the compact layout. They are stored in slabs (arrays of equally
+//! sized slots), and a hash index maps each key to its slot.
 //!
-//! Invariants: the index has exactly one handle for each slot in use. `usage` is the sum over all
-//! keys. `recent` is cleared whenever a slot is freed. A table without keys holds no memory.
+//! Invariants: the index has exactly one [`Handle`] for each slot in use. `CompactTable::usage`
+//! equals the total of all keys. The cached lookup in `CompactTable::recent` is cleared whenever a
+//! slot is freed. A table without keys has no allocations.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +16,8 @@ use crate::types::Seed;
 use crate::types::hash_table::RawTable;
 use crate::value::Entry;
 
-/// The slot of a key. It is valid until the table changes.
+/// The location of a key: a slab's number and a slot's index in that slab. It is valid until the
+/// table changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(Rust, packed(2))]
 pub struct Handle {
@@ -113,7 +116,7 @@ impl CompactTable {
         self.index.find(hash, has_hash).copied()
     }
 
-    /// A key's hash, and its slot if it exists.
+    /// Returns the hash of `key`, and the key's location if the key exists.
     #[inline]
     pub(crate) fn locate(&self, seed: &Seed, key: &[u8]) -> (u64, Option<Handle>) {
         if let Some((hash, handle)) = self.find_recent(key) {
@@ -145,7 +148,7 @@ impl CompactTable {
         self.slabs[handle.slab()].set_access(handle.index(), access);
     }
 
-    /// Whether a slot, which may no longer exist, holds this key.
+    /// Whether `key` is stored at `handle`. The handle may be stale, or even out of range.
     #[inline]
     pub(crate) fn holds(&self, handle: Handle, key: &[u8]) -> bool {
         let slab = self.slabs.get(handle.slab());
@@ -170,7 +173,8 @@ impl CompactTable {
         self.remember(hash, handle);
     }
 
-    /// Replaces a key by an item of the same name.
+    /// Replaces the key at `handle` with `item`, which must have the same key name. The key moves
+    /// to another slab if its [`Class`] changes.
     #[inline]
     pub(crate) fn replace(&mut self, hash: u64, handle: Handle, item: Item<'_>, seed: &Seed) {
         let slab = &mut self.slabs[handle.slab()];
@@ -204,8 +208,9 @@ impl CompactTable {
         entry
     }
 
-    /// Changes an entry in place; `None` if the slot holds none. If `edit` adds or removes the
-    /// expiry time, the caller must remove the key and insert it again.
+    /// Runs `edit` on the [`Entry`] at `handle`. Returns `None` if the slot is unused or holds a
+    /// packed record. If `edit` adds or removes the expiry time, the caller must remove the key and
+    /// insert it again.
     pub(crate) fn edit<R>(
         &mut self,
         handle: Handle,
@@ -226,7 +231,8 @@ impl CompactTable {
         Some(result)
     }
 
-    /// Puts an item into its slab without indexing it. A load builds the index afterwards.
+    /// Appends an item to its slab, without adding it to the hash index. Loading a data set stores
+    /// all keys this way, and then calls [`Self::build_index`].
     pub(crate) fn store(&mut self, item: Item<'_>) -> Handle {
         let number = self.slab_for(Class::of(item.view()));
         let slab = &mut self.slabs[number];

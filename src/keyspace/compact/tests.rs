@@ -1,5 +1,5 @@
-//! Seeded property tests of the compact layout: it behaves as the classic one does, it counts what
-//! jemalloc allocates, and defragmentation returns pages.
+//! Seeded property tests of the compact memory layout. They check that it behaves like the classic
+//! layout, that its memory accounting matches jemalloc's, and that defragmentation frees pages.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

@@ -1,17 +1,19 @@
 //! The expiry times of a slab's keys, indexed by a tree in which each node holds the earliest time
 //! below it.
 //!
-//! The tree finds due keys and the earliest key in logarithmic time, for half a byte per key.
+//! The tree finds expired keys, and the key that expires first, in logarithmic time. It costs half
+//! a byte per key.
 //!
-//! Invariants: level 0 holds the times in slot order. Item `i` of each further level is the minimum
-//! of group `i` of the level below. The top level has at most one item.
+//! Invariants: level 0 holds the expiry times in the order of the slab's slots. Each level is
+//! divided into groups of `GROUP` items, and item `i` of the level above is the minimum of group
+//! `i`. The top level has at most one item.
 
 use std::ops::ControlFlow;
 
 use crate::types::chunked::Chunked;
 
-/// The tree's fan-out: the number of times that one item of the level above covers. They fill two
-/// cache lines.
+/// The tree's fan-out: each item is the minimum of this many expiry times in the level below. Such
+/// a group fills two cache lines.
 const GROUP: usize = 16;
 
 #[derive(Default)]
@@ -71,7 +73,7 @@ impl Times {
         }
     }
 
-    /// Removes a time, and moves the last one to its index.
+    /// Removes the expiry time at `index`, and moves the last expiry time into its place.
     pub(crate) fn swap_remove(&mut self, index: usize) {
         let mut len = self.levels[0].len() - 1;
         self.set(index, *self.at(len));

@@ -164,7 +164,8 @@ fn slice<'a>(rng: &mut SmallRng, noise: &'a [u8], lens: &[usize]) -> &'a [u8] {
     &noise[rng.random_range(0..50_000)..][..*lens.choose(rng).unwrap()]
 }
 
-/// Changes the model, and returns the same change as a mutation.
+/// Makes a random change of the given `kind` to `model`, the expected list. Returns the equivalent
+/// mutation.
 fn change_list<'a>(
     rng: &mut SmallRng,
     kind: u32,

@@ -1,12 +1,12 @@
 //! Estimates the hits at half and at twice maxmemory, by simulating two miniature caches.
 //!
-//! The sample is the keys whose hash is below a threshold, and the caches are scaled down by the
-//! same share. Only the lookups on which a miniature and the real cache disagree are extrapolated,
-//! and added to the real hits. A very hot key hits everywhere, so it does not matter whether it is
-//! in the sample.
+//! Only the keys whose hash is below a threshold are simulated, and the capacity of the simulated
+//! caches is scaled down by the same fraction. The estimate is the real number of hits plus a
+//! correction, extrapolated from the lookups on which a simulated cache and the real cache
+//! disagree. A very hot key is a hit in every cache, so it does not matter whether it is sampled.
 //!
-//! Invariants: a miniature holds at most `SAMPLE_KEYS_MAX` keys. No hit counter decreases, and none
-//! grows faster than the number of lookups.
+//! Invariants: a simulated cache holds at most `SAMPLE_KEYS_MAX` keys. No hit counter decreases,
+//! and none grows faster than the number of lookups.
 
 use pontoon_common::limits::MEMORY_BASE;
 
@@ -28,8 +28,8 @@ const STEP: u64 = 64;
 const RECENT_LOOKUPS: f64 = 10_000.0;
 /// Minimum number of sampled lookups before the recent hit ratios are reported.
 const RECENT_LOOKUPS_MIN: f64 = 500.0;
-/// The limit on `Counts::carried`, as a number of sampled lookups on which a simulated cache and
-/// the real cache disagreed.
+/// Bounds the correction to the hit count that is carried over to later updates
+/// (`Counts::carried`). The bound equals the correction from this many sampled lookups.
 const CARRIED_MAX: f64 = 64.0;
 const TTL_SLOTS: usize = 1 << 15;
 
@@ -216,7 +216,8 @@ impl Estimator {
         self.limit_sample();
     }
 
-    /// Records the state of a sampled key after a change.
+    /// Simulates a write to a sampled key in both caches. `key` is its state in the real cache
+    /// after the write.
     pub(super) fn write(&mut self, id: u64, db: u32, key: KeyRef<'_>, now_ms: u64) {
         let shape = self.shape(db, key, now_ms);
         if shape.ttl_ms != 0 {

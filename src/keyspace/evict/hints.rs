@@ -3,8 +3,8 @@
 //! The primary keeps a short journal of changed words. A standby that is new, or has missed part of
 //! the journal, also receives the words of all keys, spread over many batches.
 //!
-//! Invariants: a hint changes nothing but an access word, so any may be lost or repeated. The
-//! primary keeps no state for a particular standby.
+//! Invariants: a hint affects only the choice of keys to evict, so losing or repeating hints is
+//! harmless. The primary keeps no state for a particular standby.
 
 use std::collections::VecDeque;
 
@@ -19,9 +19,11 @@ pub use super::s3fifo::Tuning;
 const JOURNAL_LEN_MAX: usize = 16_384;
 /// Maximum number of journal hints in one batch for a standby.
 const BATCH_JOURNAL_MAX: usize = 4096;
-/// Number of keys that each batch covers while a standby receives the hints of all keys.
+/// Approximate number of keys scanned per batch during a full scan, which sends a standby the hints
+/// of all keys.
 const BATCH_SCAN_MAX: usize = 2048;
-/// The number of keys scanned by a batch that is already full of hints from the journal.
+/// Replaces `BATCH_SCAN_MAX` for a batch that already has `BATCH_JOURNAL_MAX` hints from the
+/// journal.
 const BUSY_BATCH_SCAN_MAX: usize = 256;
 /// Number of keys that a standby prefetches together when it applies hints.
 const PREFETCH_LEN: usize = 16;

@@ -1,7 +1,8 @@
-//! A simulated cache for the hit-ratio estimate. It holds the IDs, sizes and expiry times of keys,
-//! and evicts them by the same ranks as the real cache.
+//! A simulated cache for the hit-ratio estimate. It holds only the IDs, sizes and expiry times of
+//! keys, and uses the same eviction policy as the real cache.
 //!
-//! Invariant: `bytes`, `evictable` and `expiries` agree with `keys`.
+//! Invariant: the fields `bytes`, `evictable` and `expiries` of [`Miniature`] always describe
+//! exactly the keys in its `keys` map.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -31,8 +32,9 @@ pub(super) struct Shape {
 struct Resident {
     shape: Shape,
     expire_at: u64,
-    /// Writes to the key are ignored until this time. They refill it after a miss in the real
-    /// cache, and would not have happened here, where the lookup was a hit.
+    /// Writes to the key are ignored until this time. It is set when a lookup hits in this
+    /// simulated cache but misses in the real one: the application then refills the key, which it
+    /// would not do after a hit.
     ignore_writes_until: u64,
     /// The key's index in `Miniature::evictable`, or `None` if the policy may not evict it.
     slot: Option<u32>,

@@ -1,9 +1,11 @@
-//! Approximates S3-FIFO by sampling, with nothing but the access word of each key.
+//! Approximates the S3-FIFO eviction policy by sampling. The only state per stored key is its
+//! 32-bit access word.
 //!
 //! S3-FIFO evicts new keys quickly unless they are reused, keeps the others longer the more they
-//! are used, and remembers evicted keys as *ghosts*. Here a key's rank replaces its place in a
-//! queue: its idle time, divided by a lifetime that grows with its count of reuses. How steeply the
-//! lifetime grows depends on which evicted keys turn out to be needed again.
+//! are used, and remembers evicted keys as *ghosts*. This implementation has no queues. It ranks
+//! each key by its idle time, divided by a lifetime that grows with the number of times that the
+//! key was reused. How steeply the lifetime grows is adapted to which evicted keys are created
+//! again.
 //!
 //! A logical clock counts time in accesses, so the order does not depend on the request rate. A
 //! burst of accesses to a key within one tick of that clock counts once.
@@ -21,8 +23,9 @@ const TICKS_PER_PASS: u32 = 16;
 /// count as recent. A new primary can set the clock back.
 const CLOCK_SKEW_MAX: u32 = 1 << 16;
 
-/// The initial and the maximum exponent of a key's lifetime. A key with `n` reuses may be idle `2
-/// (n + 1)^exponent` times as long as a key with none.
+/// The initial and the maximum value of `S3Fifo::exponent`, which sets how strongly reuse protects
+/// a key from eviction. A key with `n` reuses may be idle `2 * (n + 1)^exponent` times as long as a
+/// key that was never reused.
 const EXPONENT_START: f32 = 1.75;
 const EXPONENT_MAX: f32 = 2.5;
 /// How fast the exponent adapts. When a recently evicted key is created again, the exponent changes
@@ -58,8 +61,9 @@ pub(crate) struct S3Fifo {
     /// The history of removed keys, indexed by hash. Each item (a *ghost*) holds a key's
     /// fingerprint and reuse count. On a collision, the newer ghost overwrites the older.
     ghosts: Vec<u16>,
-    /// The ghosts of a sample of recently evicted keys, used to adapt `exponent`. Keys are hashed
-    /// to `watch_span` slots, of which only the first `WATCHED_MAX` are stored.
+    /// The fingerprints and reuse counts of a sample of recently evicted keys, used to adapt
+    /// `exponent`. Keys are hashed to `watch_span` slots, of which only the first `WATCHED_MAX` are
+    /// stored.
     watched: Vec<u16>,
     watch_span: usize,
     /// The fraction of recently evicted keys that had been reused at least once, as a moving
@@ -85,7 +89,8 @@ impl Default for S3Fifo {
     }
 }
 
-/// The count of reuses in an access word.
+/// Returns the number of times that a key was reused, from its access word. Returns 0 if another
+/// policy wrote the word.
 #[inline]
 pub(super) fn count(word: u32) -> u32 {
     if word & TAG == 0 { 0 } else { word & COUNT_MAX }

@@ -98,8 +98,8 @@ fn each_policy_has_its_order() {
     }
 }
 
-/// Each eviction samples five of a thousand keys. Without the eviction pool, about twenty keys
-/// of the recently used half would be evicted too.
+/// Each eviction samples five of a thousand keys. The eviction pool keeps good candidates from
+/// earlier samples; without it, about twenty of the 500 most recently used keys would be evicted.
 #[test]
 fn sampled_lru_evicts_idle_keys() {
     for layout in [Layout::Classic, Layout::Compact] {

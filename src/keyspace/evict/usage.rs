@@ -1,8 +1,9 @@
-//! Passes accesses and changes of keys to S3-FIFO, the hit-ratio estimator and the hints for
-//! standbys. These are free functions so that they do not become part of the stable public API of
-//! `Keyspace`.
+//! Reports key accesses and mutations to the three components that track usage: the S3-FIFO policy,
+//! the hit-ratio estimator, and the journal of eviction hints for standbys. These are free
+//! functions so that they do not become part of the stable public API of `Keyspace`.
 //!
-//! Invariant: this state only guides eviction. It is not logged, stored or undone.
+//! Invariant: the usage state only guides eviction. It is not written to the log or the store, and
+//! undoing a mutation does not restore it.
 
 use rand::Rng;
 
@@ -89,7 +90,8 @@ pub fn policy_name(keyspace: &Keyspace, settings: &Settings) -> &'static str {
     }
 }
 
-/// Copies the choice of S3-FIFO and the hit counters from `old` to the keyspace that replaces it.
+/// Prepares `new` to replace the keyspace `old`: enables S3-FIFO if `old` uses it, and copies the
+/// hit counters. `new` is treated as a standby's keyspace until [`maintain`] is called.
 pub fn inherit(new: &mut Keyspace, old: &Keyspace) {
     new.usage = Usage {
         s3fifo: old.usage.s3fifo.as_ref().map(|_| S3Fifo::default()),
@@ -99,7 +101,8 @@ pub fn inherit(new: &mut Keyspace, old: &Keyspace) {
     };
 }
 
-/// Adapts the eviction state to the settings, the node's role and the data size. Call it regularly.
+/// Starts, stops or resizes the usage tracking according to the settings, the data size and whether
+/// this node is the primary. Call it regularly.
 pub fn maintain(keyspace: &mut Keyspace, settings: &Settings, maxmemory: u64, primary: bool) {
     let keys = keyspace.len();
     let evicts = primary && maxmemory != 0 && settings.policy != Policy::NoEviction;
@@ -129,7 +132,7 @@ pub fn maintain(keyspace: &mut Keyspace, settings: &Settings, maxmemory: u64, pr
     };
 }
 
-/// Sets the cluster time of the changes that follow.
+/// Sets the cluster time that the usage tracking assumes for the mutations that are applied next.
 #[inline]
 pub fn set_time(keyspace: &mut Keyspace, now_ms: u64) {
     keyspace.usage.now_ms = now_ms;

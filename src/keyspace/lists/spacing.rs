@@ -1,11 +1,12 @@
 //! Chooses the label (the sort key) of an element that is inserted into a list.
 //!
-//! A new label lies between those of its neighbours. If there is no room, the smallest range
-//! around them that is sparse enough is spread evenly first. That rewrites O(log n) elements per
-//! insertion on average in the worst order of insertions, and none in the usual ones.
+//! A new label lies between the labels of the element's neighbours. If there is no unused label
+//! between them, nearby elements first get new, evenly spaced labels, in the smallest range that
+//! has enough room. That rewrites amortized O(log n) elements per insertion in the worst case, and
+//! none for common patterns of insertion.
 //!
-//! Invariant: the choice depends only on the list's labels. Every node must make the same one, so
-//! any change here needs a new cluster version.
+//! Invariant: the new label depends only on the list's existing labels. All nodes must choose the
+//! same label, so any change to this algorithm needs a new cluster version.
 
 use std::ops::Range;
 

@@ -1,10 +1,12 @@
 //! Loads a data set into the compact layout, in little more memory than the result takes.
 //!
-//! The first pass reads the key rows. It stores strings at once, and sets the rows of collections
-//! aside in bins by generation. The second pass reads the element rows of a few bins at a time, and
-//! stores the finished collections. Both use several threads. The hash indexes are built last.
+//! The first pass reads the rows of keys. It stores short strings immediately, and groups the other
+//! keys into *bins* by their generation (the ID that prefixes their element rows). The second pass
+//! reads the element rows of a few bins at a time, and stores the finished collections. Both passes
+//! use several threads. The hash indexes are built last.
 //!
-//! Invariant: no element row is buffered, and a thread has a bounded number of unpacked keys.
+//! Invariants: element rows are added to their collections as they are read, without buffering.
+//! Each thread holds a bounded number of keys that are not yet in their compact form.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +60,7 @@ pub struct Load<'a> {
     pub access: u32,
 }
 
-/// The threads' shared result.
+/// The data loaded so far, which all loading threads share.
 #[derive(Default)]
 struct Loaded {
     by_slot: BTreeMap<u32, Database>,
@@ -84,7 +86,7 @@ struct Bin {
     keys: usize,
 }
 
-/// A collection that is receiving its elements.
+/// A collection whose element rows are being loaded.
 struct Collection {
     generation: u64,
     slot: u32,
@@ -213,7 +215,7 @@ impl Load<'_> {
                 let generation = stored & !bit;
                 while rest.next_if(|c| c.generation < generation).is_some() {}
 
-                // Rows without a key belong to a deleted collection.
+                // Ignore element rows that match no key: they belong to a deleted collection.
                 let Some(owner) = rest.peek_mut().filter(|c| c.generation == generation) else {
                     return Ok(());
                 };

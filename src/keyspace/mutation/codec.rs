@@ -1,8 +1,9 @@
-//! The binary encoding of mutations: a kind followed by its fields. Numbers are LEB128, and byte
-//! strings are length-prefixed.
+//! The binary encoding of mutations: a byte for the kind of mutation, followed by its fields.
+//! Numbers are LEB128, and byte strings are length-prefixed.
 //!
-//! The high bit of a kind means that the database and key are those of the previous mutation, so a
-//! command that changes many elements of one key stores the key once. Kinds are never reused.
+//! If the high bit of the kind byte is set, the database and key are omitted and equal those of the
+//! previous mutation. A command that changes many elements of one key therefore stores the key
+//! once. A kind's number is never reassigned.
 
 use pontoon_common::limits::ENTRY_LEN_MAX;
 
@@ -33,7 +34,8 @@ pub struct Writer {
     /// The offsets at which the buffer is split into log entries. The mutation at each offset
     /// spells out its key, so that decoding can start there.
     cuts: Vec<usize>,
-    /// The batch size at which the running request, if any, next checks the memory budget.
+    /// The running request checks the memory budget again when the batch grows beyond this many
+    /// bytes. `None` disables the checks.
     pub check_at: Option<usize>,
     /// Set when a mutation was refused because it needs a newer cluster version.
     pub version_refused: bool,
@@ -134,8 +136,8 @@ impl Writer {
         self.has_key = false;
     }
 
-    /// Discards the mutations after `len` bytes, for a command that is undone before it is
-    /// proposed.
+    /// Discards the mutations after the first `len` bytes. This is used when a command is rolled
+    /// back before its batch is proposed to Raft.
     pub fn truncate(&mut self, len: usize) {
         self.buf.truncate(len);
         if self.buf.capacity() - self.buf.len() > ENTRY_LEN_MAX {
@@ -159,8 +161,8 @@ impl Writer {
 
         let cut = self.cuts.last().copied().unwrap_or(0);
         if self.buf.len() - cut > PIECE_LEN_MAX && start > cut {
-            // The mutation does not fit in the current piece. Encode it again, with its key, as the
-            // start of a new one.
+            // The mutation does not fit in the current log entry. Encode it again, with its full
+            // key, as the start of the next entry.
             self.buf.truncate(start);
             self.cuts.push(start);
             self.has_key = false;
@@ -845,8 +847,8 @@ mod tests {
         assert_eq!(read, samples());
     }
 
-    /// Pins the encoding that release 0.1.0 used for the kinds that its log fixtures may not
-    /// contain.
+    /// Checks that rarely used mutations still decode from the bytes that release 0.1.0 wrote. The
+    /// log fixtures of that release may not contain these mutations.
     #[test]
     fn the_rarer_kinds_of_version_1_keep_their_encoding() {
         use Mutation::*;

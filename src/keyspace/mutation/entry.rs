@@ -1,8 +1,8 @@
-//! The payload of a log entry: the start of an epoch, a batch of mutations within it or, in a
-//! restored service, a shift of expiry times.
+//! The encoding of a log entry's payload. An entry starts an epoch, holds a batch of mutations or,
+//! after a restore, delays the keys' expiry times.
 //!
-//! The first byte is the encoding's version. Whether an entry takes effect depends only on its
-//! header (`keyspace::Sequence`), so all nodes decide alike.
+//! The first byte is the encoding's version. Whether a batch is applied or skipped is decided from
+//! its header (see `keyspace::Sequence`), so all nodes reach the same decision.
 
 use super::codec::{Error as CodecError, get_u64, put_u64};
 
@@ -31,9 +31,10 @@ pub struct Header {
     pub sequence: u64,
     /// The cluster time of the batch, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The zero-based number of this part of the batch, used to detect a missing part.
+    /// A large batch is split into several log entries (parts). This is the zero-based number of
+    /// this part, used to detect a missing one.
     pub part: u64,
-    /// More parts of the same batch follow; they take effect with the last.
+    /// Whether more parts of the same batch follow. The batch takes effect only with its last part.
     pub more: bool,
     /// This part ends in the middle of a mutation, which continues in the next part.
     pub cut: bool,
@@ -68,7 +69,7 @@ pub fn encode_open(epoch: u64, time_ms: u64, seed: [u64; 2]) -> Vec<u8> {
     buf
 }
 
-/// Encodes the entry that shifts the expiry of one slice of the keys.
+/// Encodes an [`Entry::Shift`], which delays the expiry times of a subset of the keys.
 pub fn encode_shift(by_ms: u64, slice: u64, of: u64) -> Vec<u8> {
     let mut buf = vec![VERSION, KIND_SHIFT];
     for n in [by_ms, slice, of] {

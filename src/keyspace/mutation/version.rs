@@ -1,9 +1,9 @@
-//! Cluster versions: the version that introduced each kind of mutation, and the record of the
-//! current version.
+//! Cluster versions: which version introduced each kind of mutation, and the system table entry
+//! that stores the current version.
 //!
-//! Invariants: a kind is written only if the current cluster version includes it, and the version
-//! is raised only when every member supports it (`raft/cluster_version.rs`). A service without the
-//! record is at version 1.
+//! Invariants: a mutation is written to the log only if the current cluster version includes its
+//! kind. The version is raised only when every member supports the new one
+//! (`raft/cluster_version.rs`). A service without the system table entry is at version 1.
 
 use pontoon_common::fault_injection::staged;
 
@@ -15,19 +15,23 @@ const NEWEST: u32 = 3;
 pub const FIELD_EXPIRY: u32 = 2;
 /// The version that introduced pending stream entries without a consumer.
 pub const UNOWNED_PENDING: u32 = 2;
-/// The version from which a change to a part of a list or string stores and digests only that part.
-/// It adds no kind of mutation.
+/// From this version, changing a part of a list or string rewrites only that part in the store, and
+/// hashes only that part for the digest. This feature needs no new kind of mutation.
 pub const PARTIAL_WRITES: u32 = 3;
-/// The version from which every member has the compact layout, and counts memory accordingly.
+/// From this version, every member supports the compact memory layout, so `maxmemory` is compared
+/// with the data's size in that layout.
 pub const COMPACT_LAYOUT: u32 = 3;
-/// The version that introduced the S3-FIFO policies, which an older node would take for noeviction.
+/// The version that introduced the S3-FIFO eviction policies. An older node would treat their names
+/// as `noeviction`.
 pub const S3FIFO: u32 = 3;
-/// The version that introduced asynchronous writes. From this version, every member closes the
-/// forwarded sessions that observed writes which were then lost.
+/// The version that introduced asynchronous writes, which a failover can lose. From this version, a
+/// member that forwards a client's connection to the primary closes it if the client has seen
+/// writes that were lost.
 pub const ASYNC_WRITES: u32 = 3;
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
-/// The failpoint with which tests simulate a future version, in which COPY is new.
+/// The failpoint with which tests simulate a future cluster version. While it is enabled, the
+/// `Copy` mutation requires that version.
 const NEXT_VERSION_FAILPOINT: &str = "next-vocabulary";
 
 /// The newest version that this node supports.
@@ -89,7 +93,8 @@ pub struct TooOld {
 /// Checks that this node supports the version in a system table value.
 ///
 /// # Errors
-/// If it does not. The error names the release that is required.
+/// Fails if the version is malformed or newer than this node supports. The error names the required
+/// release.
 pub fn check(entry: &[u8]) -> Result<(), TooOld> {
     match parse_entry(entry) {
         (version, _) if version <= known() => Ok(()),

@@ -12,7 +12,7 @@ use super::Error;
 /// An upper bound on the memory overhead of one element, in bytes.
 const ELEMENT_COST: usize = 96;
 
-/// Fails unless `len` bytes are free.
+/// Fails with `OutOfMemory` unless the memory budget allows allocating `len` more bytes.
 pub(super) fn require(len: usize) -> io::Result<()> {
     if memory::fits_scratch(len) {
         return Ok(());

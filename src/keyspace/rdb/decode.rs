@@ -1,8 +1,8 @@
-//! Decodes values in every encoding, and steps over those that Pontoon cannot hold.
+//! Decodes values from every RDB encoding, and skips values of types that Pontoon does not support.
 //!
-//! Invariants: decoding returns an error or a complete value, in the encoding that the current
-//! limits call for. No collection is empty, no set, hash or sorted set has duplicates, and no score
-//! is NaN.
+//! Invariants: decoding returns either an error or a complete value, whose in-memory encoding
+//! follows the given [`Limits`]. A decoded list, set, hash or sorted set is never empty. Members
+//! and fields are unique, and no score is NaN.
 
 use std::io::Read;
 

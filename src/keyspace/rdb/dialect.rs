@@ -26,7 +26,8 @@ impl Family {
         }
     }
 
-    /// The start of a file's nine-byte header. The rest is the version in decimal digits.
+    /// Returns the magic string that starts an RDB file's nine-byte header. The rest of the header
+    /// is the version in decimal digits.
     pub(super) fn magic(self) -> &'static str {
         match self {
             Family::Redis => "REDIS",

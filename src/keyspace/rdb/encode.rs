@@ -1,7 +1,8 @@
-//! Encodes values as the servers of a [`Dialect`] do.
+//! Encodes values in the RDB format of a given Redis or Valkey release (a [`Dialect`]).
 //!
-//! Invariant: a value with a compact encoding (OBJECT ENCODING) is written in the compact format of
-//! the same name, unless it has expiring fields. Pontoon and those servers read back the same value.
+//! Invariant: a set, hash or sorted set that OBJECT ENCODING reports as an intset or a listpack is
+//! written as the RDB type of that name, unless it has expiring fields. Pontoon and the target
+//! release both decode the output to the same value.
 
 use pontoon_resp::number;
 
@@ -14,7 +15,7 @@ use crate::types::list::listpack_max;
 use crate::types::view::parse_int;
 use crate::types::{Limits, ZSet};
 
-/// The type byte of a value in the dialect that DUMP uses for it.
+/// Returns the RDB type byte that DUMP writes for this value.
 pub fn kind(value: ValueRef<'_>) -> u8 {
     kind_as(Dialect::needed_by(value), value)
 }

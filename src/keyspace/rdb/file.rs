@@ -1,8 +1,9 @@
 //! RDB files, which Redis and Valkey write to disk and send to a replica in a full sync.
 //!
-//! Invariants: a reader returns the records in order, and reports the end of the file only if the
-//! checksum, where present, is correct. It holds one value at a time and reads no byte beyond the
-//! file's end. It reports an unsupported value and continues. A writer always adds a checksum.
+//! Invariants: a [`Reader`] returns the items in file order, and reports the end of the file only
+//! if the checksum, where present, is correct. The reader keeps one value in memory at a time,
+//! reads no byte beyond the file's end, and continues after reporting an unsupported value. A
+//! [`Writer`] always adds a checksum.
 
 use std::io::{self, Read, Write};
 
@@ -48,7 +49,8 @@ pub enum Item {
         key: Vec<u8>,
         what: &'static str,
     },
-    /// The name of a module that stored data beside the keys.
+    /// The name of a module that stored auxiliary data, which belongs to no key. The data is
+    /// skipped.
     ModuleAux(String),
 }
 
@@ -133,7 +135,7 @@ impl<R: Read> Reader<R> {
     /// Reads the file's header. `limits` determines the in-memory encodings of the values.
     ///
     /// # Errors
-    /// If the input is not an RDB file.
+    /// Fails if the header cannot be read, or is not an RDB header.
     pub fn new(inner: R, limits: Limits) -> Result<Self, Error> {
         let mut input = Input::for_large_values(inner);
         let head: [u8; 9] = input.array()?;
@@ -182,7 +184,7 @@ impl<R: Read> Reader<R> {
     /// Like [`Reader::next_item`], but returns the simpler [`Record`].
     ///
     /// # Errors
-    /// As with [`Reader::next_item`].
+    /// Fails in the same cases as [`Reader::next_item`].
     pub fn next_record(&mut self) -> Result<Option<Record>, Error> {
         while let Some(item) = self.next_item()? {
             return Ok(Some(match item {
@@ -208,8 +210,9 @@ impl<R: Read> Reader<R> {
     /// Reads the next item. Returns `None` at the end of the file.
     ///
     /// # Errors
-    /// If the file is truncated or corrupt, or has an item of an unknown type, which cannot be
-    /// skipped. The file cannot be read further after an error.
+    /// Fails if the file is unreadable, truncated or corrupt, if a value exceeds the memory budget,
+    /// or if an item has an unknown type and so cannot be skipped. The file cannot be read further
+    /// after an error.
     pub fn next_item(&mut self) -> Result<Option<Item>, Error> {
         if self.done || !self.dropped.is_empty() {
             return Ok(self.dropped.pop());
@@ -230,7 +233,7 @@ impl<R: Read> Reader<R> {
                 }
                 kind::EXPIRE_MS => {
                     prefix.expire_at = match i64::from_le_bytes(self.input.array()?) {
-                        // Redis's own mark of a key that does not expire.
+                        // Redis uses -1 for a key that does not expire, where Pontoon uses 0.
                         -1 => 0,
                         at => at.max(1) as u64,
                     };
@@ -441,7 +444,7 @@ impl<W: Write> Writer<W> {
     /// dialect if necessary. Returns a description of any data lost in the conversion.
     ///
     /// # Errors
-    /// If writing fails or the payload is invalid.
+    /// Fails if the payload is invalid or the output cannot be written.
     pub fn key_payload(
         &mut self,
         db: u32,

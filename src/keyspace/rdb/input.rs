@@ -1,8 +1,9 @@
 //! Reads RDB primitives: bytes, lengths, strings and doubles.
 //!
-//! Invariants: the checksum and the byte count cover every byte consumed. A string's memory grows
+//! Invariants: the checksum and the byte count cover every byte consumed. A string's buffer grows
 //! with the bytes received, not with its declared length. The decompressed size of one value is
-//! bounded. After a fault in a value's contents, the rest of the value is skipped in fixed memory.
+//! bounded. If a value's contents are invalid, the rest of the value is skipped using constant
+//! memory.
 
 use std::io::Read;
 
@@ -59,8 +60,9 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Returns the number of decoded bytes that `len` bytes of input add to a value's size limit,
-    /// on top of [`BATCH_LEN_MAX`].
+    /// Returns the number of bytes by which a value's decoded size limit grows after `len` bytes of
+    /// input. The limit starts at [`BATCH_LEN_MAX`], and grows only for a reader created by
+    /// [`Self::for_large_values`].
     pub(super) fn allowance(&self, len: usize) -> usize {
         len * self.expansion
     }

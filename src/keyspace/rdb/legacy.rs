@@ -1,6 +1,7 @@
 //! Compact encodings older than listpacks: ziplists, zipmaps, and intsets (which are still in use).
 //!
-//! Invariant: an iterator yields the blob's contents or an error.
+//! Invariant: the iterators validate their input as they read it, and yield an error if it is
+//! malformed.
 
 use super::Error;
 use super::listpack::le_int;

@@ -120,7 +120,8 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// The width in bytes of the back length that follows an entry of `size` bytes.
+/// Returns the width in bytes of the *back length* of an entry of `size` bytes. The back length
+/// repeats the entry's size after the entry, so that a listpack can be read backwards.
 fn back_len(size: usize) -> usize {
     match size {
         0..=127 => 1,
@@ -131,9 +132,9 @@ fn back_len(size: usize) -> usize {
     }
 }
 
-/// Whether servers disagree on how to encode the back length of an entry of `size` bytes. Redis 7.4
-/// and older write one byte more than it needs. Redis 8.8 and Valkey 9 do not, and neither group
-/// reads the other's form.
+/// Whether servers disagree on how to encode the trailing length field of an entry of `size` bytes.
+/// Redis 7.4 and older pad the field with one extra byte. Redis 8.8 and Valkey 9 do not, and
+/// neither group reads the other's form.
 fn is_ambiguous(size: usize) -> bool {
     matches!(size, 16_383 | 2_097_151 | 268_435_455)
 }

@@ -1,8 +1,10 @@
-//! The RDB encoding of streams: listpacks of entries, each starting with a master entry's fields,
-//! followed by the consumer groups.
+//! The RDB encoding of streams: the entries, grouped into listpacks (*nodes*), followed by the
+//! consumer groups. Each node starts with a *master entry*, whose field names the other entries can
+//! reuse.
 //!
-//! Invariant: a decoded stream is valid. IDs ascend, none exceeds the last ID, and each pending
-//! entry either belongs to exactly one existing consumer or is released.
+//! Invariant: a decoded stream is valid. Its entry IDs ascend, and none exceeds the stream's last
+//! ID. Each pending entry either belongs to exactly one existing consumer, or is marked as having
+//! no consumer (as after XNACK).
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -25,7 +27,7 @@ const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 /// Marks a group's count of entries read as unknown.
 const UNKNOWN_READ: u64 = u64::MAX;
-/// The active time of a consumer that has never been active.
+/// The value that RDB stores as the last active time of a consumer that has never been active.
 const NEVER: u64 = u64::MAX;
 
 /// Redis's default settings for a stream's idempotent-producer state: its duration in seconds, and
@@ -63,8 +65,8 @@ pub(crate) fn read<R: Read>(
     let mut stream = Stream::new();
     let mut growth = Growth::default();
 
-    // A node stores field names once, but each decoded entry gets a copy, so the decoded size needs
-    // a limit.
+    // RDB stores the field names once per listpack, but each decoded entry gets its own copy. A
+    // small input can therefore expand greatly, so limit the decoded size.
     let mut max_id = 0;
     let mut bytes_left = BATCH_LEN_MAX;
     for _ in 0..input.count()? {
@@ -110,7 +112,8 @@ pub(crate) fn read<R: Read>(
     Ok((stream, has_producers))
 }
 
-/// Steps over the idempotent-producer state. Returns whether it differs from a new stream's.
+/// Skips the idempotent-producer state, with which Redis detects a repeated XADD. Returns true if
+/// the state has any producers or non-default settings.
 fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<bool, Error> {
     let settings = [input.count()?, input.count()?];
     let producers = input.count()?;
@@ -128,7 +131,8 @@ fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<bool, Error> {
     Ok(producers > 0 || settings != PRODUCER_DEFAULTS)
 }
 
-/// Visits the live entries of one node. Their IDs are stored as offsets from `master_id`.
+/// Visits the entries of one stream node (a listpack), except those marked as deleted. Their IDs
+/// are stored as offsets from `master_id`.
 fn read_node(
     master_id: Id,
     pack: &[u8],
@@ -263,8 +267,8 @@ fn read_group<R: Read>(
     Ok(())
 }
 
-/// Infers how many entries a group at `id` has read, if possible. Redis before 7.0 did not store
-/// that count.
+/// Infers, if possible, how many entries a consumer group has read, given its last delivered ID.
+/// Redis before 7.0 did not store that count.
 fn infer_entries_read(stream: &Stream, id: Id) -> Option<u64> {
     let Header { last, added, .. } = stream.header;
     if added == 0 {
@@ -280,7 +284,7 @@ fn infer_entries_read(stream: &Stream, id: Id) -> Option<u64> {
 
 // ---- writing -------------------------------------------------------------------------------------
 
-/// The type byte of a dialect's streams.
+/// Returns the RDB type byte with which streams are written in `dialect`.
 pub fn kind_as(dialect: Dialect) -> u8 {
     match dialect {
         Dialect::Redis88 => kind::STREAM_5,
@@ -297,7 +301,7 @@ pub fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut V
     put_tail(stream, stream.len() as u64, first, dialect, out);
 }
 
-/// Appends the nodes that hold a stream's entries, and returns their count.
+/// Appends a stream's entries, grouped into listpacks (nodes). Returns the number of nodes.
 pub fn put_nodes(stream: &Stream, dialect: Dialect, limits: &Limits, out: &mut Vec<u8>) -> u64 {
     let mut nodes = 0;
     let mut entries = stream.iter().peekable();

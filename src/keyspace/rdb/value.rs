@@ -40,7 +40,8 @@ impl Value {
         }
     }
 
-    /// Whether it is a list, set, hash or sorted set without elements, which no key can hold.
+    /// Whether the value is an empty list, set, hash or sorted set. Such a value cannot be stored
+    /// in a key.
     pub fn is_empty(&self) -> bool {
         match self {
             Value::Str(_) | Value::Stream(_) => false,
@@ -77,8 +78,8 @@ impl ValueRef<'_> {
         }
     }
 
-    /// Whether storing it needs cluster version 2: it has expiring fields, or pending entries
-    /// without a consumer.
+    /// Whether storing this value needs cluster version 2. That is the case for a hash with
+    /// expiring fields, and for a stream with pending entries that have no consumer.
     pub fn needs_version_2(&self) -> bool {
         Dialect::needed_by(*self) != Dialect::Redis72
     }
@@ -182,7 +183,8 @@ fn replicated_parts(stream: &Stream) -> Vec<Vec<u8>> {
     parts
 }
 
-/// A group's entries without a consumer, in the order in which they will be delivered again.
+/// Serializes the IDs of a group's pending entries that have no consumer (after XNACK), in the
+/// order in which they will be delivered again.
 fn released_parts(stream: &Stream, group: &[u8]) -> Vec<Vec<u8>> {
     let released = stream.released(group);
     released.map(|id| id.to_be_bytes().to_vec()).collect()

@@ -1,4 +1,4 @@
-//! Tests of replacing rules in a keyspace.
+//! Tests of replacing the users and settings in a restored keyspace.
 
 use super::*;
 use crate::types::Seed;
@@ -18,7 +18,7 @@ fn rules(users: &[(&str, &str)], settings: &[(&str, &str)]) -> Rules {
     }
 }
 
-/// A keyspace with these rules and one key in database `db`.
+/// Returns a keyspace with the given users and settings, and one key in database `db`.
 fn keyspace_with(rules: &Rules, db: u32) -> Keyspace {
     let mut keyspace = Keyspace::new(16, Seed::default());
     let mut effects = Effects::default();

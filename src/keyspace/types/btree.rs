@@ -4,8 +4,8 @@
 //! each child's first entry and entry count, so finding a rank, or an entry by rank, is O(log n).
 //!
 //! Invariants: entries ascend by score, then by the member's bytes. Positive and negative zero are
-//! equal, and no score is NaN. All leaves have the same depth. Only the root may be empty. `firsts`
-//! and `counts` are exact.
+//! equal, and no score is NaN. All leaves have the same depth. Only the root may be empty. Each
+//! inner node's `firsts` and `counts` always match its children.
 
 use std::cmp::Ordering;
 
@@ -25,7 +25,7 @@ pub(super) struct Slot {
     pub score: f64,
 }
 
-/// All slots of a set.
+/// All members of a sorted set with their scores, indexed by member ID.
 pub(super) type Slots = Chunked<Slot>;
 
 /// The sort key of an entry: its score, then its member.
@@ -48,7 +48,7 @@ impl Key<'_> {
     }
 }
 
-/// A run of neighbouring entries.
+/// A leaf of the tree, which holds consecutive entries in sort order.
 #[derive(Clone, Debug)]
 pub(crate) struct Leaf {
     scores: [f64; LEAF_MAX],
@@ -221,7 +221,7 @@ impl Node {
         }
     }
 
-    /// Inserts an entry; returns the upper part if the node had to be split.
+    /// Inserts an entry. If the node had to be split, returns its new right sibling.
     fn insert(&mut self, slots: &Slots, key: Key, id: u32, nodes: &mut NodeCounts) -> Option<Node> {
         match self {
             Node::Leaf(leaf) => {

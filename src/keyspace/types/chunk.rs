@@ -1,11 +1,11 @@
-//! A run of list elements in one vector.
+//! A chunk of a list: consecutive elements, encoded in one byte vector.
 //!
-//! An element is stored as its length, its bytes, and a back length for reading in reverse. A gap
-//! may precede the first element, so that pushing and popping at the front, as at the back, moves
-//! nothing.
+//! An element is stored as its length, its bytes, and a trailing length (the *back length*) for
+//! reading in reverse. The vector may start with unused bytes (the *gap*), so that pushing and
+//! popping at the front usually moves no other elements.
 //!
-//! Invariants: from `gap` on, `buf` holds exactly `len` whole elements. A chunk with several
-//! elements is at most `CHUNK_MAX` bytes, including the gap.
+//! Invariants: after the first `gap` bytes, `Chunk::buf` holds exactly `len` complete elements. A
+//! chunk with several elements has at most `CHUNK_MAX` bytes, including the gap.
 
 use super::packed;
 use super::size::{reserve_class, shrink_class, vec_bytes};
@@ -170,7 +170,7 @@ impl Chunk {
         }
     }
 
-    /// Splits the chunk before element `k`, and returns the upper part.
+    /// Splits the chunk, and returns the elements from index `k` on as a new chunk.
     pub(super) fn split(&mut self, k: usize) -> Self {
         let upper = self.take_end(false, self.len() - k);
         self.shrink_to_fit();
@@ -197,8 +197,8 @@ impl Chunk {
         self.buf.shrink_to_fit();
     }
 
-    /// Grows the gap at the front to at least `size` bytes. If the chunk's limit allows, it also
-    /// adds as much room as the elements take.
+    /// Grows the unused space at the front to at least `size` bytes. To amortize later pushes, it
+    /// adds the current size of the elements on top, as far as `CHUNK_MAX` allows.
     fn grow_gap(&mut self, size: usize) {
         let len = self.buf.len();
         let start = self.start();

@@ -1,7 +1,9 @@
-//! A vector in chunks: growing it never moves more than one chunk.
+//! A vector that is allocated in fixed-size chunks, so that growing it never copies more than one
+//! chunk.
 //!
-//! Invariants: the items occupy the indexes `0..len`. Every chunk but the first has capacity
-//! `CHUNK_LEN`, and every chunk but the last used one is full. At most one chunk is spare.
+//! Invariants: the items occupy the indexes `0..len`. Every chunk except the first has the capacity
+//! `CHUNK_LEN`. All chunks before the one with the last item are full, and at most one empty chunk
+//! follows it.
 
 use super::size::{alloc_size, vec_bytes};
 
@@ -74,7 +76,8 @@ impl<T> Chunked<T> {
 
         let chunk = &mut self.chunks[chunk];
         if chunk.len() == chunk.capacity() {
-            // Only the first chunk grows; small structures should stay small.
+            // Only the first chunk can get here. It grows gradually, so that a short vector uses
+            // little memory.
             let capacity = (chunk.len() + chunk.len() / 2).clamp(2, CHUNK_LEN);
             chunk.reserve_exact(capacity - chunk.len());
         }

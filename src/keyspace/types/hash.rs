@@ -1,10 +1,11 @@
 //! The value of a hash key: fields with values and, optionally, expiry times.
 //!
-//! A small hash is one vector ("listpack", `pack`). A large one is a hash table ("hashtable",
-//! `large`). A hash of a few long values stays one vector, but reports "hashtable" as in Redis.
+//! A small hash is packed into one byte vector (the `pack` module, reported as "listpack"). A large
+//! hash is a hash table (the `large` module, reported as "hashtable"). A hash with only a few long
+//! values stays packed, but reports "hashtable" as Redis would.
 //!
-//! An expiry time is in milliseconds since 1970, and 0 means none. A field whose time has passed
-//! stays until it is removed; callers hide it.
+//! An expiry time is in milliseconds since 1970, and 0 means none. An expired field stays in the
+//! hash until it is removed, so callers must filter it out.
 //!
 //! Invariants: fields are unique. A listpack respects the limits on entry count and length that
 //! applied when it last grew. A hash never converts back to a listpack. A hash in which no field
@@ -203,8 +204,8 @@ impl Hash {
             .chain(table.into_iter().flatten())
     }
 
-    /// Visits pairs as [`super::Table::scan`] does. A listpack is visited in one call, which
-    /// returns 0.
+    /// Visits fields and values as [`super::Table::scan`] does. A packed hash is visited completely
+    /// in one call, which returns the final cursor 0.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         self.scan_with_expiry(cursor, count, |field, value, _| visit(field, value))
     }

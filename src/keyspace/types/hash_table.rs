@@ -5,10 +5,12 @@
 //! touches at most one bucket (and rarely copies the directory, four bytes per fifty items or so),
 //! and the items can be scanned in hash order.
 //!
-//! Invariants: a bucket of depth `d` and prefix `p` holds exactly the items whose top `d` bits are
-//! `p`, and the directory of depth `g >= d` has `2^(g-d)` adjacent slots for it. `tags[i]` is the
-//! low half-word of the hash of `items[i]`. A *position* is the top 31 bits of a hash, so a cursor
-//! fits a signed 32-bit integer and survives Lua's `tostring(tonumber(cursor))`.
+//! Invariants: a bucket of depth `d` and prefix `p` holds exactly the items whose hash starts with
+//! the `d` bits `p`. A directory of depth `g >= d` has `2^(g-d)` adjacent slots for that bucket. A
+//! bucket's `tags[i]` is the low 16 bits of the hash of its `items[i]`.
+//!
+//! A scan cursor is a *position*: the top 31 bits of a hash. It therefore fits in a signed 32-bit
+//! integer, and is unchanged by Lua's `tostring(tonumber(cursor))`.
 //!
 //! A scan that resumes from its last position returns every item that was present throughout the
 //! scan. That holds whatever is inserted, removed, split or merged between two steps, and on any
@@ -177,8 +179,8 @@ impl<T: Keyed> Table<T> {
     }
 
     /// Visits about `count` items in hash order, starting at `cursor` (0 for the first call). It
-    /// visits at least one if any remain, and never separates items that share a position. Returns
-    /// the next cursor, or 0 at the end.
+    /// visits at least one item if any remain. Items whose hashes have the same [`position`] are
+    /// always visited in the same call. Returns the next cursor, or 0 at the end.
     pub fn scan(&self, seed: &Seed, cursor: u64, count: usize, visit: impl FnMut(&T)) -> u64 {
         self.raw
             .scan(cursor, count, |item| seed.hash(item.key()), visit)
@@ -398,7 +400,8 @@ impl<T> RawTable<T> {
         &self.buckets.at(place.bucket as usize).items[place.index as usize]
     }
 
-    /// Moves one bucket to new blocks, for defragmentation. Returns the next bucket's number.
+    /// Moves bucket `number` to new allocations, for defragmentation. Returns the next bucket's
+    /// number, or `None` if `number` is past the last bucket.
     pub(crate) fn relocate(
         &mut self,
         number: usize,

@@ -1,4 +1,5 @@
-//! A small sorted set of integers, all stored in the width that the largest one needs.
+//! Redis's intset encoding: a sorted array of integers, each stored in as many bytes as the largest
+//! one needs.
 //!
 //! Invariants: the integers strictly ascend. The width never decreases, as in Redis.
 
@@ -6,7 +7,7 @@ use std::fmt;
 
 use super::size::{reserve_class, shrink_class, vec_bytes};
 
-/// A sorted set of integers of 16, 32 or 64 bits.
+/// A set of integers, stored as a sorted array of 16-, 32- or 64-bit values.
 #[derive(Clone)]
 pub struct IntSet(Repr);
 

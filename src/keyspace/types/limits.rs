@@ -6,7 +6,7 @@ use super::Seed;
 /// the seed for hash tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The service's hash seed; copied into a structure when it becomes a table.
+    /// The service's hash seed. A collection copies it when it converts to a hash table.
     pub seed: Seed,
     /// The maximum number of fields in a listpack hash.
     pub hash_max_listpack_entries: usize,
@@ -22,7 +22,8 @@ pub struct Limits {
     pub zset_max_listpack_entries: usize,
     /// The maximum bytes of a member in a listpack sorted set.
     pub zset_max_listpack_value: usize,
-    /// Size of a listpack list: a count when positive, else -1 to -5 for 4, 8, 16, 32 or 64 KiB.
+    /// The size limit of a listpack list. A positive value is a number of elements, and -1 to -5
+    /// mean 4, 8, 16, 32 or 64 KiB.
     pub list_max_listpack_size: i64,
     /// The maximum number of entries added to one chunk of a stream. 0 leaves only the built-in
     /// limit.
@@ -32,7 +33,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Redis 7.2's defaults, with this seed.
+    /// Returns the default limits, with the given hash seed.
     pub const fn new(seed: Seed) -> Self {
         Self {
             seed,

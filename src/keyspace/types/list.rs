@@ -25,15 +25,16 @@ pub(crate) use labels::{Label, WHOLE};
 
 /// Two neighbouring chunks are merged if they hold at most this many bytes together.
 const MERGE_MAX: usize = CHUNK_MAX / 2;
-/// If a change is within this many chunks of an end of the list, those chunks are renumbered
-/// immediately. Otherwise the renumbering is deferred through `List::lag`.
+/// A change in the middle of a list shifts `Chunk::first` of all chunks on one side. If at most
+/// this many chunks are affected, they are updated immediately. Otherwise the update is deferred
+/// through `List::lag`.
 const NEAR_END: usize = 16;
 /// The size in bytes of an empty Redis listpack: its header and its terminator.
 const EMPTY_LISTPACK_BYTES: usize = 7;
 /// The maximum bytes of a listpack if `list-max-listpack-size` limits only the element count.
 const LISTPACK_BYTES_MAX: usize = 8192;
 
-/// Which side's elements changed their positions.
+/// The side of a list whose elements got new positions after an insertion or removal in the middle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shift {
     /// The elements before the index: down by one for an insertion, up by one for a removal.
@@ -91,8 +92,8 @@ impl List {
         self.len == 0
     }
 
-    /// The position of the first element. In a contiguous list, element `i` has position
-    /// `first_pos() + i`.
+    /// Returns the position (the integer sort key in the store) of the first element. If the
+    /// positions have no gaps, element `i` has position `first_pos() + i`.
     pub fn first_pos(&self) -> i64 {
         match self.len {
             0 => self.first,
@@ -112,7 +113,7 @@ impl List {
         self.iter_from(i).next()
     }
 
-    /// Adds an element before all others; its position is one below the first.
+    /// Prepends an element. It gets the position just below that of the previous first element.
     pub fn push_front(&mut self, value: &[u8], limits: &Limits) {
         self.push_label(true);
         self.upgrade_encoding(value, limits);
@@ -134,7 +135,7 @@ impl List {
         self.count_added(value);
     }
 
-    /// Appends an element; its position is one above the last.
+    /// Appends an element. It gets the position just above that of the previous last element.
     pub fn push_back(&mut self, value: &[u8], limits: &Limits) {
         self.push_label(false);
         self.upgrade_encoding(value, limits);

@@ -75,8 +75,8 @@ pub(crate) fn get_image(image: &[u8]) -> (usize, &[u8]) {
     (header as usize, &image[at..])
 }
 
-/// Compares two names. Names in a collection often share a prefix, so comparing the last eight
-/// bytes first avoids most calls to `memcmp`.
+/// Whether two field names or members are equal. They often share a prefix, so comparing the last
+/// eight bytes first avoids most calls to `memcmp`.
 #[inline]
 pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
     a.last_chunk::<8>() == b.last_chunk::<8>() && a == b

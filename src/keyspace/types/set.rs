@@ -1,7 +1,7 @@
 //! The value of a set key.
 //!
-//! A small set of integers is a sorted array ("intset"), another small set is entries in one vector
-//! ("listpack"), and a large set is a hash table ("hashtable").
+//! A small set of integers is stored as a sorted array ("intset"). Any other small set is packed
+//! into one byte vector ("listpack"). A large set is a hash table ("hashtable").
 //!
 //! Invariants: members are unique. The encoding changes from intset to listpack or hash table, and
 //! from listpack to hash table, but never back.
@@ -97,9 +97,8 @@ impl Set {
             match parse_int(member) {
                 Some(int) if ints.contains(int) => return false,
                 Some(int) if ints.len() < limits.set_max_intset_entries => return ints.insert(int),
-                // As in Redis, a full intset converts directly to a hash table. If the intset is
-                // both full and empty, intsets are disabled, and the set may still become a
-                // listpack.
+                // As in Redis, a full intset converts directly to a hash table. An empty intset
+                // gets here only if `set-max-intset-entries` is 0, and may still become a listpack.
                 Some(_) if !ints.is_empty() => self.convert_to_table(limits.seed),
                 _ => self.convert_from_intset(member, limits),
             }
@@ -163,8 +162,8 @@ impl Set {
             .chain(table.into_iter().flatten())
     }
 
-    /// Visits members as [`Table::scan`] does. An intset or listpack is visited in one call, which
-    /// returns 0.
+    /// Visits members as [`Table::scan`] does. An intset or listpack is visited completely in one
+    /// call, which returns the final cursor 0.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8])) -> u64 {
         match &self.0 {
             Repr::Table(large) => large

@@ -1,9 +1,9 @@
 //! A stream: its entries in ID order, stored in chunks, and its consumer groups.
 //!
-//! Invariants: no entry has an ID above `last`. A chunk holds at least one entry, and [`Limits`]
-//! sets how many it receives. A pending entry's consumer exists and has the entry in its own set,
-//! unless the entry was released (XNACK): then no consumer has it, its consumer's name is empty and
-//! its delivery time is 0.
+//! Invariants: no entry has an ID above [`Header::last`]. A chunk is never empty, and [`Limits`]
+//! bounds the number of entries that are added to it. A pending entry names an existing consumer,
+//! which lists the entry in [`Consumer::pending`]. The exception is an entry that XNACK *released*:
+//! no consumer lists it, its consumer name is empty and its delivery time is 0.
 
 mod claim_order;
 mod memory;
@@ -163,8 +163,8 @@ pub struct Stream {
     /// The consumer groups by name. They are boxed because a `BTreeMap` node allocates room for
     /// eleven values, and most streams have one group.
     groups: BTreeMap<Box<[u8]>, Box<OrderedGroup>>,
-    /// An upper bound on the IDs of all pending entries. Adding an entry with a greater ID need not
-    /// visit the groups.
+    /// An upper bound on the IDs of all pending entries. An entry with a greater ID cannot be
+    /// pending, so adding or removing it needs no update of the consumer groups.
     pending_max: Id,
     len: usize,
     heap: usize,
@@ -211,7 +211,8 @@ impl Stream {
         self.insert_with(id, fields, |chunk| !chunk.is_full(fields.len(), limits));
     }
 
-    /// Undoes the removal of an entry, without counting it toward its chunk's limit again.
+    /// Reinserts a removed entry, to undo its removal. Unlike [`Stream::insert`], it does not count
+    /// the entry toward the chunk's maximum number of entries a second time.
     pub fn put_back(&mut self, id: Id, fields: &[u8], limits: &Limits) {
         self.insert_with(id, fields, |chunk| {
             let was_counted = chunk.ids.len() < chunk.added_count;
@@ -241,7 +242,8 @@ impl Stream {
         self.heap += CHUNK_COST;
     }
 
-    /// Undoes the last insertion, so that the entry no longer counts toward its chunk's limit.
+    /// Removes the most recently added entry, to undo its insertion. Unlike [`Stream::remove`], it
+    /// also stops counting the entry toward the chunk's maximum number of entries.
     pub fn take_back(&mut self, id: Id) -> Option<Box<[u8]>> {
         let chunks = self.chunks.len();
         let fields = self.remove(id)?;
@@ -361,7 +363,8 @@ impl Stream {
         self.groups.get_mut(name).map(|g| &mut g.group)
     }
 
-    /// Creates a group or sets its position. Returns the previous position, if it existed.
+    /// Creates or updates a consumer group, with its last delivered ID and its count of entries
+    /// read. Returns the previous values if the group existed.
     pub fn set_group(
         &mut self,
         name: &[u8],
@@ -383,8 +386,9 @@ impl Stream {
         None
     }
 
-    /// Inserts a complete group whose name is absent. Pending entries without a consumer are
-    /// released in ID order.
+    /// Inserts a consumer group with its consumers and pending entries. No group of this name may
+    /// exist. Pending entries that no consumer owns are treated as if XNACK had released them, in
+    /// ID order.
     pub fn put_group(&mut self, name: &[u8], group: Group) {
         let mut order = ClaimOrder::default();
         for (&id, pending) in &group.pending {
@@ -477,15 +481,17 @@ impl Stream {
         self.put_pending(group, id, (consumer, time, count), place)
     }
 
-    /// Makes an entry pending without a consumer, last in the release order (XNACK). Returns its
-    /// previous state, or `None` if the group does not exist.
+    /// Releases an entry as XNACK does: it becomes pending without a consumer, and is queued after
+    /// the group's other released entries. Returns the entry's previous state. The outer `None`
+    /// means that the group does not exist.
     pub fn release(&mut self, group: &[u8], id: Id, count: u64) -> Option<Option<Pending>> {
         let place = self.order(group)?.next_release();
         self.put_pending(group, id, (b"", 0, count), place)
     }
 
     /// Sets a pending entry's consumer, delivery time and delivery count. `place` is its position
-    /// in the group's [`ClaimOrder`], and must be unused.
+    /// in the order in which XREADGROUP CLAIM takes entries, and no other entry may have that
+    /// position.
     pub(crate) fn put_pending(
         &mut self,
         group: &[u8],
@@ -536,7 +542,7 @@ impl Stream {
         Some(old)
     }
 
-    // ---- the claim order -------------------------------------------------------------------------
+    // ---- the order of pending entries for XREADGROUP CLAIM --------------------------------------
 
     pub(crate) fn order(&self, group: &[u8]) -> Option<&ClaimOrder> {
         self.groups.get(group).map(|g| &g.order)

@@ -1,8 +1,9 @@
 //! The value of a string key.
 //!
-//! Invariants: a value takes 24 bytes plus at most one allocation, or two if it is shared or was
-//! changed in place. An `Int` is stored only for canonical decimal text. A value changed in place
-//! stays "raw", as in Redis.
+//! Invariants: a [`Str`] takes 24 bytes plus at most one allocation, or two if it is
+//! reference-counted or was changed in place. The integer encoding is used only for canonical
+//! decimal text. Once a value has been changed in place, OBJECT ENCODING reports it as "raw", as in
+//! Redis.
 
 use std::sync::Arc;
 
@@ -75,8 +76,8 @@ impl Str {
         })
     }
 
-    /// Returns the reference-counted buffer, which only a large value that was never changed in
-    /// place has.
+    /// Returns the value's reference-counted buffer. Returns `None` if the value is shorter than
+    /// `SHARED_MIN` bytes or has been changed in place.
     pub fn shared(&self) -> Option<&Arc<Vec<u8>>> {
         match &self.0 {
             Repr::Shared(bytes, _) => Some(bytes),

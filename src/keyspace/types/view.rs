@@ -1,5 +1,5 @@
-//! A borrowed view of a value that is stored as bytes or as an integer, and the test for canonical
-//! integers.
+//! A borrowed view of a value that is stored as bytes or as an integer, and a parser for integers
+//! in canonical decimal form.
 //!
 //! Invariant: `parse_int(t) == Some(i)` exactly when `t` is `i` written in decimal.
 
@@ -10,7 +10,8 @@ use std::ops::Deref;
 /// Maximum length in bytes of an `i64` in decimal, including the sign.
 const INT_LEN_MAX: usize = 20;
 
-/// Borrowed bytes, or the text of an integer that is stored as a number. Reads as a byte slice.
+/// Borrowed bytes, or the decimal text of a value that is stored as an integer. It dereferences to
+/// a byte slice.
 #[derive(Clone, Copy)]
 pub enum View<'a> {
     /// Bytes as stored.

@@ -1,13 +1,14 @@
 //! The value of a sorted set key: members with scores, ordered by score and then by the member's
 //! bytes.
 //!
-//! A small one is ordered entries in one vector ("listpack"). A large one ("skiplist" to clients)
-//! stores each member once in a slot, with a hash table of slot numbers for lookups and a counted
-//! tree of scores and slot numbers for the order.
+//! A small sorted set is packed, in order, into one byte vector ("listpack"). A large one (reported
+//! as "skiplist") stores each member and its score once, in an array of *slots*. A hash table of
+//! slot numbers serves lookups, and a B+-tree of scores and slot numbers provides the order and the
+//! ranks.
 //!
 //! Invariants: members are unique. No score is NaN. Positive and negative zero are equal, so
-//! replacing one with the other changes nothing. Slots are dense. A sorted set never converts back
-//! to a listpack.
+//! replacing one with the other changes nothing. The array of slots has no gaps. A sorted set never
+//! converts back to a listpack.
 
 use std::cmp::Ordering;
 use std::ops;
@@ -217,8 +218,8 @@ impl ZSet {
         }
     }
 
-    /// Visits members as [`super::Table::scan`] does. A listpack is visited in one call, which
-    /// returns 0.
+    /// Visits members as [`super::Table::scan`] does. A listpack is visited completely in one call,
+    /// which returns the final cursor 0.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], f64)) -> u64 {
         match &self.0 {
             Repr::Pack { .. } => {

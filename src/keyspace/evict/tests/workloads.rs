@@ -1,4 +1,5 @@
-//! Runs seeded workloads against S3-FIFO, the hints and the estimator, on real keyspaces.
+//! Tests S3-FIFO, the eviction hints for standbys and the hit-ratio estimator, by running seeded
+//! workloads on real keyspaces.
 
 use pontoon_common::limits::MEMORY_BASE;
 use rand::rngs::SmallRng;
@@ -122,7 +123,8 @@ impl Cache {
         hits.iter().filter(|hit| **hit).count() as f64 / hits.len() as f64
     }
 
-    /// Starts a standby as after a restart: with the keys, but without their access words.
+    /// Creates a standby as it would be after a restart: it has all keys, but no record of how
+    /// recently or how often they were used.
     fn start_standby(&mut self) {
         let mut keyspace = self.keyspace.layout().keyspace(2, self.keyspace.seed);
         for key in self.keyspace.keys(1) {

@@ -1,5 +1,5 @@
-//! Tests of the forms that Redis 7.4, Redis 8.8 and Valkey 9 added, with bytes that those servers
-//! wrote or accepted.
+//! Tests of the RDB encodings that Redis 7.4, Redis 8.8 and Valkey 9 added. The test data was
+//! written or accepted by those servers.
 
 use super::{XorShift, bytes, show};
 use crate::rdb::{

@@ -6,8 +6,9 @@
 //! fields are found by descending to a bucket and reading it. A change reads at most one bucket and
 //! updates one path.
 //!
-//! Invariants: the node for prefix `p` of length `d` is at `2^d + p`. Each bucket's node and all
-//! nodes above it are exact. Nodes below a bucket are stale and never read.
+//! Invariants: the node for the hash prefix `p` of `d` bits is at index `2^d + p`. The summaries of
+//! each bucket's node and of its ancestors are always up to date. Nodes below a bucket's node are
+//! stale and never read.
 
 use smallvec::{SmallVec, smallvec};
 

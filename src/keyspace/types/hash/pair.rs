@@ -1,8 +1,9 @@
 //! One field of a large hash, with its value and expiry time, in a single allocation.
 //!
-//! The block holds the field's length in LEB128, the field, the expiry time in LEB128 if there is
-//! one, and the value. A redundant zero byte at the end of the length marks that there is a time,
-//! so a field without one needs no flag.
+//! The allocation holds the field's length in LEB128, the field, the expiry time in LEB128 if there
+//! is one, and the value. If there is an expiry time, the length is encoded with a redundant
+//! trailing zero byte to signal that. A field without an expiry time therefore needs no space for a
+//! flag.
 
 use crate::types::hash_table::Keyed;
 use crate::types::packed;

@@ -1,10 +1,12 @@
-//! The labels of a list whose positions are not contiguous, as a compressed sequence.
+//! Compressed storage for the labels (sort keys) of a list's elements. It is needed only if the
+//! labels are not consecutive integers.
 //!
-//! Evenly spaced labels form a run, which takes a few bytes however long it is. A block holds a
-//! few encoded runs and is rewritten as a whole.
+//! Evenly spaced labels form a *run*, which takes a few bytes however long it is. A *block* holds a
+//! few encoded runs, and is encoded again whenever one of them changes.
 //!
-//! Invariants: no block or run is empty, and `finger` is a block's number and first index, or `(0,
-//! 0)`. Only the sequence of labels is significant: nodes may divide it into runs differently.
+//! Invariants: no block or run is empty. `Labels::finger` is either `(0, 0)` or the index of an
+//! existing block and of that block's first label. Only the sequence of labels is significant, so
+//! different nodes may divide it into runs differently.
 
 use std::collections::VecDeque;
 
@@ -283,7 +285,8 @@ impl Labels {
     }
 }
 
-/// Splits a run if necessary so that one starts at index `k`, and returns that run's number.
+/// Ensures that a run starts at the `k`th label, by splitting a run if necessary. Returns that
+/// run's index in `runs`.
 fn split_run(runs: &mut Runs, mut k: usize) -> usize {
     let mut at = 0;
     while k > 0 {

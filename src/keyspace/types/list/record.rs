@@ -19,7 +19,8 @@ impl List {
         }
 
         let first = ((self.first << 1) ^ (self.first >> 63)) as u64;
-        // The image omits each element's back length, which has at least one byte.
+        // Subtract one byte per element: the serialized form omits the trailing length field that
+        // an element has in a chunk.
         let elements = self.chunks.iter().map(Chunk::bytes).sum::<usize>() - self.len;
         if packed::len_size(first) + elements > max_len {
             return false;
@@ -53,8 +54,8 @@ impl List {
         list
     }
 
-    /// Moves some chunks to new allocations. Start with a cursor of 0; the result is the next
-    /// cursor, or `None` at the end.
+    /// Defragments a part of the list by moving its chunks to new allocations. Pass a cursor of 0
+    /// at first. Returns the next cursor, or `None` at the end.
     pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
         if cursor == 0 && self.chunks.len() * size_of::<Chunk>() <= RELOCATE_STEP {
             let mut chunks = Vec::with_capacity(self.chunks.len());

@@ -52,7 +52,8 @@ impl List {
         }
     }
 
-    /// Inserts an element with a label so that it becomes element `i`.
+    /// Inserts an element at index `i` with the given label (sort key), which must lie between the
+    /// labels of its neighbours.
     pub(crate) fn insert_labelled(
         &mut self,
         i: usize,
@@ -185,8 +186,9 @@ impl List {
         self.labels.get_or_insert_with(contiguous)
     }
 
-    /// Stops storing labels once a short list is contiguous again. A long list keeps them, because
-    /// every chunk would have to be renumbered.
+    /// Frees the stored labels if they are consecutive integers again, and so can be derived from
+    /// the indexes. A list of more than `NEAR_END` chunks keeps them, because every chunk would
+    /// have to be renumbered.
     pub(super) fn drop_needless_labels(&mut self) {
         if let Some(labels) = &self.labels
             && self.chunks.len() <= NEAR_END

@@ -130,7 +130,8 @@ fn positions_move_only_on_the_reported_side() {
         let i = rng.random_range(0..list.len());
         let position = list.first_pos() + i as i64;
 
-        // Update the rows as a store would that knows only the mutation and the side that moved.
+        // Update the simulated store rows, using only the change and the `Shift` that the list
+        // returns.
         if rng.random() {
             let value = format!("new:{step}");
             match list.insert(i, value.as_bytes(), &limits()) {

@@ -2,17 +2,17 @@
 //! *released* from their consumer come first, in the order of their release. The others follow,
 //! oldest delivery first.
 //!
-//! Invariants: every pending entry has one [`Place`]. The queue holds only those that are still in
-//! the stream, so finding the next entry to claim never walks over deleted ones. The release order
-//! is replicated and stored. The order of deliveries within one millisecond is not stored: after a
-//! restart it is ID order.
+//! Invariants: every pending entry has one [`Place`] in this order. `ClaimOrder::queue` omits
+//! entries that were deleted from the stream, so finding the next entry to claim never has to skip
+//! them. The order of released entries is replicated and stored. The order of deliveries within one
+//! millisecond is not stored, so after a restart such entries are ordered by ID.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::{Group, Id};
 
-/// A group with the order of its pending entries.
+/// A consumer group, and the order in which XREADGROUP CLAIM takes its pending entries.
 #[derive(Debug, Clone)]
 pub struct OrderedGroup {
     pub group: Group,
@@ -22,18 +22,21 @@ pub struct OrderedGroup {
 /// A pending entry's position in the order in which XREADGROUP CLAIM takes entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// 0 for a released entry; otherwise one more than the delivery time.
+    /// The primary sort key: 0 for an entry that XNACK released, and otherwise the delivery time
+    /// plus one.
     slot: u64,
     rank: u64,
 }
 
 impl Place {
-    /// The place of a released entry with this rank in the release order.
+    /// Returns the position of an entry that XNACK released. `rank` orders it among the released
+    /// entries.
     pub fn released(rank: u64) -> Place {
         Place { slot: 0, rank }
     }
 
-    /// The rank in the release order; `None` for an entry that has a consumer.
+    /// Returns the entry's rank among the entries that XNACK released, or `None` if it has a
+    /// consumer.
     pub(crate) fn release_rank(self) -> Option<u64> {
         (self.slot == 0).then_some(self.rank)
     }
@@ -43,7 +46,8 @@ impl Place {
 pub struct ClaimOrder {
     places: BTreeMap<Id, Place>,
     queue: BTreeMap<Place, Id>,
-    /// Released entries by rank, including those that were deleted from the stream.
+    /// The entries that XNACK released, in the order of their release. Unlike `queue`, it includes
+    /// entries that were deleted from the stream.
     released: BTreeMap<u64, Id>,
     deliveries: u64,
 }
@@ -90,7 +94,8 @@ impl ClaimOrder {
         Some(place)
     }
 
-    /// Records that the entries with these IDs entered or left the stream.
+    /// Records that the entries in this ID range were added to or deleted from the stream. A
+    /// pending entry can be claimed only while it is in the stream.
     pub(crate) fn set_in_stream(&mut self, ids: RangeInclusive<Id>, in_stream: bool) {
         for (&id, &place) in self.places.range(ids) {
             if in_stream {

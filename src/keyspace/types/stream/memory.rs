@@ -1,7 +1,7 @@
 //! Estimates a stream's memory overhead, and defragments streams.
 //!
-//! Invariant: a chunk's vectors are at least three quarters full, which keeps the estimate of
-//! [`Stream::heap_bytes`] close.
+//! Invariant: a chunk's vectors are shrunk when a removal leaves them less than three quarters
+//! full. This keeps [`Stream::heap_bytes`], which ignores spare capacity, close to the real usage.
 
 use super::{Chunk, Id, Stream};
 use crate::types::size::{SHARED_PAGE_BLOCK_MAX, relocate};

@@ -67,7 +67,8 @@ impl Stream {
         trimmed
     }
 
-    /// Reverses [`Stream::trim`], freeing each chunk as soon as its entries are back.
+    /// Undoes [`Stream::trim`] by reinserting the removed entries. Each chunk of `trimmed` is freed
+    /// as soon as it has been copied.
     pub(crate) fn untrim(&mut self, trimmed: Trimmed, limits: &Limits) {
         for chunk in trimmed.0 {
             for (id, fields) in chunk.iter(0, chunk.ids.len()) {
