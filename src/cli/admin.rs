@@ -32,7 +32,7 @@ Examples:
   pontoon admin switchover --dir ./cluster --to 2
   pontoon admin members --addr db1:7379 --cluster-id c-1 --ca ca.pem \\
       --cert admin.pem --key admin.key --output json")]
-pub struct Args {
+pub(super) struct Args {
     #[command(subcommand)]
     action: Action,
     #[command(flatten)]
@@ -102,7 +102,7 @@ enum Action {
 
 const SWITCHOVER_EXAMPLE: &str = "Example:\n  pontoon admin switchover --dir ./cluster --to 3";
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let work = async {
         let output = args.output;
         if let Action::Recover(recover) = &args.action {

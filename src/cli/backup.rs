@@ -43,7 +43,7 @@ Examples:
   pontoon backup restore --store ./archive --master-key master.key \\
       --service dev-0123abcd --to ./restored --port 6400 \\
       --time 2026-11-25T14:03:07Z")]
-pub struct Args {
+pub(super) struct Args {
     #[command(subcommand)]
     action: Action,
 }
@@ -221,7 +221,7 @@ struct SourceArgs {
 
 /// Validates a backup store: a directory or an object store's URL. A mistyped URL is rejected
 /// rather than treated as a directory.
-pub fn parse_store(text: &str) -> Result<String, String> {
+pub(super) fn parse_store(text: &str) -> Result<String, String> {
     let text = input::trim_path(text);
     let is_store = match text.split_once(':') {
         Some((_, rest)) if rest.starts_with("//") => {
@@ -250,7 +250,7 @@ fn parse_time(text: &str) -> anyhow::Result<Moment> {
     Ok(moment)
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(2)?.block_on(run_action(args.action))?;
     Ok(ExitStatus::Yes)
 }

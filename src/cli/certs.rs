@@ -25,7 +25,7 @@ Examples:
       --name cache.example.com
   pontoon certs --dir ./certs --cluster-id c-1 --node 4        add a node, same CA
   pontoon certs --dir ./certs --cluster-id c-1 --renew         renew all certificates, same CA")]
-pub struct Args {
+pub(super) struct Args {
     /// Directory for the files
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -48,13 +48,13 @@ pub struct Args {
 }
 
 /// Validates a name for a certificate: a host name, a wildcard (`*.`) or an IP address.
-pub fn parse_name(text: &str) -> Result<String, String> {
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
     let text = input::trim(text);
     parse_host(text.strip_prefix("*.").unwrap_or(text))?;
     Ok(text.replace(['[', ']'], ""))
 }
 
-pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     // Issuing certificates for another cluster id would lock out all nodes and admin clients.
     let admin_name = Identity::Admin.dns_name(&args.cluster_id);
     if let Ok(names) = files::names(&args.dir.join("admin.pem")) {

@@ -28,7 +28,7 @@ Examples:
   pontoon cluster status --dir ./cluster
   pontoon cluster restart-node --dir ./cluster --node 2
   pontoon cluster stop --dir ./cluster")]
-pub struct Args {
+pub(super) struct Args {
     #[command(subcommand)]
     command: Command,
 }
@@ -293,7 +293,7 @@ impl Target {
     }
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     match args.command {
         Command::Start(start) => start.run(),
         Command::Manage(manage) => manage.run(),

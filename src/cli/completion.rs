@@ -12,13 +12,13 @@ use super::Cli;
 Examples:
   source <(pontoon completion bash)
   pontoon completion fish > ~/.config/fish/completions/pontoon.fish")]
-pub struct Args {
+pub(super) struct Args {
     /// Shell to generate the script for
     #[arg(value_enum)]
     shell: clap_complete::Shell,
 }
 
-pub fn run(args: &Args) -> ExitStatus {
+pub(super) fn run(args: &Args) -> ExitStatus {
     clap_complete::generate(
         args.shell,
         &mut Cli::command(),

@@ -1,7 +1,7 @@
 //! `pontoon console`: parses the arguments, prepares the console directory and runs the control
 //! plane.
 
-pub mod address;
+pub(super) mod address;
 mod check;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -51,7 +51,7 @@ Examples:
       --acme-host cache.example.com
   curl --cacert console/ca.pem -H \"Authorization: Bearer $(cat console/token)\" \\
       https://localhost:8443/api/v1/services")]
-pub struct Args {
+pub(super) struct Args {
     /// Console directory
     #[arg(long, value_name = "DIR", env = "PONTOON_CONSOLE_DIR")]
     dir: PathBuf,
@@ -266,7 +266,7 @@ fn default_bind(has_dns: bool) -> IpAddr {
     ip.into()
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if args.check {
         // This validates PONTOON_LOG.
         telemetry::start(args.log_format.into(), "warn", None).map_err(|e| anyhow!(e))?;

@@ -25,13 +25,13 @@ Examples:
   pontoon dev status --dir ./cluster
   pontoon dev stop --dir ./cluster"
 )]
-pub struct Args {
+pub(super) struct Args {
     #[command(subcommand)]
     manage: Option<Manage>,
     #[command(flatten)]
     start: Start,
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     args.manage.map_or_else(|| args.start.run(), Manage::run)
 }

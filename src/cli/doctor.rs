@@ -26,7 +26,7 @@ Examples:
   pontoon doctor --data-dir /var/lib/pontoon --memory 4096
   pontoon doctor --data-dir /var/lib/pontoon --listen 0.0.0.0:6379 \\
       --listen 0.0.0.0:7379 --output json")]
-pub struct Args {
+pub(super) struct Args {
     /// Data directory of the node; disk latency is measured there
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
@@ -97,7 +97,7 @@ struct Facts {
     listens: Vec<(SocketAddr, Option<String>)>,
 }
 
-pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let dir = args
         .data_dir
         .canonicalize()

@@ -29,7 +29,7 @@ Examples:
   pontoon export dump.rdb --dir ./cluster --dialect valkey-9
   pontoon export dump.rdb --service rediss://default:PASSWORD@db:6379 \\
       --ca ca.pem --output json")]
-pub struct Args {
+pub(super) struct Args {
     /// File to write
     file: PathBuf,
     #[command(flatten)]
@@ -73,7 +73,7 @@ impl From<Server> for Dialect {
     }
 }
 
-pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let file = &args.file;
     let options = Options {
         file: file.clone(),

@@ -31,14 +31,14 @@ impl fmt::Display for CodedError {
 impl std::error::Error for CodedError {}
 
 /// Creates an error with a machine-readable code, which `--output json` reports.
-pub fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
+pub(super) fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
     let code = code.into();
     let message = message.into();
     CodedError { code, message }.into()
 }
 
 /// Returns the code given to [`coded`], or `failed` for any other error.
-pub fn code_of(error: &anyhow::Error) -> &str {
+pub(super) fn code_of(error: &anyhow::Error) -> &str {
     error
         .downcast_ref::<CodedError>()
         .map_or("failed", |e| &e.code)
@@ -46,7 +46,7 @@ pub fn code_of(error: &anyhow::Error) -> &str {
 
 /// Returns the format in which to report errors. Searches the raw arguments for `--output`, because
 /// clap may fail to parse them.
-pub fn format(args: impl IntoIterator<Item = OsString>) -> Output {
+pub(super) fn format(args: impl IntoIterator<Item = OsString>) -> Output {
     let args = args.into_iter().map(|a| a.to_string_lossy().into_owned());
     let args: Vec<String> = args.take_while(|arg| arg != "--").collect();
     // A console runs imports with --attached and shows the last line of standard error to users
@@ -67,7 +67,7 @@ pub fn format(args: impl IntoIterator<Item = OsString>) -> Output {
 
 /// Prints a command's error on standard error, and returns the exit code. If a parent Pontoon
 /// process requested machine-readable reports, also sends it the error on standard output.
-pub fn report(output: Output, error: &anyhow::Error) -> ExitCode {
+pub(super) fn report(output: Output, error: &anyhow::Error) -> ExitCode {
     let message = redact::error(&format!("{error:#}"));
     pontoon_supervisor::self_exec::report_failure(error, &message);
     match output {
@@ -78,7 +78,7 @@ pub fn report(output: Output, error: &anyhow::Error) -> ExitCode {
 }
 
 /// Reports invalid usage, or prints the help or version that was asked for.
-pub fn report_usage(output: Output, error: &clap::Error) -> ExitCode {
+pub(super) fn report_usage(output: Output, error: &clap::Error) -> ExitCode {
     if output == Output::Text || !error.use_stderr() {
         return redact::exit_with_usage(error);
     }

@@ -28,7 +28,7 @@ Example:
   pontoon gateway --listen 0.0.0.0:6379 --cluster-id c-1 --ca ca.pem \\
       --cert gateway.pem --key gateway.key --node 1=db1:6379,db1:7379 \\
       --node 2=db2:6379,db2:7379 --node 3=db3:6379,db3:7379")]
-pub struct Args {
+pub(super) struct Args {
     /// Address on which to listen for clients
     #[arg(long, value_name = "ADDR:PORT", env = "PONTOON_GATEWAY_LISTEN")]
     listen: SocketAddr,
@@ -163,7 +163,7 @@ impl Args {
     }
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let nodes = args.nodes()?;
     let warnings = args.preflight()?;
     let cluster_id = input::trim(&args.cluster_id).to_ascii_lowercase();

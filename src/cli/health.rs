@@ -27,7 +27,7 @@ const REPLY_LEN_MAX: usize = 512;
 Examples:
   pontoon health --addr localhost:6379 --ca ca.pem
   pontoon health --addr localhost:6379 --ca ca.pem --password-file password      requires a primary")]
-pub struct Args {
+pub(super) struct Args {
     /// Address to check; the server's certificate must be valid for its host
     #[arg(
         long,
@@ -47,7 +47,7 @@ pub struct Args {
     timeout_ms: u64,
 }
 
-pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeout = Duration::from_millis(args.timeout_ms);
     let line = pontoon_term::runtime(1)?
         .block_on(async { tokio::time::timeout(timeout, ping(args)).await })

@@ -42,7 +42,7 @@ Examples:
   pontoon import redis://:PASSWORD@old:6379 --follow --dir ./cluster
 
 Exit codes: 0 complete; 1 failed; 3 finished but incomplete (see the report).")]
-pub struct Args {
+pub(super) struct Args {
     /// A file, a directory, - for standard input, or redis://[user:password@]host:port (rediss://
     /// for TLS; also valkey:// and valkeys://)
     #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true)]
@@ -116,7 +116,7 @@ fn parse_pause(text: &str) -> Result<u32, String> {
     u32::try_from(seconds).map_err(|_| format!("use at most {} seconds", u32::MAX))
 }
 
-pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let options = args.to_options();
     if args.dry_run {
         let preview = dry_run(&options, args.maxmemory)?;

@@ -15,14 +15,14 @@ use clap::{Arg, Command, Parser};
 use pontoon_common::input;
 
 /// Parses this process's command-line arguments and environment variables.
-pub fn parse<T: Parser>() -> Result<T, clap::Error> {
+pub(super) fn parse<T: Parser>() -> Result<T, clap::Error> {
     restart_with_trimmed_variables();
     parse_from(std::env::args_os().collect())
 }
 
 /// A clap value parser that trims a string, for flags such as addresses in which surrounding spaces
 /// never matter.
-pub fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
+pub(super) fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(input::trim_path(text).to_string())
 }
 

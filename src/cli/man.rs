@@ -11,12 +11,12 @@ use super::{Cli, ExitStatus, VERSION};
 /// Write a manual page for every command
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  pontoon man /usr/local/share/man/man1")]
-pub struct Args {
+pub(super) struct Args {
     /// Directory for the pages; it is created if necessary
     dir: PathBuf,
 }
 
-pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     std::fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot create {}", args.dir.display()))?;
     let mut root = Cli::command().disable_help_subcommand(true);

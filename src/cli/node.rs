@@ -25,7 +25,7 @@ Examples:
   pontoon node --config node.toml --check
   pontoon node --config node.toml
   PONTOON_NODE_ID=2 pontoon node --config node.toml --client-addr 10.0.0.2:6379")]
-pub struct Args {
+pub(super) struct Args {
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE", env = "PONTOON_CONFIG")]
     config: Option<PathBuf>,
@@ -47,7 +47,7 @@ pub struct Args {
 
 /// Configuration values given as command-line flags. There is one flag per key in `config::KEYS`.
 #[derive(Debug, Default)]
-pub struct Overrides(pub Vec<(String, String)>);
+pub(super) struct Overrides(pub Vec<(String, String)>);
 
 /// Returns the flag name of each configuration key. The names are cached because clap needs
 /// `'static` strings.
@@ -107,7 +107,7 @@ impl FromArgMatches for Overrides {
     }
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if args.print_config {
         pontoon_term::print(pontoon_term::Output::Text, config::documented, || {
             serde_json::Value::Null

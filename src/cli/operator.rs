@@ -18,7 +18,7 @@ use pontoon_term::{ExitStatus, LogFormat, Output, print, shutdown_signal};
 Examples:
   pontoon operator --image pontoon:0.1.0 --namespace pontoon
   pontoon operator --print-crd > caches.yaml      write the resource definition")]
-pub struct Args {
+pub(super) struct Args {
     /// Image of the nodes, optionally with @DIGEST; a cache's spec.version replaces tag and digest
     #[arg(long, value_name = "REPOSITORY:TAG", value_parser = image)]
     #[arg(required_unless_present = "print_crd")]
@@ -64,7 +64,7 @@ fn image(text: &str) -> Result<(String, String), String> {
     Ok((repository.into(), version.into()))
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if args.print_crd {
         let yaml = || pontoon_kube::crd::yaml().trim_end().to_string();
         print(Output::Text, yaml, || serde_json::Value::Null);

@@ -14,7 +14,7 @@ use pontoon_term::{ExitStatus, LogFormat};
 Examples:
   pontoon pod node      run a node of a Cache
   pontoon pod verify    verify a backup of a Cache")]
-pub struct Args {
+pub(super) struct Args {
     #[command(subcommand)]
     action: Action,
     /// Log format
@@ -45,7 +45,7 @@ enum Action {
 }
 
 /// Runs the command. A failure is also written to the container's termination message.
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     telemetry::start(args.log_format.into(), "info", None).map_err(|e| anyhow!(e))?;
     let result = match args.action {
         Action::Node => pontoon_pod::run_node(),

@@ -10,12 +10,12 @@ use pontoon_common::input::trim;
 use pontoon_common::secret::{redact, redact_uri};
 
 /// Masks the credentials in an error message.
-pub fn error(message: &str) -> String {
+pub(super) fn error(message: &str) -> String {
     redact(&mask_inputs(message))
 }
 
 /// Prints clap's error or help text and returns the exit code for it.
-pub fn exit_with_usage(error: &clap::Error) -> ExitCode {
+pub(super) fn exit_with_usage(error: &clap::Error) -> ExitCode {
     let plain = error.to_string();
     let masked = mask_inputs(&plain);
     // A closed output stream is not an error.

@@ -34,7 +34,7 @@ Examples:
   pontoon service show sessions --dir ./console --output json
   pontoon service events s-0123456789 --url https://console.example.com:8443 \\
       --ca ca.pem --token-file token")]
-pub struct Args {
+pub(super) struct Args {
     #[command(subcommand)]
     action: Action,
 }
@@ -61,7 +61,7 @@ enum Action {
     Api(api::Action),
 }
 
-pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(1)?.block_on(async {
         match args.action {
             Action::Lifecycle(action) => return lifecycle::run(action).await,

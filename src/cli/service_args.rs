@@ -6,7 +6,7 @@ use pontoon_migrate::Service;
 
 /// The service to import into or export from.
 #[derive(Debug, clap::Args)]
-pub struct ServiceArgs {
+pub(super) struct ServiceArgs {
     /// Service URI; alternatively, use --dir
     #[arg(long, value_name = "URI", env = "PONTOON_URI", hide_env_values = true)]
     #[arg(value_parser = crate::cli::lenient::trimmed)]
@@ -20,7 +20,7 @@ pub struct ServiceArgs {
 }
 
 impl ServiceArgs {
-    pub fn to_service(&self) -> Service {
+    pub(super) fn to_service(&self) -> Service {
         match (&self.service, &self.dir) {
             (Some(uri), _) => Service::Uri {
                 uri: uri.clone(),

@@ -15,14 +15,14 @@ use pontoon_resp::{Parser, Proto, ReplyBuffer, parse_value};
 use pontoon_script::{Ended, Host, Run, Vm};
 use pontoon_wal::record::{self, Found};
 
-pub type Target = fn(&[u8]);
+pub(crate) type Target = fn(&[u8]);
 
 /// All targets, by the name of their directory in the corpus.
 #[allow(
     dead_code,
     reason = "a fuzz target names its own; the replay goes through all"
 )]
-pub const ALL: &[(&str, Target)] = &[
+pub(crate) const ALL: &[(&str, Target)] = &[
     ("resp", resp),
     ("dump", dump),
     ("rdb_file", rdb_file),
@@ -34,7 +34,7 @@ pub const ALL: &[(&str, Target)] = &[
 ];
 
 /// Parses the input as requests, both at once and byte by byte, and also as a reply.
-pub fn resp(data: &[u8]) {
+pub(crate) fn resp(data: &[u8]) {
     for authenticated in [false, true] {
         let whole = requests(data, data.len(), authenticated);
         let bytewise = requests(data, 1, authenticated);
@@ -69,7 +69,7 @@ fn requests(data: &[u8], chunk_len: usize, authenticated: bool) -> Vec<Vec<usize
 }
 
 /// Decodes a DUMP payload. A valid value must survive being encoded and decoded again.
-pub fn dump(data: &[u8]) {
+pub(crate) fn dump(data: &[u8]) {
     let limits = Limits::default();
     let _ = payload::open(data);
     if let Ok(value) = payload::decode(data, &limits) {
@@ -80,14 +80,14 @@ pub fn dump(data: &[u8]) {
 }
 
 /// Reads the input as an RDB file.
-pub fn rdb_file(data: &[u8]) {
+pub(crate) fn rdb_file(data: &[u8]) {
     if let Ok(mut reader) = rdb::Reader::new(data, Limits::default()) {
         while let Ok(Some(_)) = reader.next_record() {}
     }
 }
 
 /// Splits the input at the first line feed, and matches the first part as a glob against the rest.
-pub fn globs(data: &[u8]) {
+pub(crate) fn globs(data: &[u8]) {
     let at = data.iter().position(|b| *b == b'\n').unwrap_or(data.len());
     let (pattern, text) = data.split_at(at);
     let exact = glob::matches(pattern, text);
@@ -99,7 +99,7 @@ pub fn globs(data: &[u8]) {
 
 /// Passes the input to the Lua functions that are written in Rust. Its first line is the pattern or
 /// format, and the rest is the data.
-pub fn lua(data: &[u8]) {
+pub(crate) fn lua(data: &[u8]) {
     const SCRIPT: &[u8] = b"local format, data, all = ARGV[1], ARGV[2] or '', {}
         local function keep(ok, ...)
             all[#all + 1] = {...}
@@ -144,7 +144,7 @@ pub fn lua(data: &[u8]) {
 }
 
 /// Parses the input as the rules of an ACL selector.
-pub fn acl_rules(data: &[u8]) {
+pub(crate) fn acl_rules(data: &[u8]) {
     if let Ok(selector) = Selector::parse(data, false) {
         selector.describe(true);
         selector.commands();
@@ -154,7 +154,7 @@ pub fn acl_rules(data: &[u8]) {
 }
 
 /// Decodes the input as a log entry, and as a sequence of mutations.
-pub fn mutation(data: &[u8]) {
+pub(crate) fn mutation(data: &[u8]) {
     if let Ok(entry::Entry::Batch(_, mutations)) = entry::decode(data) {
         codec::Reader::new(mutations)
             .take_while(Result::is_ok)
@@ -165,7 +165,7 @@ pub fn mutation(data: &[u8]) {
 
 /// Parses the input as a write-ahead log record. The first twelve bytes of the input are not part
 /// of the record: they select the segment's checksum salt and the record's offset in the segment.
-pub fn log_record(data: &[u8]) {
+pub(crate) fn log_record(data: &[u8]) {
     let Some((front, rest)) = data.split_first_chunk::<12>() else {
         return;
     };

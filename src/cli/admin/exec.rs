@@ -11,7 +11,7 @@ use super::target::Cluster;
 
 /// A command.
 #[derive(Debug, clap::Args)]
-pub struct Command {
+pub(super) struct Command {
     /// Id of the node that runs the command [default: the primary]
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
@@ -21,7 +21,7 @@ pub struct Command {
 }
 
 /// Runs the Redis command. An error reply makes it fail.
-pub async fn command(
+pub(super) async fn command(
     cluster: &Cluster,
     command: &Command,
     output: Output,

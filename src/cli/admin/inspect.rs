@@ -18,7 +18,7 @@ use super::target::{Cluster, Node};
 
 /// Selects a node; each command has its own default.
 #[derive(Debug, clap::Args)]
-pub struct NodeSelection {
+pub(super) struct NodeSelection {
     /// Node id
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
@@ -26,7 +26,7 @@ pub struct NodeSelection {
 
 /// How to compare digests.
 #[derive(Debug, clap::Args)]
-pub struct Digest {
+pub(super) struct Digest {
     /// Maximum number of attempts to read all nodes at the same log index
     #[arg(long, value_name = "N", default_value_t = 20)]
     rounds: u32,
@@ -74,7 +74,7 @@ fn colocation_warnings(members: &[Member]) -> Vec<String> {
     sharing(voters.filter_map(|m| Some((m.id, m.peer_addr.rsplit_once(':')?.0))))
 }
 
-pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
+pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
     let statuses = cluster.query_all().await;
     if statuses.nodes.is_empty() {
         bail!("{}", statuses.summary());
@@ -186,7 +186,7 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
     })
 }
 
-pub async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
+pub(super) async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
     let leader = cluster.leader().await?;
     let last = leader.status.last_log;
     print(
@@ -237,7 +237,7 @@ fn yes_no(b: bool) -> &'static str {
 /// The first round returns each node's current index, and later rounds request the highest index
 /// seen. While clients write, a node may reply for a later index, which requires another round. The
 /// key counts are from the time of the reply, and on the primary include uncommitted keys.
-pub async fn digest(
+pub(super) async fn digest(
     cluster: &Cluster,
     args: &Digest,
     output: Output,
@@ -341,7 +341,7 @@ pub async fn digest(
 }
 
 /// Creates a snapshot on the selected node, or on the primary.
-pub async fn snapshot(
+pub(super) async fn snapshot(
     cluster: &Cluster,
     selection: &NodeSelection,
     output: Output,
@@ -380,7 +380,7 @@ pub async fn snapshot(
 }
 
 /// Shows the log statistics of the selected node, or of all nodes.
-pub async fn log(
+pub(super) async fn log(
     cluster: &Cluster,
     selection: &NodeSelection,
     output: Output,

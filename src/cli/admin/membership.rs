@@ -17,7 +17,7 @@ use super::target::{Cluster, Node};
 
 /// A node to add. It must already be running, with an empty disk.
 #[derive(Debug, Clone, clap::Args)]
-pub struct NewNode {
+pub(super) struct NewNode {
     /// Id of the new node; it must not have been used in this cluster before
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
@@ -37,7 +37,7 @@ pub struct NewNode {
 
 /// A node's role, which must match its configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Role {
+pub(super) enum Role {
     /// Stores the log and the data
     #[default]
     Data,
@@ -71,7 +71,7 @@ impl NewNode {
 
 /// A member.
 #[derive(Debug, clap::Args)]
-pub struct MemberArgs {
+pub(super) struct MemberArgs {
     /// Node id
     #[arg(long, value_name = "ID")]
     pub id: u64,
@@ -79,7 +79,7 @@ pub struct MemberArgs {
 
 /// The learner to promote.
 #[derive(Debug, clap::Args)]
-pub struct Promote {
+pub(super) struct Promote {
     /// Node id
     #[arg(long, value_name = "ID")]
     id: u64,
@@ -90,7 +90,7 @@ pub struct Promote {
 
 /// The target of a switchover.
 #[derive(Debug, clap::Args)]
-pub struct Transfer {
+pub(super) struct Transfer {
     /// Id of the new primary [default: the most up-to-date standby]
     #[arg(long, value_name = "ID")]
     to: Option<u64>,
@@ -98,7 +98,7 @@ pub struct Transfer {
 
 /// The member to replace, and its replacement.
 #[derive(Debug, clap::Args)]
-pub struct Replace {
+pub(super) struct Replace {
     /// Id of the member to remove
     #[arg(long, value_name = "ID")]
     old: u64,
@@ -131,7 +131,11 @@ fn print_change(output: Output, summary: &str, reply: &ChangeReply) -> ExitStatu
     ExitStatus::Yes
 }
 
-pub async fn add(cluster: &Cluster, node: NewNode, output: Output) -> anyhow::Result<ExitStatus> {
+pub(super) async fn add(
+    cluster: &Cluster,
+    node: NewNode,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
     let request = node.request()?;
     let summary = format!("node {} added as a learner", request.id);
     let reply = request_add(cluster, &mut cluster.leader().await?, request).await?;
@@ -151,7 +155,7 @@ async fn request_add(
         .with_context(|| format!("cannot add node {id}"))
 }
 
-pub async fn promote(
+pub(super) async fn promote(
     cluster: &Cluster,
     args: &Promote,
     output: Output,
@@ -181,7 +185,11 @@ async fn request_promote(
         .with_context(|| format!("cannot promote node {id}"))
 }
 
-pub async fn remove(cluster: &Cluster, id: u64, output: Output) -> anyhow::Result<ExitStatus> {
+pub(super) async fn remove(
+    cluster: &Cluster,
+    id: u64,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
     let reply = request_remove(cluster, &mut cluster.leader().await?, id).await?;
     Ok(print_change(output, &format!("node {id} removed"), &reply))
 }
@@ -198,7 +206,7 @@ async fn request_remove(
         .with_context(|| format!("cannot remove node {id}"))
 }
 
-pub async fn transfer(
+pub(super) async fn transfer(
     cluster: &Cluster,
     args: &Transfer,
     output: Output,
@@ -245,7 +253,7 @@ pub async fn transfer(
 
 /// Replaces a member, and shows the new node's progress. The primary adds the new node, waits for
 /// it to catch up, and swaps the two in one change, so fault tolerance is never reduced.
-pub async fn replace(
+pub(super) async fn replace(
     cluster: &Cluster,
     args: Replace,
     output: Output,

@@ -18,10 +18,10 @@ const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The text of the primary's `INFO pontoon persistence`.
 #[derive(Default)]
-pub struct Modes(String);
+pub(super) struct Modes(String);
 
 impl Modes {
-    pub async fn ask(session: &mut AdminSession) -> anyhow::Result<Modes> {
+    pub(super) async fn ask(session: &mut AdminSession) -> anyhow::Result<Modes> {
         let reply = session.ask(&["INFO", "pontoon", "persistence"]).await?;
         if let Value::Error(error) = reply {
             bail!(error);
@@ -32,7 +32,10 @@ impl Modes {
 
     /// Reads the service-wide modes (such as an import or CLIENT PAUSE) from the primary's INFO.
     /// Returns no modes if no primary is serving.
-    pub async fn of_primary(cluster: &Cluster, statuses: &ClusterStatus) -> anyhow::Result<Modes> {
+    pub(super) async fn of_primary(
+        cluster: &Cluster,
+        statuses: &ClusterStatus,
+    ) -> anyhow::Result<Modes> {
         let mut nodes = statuses.nodes.values();
         let Some(primary) = nodes.find(|n| n.status.role == "primary" && n.status.serving) else {
             return Ok(Modes::default());
@@ -53,16 +56,16 @@ impl Modes {
         self.field(name).parse().unwrap_or(0)
     }
 
-    pub fn durability(&self) -> Option<DurabilityStatus> {
+    pub(super) fn durability(&self) -> Option<DurabilityStatus> {
         DurabilityStatus::from_info(&self.0)
     }
 
-    pub fn names(&self) -> Vec<&str> {
+    pub(super) fn names(&self) -> Vec<&str> {
         self.field("modes").split_terminator(',').collect()
     }
 
     /// Describes the changes of a REPLICAOF source that the service failed to apply, if any.
-    pub fn replication_loss(&self) -> Option<String> {
+    pub(super) fn replication_loss(&self) -> Option<String> {
         let count = self.count("source_unapplied_changes");
         let last = self.field("source_last_unapplied");
         (count > 0 && self.names().contains(&"replicaof"))
@@ -70,7 +73,7 @@ impl Modes {
     }
 
     /// Returns one line of text for each active mode, and for any changes that were not applied.
-    pub fn notices(&self) -> Vec<String> {
+    pub(super) fn notices(&self) -> Vec<String> {
         let names = self.names();
         let explain = |name: &&str| {
             let effect = match *name {

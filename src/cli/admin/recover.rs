@@ -21,7 +21,7 @@ use crate::cli::backup::rules;
 
 /// The arguments of a forced recovery.
 #[derive(Debug, clap::Args)]
-pub struct Recover {
+pub(super) struct Recover {
     /// Configuration file of the surviving node, which must be stopped. Its environment variables
     /// (PONTOON_DATA_DIR and others) also apply
     #[arg(long, value_name = "FILE", conflicts_with = "id")]
@@ -42,7 +42,11 @@ pub struct Recover {
 }
 
 /// Runs the recovery. `dir` is the cluster directory, if the cluster has a supervisor.
-pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::Result<ExitStatus> {
+pub(super) async fn run(
+    args: &Recover,
+    dir: Option<&Path>,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
     let locked = match (dir, args.id) {
         (Some(dir), Some(id)) => match args.port {
             Some(port) => Some((supervisor::hold_for_fork(dir, port)?, id)),

@@ -19,7 +19,7 @@ use pontoon_supervisor as supervisor;
 
 /// The cluster's location and the admin credentials.
 #[derive(Debug, Clone, clap::Args)]
-pub struct TargetArgs {
+pub(crate) struct TargetArgs {
     /// Cluster directory [default: pontoon/dev in the user's data directory, unless --addr is
     /// given]
     #[arg(long, value_name = "DIR", global = true, conflicts_with_all = ["addr", "cluster_id", "ca", "cert", "key"])]
@@ -53,12 +53,12 @@ pub struct TargetArgs {
 
 impl TargetArgs {
     /// The value of --dir.
-    pub fn dir(&self) -> Option<&Path> {
+    pub(crate) fn dir(&self) -> Option<&Path> {
         self.dir.as_deref()
     }
 
     /// Determines the nodes' addresses and loads the admin certificate, without connecting.
-    pub fn open(self) -> anyhow::Result<Cluster> {
+    pub(crate) fn open(self) -> anyhow::Result<Cluster> {
         let timeout = Duration::from_millis(self.timeout_ms.max(1));
         if self.dir.is_some() || self.addr.is_empty() {
             let dir = self.dir.map_or_else(supervisor::default_dir, Ok)?;
@@ -114,7 +114,7 @@ impl TargetArgs {
 }
 
 /// The addresses and credentials for querying a cluster.
-pub struct Cluster {
+pub(crate) struct Cluster {
     credentials: Arc<Credentials>,
     addrs: Vec<String>,
     /// The timeout for each request.
@@ -122,7 +122,7 @@ pub struct Cluster {
 }
 
 /// A connected node and its status.
-pub struct Node {
+pub(crate) struct Node {
     pub client: Client,
     pub status: StatusReply,
     /// The peer address at which the node was reached.
@@ -131,7 +131,7 @@ pub struct Node {
 
 /// The result of querying all nodes.
 #[derive(Default)]
-pub struct ClusterStatus {
+pub(crate) struct ClusterStatus {
     /// The nodes that responded, by id.
     pub nodes: BTreeMap<u64, Node>,
     /// The address and error of each node that did not respond.
@@ -155,7 +155,7 @@ impl Cluster {
     }
 
     /// Awaits a gRPC request for at most --timeout-ms. An error includes the node's status message.
-    pub async fn call<T>(
+    pub(crate) async fn call<T>(
         &self,
         request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> anyhow::Result<T> {
@@ -163,7 +163,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::call`], with a separate timeout for slow operations.
-    pub async fn call_within<T>(
+    pub(crate) async fn call_within<T>(
         &self,
         timeout: Duration,
         request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -187,7 +187,7 @@ impl Cluster {
     }
 
     /// Queries the known addresses, and then any other members that those nodes list.
-    pub async fn query_all(&self) -> ClusterStatus {
+    pub(crate) async fn query_all(&self) -> ClusterStatus {
         let mut statuses = ClusterStatus::default();
         let mut queried: Vec<String> = Vec::new();
         let mut next: Vec<String> = self.addrs.clone();
@@ -216,7 +216,7 @@ impl Cluster {
     }
 
     /// Finds the leader, to which all changes must be sent.
-    pub async fn leader(&self) -> anyhow::Result<Node> {
+    pub(crate) async fn leader(&self) -> anyhow::Result<Node> {
         let mut statuses = self.query_all().await;
         // If several nodes claim to lead, the one with the highest term is current.
         let leader = statuses
@@ -233,13 +233,13 @@ impl Cluster {
     }
 
     /// Opens an admin session on a node.
-    pub async fn open_session(&self, node: &Node) -> anyhow::Result<AdminSession> {
+    pub(crate) async fn open_session(&self, node: &Node) -> anyhow::Result<AdminSession> {
         let id = node.status.id;
         Ok(AdminSession::open(&self.credentials, &node.addr, id, self.timeout).await?)
     }
 
     /// Finds the node with this id.
-    pub async fn node(&self, id: u64) -> anyhow::Result<Node> {
+    pub(crate) async fn node(&self, id: u64) -> anyhow::Result<Node> {
         let mut statuses = self.query_all().await;
         statuses.nodes.remove(&id).ok_or_else(|| {
             let reported = statuses.nodes.values().flat_map(|n| &n.status.members);
@@ -255,7 +255,7 @@ impl Cluster {
 
 impl ClusterStatus {
     /// Summarizes the state of every node in one line.
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let reported = self.nodes.iter().map(|(id, n)| {
             let leader = match n.status.leader {
                 0 => "no known primary".to_string(),

@@ -11,7 +11,7 @@ use pontoon_supervisor::replaced::{self, ReplacedCluster};
 
 use super::SourceArgs;
 
-pub async fn archive(args: &SourceArgs, cluster_id: &str) -> anyhow::Result<()> {
+pub(super) async fn archive(args: &SourceArgs, cluster_id: &str) -> anyhow::Result<()> {
     let dir = args.target.dir().context("--replaced requires --dir")?;
     let all = replaced::list(dir)?;
     let found = all.iter().find(|old| old.spec.cluster_id == cluster_id);

@@ -55,7 +55,7 @@ Examples:
   pontoon backup restore --store ./archive --master-key master.key \\
       --service c-1 --node node.toml --full-backup"
 )]
-pub struct RestoreArgs {
+pub(super) struct RestoreArgs {
     #[command(flatten)]
     place: ArchiveArgs,
     #[command(flatten)]
@@ -140,7 +140,7 @@ struct Outcome {
     replaced: Option<String>,
 }
 
-pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
+pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     ensure!(
         args.plan.nodes() == 1,
         "cannot restore with --plan {}: a restored cluster has one node, so use hobbyist or \

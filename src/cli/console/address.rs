@@ -13,7 +13,7 @@ use pontoon_common::{fs, input};
 const FILE: &str = "address";
 
 /// Records the address at which this machine reaches a console that listens on `listen`.
-pub fn record(dir: &Path, listen: SocketAddr) -> anyhow::Result<()> {
+pub(crate) fn record(dir: &Path, listen: SocketAddr) -> anyhow::Result<()> {
     let mut addr = listen;
     match listen {
         _ if !listen.ip().is_unspecified() => {}
@@ -27,7 +27,7 @@ pub fn record(dir: &Path, listen: SocketAddr) -> anyhow::Result<()> {
 
 /// Reads the console's recorded address. Returns `None` if the file is missing, as it is with
 /// earlier releases.
-pub fn read(dir: &Path) -> anyhow::Result<Option<SocketAddr>> {
+pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<SocketAddr>> {
     let path = dir.join(FILE);
     let text = match input::read_text(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

@@ -21,7 +21,7 @@ use pontoon_supervisor::Endpoint;
 use super::{Args, certificate_files};
 
 /// Runs all the checks of `--check`.
-pub fn all(args: &Args) -> anyhow::Result<()> {
+pub(super) fn all(args: &Args) -> anyhow::Result<()> {
     required(args)?;
     directory_contents(args)?;
     for (flag, addr) in listeners(args) {
@@ -34,7 +34,7 @@ pub fn all(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Checks the prerequisites without which the console cannot start.
-pub fn required(args: &Args) -> anyhow::Result<()> {
+pub(super) fn required(args: &Args) -> anyhow::Result<()> {
     ensure_no_cluster(&args.dir)?;
     pontoon_supervisor::refuse_copies(&args.dir.join("services"))?;
     with_flag("--dir", preflight::directory(&args.dir))?;
@@ -93,7 +93,7 @@ pub fn required(args: &Args) -> anyhow::Result<()> {
 
 /// Checks the options that only some services need. At startup, a failure is only a warning,
 /// because the console must still repair the other services.
-pub fn advisable(args: &Args) -> anyhow::Result<()> {
+pub(super) fn advisable(args: &Args) -> anyhow::Result<()> {
     if let Some(ip) = args.bind {
         with_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
     }

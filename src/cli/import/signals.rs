@@ -10,7 +10,7 @@ use pontoon_migrate::import::Signals;
 
 /// Sets `signals.stop` on a shutdown signal, and `signals.cut_over` on SIGUSR1 or, with `follow` on
 /// a terminal, when the user presses Enter.
-pub fn listen(signals: &Signals, follow: bool) -> anyhow::Result<()> {
+pub(super) fn listen(signals: &Signals, follow: bool) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
 
     let flags = signals.clone();
@@ -52,7 +52,7 @@ pub fn listen(signals: &Signals, follow: bool) -> anyhow::Result<()> {
 }
 
 /// Exits the process when standard input closes, which means that the parent has exited.
-pub fn exit_with_parent() {
+pub(super) fn exit_with_parent() {
     std::thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         // Exiting without cleanup is safe: the import's lease on the service and its CLIENT PAUSE

@@ -11,7 +11,7 @@ use pontoon_psync::{TlsOptions, Verify};
 const PASSWORD_VARIABLE: &str = "PONTOON_IMPORT_PASSWORD";
 
 #[derive(Debug, clap::Args)]
-pub struct ConnectionArgs {
+pub(super) struct ConnectionArgs {
     /// File whose first line is the source's password; or set PONTOON_IMPORT_PASSWORD
     #[arg(long, value_name = "FILE")]
     source_password_file: Option<PathBuf>,
@@ -36,7 +36,7 @@ pub struct ConnectionArgs {
 }
 
 impl ConnectionArgs {
-    pub fn to_options(&self) -> SourceOptions {
+    pub(super) fn to_options(&self) -> SourceOptions {
         let mut tls = TlsOptions::default();
         tls.ca.clone_from(&self.source_ca);
         tls.server_name.clone_from(&self.source_sni);
@@ -73,7 +73,7 @@ enum Method {
 // A doc comment here would replace the command's description in --help.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-pub struct LiveArgs {
+pub(super) struct LiveArgs {
     /// How to read a running server
     #[arg(long, value_enum, default_value_t)]
     method: Method,
@@ -96,7 +96,7 @@ pub struct LiveArgs {
 }
 
 impl LiveArgs {
-    pub fn to_options(&self) -> LiveOptions {
+    pub(super) fn to_options(&self) -> LiveOptions {
         LiveOptions {
             method: match self.method {
                 Method::Auto => import::Method::Auto,

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{Page, escape};
 
-pub fn page(document: &Value) -> Page {
+pub(super) fn page(document: &Value) -> Page {
     let mut page = Page::new("REST API reference");
     page.text(
         "The console serves this API over HTTPS, and its OpenAPI document at `/openapi.json`. Send \

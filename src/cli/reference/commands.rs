@@ -10,7 +10,7 @@ use crate::cli::Cli;
 /// A table row: an option or subcommand, and its description.
 type Row = [String; 2];
 
-pub fn page() -> Page {
+pub(super) fn page() -> Page {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
     let mut page = Page::new("Command-line reference");

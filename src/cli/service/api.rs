@@ -12,7 +12,7 @@ use super::lookup::{choose, services_of};
 use super::text::{items, str_field, titled_table};
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// Send a test event to each of the console's webhooks; exit with 3 if a delivery fails
     #[command(after_help = "Example:\n  pontoon service test-webhooks --dir ./console")]
     TestWebhooks(ConsoleArgs),
@@ -39,7 +39,7 @@ Examples:
     },
 }
 
-pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
+pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::TestWebhooks(place) => {
             let console = place.open()?;

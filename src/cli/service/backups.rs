@@ -23,7 +23,7 @@ use super::wait::{Goal, Wait};
 use crate::cli::failure::coded;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// List a service's backups, and the states that can be restored
     #[command(after_help = "Example:\n  pontoon service backups sessions --dir ./console")]
     Backups(ServiceSelector),
@@ -129,7 +129,7 @@ Examples:
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Point {
+pub(super) struct Point {
     /// Restore up to this log index
     #[arg(long, value_name = "N", conflicts_with = "time")]
     index: Option<u64>,
@@ -207,7 +207,7 @@ impl Target {
     }
 }
 
-pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
+pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::Backups(one) => {
             let service = one.find().await?;

@@ -12,10 +12,10 @@ use super::text::{items, region_in, str_field, titled_table};
 use crate::cli::failure::coded;
 
 /// The API route that lists each region's runtime (local, Docker or Kubernetes) and its plans.
-pub const REGIONS: &str = "regions";
+pub(super) const REGIONS: &str = "regions";
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// List the plans and their sizes
     #[command(after_help = "\
 Examples:
@@ -33,7 +33,7 @@ Examples:
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Location {
+pub(super) struct Location {
     /// Cloud from the catalog [default: the cloud of the region]
     #[arg(long)]
     cloud: Option<String>,
@@ -44,7 +44,7 @@ pub struct Location {
 
 impl Location {
     /// Looks up --cloud and --region in the console's catalog, and returns their canonical ids.
-    pub async fn resolve(&self, console: &Client) -> anyhow::Result<(String, String)> {
+    pub(super) async fn resolve(&self, console: &Client) -> anyhow::Result<(String, String)> {
         self.find_in(&console.get("catalog").await?)
     }
 
@@ -85,13 +85,13 @@ impl Location {
 
 /// Looks up a plan in the catalog, ignoring letter case, and returns its canonical id. An unknown
 /// id is returned unchanged, so that the console rejects it.
-pub async fn plan_id(console: &Client, plan: &str) -> anyhow::Result<String> {
+pub(super) async fn plan_id(console: &Client, plan: &str) -> anyhow::Result<String> {
     let catalog = console.get("catalog").await?;
     let ids = items(&catalog["plan"]).map(|plan| str_field(plan, "id"));
     Ok(input::find(plan, ids).unwrap_or(plan).to_string())
 }
 
-pub async fn run(action: Action) -> anyhow::Result<()> {
+pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Plans { place, location } => {
             let console = place.open()?;

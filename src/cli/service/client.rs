@@ -24,12 +24,12 @@ const DEFAULT_URL: &str = "https://localhost:8443";
 /// Timeout for connecting to the console; also the TCP keepalive interval.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The error code for a console that does not respond.
-pub const UNREACHABLE: &str = "unreachable";
+pub(super) const UNREACHABLE: &str = "unreachable";
 /// The error code for a route that the console does not have.
-pub const NO_ROUTE: &str = "no-path";
+pub(super) const NO_ROUTE: &str = "no-path";
 
 #[derive(Debug, clap::Args)]
-pub struct ConsoleArgs {
+pub(super) struct ConsoleArgs {
     /// Console URL [default: the address recorded in --dir, or else https://localhost:8443]
     #[arg(long, env = "PONTOON_CONSOLE", value_parser = parse_url)]
     url: Option<String>,
@@ -59,7 +59,7 @@ fn parse_url(text: &str) -> Result<String, String> {
 
 impl ConsoleArgs {
     /// Creates a client for the console's API, without sending a request.
-    pub fn open(&self) -> anyhow::Result<Client> {
+    pub(super) fn open(&self) -> anyhow::Result<Client> {
         let (token, token_file) = self.token()?;
         let roots = tls::files::roots(&self.file(self.ca.as_deref(), "ca.pem")?)?;
         // Set no request timeout: the console replies to a request to fork a service only when the
@@ -135,7 +135,7 @@ impl ConsoleArgs {
 }
 
 /// A connection to a console, and the format in which its responses are shown.
-pub struct Client {
+pub(super) struct Client {
     http: reqwest::Client,
     url: String,
     /// The address as error messages show it.
@@ -147,12 +147,12 @@ pub struct Client {
 
 impl Client {
     /// Sends a GET request for `/api/v1/{path}` and returns the response's body.
-    pub async fn get(&self, path: &str) -> anyhow::Result<Json> {
+    pub(super) async fn get(&self, path: &str) -> anyhow::Result<Json> {
         self.send(Method::GET, path, None).await
     }
 
     /// Like [`Client::get`], but returns `None` if the console is too old to have that route.
-    pub async fn get_if_supported(&self, path: &str) -> anyhow::Result<Option<Json>> {
+    pub(super) async fn get_if_supported(&self, path: &str) -> anyhow::Result<Option<Json>> {
         match self.get(path).await {
             Err(error) if code_of(&error) == NO_ROUTE => Ok(None),
             response => response.map(Some),
@@ -160,7 +160,7 @@ impl Client {
     }
 
     /// Sends one request and returns the response's body.
-    pub async fn send(
+    pub(super) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -216,12 +216,12 @@ impl Client {
     }
 
     /// Prints the command's result: `json` or `text`, as `--output` says.
-    pub fn print(&self, json: &Json, text: &str) {
+    pub(super) fn print(&self, json: &Json, text: &str) {
         pontoon_term::print(self.output, || text.into(), || json.clone());
     }
 
     /// Prints a progress message on standard error, as a line of JSON with `--output json`.
-    pub fn progress(&self, text: &str) {
+    pub(super) fn progress(&self, text: &str) {
         match self.output {
             Output::Text => eprintln!("{text}"),
             Output::Json => eprintln!("{}", json!({ "progress": text })),
@@ -230,14 +230,14 @@ impl Client {
 }
 
 /// Encodes text as one segment of a path, or as the value of a query parameter.
-pub fn url_encode(text: &str) -> String {
+pub(super) fn url_encode(text: &str) -> String {
     let form: String = url::form_urlencoded::byte_serialize(text.as_bytes()).collect();
     form.replace('+', "%20")
 }
 
 /// Replaces the console's unknown-route error with advice to upgrade the console. Returns other
 /// errors unchanged.
-pub fn needs_upgrade(error: anyhow::Error) -> anyhow::Error {
+pub(super) fn needs_upgrade(error: anyhow::Error) -> anyhow::Error {
     if code_of(&error) != NO_ROUTE {
         return error;
     }

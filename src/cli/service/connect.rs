@@ -23,7 +23,7 @@ use crate::cli::failure::coded;
 const CLIENTS: [&str; 2] = ["redis-cli", "valkey-cli"];
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// Open redis-cli, or else valkey-cli, on a service
     ///
     /// The client gets the service's address, CA and password. Arguments after -- are passed to it,
@@ -52,7 +52,7 @@ Examples:
 
 /// Runs the subcommand. On success, `connect` replaces this process with the Redis client, and so
 /// does not return.
-pub async fn run(action: Action) -> anyhow::Result<()> {
+pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Connect { one, replica, args } => connect(&one.find().await?, replica, &args).await,
         Action::Ca(one) => {

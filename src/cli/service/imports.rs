@@ -9,7 +9,7 @@ use super::lookup::ServiceSelector;
 use super::text::str_field;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// Import a running Redis into a service and follow it until the cut-over
     #[command(after_help = "\
 Example:
@@ -37,7 +37,7 @@ Example:
     CutOver(ServiceSelector),
 }
 
-pub async fn run(action: Action) -> anyhow::Result<()> {
+pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Import {
             one,

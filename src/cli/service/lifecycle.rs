@@ -15,7 +15,7 @@ use super::wait::{Goal, Wait};
 use crate::cli::failure::code_of;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// List all services
     #[command(after_help = "Example:\n  pontoon service list --dir ./console")]
     List(ConsoleArgs),
@@ -86,7 +86,7 @@ Examples:
     },
 }
 
-pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
+pub(super) async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::List(place) => {
             let console = place.open()?;

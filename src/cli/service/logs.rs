@@ -22,7 +22,7 @@ use crate::cli::failure::code_of;
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// Show the end of the logs of a service's nodes
     #[command(after_help = "\
 Examples:
@@ -55,7 +55,7 @@ Examples:
     },
 }
 
-pub async fn run(action: Action) -> anyhow::Result<()> {
+pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Logs {
             one,

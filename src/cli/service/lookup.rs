@@ -16,12 +16,12 @@ use super::text::{items, str_field};
 use crate::cli::failure::coded;
 
 /// The console's error code for an unknown service.
-pub const NO_SERVICE: &str = "no-service";
+pub(super) const NO_SERVICE: &str = "no-service";
 /// The route that lists the deleted services that can still be restored.
-pub const DELETED: &str = "deleted-services";
+pub(super) const DELETED: &str = "deleted-services";
 
 #[derive(Debug, clap::Args)]
-pub struct ServiceSelector {
+pub(super) struct ServiceSelector {
     /// Service name or id
     #[arg(value_name = "SERVICE")]
     pub id: String,
@@ -31,7 +31,7 @@ pub struct ServiceSelector {
 
 impl ServiceSelector {
     /// Looks up the selected service, by name or id, in the console's list of services.
-    pub async fn find(&self) -> anyhow::Result<Service> {
+    pub(super) async fn find(&self) -> anyhow::Result<Service> {
         let console = self.place.open()?;
         let all = console.get("services").await?;
         let services = services_of(&all);
@@ -42,7 +42,7 @@ impl ServiceSelector {
 }
 
 /// A service, and the console that manages it.
-pub struct Service {
+pub(super) struct Service {
     pub console: Client,
     pub id: String,
     pub name: String,
@@ -50,7 +50,7 @@ pub struct Service {
 
 impl Service {
     /// Creates a handle from a JSON object that has the service's `id` and `name`.
-    pub fn new(console: Client, service: &Json) -> Service {
+    pub(super) fn new(console: Client, service: &Json) -> Service {
         Service {
             console,
             id: str_field(service, "id").into(),
@@ -60,28 +60,28 @@ impl Service {
 
     /// Sends a GET request for `services/{id}{subpath}`. An empty subpath returns the service's
     /// overview (its status, nodes and connection details).
-    pub async fn get(&self, subpath: &str) -> anyhow::Result<Json> {
+    pub(super) async fn get(&self, subpath: &str) -> anyhow::Result<Json> {
         self.send(Method::GET, subpath, None).await
     }
 
     /// Sends a POST request to `services/{id}{subpath}`.
-    pub async fn post(&self, subpath: &str, body: Json) -> anyhow::Result<Json> {
+    pub(super) async fn post(&self, subpath: &str, body: Json) -> anyhow::Result<Json> {
         self.send(Method::POST, subpath, Some(body)).await
     }
 
     /// Sends `change` as a PATCH request for the service, and returns its updated overview.
-    pub async fn change(&self, change: Json) -> anyhow::Result<Json> {
+    pub(super) async fn change(&self, change: Json) -> anyhow::Result<Json> {
         self.send(Method::PATCH, "", Some(change)).await
     }
 
     /// Reads the end of one node's log.
-    pub async fn node_log(&self, node: u64) -> anyhow::Result<String> {
+    pub(super) async fn node_log(&self, node: u64) -> anyhow::Result<String> {
         let log = self.get(&format!("/nodes/{node}/log")).await?;
         Ok(log.as_str().unwrap_or_default().to_string())
     }
 
     /// Sends a request to the service's path, with `subpath` appended.
-    pub async fn send(
+    pub(super) async fn send(
         &self,
         method: Method,
         subpath: &str,
@@ -99,7 +99,7 @@ impl fmt::Display for Service {
 }
 
 /// Extracts the `service` object from each entry of the response to `GET services`.
-pub fn services_of(overviews: &Json) -> Vec<&Json> {
+pub(super) fn services_of(overviews: &Json) -> Vec<&Json> {
     items(overviews)
         .map(|overview| &overview["service"])
         .collect()
@@ -109,7 +109,7 @@ pub fn services_of(overviews: &Json) -> Vec<&Json> {
 ///
 /// # Errors
 /// Fails if `wanted` is the name of several services.
-pub fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<&'a Json>> {
+pub(super) fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<&'a Json>> {
     let wanted = input::trim(wanted);
     let lowercase = wanted.to_lowercase();
     let with = |key: &str| -> Vec<&'a Json> {
@@ -145,7 +145,7 @@ fn prefer(services: &mut Vec<&Json>, is_preferred: impl Fn(&Json) -> bool) {
 
 /// Builds the error for an unknown service. It suggests a similar name or id from `services`, or
 /// else the subcommand `listing`.
-pub fn not_found(services: &[&Json], wanted: &str, listing: &str) -> anyhow::Error {
+pub(super) fn not_found(services: &[&Json], wanted: &str, listing: &str) -> anyhow::Error {
     let known = services.iter();
     let known = known.flat_map(|service| [str_field(service, "name"), str_field(service, "id")]);
     let hint = match nearest(wanted, known) {

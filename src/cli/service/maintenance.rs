@@ -13,7 +13,7 @@ use super::wait::{Goal, Wait};
 use crate::cli::failure::coded;
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// Change a service's plan or size online, one node at a time
     #[command(after_help = "\
 Examples:
@@ -79,7 +79,7 @@ Example:
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  pontoon service switchover sessions --dir ./console")]
-pub struct Switchover {
+pub(super) struct Switchover {
     #[command(flatten)]
     one: ServiceSelector,
     /// Id of the new primary [default: the standby with the least lag]
@@ -87,7 +87,7 @@ pub struct Switchover {
     node: Option<u64>,
 }
 
-pub async fn run(action: Action) -> anyhow::Result<()> {
+pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Plan { one, to, wait } => {
             let service = one.find().await?;

@@ -14,7 +14,7 @@ use super::text::{items, str_field, titled_table};
 const DURABILITIES: [&str; 3] = ["sync", "async", "default"];
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Action {
+pub(super) enum Action {
     /// Show or change a service's settings
     ///
     /// Changes are applied online to all nodes. If one setting is invalid, none is applied.
@@ -100,7 +100,7 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
     Ok((name.trim().to_string(), value.to_string()))
 }
 
-pub async fn run(action: Action) -> anyhow::Result<()> {
+pub(super) async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Settings { one, set, confirm } => {
             let service = one.find().await?;

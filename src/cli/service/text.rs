@@ -8,30 +8,30 @@ use pontoon_control::durability::DurabilityStatus;
 use pontoon_term::table;
 
 /// Returns a string field of a JSON object, or "" if it is missing.
-pub fn str_field<'a>(json: &'a Json, key: &str) -> &'a str {
+pub(super) fn str_field<'a>(json: &'a Json, key: &str) -> &'a str {
     json[key].as_str().unwrap_or("")
 }
 
 /// Iterates over a JSON array. Any other value yields no elements.
-pub fn items(json: &Json) -> std::slice::Iter<'_, Json> {
+pub(super) fn items(json: &Json) -> std::slice::Iter<'_, Json> {
     json.as_array().map_or(&[][..], Vec::as_slice).iter()
 }
 
 /// The entry of `regions` for a cloud and region; null if there is none.
-pub fn region_in<'a>(regions: &'a Json, cloud: &str, region: &str) -> &'a Json {
+pub(super) fn region_in<'a>(regions: &'a Json, cloud: &str, region: &str) -> &'a Json {
     let found = items(regions).find(|r| r["cloud"] == cloud && r["region"] == region);
     found.unwrap_or(&Json::Null)
 }
 
 /// Formats rows as a table with a header row.
-pub fn titled_table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub(super) fn titled_table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut all: Vec<Vec<String>> = vec![titles.iter().map(ToString::to_string).collect()];
     all.extend(rows);
     table(&all)
 }
 
 /// Formats a table of services. `regions` is null if the console is too old to list its regions.
-pub fn format_services(all: &Json, regions: &Json) -> String {
+pub(super) fn format_services(all: &Json, regions: &Json) -> String {
     let rows = items(all).map(|overview| {
         let service = &overview["service"];
         let mut row = ["id", "name", "plan", "cloud", "region"].map(|key| str_field(service, key));
@@ -71,7 +71,7 @@ fn is_local(overview: &Json, regions: &Json) -> bool {
 }
 
 /// Formats a table of the deleted services that can still be restored.
-pub fn format_deleted(all: &Json) -> String {
+pub(super) fn format_deleted(all: &Json) -> String {
     let time = |ms: &Json| ms.as_u64().map_or("-".into(), to_the_second);
     let rows = items(all).map(|service| {
         let mut row = ["id", "name", "plan"]
@@ -84,7 +84,7 @@ pub fn format_deleted(all: &Json) -> String {
 }
 
 /// Formats the recovery window: the range of times to which a service can be restored.
-pub fn format_window(window: &Json) -> String {
+pub(super) fn format_window(window: &Json) -> String {
     let (Some(from), Some(to)) = (window["from_ms"].as_u64(), window["to_ms"].as_u64()) else {
         return "none yet; it starts with the first full backup".into();
     };
@@ -110,7 +110,7 @@ fn to_the_second(ms: u64) -> String {
 
 /// Formats one service: its connection details, recovery `window`, nodes, problems and current
 /// operation.
-pub fn format_service(overview: &Json, window: Option<&str>) -> String {
+pub(super) fn format_service(overview: &Json, window: Option<&str>) -> String {
     let service = &overview["service"];
     let connection = &overview["connection"];
     let mut rows = vec![
@@ -193,7 +193,7 @@ pub fn format_service(overview: &Json, window: Option<&str>) -> String {
 }
 
 /// Formats the recovery options of a service that has lost a majority of its disks.
-pub fn format_recovery_options(overview: &Json) -> String {
+pub(super) fn format_recovery_options(overview: &Json) -> String {
     let options: Vec<&Json> = items(&overview["left"]).collect();
     if options.is_empty() {
         return "no recovery options: either a majority of the disks is intact, or no disk or \
@@ -221,7 +221,7 @@ pub fn format_recovery_options(overview: &Json) -> String {
 }
 
 /// Formats a table of backups.
-pub fn format_backups(all: &Json) -> String {
+pub(super) fn format_backups(all: &Json) -> String {
     let mut rows = vec![
         [
             "number", "kind", "first", "last", "time", "bytes", "timeline",
@@ -248,11 +248,11 @@ pub fn format_backups(all: &Json) -> String {
 }
 
 /// Formats Unix milliseconds as an RFC 3339 timestamp.
-pub fn rfc3339(ms: &Json) -> String {
+pub(super) fn rfc3339(ms: &Json) -> String {
     stamp(ms.as_u64().unwrap_or(0))
 }
 
-pub fn format_events(all: &Json) -> String {
+pub(super) fn format_events(all: &Json) -> String {
     let rows: Vec<Vec<String>> = items(all)
         .map(|event| {
             vec![

@@ -40,7 +40,7 @@ const CHANGE_STALL_TIMEOUT: Duration = Duration::from_secs(900);
 const STATES_MAX: usize = 1024;
 
 #[derive(Debug, clap::Args)]
-pub struct Wait {
+pub(super) struct Wait {
     /// Wait until the change is complete and show its progress; fail with the cause if it is stuck
     #[arg(long)]
     pub wait: bool,
@@ -51,7 +51,7 @@ pub struct Wait {
 
 /// The state to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Goal {
+pub(super) enum Goal {
     Running,
     /// Running, with the data of the restore that was requested.
     Restored,
@@ -95,7 +95,7 @@ impl Goal {
 impl Wait {
     /// Returns the id of the service's newest event, or 0 without --wait. Call this before
     /// requesting a change, and pass the result to [`Wait::until`].
-    pub async fn mark(&self, service: &Service) -> anyhow::Result<i64> {
+    pub(super) async fn mark(&self, service: &Service) -> anyhow::Result<i64> {
         if !self.wait {
             return Ok(0);
         }
@@ -104,7 +104,7 @@ impl Wait {
 
     /// With `--wait`, waits for `goal` and returns the service's last overview. Events up to the id
     /// `mark` are from before the change.
-    pub async fn until(
+    pub(super) async fn until(
         &self,
         service: &Service,
         goal: Goal,
