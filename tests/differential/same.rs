@@ -66,7 +66,6 @@ const UNORDERED: &[&str] = &[
     "command|getkeysandflags",
     "command|info",
     "command|list",
-    "config|get",
     "function|list",
     "hkeys",
     "hrandfield",
@@ -279,7 +278,9 @@ pub(crate) fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool 
         "hscan" | "zscan" if has_word("novalues") || has_word("noscores") => {
             sorted(pontoon) == sorted(redis)
         }
-        "hgetall" | "hscan" | "zscan" => sorted_pairs(pontoon) == sorted_pairs(redis),
+        "config|get" | "hgetall" | "hscan" | "zscan" => {
+            sorted_pairs(pontoon) == sorted_pairs(redis)
+        }
         // Ignore the order with SORT BY, which can skip sorting or give all elements the same
         // weight.
         "sort" | "sort_ro" if has_word("by") => sorted(pontoon) == sorted(redis),

@@ -89,7 +89,9 @@ pub(crate) fn rdb_file(data: &[u8]) {
 /// Splits the input at the first line feed, and matches the first part as a glob against the rest.
 pub(crate) fn globs(data: &[u8]) {
     let at = data.iter().position(|b| *b == b'\n').unwrap_or(data.len());
-    let (pattern, text) = data.split_at(at);
+    let pattern = &data[..at];
+    let text = data.get(at + 1..).unwrap_or_default();
+
     let exact = glob::matches(pattern, text);
     if glob::is_literal(pattern) {
         assert_eq!(exact, pattern == text);
