@@ -1,9 +1,10 @@
-//! The paths under `pontoon::` that releases 382cf59 and 6c20397 had, for programs written against
-//! them. New code uses the crates.
+//! Re-exports that keep programs written for Pontoon 0.1.0 and 0.2.0 compiling. New code uses the
+//! `pontoon_*` crates directly.
 //!
-//! These modules only re-export, and only by name: a glob or a whole module would turn each new
-//! internal item into a promise. `tests/public_paths.rs` fails if a name is added or missing. When
-//! an item is renamed or moved, export it here under its released name.
+//! Each item is exported by name, because a glob or a whole module would add every new internal
+//! item to the stable API. `tests/public_paths.rs` fails if a name is added or missing. When an
+//! item is renamed or moved, export it here under its released name. Code that only a released item
+//! needs is in its crate's `compat.rs`.
 
 pub mod backup;
 pub mod base;

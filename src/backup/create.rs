@@ -436,7 +436,8 @@ pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option
 }
 
 /// Archives the node's log entries after position `last`. Returns `None`, and archives nothing, if
-/// the node has no such entries or its log ends before position `newest`.
+/// there are none or the node's log has not reached `newest`, the position of the newest full
+/// backup.
 async fn archive_from(
     repository: &Repository,
     client: &mut Client,

@@ -568,7 +568,7 @@ async fn with_timeout<T>(
         .map_err(late)?
 }
 
-/// A counter that increases whenever the status cache or the event log changes.
+/// A counter that increases whenever state that the web console shows has changed.
 pub(crate) type Changed = watch::Sender<u64>;
 
 pub(super) async fn connect(

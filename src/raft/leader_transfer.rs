@@ -91,8 +91,8 @@ impl Group {
 
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let mut metrics = self.raft.metrics();
-        // A successor that lacks an entry ignores the transfer, which would cost an election
-        // timeout.
+        // Wait until the successor has every log entry. Otherwise it ignores the transfer, and a
+        // new leader is elected only after an election timeout.
         loop {
             let behind = {
                 let m = metrics.borrow_watched();

@@ -31,8 +31,8 @@ const NOT_PRIMARY: CommandError = CommandError::new(
 );
 const KILLED: CommandError = CommandError::new("ERR Script killed by user with SCRIPT KILL...");
 
-/// Maximum length in bytes of a reply that is copied to the script, so that its buffer can be
-/// reused. A larger reply is handed over with its buffer.
+/// Replies of up to this many bytes are copied to the script, and the reply buffer is reused. For a
+/// larger reply, the buffer is moved to the script to avoid the copy.
 const SMALL_REPLY_LEN: usize = 1024;
 
 /// A script or function call that is ready to run.

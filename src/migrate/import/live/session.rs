@@ -33,7 +33,7 @@ const RECENT_KEY_LEN_MAX: usize = 4096;
 /// Number of keys per SCAN page when [`sweep`] searches the service for keys to delete.
 const SWEEP_KEYS: usize = 1000;
 
-/// A method of keeping the service up to date with one shard.
+/// A strategy (PSYNC or SCAN) for replicating one shard of the source to the service.
 pub(crate) trait Follow<'a>: Send {
     /// Whether a cut-over fails if the source refuses to pause its writers.
     const NEEDS_PAUSE: bool;
