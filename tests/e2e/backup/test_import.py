@@ -139,16 +139,17 @@ def test_cut_over_from_pontoon_has_every_write(service, new_cluster, follow):
     source = new_cluster()
     writer, status = source.client(), source.status()
     running = follow(status["uri"], writer, service, "--source-ca", status["ca"])
-    # Build up a backlog, as a slower target would.
-    running.process.send_signal(signal.SIGSTOP)
+    # Build up a backlog by pausing the target. Stopping the importer would let its lease expire.
+    service.client().client_pause(120_000, all=False)
     with writer.pipeline(transaction=False) as pipe:
         for _ in range(500):
             pipe.set("large", b"x" * 50_000).incr("counter")
         pipe.execute()
     running.process.send_signal(signal.SIGUSR1)
-    running.process.send_signal(signal.SIGCONT)
+    assert service.client().get("counter") is None
+    service.client().client_unpause()
     code = running.wait()
-    assert (code, service.client().get("counter")) == (0, b"500"), running.report
+    assert (code, service.client().get("counter")) == (0, b"500"), running.report or running.errors
 
 
 def test_offsets_match_those_of_a_redis_replica(service, new_peer):

@@ -66,6 +66,11 @@ def wait_gone(admin, client):
     wait_for("the client to leave CLIENT LIST", lambda: not listed(admin, client), 20)
 
 
+def is_listed(cluster, client):
+    with contextlib.closing(Connections(cluster)) as connections:
+        return bool(listed(connections.open(cluster.primary()), client))
+
+
 def block(admin, client):
     client.send("BLPOP", "queue", 0)
     wait_for("the client to block", lambda: "b" in listed(admin, client)["flags"])
@@ -168,14 +173,16 @@ def test_client_kill_closes_the_socket_of_a_client_that_does_not_read(admin, cli
     wait_for("the socket to be closed", client.is_refusing_writes, 15)
 
 
-def test_idle_timeout_spares_blocked_clients(connections, admin, client, node, configure):
+def test_idle_timeout_spares_blocked_clients(cluster, connections, admin, client, node, configure):
     blocked, stalled = connections.open(node), connections.open(node)
     block(admin, blocked)
     stall(admin, stalled)
     configure("timeout", "2")
-    wait_gone(admin, client)
-    wait_gone(admin, stalled)
-    assert admin.call("RPUSH", "queue", "job") == ":1"
+
+    # The timeout applies to `admin` too, so each check needs a new connection.
+    for idle in (client, stalled):
+        wait_for("the timeout", lambda idle=idle: not is_listed(cluster, idle), 20)
+    assert cluster.command("RPUSH", "queue", "job") == 1
     assert blocked.reply() == ["queue", "job"]
     assert client.remaining() == []
     wait_for("the socket to be closed", stalled.is_refusing_writes, 15)
