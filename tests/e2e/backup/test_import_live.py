@@ -591,12 +591,16 @@ def test_a_sentinel_has_its_own_password_and_several_primaries(service, new_peer
 
 @long
 def test_an_import_resumes_after_a_sentinel_failover(service, new_peer, launch, follow):
-    old = new_peer()
+    # A PING or a Sentinel's message that the old primary replicates after the promotion would take
+    # the import past the history that the new primary has.
+    old = new_peer("redis-7.2", "--repl-ping-replica-period", 3600)
+    old.client().execute_command("ACL", "SETUSER", "default", "-publish")
     new = new_peer("redis-7.2", "--replicaof", "127.0.0.1", old.port)
     wait_for("the replica", lambda: new.client().info()["master_link_status"] == "up")
     sentinel = launch(Sentinel, "redis-7.2", [f"sentinel monitor main 127.0.0.1 {old.port} 1"])
     running, control = follow(sentinel.uri), raw(sentinel.client())
     synchronize(old, service)
+    synchronize(old, new)
     wait_for("a failover", lambda: control.execute_command("SENTINEL", "FAILOVER", "main"))
     wait_for("the new primary", lambda: "+switch-master" in sentinel.log.read_text())
     assert "to resume" in running.cut_over(1)
