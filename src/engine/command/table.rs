@@ -254,7 +254,7 @@ bits! {
         BLOCKING "blocking",
         /// Allowed while the data set is loading.
         LOADING "loading",
-        /// Allowed at a standby that is out of date.
+        /// Allowed while the link to the REPLICAOF source is down and stale reads are refused.
         STALE "stale",
         /// Not shown to MONITOR.
         SKIP_MONITOR "skip_monitor",
