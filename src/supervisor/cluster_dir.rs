@@ -159,15 +159,25 @@ impl ClusterDir {
     /// Records that the cluster has elected a primary and has these `members`. From then on, no
     /// node bootstraps the cluster again, and none of these members is started if its data is
     /// missing.
+    ///
+    /// A new node whose directory has vanished is recorded like a member. It can never start, so it
+    /// must be reported as lost.
     pub fn set_formed(&mut self, members: &[u64]) -> anyhow::Result<()> {
-        let known = |n: &Node| n.began || !members.contains(&n.id);
-        if self.spec.formed && self.spec.nodes.iter().all(known) {
+        let unrecorded: Vec<u64> = self
+            .spec
+            .nodes
+            .iter()
+            .filter(|n| !n.began && (members.contains(&n.id) || has_vanished(&self.dir, n)))
+            .map(|n| n.id)
+            .collect();
+        if self.spec.formed && unrecorded.is_empty() {
             return Ok(());
         }
+
         let spec = edit(&self.dir, |spec| {
             spec.formed = true;
             for node in &mut spec.nodes {
-                node.began |= members.contains(&node.id);
+                node.began |= members.contains(&node.id) || unrecorded.contains(&node.id);
             }
             Ok(spec.clone())
         })?;
@@ -280,16 +290,23 @@ impl ClusterDir {
     /// whose data is missing or corrupt, the check returns the reason not to start it.
     pub fn data_loss_check(&self, name: &str) -> impl Fn() -> Option<&'static str> + use<> {
         let node = self.spec.nodes.iter().find(|n| node_name(n.id) == name);
-        let files = |n: &Node| (n.id, self.corrupt_marker(n));
+        let node = node.cloned();
         let dir = self.dir.clone();
-        let node = node.map(files);
         move || {
-            let (id, corrupt_marker) = node.as_ref()?;
-            if corrupt_marker.exists() {
+            let node = node.as_ref()?;
+            if corrupt_marker(&dir, node).exists() {
                 return Some("its data is corrupt");
             }
-            let gone = |spec: Spec| spec.nodes.iter().any(|n| n.id == *id && is_gone(&dir, n));
-            let gone = read_spec(&dir).is_ok_and(|spec| spec.is_some_and(gone));
+
+            // The order matters: `set_formed` records a vanished node in `cluster.json`, and then
+            // writes its configuration again.
+            let gone = |spec: Spec| {
+                spec.nodes
+                    .iter()
+                    .any(|n| n.id == node.id && is_gone(&dir, n))
+            };
+            let gone = has_vanished(&dir, node)
+                || read_spec(&dir).is_ok_and(|spec| spec.is_some_and(gone));
             gone.then_some("its data is missing")
         }
     }
@@ -463,6 +480,12 @@ fn is_gone(dir: &Path, node: &Node) -> bool {
         Some(_) => dir.join(container::LOST_MARKER).exists(),
         None => node.began && !dir.join("data/cluster").exists(),
     }
+}
+
+/// Whether the directory of a process node has lost the configuration that the supervisor wrote.
+fn has_vanished(dir: &Path, node: &Node) -> bool {
+    let config = node_dir(dir, node.id).join("node.toml");
+    node.home.is_none() && matches!(config.try_exists(), Ok(false))
 }
 
 /// Whether a node must be replaced, because its data is missing or corrupt.
@@ -804,6 +827,25 @@ mod tests {
         drop(cluster_dir);
         drop(ClusterDir::open(dir.path(), &one).unwrap());
         assert!(!data_dir::take_new(&data));
+    }
+
+    #[test]
+    fn a_node_that_loses_its_directory_before_it_joins_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster_dir = ClusterDir::open(dir.path(), &overrides()).unwrap();
+        cluster_dir.set_formed(&[1, 2, 3]).unwrap();
+        add_node(dir.path(), false).unwrap();
+        cluster_dir.reload().unwrap();
+        let data_loss = cluster_dir.data_loss_check("node 4");
+
+        cluster_dir.set_formed(&[1, 2, 3]).unwrap();
+        assert_eq!(data_loss(), None);
+
+        std::fs::remove_dir_all(cluster_dir.node_dir(4)).unwrap();
+        assert_eq!(data_loss(), Some("its data is missing"));
+        cluster_dir.set_formed(&[1, 2, 3]).unwrap();
+        assert_eq!(data_loss(), Some("its data is missing"));
+        assert!(cluster_dir.is_gone(&cluster_dir.spec.nodes[3]));
     }
 
     #[test]
