@@ -29,11 +29,11 @@ pub use request::{ForkOptions, RestoreRequest, RestoreTo};
 /// The infrastructure on which services run.
 pub trait Provider: Send + Sync {
     /// Starts a service's processes, or adopts those that are running. A new service is created
-    /// from `template`.
+    /// from the template in `birth`.
     fn start<'a>(
         &'a self,
         service: &'a Service,
-        template: &'a NodeTemplate,
+        birth: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
 
     /// Stops a service's processes and keeps its data. Nodes on an unreachable host are still
@@ -51,7 +51,7 @@ pub trait Provider: Send + Sync {
     fn set_plan<'a>(
         &'a self,
         service: &'a Service,
-        template: &'a NodeTemplate,
+        birth: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
 
     /// Restarts a node with the current plan and release.

@@ -70,7 +70,7 @@ pub trait Dial: Send + Sync + 'static {
         &self,
         target: NodeId,
         addr: String,
-        protocol: Protocol,
+        carries: Protocol,
     ) -> BoxFuture<'static, io::Result<Stream>>;
 }
 

@@ -32,14 +32,9 @@ pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, String> + 'a;
 pub trait Directory: Send + Sync {
     /// The path of the directory.
     fn dir(&self) -> &Path;
-    /// Atomically writes the changes in `buffer` and the log position after those changes. Calls
-    /// `throttle`, which may sleep, after each incremental sync.
-    fn write(
-        &self,
-        buffer: &WriteBuffer,
-        position: &Position,
-        throttle: &dyn Fn(),
-    ) -> Result<(), Error>;
+    /// Atomically writes the changes in `window` and the log position after those changes. Calls
+    /// `rest`, which may sleep, after each incremental sync.
+    fn write(&self, window: &WriteBuffer, at: &Position, rest: &dyn Fn()) -> Result<(), Error>;
     /// Durably creates a consistent copy in the new directory `to`.
     fn checkpoint(&self, to: &Path) -> Result<(), Error>;
     /// Visits the rows from `from` up to but excluding `to`, in ascending order.
@@ -50,9 +45,9 @@ pub trait Directory: Send + Sync {
     fn runs(&self) -> u64;
     /// The total size of the live files, in bytes.
     fn disk_bytes(&self) -> u64;
-    /// Whether a compaction would free much space. `data_bytes` is the size of the data set, in
+    /// Whether a compaction would free much space. `data` is the size of the data set, in
     /// bytes.
-    fn worth_merging(&self, data_bytes: u64) -> bool;
+    fn worth_merging(&self, data: u64) -> bool;
     /// Compacts all sorted runs into one. Blocks until the compaction has finished.
     fn merge_all(&self);
     /// Pauses or resumes automatic compactions, which could use up a nearly full disk.
