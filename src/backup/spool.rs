@@ -144,6 +144,10 @@ impl Spool {
 
 impl Spill for Spool {
     fn append(&mut self, run: &[u8]) -> io::Result<()> {
+        // Sorting a run frees tens of megabytes. The allocator would keep those of several runs,
+        // which more than doubles the memory of a verification.
+        let _ = pontoon_common::memory::purge();
+
         self.copy_from(run).map(drop)
     }
 
