@@ -33,7 +33,7 @@ const NICENESS: i32 = 19;
 const CATCH_UP_POLLS: u32 = 20;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An upper bound on the size of a compressed checkpoint, as a multiple of the data's size in
-/// memory. Between compactions, RocksDB may hold up to 2.5 times the live data.
+/// memory. Between compactions, RocksDB may grow to 2.5 times the live data.
 const CHECKPOINT_GROWTH_MAX: u64 = 4;
 
 fn node_error(status: tonic::Status) -> Error {

@@ -35,7 +35,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RESTART_GRACE_S: i64 = 15;
 /// How long a pod may be unready before it is recreated with a changed spec, which may fix it.
 const UNREADY_GRACE_S: i64 = 60;
-/// How long a node must be unreachable before the planner is told so. This is longer than an
+/// How long a node must be unreachable before the planner is notified. This is longer than an
 /// ordinary restart.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
 

@@ -299,7 +299,7 @@ pub fn end(core: &mut EngineState) -> Result<(), CommandError> {
     }
 }
 
-/// A replication thread, which is told to stop when this is dropped.
+/// A handle to a replication thread. Dropping it signals the thread to stop.
 struct ThreadHandle {
     halt: Arc<AtomicBool>,
     thread: Thread,

@@ -1,6 +1,6 @@
 //! Handles the signals and key presses with which the user stops an import or starts its cut-over.
 //!
-//! **Invariant**: the signal handlers are installed before the user is told to send a signal,
+//! **Invariant**: the signal handlers are installed before the prompt asks for a signal,
 //! because an unhandled SIGUSR1 would kill the process.
 
 use std::io;
