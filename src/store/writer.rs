@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use pontoon_common::{background, memory};
+use pontoon_common::background;
+use pontoon_common::memory::{self, pressure};
 
 use super::backend::{Backend, Directory};
 use super::large_rows::LargeRows;
@@ -39,6 +40,8 @@ const WRITE_DELAY: Duration = Duration::from_millis(50);
 /// window_bytes / DELAY_BACKLOG_DIVISOR`. Clients without pipelining rarely produce more. With a
 /// larger backlog, throttling would make clients wait.
 const DELAY_BACKLOG_DIVISOR: usize = 8;
+/// Near the cgroup's memory limit, the write buffer is flushed at `window_bytes` divided by this.
+const LOW_MEMORY_BUFFER_DIVISOR: usize = 8;
 /// The factor by which the flush interval grows when no rows are queued and only the position has
 /// changed, as when entries just advance the cluster time.
 const IDLE_FACTOR: u32 = 6;
@@ -164,13 +167,25 @@ impl Shared {
             queue.oldest_at = Some(Instant::now());
         }
 
-        let full = before < self.window_bytes && queue.buffer.bytes() >= self.window_bytes;
+        let full = queue.buffer.bytes() >= self.flush_bytes();
         // The flush interval is shorter once the buffer holds rows, so the first row must wake the
         // writer to recompute its deadline.
         let dirty = before == 0 && queue.buffer.bytes() > 0;
         drop(queue);
         if first || full || dirty {
             self.wake.notify_one();
+        }
+    }
+
+    /// The size at which the write buffer is flushed.
+    ///
+    /// A flush and the compaction after it need several megabytes. Near the cgroup's limit they
+    /// must start before the buffer has taken that memory, or the kernel would kill the node.
+    fn flush_bytes(&self) -> usize {
+        if pressure::cgroup_headroom() < pressure::CRITICAL {
+            self.window_bytes / LOW_MEMORY_BUFFER_DIVISOR
+        } else {
+            self.window_bytes
         }
     }
 
@@ -341,7 +356,7 @@ impl Shared {
 
     /// How long the writer may sleep unless it is woken, or `None` if it has work now.
     fn time_until_work(&self, queue: &Queue) -> Option<Duration> {
-        if !queue.requests.is_empty() || queue.buffer.bytes() >= self.window_bytes {
+        if !queue.requests.is_empty() || queue.buffer.bytes() >= self.flush_bytes() {
             return None;
         }
         let Some(oldest_at) = queue.oldest_at else {
@@ -425,9 +440,10 @@ impl Shared {
     /// and the disk is not nearly full. On a nearly full disk the write should finish quickly,
     /// because an incomplete SST file uses space and frees none.
     fn may_throttle(&self, queue: &Queue) -> bool {
-        let slack = self.window_bytes / DELAY_BACKLOG_DIVISOR;
+        let flush_bytes = self.flush_bytes();
+        let slack = flush_bytes / DELAY_BACKLOG_DIVISOR;
         queue.requests.is_empty()
-            && self.backlog() <= self.window_bytes.saturating_add(slack)
+            && self.backlog() <= flush_bytes.saturating_add(slack)
             && !self.is_crowded()
     }
 
