@@ -13,8 +13,10 @@ use tokio::time::Instant;
 
 use pontoon_common::fault_injection;
 use pontoon_engine::durability;
+use pontoon_proto::ExtentRequest;
 
 use super::group::Group;
+use super::peers::Lane;
 use super::reload::SETTLE_TIMEOUT;
 use super::types::NodeId;
 
@@ -24,6 +26,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// writes to commit.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a primary that is stopping checks whether its standbys have exited.
+const EXIT_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Resumes sessions when dropped, whether or not the transfer succeeded.
 struct PauseGuard<'a>(&'a Group);
@@ -144,9 +148,15 @@ impl Group {
         if self.leads()
             && let Some(to) = self.successor()
         {
-            match self.hand_over(to, timeout).await {
-                Ok(to) => tracing::info!(to, "switched over before shutdown"),
-                Err(why) => tracing::warn!(to, "switchover before shutdown failed: {why}"),
+            tokio::select! {
+                biased;
+                result = self.hand_over(to, timeout) => match result {
+                    Ok(to) => tracing::info!(to, "switched over before shutdown"),
+                    Err(why) => tracing::warn!(to, "switchover before shutdown failed: {why}"),
+                },
+                () = self.all_standbys_exited() => {
+                    tracing::info!("no switchover before shutdown: all standbys have stopped");
+                }
             }
         }
 
@@ -154,6 +164,30 @@ impl Group {
             tracing::warn!(
                 "cannot commit before shutdown; the last asynchronous writes may be lost"
             );
+        }
+    }
+
+    /// Waits until the connection to every voting standby fails, as it does when the whole service
+    /// is stopping.
+    async fn all_standbys_exited(&self) {
+        let metrics = self.raft.server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let members = stored.membership();
+        let voters: Vec<NodeId> = members.voter_ids().filter(|id| *id != self.id).collect();
+
+        for id in voters {
+            let Some(node) = members.get_node(&id).filter(|node| node.data) else {
+                continue;
+            };
+
+            let mut client = self.peers.client(id, &node.peer_addr, Lane::Heartbeat);
+            loop {
+                tokio::time::sleep(EXIT_PROBE_INTERVAL).await;
+                let reply = client.extent(ExtentRequest { admits: false }).await;
+                if reply.is_err() {
+                    break;
+                }
+            }
         }
     }
 

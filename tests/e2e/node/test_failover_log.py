@@ -127,3 +127,21 @@ def test_a_standby_without_a_majority_names_the_unreachable_peers(new_cluster):
         wait_for("both warnings", lambda: unreachable() == {str(node["id"]) for node in others})
         gateway = cluster.dir / "gateway/gateway-1.log"
         wait_for("the gateway's warning", lambda: "no primary available" in gateway.read_text())
+
+
+def test_a_primary_does_not_wait_for_a_switchover_to_standbys_that_have_exited(new_cluster):
+    cluster = new_cluster("premium")
+    primary, _ = wait_for_promotion(cluster)
+    standbys = cluster.nodes("standby")
+
+    # A suspended supervisor cannot restart the standbys.
+    cluster.process.send_signal(signal.SIGSTOP)
+    try:
+        for standby in standbys:
+            os.kill(standby["pid"], signal.SIGKILL)
+        os.kill(primary["pid"], signal.SIGTERM)
+        wait_for("the primary to stop", lambda: events(primary, "(node stopped)"))
+    finally:
+        cluster.process.send_signal(signal.SIGCONT)
+
+    assert events(primary, "before shutdown(.*)") == [": all standbys have stopped"]
