@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import ssl
 
 import pytest
 
@@ -60,6 +61,14 @@ def pytest_terminal_summary(terminalreporter):
         for name, value in report.user_properties:
             if name == "figure":
                 terminalreporter.write_line(f"{report.head_line}: {value}")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_public_root_certificates():
+    """redis-py would parse them for every connection, in 50 ms. Tests use only their own CAs."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: None)
+        yield
 
 
 @pytest.fixture(scope="module", autouse=True)
