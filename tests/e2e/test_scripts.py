@@ -64,7 +64,7 @@ SCRIPTS = [
     script("plans", "e2e/console/plans", "alone long"),
     script("caps", "e2e/console/log-caps", "alone long"),
     *(
-        script("managed", f"e2e/console/managed {case}", "alone long", minutes=60)
+        script("managed", f"e2e/console/managed {case}", "long", minutes=60)
         for case in ("hobbyist", "premium", "forks", "killed")
     ),
     script("backup", "e2e/backup/backup"),
@@ -194,7 +194,7 @@ class TestInjectedBugs:
         run("tests/simulation/run", "planted")
 
     def test_vocabulary(self, run):
-        build = "cargo build --locked --features planted-bugs --bin pontoon"
+        build = "cargo build --workspace --locked --features planted-bugs --bin pontoon"
         script = 'PONTOON_BIN="$CARGO_TARGET_DIR/debug/pontoon" tests/e2e/node/vocabulary'
         run("bash", "-c", f". cluster/build-env && {build} && {script}")
 

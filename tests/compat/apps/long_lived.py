@@ -5,6 +5,7 @@ Always: the process that answers after the failover is the one that answered bef
 """
 
 import os
+import select
 import socket
 import ssl
 import subprocess
@@ -21,17 +22,20 @@ def forwarder():
     context = ssl.create_default_context(cafile=ABOUT["ca"])
     listener = socket.create_server(("127.0.0.1", 0))
 
-    def one_way(source, sink):
-        try:
-            while data := source.recv(65536):
-                sink.sendall(data)
-        except OSError:
-            pass
-        for end in (source, sink):
-            try:
-                end.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                pass
+    def relay(near, far):
+        """One thread serves both directions, because an OpenSSL connection is not thread-safe."""
+        far.setblocking(False)
+        with near, far:
+            while True:
+                for source in select.select([near, far], [], [])[0]:
+                    try:
+                        if not (data := source.recv(65536)):
+                            return
+                        (far if source is near else near).sendall(data)
+                    except ssl.SSLWantReadError:
+                        continue
+                    except OSError:
+                        return
 
     def accept():
         while True:
@@ -43,8 +47,7 @@ def forwarder():
             except OSError:
                 near.close()
                 continue
-            for pair in ((near, far), (far, near)):
-                threading.Thread(target=one_way, args=pair, daemon=True).start()
+            threading.Thread(target=relay, args=(near, far), daemon=True).start()
 
     threading.Thread(target=accept, daemon=True).start()
     return listener.getsockname()[1]
