@@ -6,6 +6,7 @@ Every test belongs to a lane. One worker runs a lane's tests in order, and lanes
 - Tests marked `downloads` or `heavy` share the lane that stays in the host's network. The heavy
   ones come last, when most other tests are done.
 - The Kubernetes tests share a lane and a cluster, which has network namespaces of its own.
+- The Compose test has a lane to itself, because it spends minutes waiting for health checks.
 - The other tests mostly wait, and have a lane per area. Each of these lanes runs in a private
   network namespace, because a stopped node expects its ports to be free when it starts again.
   Without root, which a namespace needs, they do not overlap at all.
@@ -22,6 +23,7 @@ import pytest
 from harness import PEERS, peer_binary
 
 CLONE_NEWNET = 0x40000000
+HOST_NETWORK_LANES = ("host", "docker", "kubernetes")
 
 libc = ctypes.CDLL(None)
 
@@ -32,6 +34,8 @@ def lane_of(item):
         return "alone"
     if "kubernetes" in markers:
         return "kubernetes"
+    if "docker" in markers:
+        return "docker"
     if "heavy" in markers or "downloads" in markers:
         return "host"
     # The small areas join the node lane, so that the three take about the same time.
@@ -65,7 +69,7 @@ class Worker:
 
     def enter(self, lane):
         self.lane = lane
-        overlaps = lane in ("host", "kubernetes") or (lane != "alone" and self.isolate())
+        overlaps = lane in HOST_NETWORK_LANES or (lane != "alone" and self.isolate())
         fcntl.flock(self.lock, fcntl.LOCK_SH if overlaps else fcntl.LOCK_EX)
 
     def isolate(self):
