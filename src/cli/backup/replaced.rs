@@ -4,6 +4,9 @@
 //! Invariant: the command succeeds only if it has read every intact disk of the old nodes, so the
 //! caller may then delete those disks.
 
+use std::fs::{File, TryLockError};
+use std::path::Path;
+
 use anyhow::{Context, ensure};
 
 use pontoon_node::stopped::StoppedNode;
@@ -22,6 +25,9 @@ pub(super) async fn archive(args: &SourceArgs, cluster_id: &str) -> anyhow::Resu
             replaced::GRACE_DAYS
         )
     })?;
+
+    let locked = lock(&cluster.dir).await;
+    let _lock = locked.with_context(|| format!("cannot lock {}", cluster.dir.display()))?;
     let repository = args.open_archive(cluster_id).await?;
 
     let mut nodes = Vec::new();
@@ -42,6 +48,20 @@ pub(super) async fn archive(args: &SourceArgs, cluster_id: &str) -> anyhow::Resu
     ensure!(failures.is_empty(), "{}", failures.join("; "));
     args.place.print_manifests(&repository, &added);
     Ok(())
+}
+
+/// Waits for exclusive use of the old nodes' disks. This command outlives a console that is killed,
+/// so it may still be running when the next console starts it again.
+async fn lock(dir: &Path) -> std::io::Result<File> {
+    let file = File::open(dir)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::Error(error)) => Err(error),
+        Err(TryLockError::WouldBlock) => {
+            eprintln!("backup: waiting for another process that is archiving these nodes");
+            tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await?
+        }
+    }
 }
 
 async fn open(cluster: &ReplacedCluster, id: u64) -> anyhow::Result<StoppedNode> {

@@ -1,5 +1,6 @@
 """`pontoon backup`: undoing a restore, data that does not fit, and nodes started by hand."""
 
+import fcntl
 import json
 import os
 import shutil
@@ -43,6 +44,24 @@ def test_a_restore_in_place_keeps_unarchived_writes(new_cluster, backup, tmp_pat
 
     cluster.stop()
     assert "changes nothing" in restore().stderr
+
+
+def test_replaced_nodes_are_archived_by_one_process_at_a_time(new_cluster, backup):
+    cluster = new_cluster()
+    old_id = cluster.status()["cluster_id"]
+    backup("create", "--dir", cluster.dir)
+    cluster.stop()
+    backup("restore", "--service", old_id, "--in-place", cluster.dir)
+    command = backup("archive", "--dir", cluster.dir, "--replaced", old_id).args
+
+    lock = os.open(cluster.dir / "replaced" / old_id, os.O_RDONLY)
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as second:
+        has_waited = any("waiting for another process" in line for line in second.stderr)
+        os.close(lock)
+        second.communicate()
+
+    assert has_waited and second.returncode == 0
 
 
 def test_a_full_cache_fits_its_own_size_and_no_smaller_one(new_cluster, backup, tmp_path):
