@@ -75,6 +75,8 @@ class Kills:
     def tidy(self):
         def is_tidy():
             left = self.left_over()
+            if left:
+                time.sleep(1)
             assert not left, left
             return True
         until("the end of what is left over", is_tidy, 60)
