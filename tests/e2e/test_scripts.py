@@ -64,7 +64,7 @@ SCRIPTS = [
     script("plans", "e2e/console/plans", "alone long"),
     script("caps", "e2e/console/log-caps", "alone long"),
     *(
-        script("managed", f"e2e/console/managed {case}", "long", minutes=60)
+        script("managed", f"e2e/console/managed {case}", "alone long", minutes=60)
         for case in ("hobbyist", "premium", "forks", "killed")
     ),
     script("backup", "e2e/backup/backup"),

@@ -79,8 +79,7 @@ class Kills:
                 time.sleep(1)
             assert not left, left
             return True
-        # After a restore, the old volumes are copied and archived before a periodic sweep removes them.
-        until("the end of what is left over", is_tidy, 180)
+        until("the end of what is left over", is_tidy, 60)
 
     def left_over(self):
         """Folders, processes, containers, ports and parts of backups that are no service's."""
