@@ -36,8 +36,8 @@ const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Without the pause, every sync of the log would wait behind a sync of the SST file until the file
 /// is complete.
 const WRITE_DELAY: Duration = Duration::from_millis(50);
-/// A write is throttled only while the backlog, including that write, is at most `window_bytes +
-/// window_bytes / DELAY_BACKLOG_DIVISOR`. Clients without pipelining rarely produce more. With a
+/// A write is throttled only while the backlog, including that write, is at most `flush_bytes +
+/// flush_bytes / DELAY_BACKLOG_DIVISOR`. Clients without pipelining rarely produce more. With a
 /// larger backlog, throttling would make clients wait.
 const DELAY_BACKLOG_DIVISOR: usize = 8;
 /// Near the cgroup's memory limit, the write buffer is flushed at `window_bytes` divided by this.
