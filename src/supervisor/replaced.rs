@@ -25,6 +25,8 @@ const DIR: &str = "replaced";
 /// The marker file in a replaced cluster's directory which records that all of its data is
 /// archived, so its nodes' data is no longer needed.
 const ARCHIVED: &str = "archived";
+/// How often [`next_archived`] looks for that marker.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A cluster that a restore replaced.
 #[derive(Debug)]
@@ -43,7 +45,7 @@ impl ReplacedCluster {
 
     /// The data nodes whose disks may hold writes that the archive lacks.
     pub fn unarchived_nodes(&self) -> Vec<u64> {
-        if self.dir.join(ARCHIVED).exists() {
+        if self.is_archived() {
             return Vec::new();
         }
 
@@ -62,6 +64,10 @@ impl ReplacedCluster {
             unless_missing(std::fs::remove_dir_all(&data), &data)?;
         }
         Ok(())
+    }
+
+    fn is_archived(&self) -> bool {
+        self.dir.join(ARCHIVED).exists()
     }
 
     fn has_expired(&self) -> bool {
@@ -124,6 +130,19 @@ pub(crate) fn needs_volumes(dir: &Path, cluster: &str) -> anyhow::Result<bool> {
     Ok(found.is_some_and(|old| !old.unarchived_nodes().is_empty()))
 }
 
+/// Returns a future that completes when one of the replaced clusters that are unarchived at the
+/// time of this call has been archived. Another process does that, so the future polls.
+pub(crate) fn next_archived(dir: &Path) -> impl Future<Output = ()> + use<> {
+    let mut waiting = list(dir).unwrap_or_default();
+    waiting.retain(|old| !old.is_archived());
+
+    async move {
+        while !waiting.iter().any(ReplacedCluster::is_archived) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
 /// Moves the directories of replaced nodes into `replaced/`, and deletes those whose grace period
 /// is over. A failure is logged, and the next call tries again.
 pub(crate) fn tidy(dir: &Path) {
@@ -159,8 +178,12 @@ mod tests {
     use super::*;
     use crate::{ClusterDir, Plan, SpecOverrides, free_ports};
 
-    #[test]
-    fn data_is_kept_until_it_is_archived_and_logs_until_they_expire() {
+    async fn is_ready(future: impl Future<Output = ()>) -> bool {
+        tokio::time::timeout(Duration::ZERO, future).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn data_is_kept_until_it_is_archived_and_logs_until_they_expire() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path();
         let overrides = SpecOverrides {
@@ -183,8 +206,13 @@ mod tests {
         let old = list(dir).unwrap().remove(0);
         assert_eq!(old.unarchived_nodes(), [1]);
         assert!(needs_volumes(dir, &old_id).unwrap());
+        assert!(!is_ready(next_archived(dir)).await);
 
+        let archived = next_archived(dir);
         old.delete_data().unwrap();
+        assert!(is_ready(archived).await);
+        assert!(!is_ready(next_archived(dir)).await);
+
         tidy(dir);
         assert!(!needs_volumes(dir, &old_id).unwrap());
         assert!(old.node_dir(1).join("log").exists());

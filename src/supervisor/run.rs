@@ -451,6 +451,7 @@ impl Supervisor {
             let dir = self.cluster_dir.dir.clone();
             sweeper.spawn(async move {
                 loop {
+                    let archived = crate::replaced::next_archived(&dir);
                     match super::container::sweep(&dir, false).await {
                         Ok((available, failed)) => {
                             if let Some(error) = failed {
@@ -460,7 +461,8 @@ impl Supervisor {
                         }
                         Err(error) => tracing::warn!("cannot check the Docker hosts: {error:#}"),
                     }
-                    tokio::time::sleep(SWEEP_INTERVAL).await;
+                    // The volumes of replaced nodes can go as soon as they are archived.
+                    let _ = tokio::time::timeout(SWEEP_INTERVAL, archived).await;
                 }
             });
         }
