@@ -12,9 +12,11 @@ Every test belongs to a lane. One worker runs a lane's tests in order, and lanes
   Without root, which a namespace needs, they do not overlap at all.
 """
 
+import contextlib
 import ctypes
 import fcntl
 import os
+import signal
 import subprocess
 from pathlib import Path
 
@@ -92,8 +94,32 @@ class Worker:
         fcntl.flock(self.lock, fcntl.LOCK_UN)
 
 
+class Controller:
+    """Gives each worker its own session, because Linux's autogroups share the CPU by session.
+
+    Backups and exports run at a low priority. Within one session, they would yield to the
+    processes of every other lane, and take ten times as long on a busy machine.
+    """
+
+    def __init__(self):
+        self.worker_pids = []
+
+    def pytest_xdist_newgateway(self, gateway):
+        channel = gateway.remote_exec("import os; os.setsid(); channel.send(os.getpid())")
+        self.worker_pids.append(channel.receive())
+        channel.waitclose()
+
+    def pytest_keyboard_interrupt(self):
+        # The terminal sends Ctrl-C only to processes in its own session.
+        for pid in self.worker_pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(pid, signal.SIGINT)
+
+
 def pytest_configure(config):
     if hasattr(config, "workerinput"):
         # Each worker's temporary directory is a child of the run's.
         run_directory = Path(config.option.basetemp).parent
         config.pluginmanager.register(Worker(run_directory / "lanes.lock"))
+    else:
+        config.pluginmanager.register(Controller())
