@@ -78,6 +78,10 @@ impl Job<'_> {
             (base, _) => base,
         };
         if let Some(_permit) = base_permit(self.bases, base).await {
+            if let Some(warning) = crate::probe_store(self.repository).await? {
+                owner.warn(warning).await;
+            }
+
             let started_ms = now_ms();
             let node = owner.sources().await?.swap_remove(0);
             let manifest = crate::base(self.repository, node).await?;

@@ -49,6 +49,7 @@ pub use error::Error;
 use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
+pub use repository::conditional::probe_store;
 pub use repository::{ManifestCache, Repository};
 pub use source::Client;
 

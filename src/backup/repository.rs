@@ -4,6 +4,8 @@
 //! A backup file is stored completely before the manifest that names it, and a manifest is never
 //! overwritten.
 
+pub(crate) mod conditional;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +16,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -143,8 +145,7 @@ impl Repository {
                 let key = DataKey::fresh();
                 let wrapped = master.wrap(&key, service)?;
                 // Never overwrite a key that another process has created meanwhile.
-                let new = PutMode::Create.into();
-                store.put_opts(&location, wrapped.into(), new).await?;
+                conditional::create(&*store, &location, wrapped.into()).await?;
                 key
             }
             Err(object_store::Error::NotFound { .. }) => {
@@ -587,8 +588,7 @@ impl Repository {
 
         let sealed = PutPayload::from(manifest.seal(&self.key)?);
         let location = self.path_of(&Manifest::name_of(manifest.number));
-        let new = PutMode::Create.into();
-        self.store.put_opts(&location, sealed, new).await?;
+        conditional::create(&*self.store, &location, sealed).await?;
         Ok(manifest)
     }
 

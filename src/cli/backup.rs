@@ -308,6 +308,10 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
         }
         Action::Create(cluster) | Action::Take(cluster) => {
             let (repository, mut clients) = cluster.open().await?;
+            if let Some(warning) = backup::probe_store(&repository).await? {
+                eprintln!("backup: warning: {warning}");
+            }
+
             eprintln!("backup: creating a full backup");
             let created = backup::base(&repository, clients.swap_remove(0)).await?;
             cluster

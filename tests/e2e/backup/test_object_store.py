@@ -25,7 +25,8 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append(self.headers)
         status, reply, headers = self.server.before(self.command, key, query) or (
-            self.server.respond(self.command, key, query, body, self.headers["Range"])
+            self.server.check_condition(key, self.headers["If-None-Match"])
+            or self.server.respond(self.command, key, query, body, self.headers["Range"])
         )
         self.send_response(status)
         headers = {"ETag": '"1"', "Last-Modified": self.date_time_string(), **headers}
@@ -52,6 +53,19 @@ class Bucket(ThreadingHTTPServer):
         self.objects, self.uploads, self.requests = {}, {}, []
         # Sees each request first, and may answer it.
         self.before = lambda method, key, query: None
+        self.ignores_conditions = False
+
+    def variables(self):
+        return {
+            "AWS_ENDPOINT": self.url,
+            "AWS_ALLOW_HTTP": "true",
+            "AWS_ACCESS_KEY_ID": "test",
+            "AWS_SECRET_ACCESS_KEY": "test",
+        }
+
+    def check_condition(self, key, if_none_match):
+        if if_none_match == "*" and key in self.objects and not self.ignores_conditions:
+            return 412, b"", {}
 
     def listing(self, keys):
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -119,13 +133,7 @@ class Archive:
         self.id = cluster.status()["cluster_id"]
 
     def run(self, verb, *args, check=True, **variables):
-        environment = {
-            "AWS_ENDPOINT": self.bucket.url,
-            "AWS_ALLOW_HTTP": "true",
-            "AWS_ACCESS_KEY_ID": "test",
-            "AWS_SECRET_ACCESS_KEY": "test",
-            **variables,
-        }
+        environment = self.bucket.variables() | variables
         place = ["--store", "s3://bucket", "--master-key", self.key, "--output", "json"]
         of = ["--dir", self.cluster.dir] if verb == "take" else ["--service", self.id]
         done = pontoon("backup", verb, *place, *of, *args, env=environment, check=check)
@@ -148,6 +156,37 @@ def test_unprefixed_variables_do_not_configure_the_store(archive, new_bucket):
 
     assert not unrelated.requests
     assert not any("x-amz-security-token" in headers for headers in archive.bucket.requests)
+
+
+def test_a_store_without_conditional_writes_is_reported(archive):
+    for _ in "creates the probe", "finds the probe":
+        taken = archive.run("take", check=False)
+        assert taken.returncode == 0 and "conditional" not in taken.stderr
+
+    archive.bucket.ignores_conditions = True
+    taken = archive.run("take", check=False)
+    assert taken.returncode == 0 and "ignores conditional writes" in taken.stderr
+    assert len(archive.run("list")["manifests"]) == 3
+
+    refused = archive.run("take", check=False, AWS_CONDITIONAL_PUT="disabled")
+    assert refused.returncode == 1 and "does not support conditional writes" in refused.stderr
+
+
+def test_the_console_reports_a_store_that_ignores_conditional_writes(
+    new_console, new_bucket, monkeypatch
+):
+    bucket = new_bucket()
+    bucket.ignores_conditions = True
+    for name, value in bucket.variables().items():
+        monkeypatch.setenv(name, value)
+    console = new_console("--backup-store", "s3://bucket")
+    service_id = console.create("hobbyist")
+
+    status, files = console.api("POST", f"/services/{service_id}/backups", {"base": True})
+
+    assert status == 200 and files[0]["kind"] == "base"
+    problems = [e["text"] for e in console.events(service_id) if e["kind"] == "problem"]
+    assert any("ignores conditional writes" in text for text in problems), problems
 
 
 def test_a_full_backup_is_streamed_and_a_failed_upload_is_aborted(archive, tmp_path):
