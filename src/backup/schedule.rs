@@ -10,6 +10,9 @@ const HOUR_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 24 * HOUR_MS;
 /// The longest interval at which the log is archived.
 pub const LOG_INTERVAL_MS: u64 = 5 * 60 * 1000;
+/// How long a service may go without a newly verified full backup: a day, and six hours for a slow
+/// backup and its verification.
+const VERIFIED_AGE_MAX_MS: u64 = 30 * HOUR_MS;
 /// How long a verification or restore may take if its progress cannot be measured.
 pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A standby that lags by more than this many log entries is the last choice to back up from.
@@ -105,6 +108,22 @@ pub fn is_base_due(hour: Option<u8>, last: u64, now: u64) -> bool {
     is_in_hour && age >= 2 * HOUR_MS || age >= 2 * DAY_MS
 }
 
+/// Describes the problem if the daily full backup is overdue. `verified_ms` is when a full backup
+/// was last verified, or when the service was created.
+///
+/// Backups and verifications run at a low priority and wait for each other, so on a busy host they
+/// can be delayed without end and never fail.
+pub fn overdue_full_backup(verified_ms: u64, now: u64) -> Option<String> {
+    let age = now.saturating_sub(verified_ms);
+    (age > VERIFIED_AGE_MAX_MS).then(|| {
+        format!(
+            "no full backup has been taken and verified for {} hours; check the backup events, \
+             and whether the host has spare CPU time",
+            VERIFIED_AGE_MAX_MS / HOUR_MS
+        )
+    })
+}
+
 /// Returns the delay before retrying a backup that ran for `took` and then failed. The delay never
 /// exceeds the interval at which the log is archived.
 pub fn retry_delay(took: Duration) -> Duration {
@@ -193,6 +212,14 @@ mod tests {
         assert!(!three(first, first + DAY_MS - 1) && three(first, first + DAY_MS));
         let late = first + 2 * DAY_MS + 5 * HOUR_MS;
         assert!(three(first, late), "it failed in that hour");
+    }
+
+    #[test]
+    fn a_full_backup_is_overdue_only_well_after_it_was_due() {
+        let verified = DAY_MS * 20_000;
+        let overdue = |hours| overdue_full_backup(verified, verified + hours * HOUR_MS).is_some();
+        assert!(!overdue(30) && overdue(31));
+        assert_eq!(overdue_full_backup(verified, verified - DAY_MS), None);
     }
 
     #[test]

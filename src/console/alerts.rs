@@ -1,7 +1,7 @@
 //! Health checks and the alerts that they raise.
 //!
 //! A node is checked for reachability, disk state, fsync latency, clock offset, memory usage,
-//! certificate expiry and replication lag. A service is checked for an overdue log archive, the
+//! certificate expiry and replication lag. A service is checked for overdue backups, the
 //! lack of a healthy standby, and nodes that share a host.
 //! These checks are built in; `thresholds` adds the alerts that users configure for a service.
 //!
@@ -16,6 +16,7 @@ mod tracker;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use pontoon_backup::schedule::overdue_full_backup;
 use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::planner::ServiceStatus;
 use pontoon_proto::StatusReply;
@@ -42,6 +43,9 @@ const ARCHIVE_LATE_MS: i64 = 15 * 60 * 1000;
 const SERVICE_ALERT_DELAY: Duration = Duration::from_secs(60);
 /// The pseudo node ID under which service-level conditions are recorded.
 pub const SERVICE: u64 = 0;
+/// The pseudo node ID of an overdue full backup. [`Kind`] is a released enum and cannot get a variant
+/// for it, and the condition must be reported independently of an overdue log.
+pub(crate) const FULL_BACKUP: u64 = u64::MAX;
 /// The tolerated replication lag, in log entries.
 pub const LAG_MAX: u64 = 10_000;
 
@@ -142,6 +146,18 @@ pub fn archive(last_ms: Option<i64>, created_ms: i64, now_ms: i64) -> BTreeMap<K
     late.into_iter().collect()
 }
 
+/// Checks whether a running service's daily full backup is overdue. `verified_ms` is when a full
+/// backup was last verified.
+pub(crate) fn full_backup(
+    verified_ms: Option<i64>,
+    created_ms: i64,
+    now_ms: i64,
+) -> BTreeMap<Kind, String> {
+    let since_ms = verified_ms.unwrap_or(created_ms).cast_unsigned();
+    let overdue = overdue_full_backup(since_ms, now_ms.cast_unsigned());
+    BTreeMap::from_iter(overdue.map(|text| (Kind::Archive, text)))
+}
+
 /// Checks whether the service has standbys but none that could be promoted.
 pub fn standby(status: &ServiceStatus) -> Option<(Kind, String)> {
     let primary = status.primary?;
@@ -172,7 +188,7 @@ struct Condition {
 
 fn report(event: &str, node: u64, text: &str) -> Report {
     let mut details = Details::of(event);
-    if node == SERVICE {
+    if node == SERVICE || node == FULL_BACKUP {
         return Report::new(text, details);
     }
 

@@ -357,6 +357,10 @@ impl Reconciler {
             let shared = deployment.map(|p| colocation_warnings(&p.nodes, observed));
             conditions.extend(alerts::hosts(&shared.unwrap_or_default()));
             self.conditions.insert(alerts::SERVICE, conditions);
+
+            let verified = self.console.verified_ms(id)?;
+            let overdue = alerts::full_backup(verified, self.service.created_ms, now_ms());
+            self.conditions.insert(alerts::FULL_BACKUP, overdue);
         }
 
         for report in self.alerts.take_reports(Instant::now(), &self.conditions) {

@@ -176,7 +176,8 @@ impl Backups {
         } else if let Some((reason, message)) = self.failure() {
             Archiving::off(reason, message)
         } else {
-            Archiving::of(timeline, self.running_since_ms.unwrap_or(now), now)
+            let since_ms = self.running_since_ms.unwrap_or(now);
+            Archiving::of(timeline, record.verified_ms, since_ms, now)
         };
         let report = report::report(record, destination.master_key_secret);
         (Some(report), archiving)

@@ -90,6 +90,12 @@ impl Console {
         Ok(stored.unwrap_or_default())
     }
 
+    /// When a full backup of the service was last verified, in Unix milliseconds.
+    pub(crate) fn verified_ms(&self, id: &str) -> anyhow::Result<Option<i64>> {
+        let outcomes = self.outcomes(id)?.into_iter();
+        Ok(outcomes.filter_map(|outcome| outcome.result.ok()).max())
+    }
+
     /// Records when a full backup was verified, or why it could not be.
     pub(crate) fn record_verification(
         &self,

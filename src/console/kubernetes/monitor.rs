@@ -413,8 +413,11 @@ impl Monitor {
             own.extend(alerts::hosts(sharing));
             if self.cache.as_ref().is_some_and(|cache| cache.has_backups())
                 && let Ok(last) = self.console.archived_ms(&self.service.id)
+                && let Ok(verified) = self.console.verified_ms(&self.service.id)
             {
                 own.extend(alerts::archive(last, self.service.created_ms, now_ms()));
+                let overdue = alerts::full_backup(verified, self.service.created_ms, now_ms());
+                troubles.insert(alerts::FULL_BACKUP, overdue);
             }
             troubles.insert(alerts::SERVICE, own);
         }

@@ -60,6 +60,7 @@ async fn metrics(
             unreachable: overview.nodes.len() - reachable,
             sample: latest.filter(|sample| now_ms() - sample.at_ms < SAMPLE_MAX_AGE_MS),
             archived_ms: console.archived_ms(&id)?,
+            verified_ms: console.verified_ms(&id)?,
             durability: console.durability(&id),
             id,
         });
@@ -98,6 +99,7 @@ struct ServiceMetrics {
     /// metrics endpoint of their own.
     sample: Option<Sample>,
     archived_ms: Option<i64>,
+    verified_ms: Option<i64>,
     durability: Option<DurabilityStatus>,
 }
 
@@ -216,6 +218,12 @@ impl Collector for Scrape {
         )?;
         self.encode_per_service(
             encoder,
+            "pontoon_service_verified_timestamp_seconds",
+            "Unix time at which a full backup of the service was last verified.",
+            |service| Some(service.verified_ms? / 1000),
+        )?;
+        self.encode_per_service(
+            encoder,
             "pontoon_service_durability_async",
             "1 if the service's durability setting is async, 0 if it is sync.",
             |service| Some(u32::from(service.durability.as_ref()?.is_async())),
@@ -243,6 +251,7 @@ mod tests {
             unreachable: 1,
             sample: None,
             archived_ms: None,
+            verified_ms: None,
             durability: None,
         }
     }
@@ -271,6 +280,7 @@ mod tests {
         let text = scrape(ServiceMetrics {
             sample: Some(sample),
             archived_ms: Some(1_795_615_200_999),
+            verified_ms: Some(1_795_600_000_000),
             durability: DurabilityStatus::from_info("loading:0\ndurability:async\nasync_lag_ms:25"),
             ..service()
         });
@@ -299,6 +309,8 @@ pontoon_service_clients{service="s-1"} 3
 pontoon_service_lag_entries{service="s-1"} 7
 # TYPE pontoon_service_archived_timestamp_seconds gauge
 pontoon_service_archived_timestamp_seconds{service="s-1"} 1795615200
+# TYPE pontoon_service_verified_timestamp_seconds gauge
+pontoon_service_verified_timestamp_seconds{service="s-1"} 1795600000
 # TYPE pontoon_service_durability_async gauge
 pontoon_service_durability_async{service="s-1"} 1
 # TYPE pontoon_service_async_lag_seconds gauge

@@ -1,9 +1,9 @@
 //! Derives `status.backup` and the Archiving condition from the backup record. No I/O.
 //!
-//! Invariant: the results do not depend on the current time, except when archiving becomes overdue.
+//! Invariant: the results do not depend on the current time, except when a backup becomes overdue.
 //! A reconcile pass that finds nothing new therefore does not have to write the status.
 
-use pontoon_backup::schedule::LOG_INTERVAL_MS;
+use pontoon_backup::schedule::{LOG_INTERVAL_MS, overdue_full_backup};
 use pontoon_common::time::stamp;
 use pontoon_kube::status::{BackupReport, RecoveryWindow};
 
@@ -33,8 +33,14 @@ impl Archiving {
     }
 
     /// Computes the condition for a cache whose backup tasks have not failed. `since_ms` is when
-    /// the cache started running; the time before that does not count as a delay.
-    pub(super) fn of(timeline: Option<&Timeline>, since_ms: u64, now: u64) -> Archiving {
+    /// the cache started running; the time before that does not count as a delay of the log.
+    /// `verified_ms` is when a full backup was last verified, or 0.
+    pub(super) fn of(
+        timeline: Option<&Timeline>,
+        verified_ms: u64,
+        since_ms: u64,
+        now: u64,
+    ) -> Archiving {
         let Some(window) = timeline.and_then(Timeline::window) else {
             return Archiving::off("FirstBackupPending", "waiting for the first full backup");
         };
@@ -42,6 +48,14 @@ impl Archiving {
             let message = format!("the log was last archived at {}", stamp(window.to_ms));
             return Archiving::off("ArchiveLate", message);
         }
+
+        // A cache that was stopped for days needs a moment to catch up.
+        if now.saturating_sub(since_ms) >= LATE_AFTER_MS
+            && let Some(message) = overdue_full_backup(verified_ms.max(window.from_ms), now)
+        {
+            return Archiving::off("FullBackupLate", message);
+        }
+
         Archiving {
             ok: true,
             reason: "OnSchedule",

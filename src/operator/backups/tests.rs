@@ -322,10 +322,19 @@ fn the_report_has_the_window_and_the_newest_files() {
     assert_eq!((window.from_index, window.to_index), (10, 199));
 
     let late = START + DAY_MS;
-    let reason = |timeline, since| Archiving::of(timeline, since, late).reason;
+    let reason = |timeline, since| Archiving::of(timeline, START, since, late).reason;
     assert_eq!(reason(None, START), "FirstBackupPending");
     assert_eq!(reason(record.timelines.last(), START), "ArchiveLate");
     assert_eq!(reason(record.timelines.last(), late), "OnSchedule");
+
+    // The log is archived on time, but no full backup completes.
+    let later = START + 2 * DAY_MS;
+    record.timelines.last_mut().unwrap().archived_ms = later;
+    let reason = |verified, since| Archiving::of(record.timelines.last(), verified, since, later);
+    assert_eq!(reason(START, START).reason, "FullBackupLate");
+    assert_eq!(reason(0, START).reason, "FullBackupLate");
+    assert_eq!(reason(late, START).reason, "OnSchedule");
+    assert_eq!(reason(START, later).reason, "OnSchedule");
 }
 
 #[test]

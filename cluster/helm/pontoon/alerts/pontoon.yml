@@ -95,6 +95,13 @@ groups:
         annotations:
           summary: "The log of {{ $labels.service }} was not archived for {{ $value | humanizeDuration }}"
           description: "If all disks fail, the writes since then are lost."
+      - alert: PontoonFullBackupLate
+        expr: time() - pontoon_service_verified_timestamp_seconds > 30 * 3600
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "No full backup of {{ $labels.service }} was verified for {{ $value | humanizeDuration }}"
+          description: "Backups run at a low priority. Check the events, and the host's spare CPU time."
       - alert: PontoonProofFailed
         # The second half catches a problem that happened before the first scrape.
         expr: >-
