@@ -21,12 +21,14 @@ from release_data import (
     API_TOKEN,
     MASTER_KEY,
     RELEASES,
+    edit_documents,
     edit_long_values,
     read_console,
     read_data,
     read_history,
     read_rules,
     write_data,
+    write_documents,
     write_expiring_fields,
 )
 
@@ -74,6 +76,7 @@ def test_record_a_cluster_and_its_backups(release, new_cluster, tmp_path):
 
     write_data(cluster, "stored")
     write_expiring_fields(cluster, "stored")
+    write_documents(cluster, "stored")
     at_full_backup = read_data(cluster)
     pontoon("backup", "take", *backup)
     index = max(node["applied"] for node in cluster.admin("status")["nodes"])
@@ -82,7 +85,9 @@ def test_record_a_cluster_and_its_backups(release, new_cluster, tmp_path):
     cluster.start()
     write_data(cluster, "logged")
     write_expiring_fields(cluster, "logged")
+    write_documents(cluster, "logged")
     edit_long_values(cluster, "stored", 2)
+    edit_documents(cluster, "stored", 2)
     pontoon("backup", "archive", *backup)
     data, rules, status = read_data(cluster), read_rules(cluster), cluster.status()
 

@@ -2,14 +2,19 @@
 
 import hashlib
 import json
+import struct
 import tarfile
 from pathlib import Path
+
+from harness import wait_for
 
 RELEASES = Path(__file__).parents[1] / "releases"
 # These protect nothing but the fixtures.
 MASTER_KEY = "0f" * 32
 API_TOKEN = "token-of-the-release-fixtures"
 YEAR_2100_MS = 4_102_444_800_000
+# The cluster version that added documents, filters and indexes.
+DOCUMENTS_VERSION = 3
 STRING_LENGTHS = [1000, 4096, 12_000, 16_384, 16_385, 65_536, 150_000]
 CONSOLE_ROUTES = ["/organizations", "/members", "/tokens"]
 
@@ -105,6 +110,74 @@ def write_expiring_fields(service, tag):
         client.hsetex(key, "added", "value", pxat=YEAR_2100_MS + 1)
 
 
+def write_documents(service, tag):
+    """Writes JSON documents, Bloom filters and indexes."""
+    run = service.client().execute_command
+    vector = "VECTOR {} 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC {}"
+    for command in (
+        f"""FT.CREATE {tag}-hashes PREFIX 1 {tag}:user: STOPWORDS 1 the SCHEMA bio TEXT WEIGHT 2
+            city TAG SEPARATOR ; age NUMERIC SORTABLE home GEO v {vector.format("HNSW", "L2")}""",
+        f"""FT.CREATE {tag}-json ON JSON PREFIX 1 {tag}:doc: SCHEMA $.bio AS bio TEXT
+            $.city AS city TAG $.v AS v {vector.format("FLAT", "COSINE")}""",
+        f"FT.ALTER {tag}-json SCHEMA ADD $.age AS age NUMERIC",
+        f"FT.ALIASADD {tag}-alias {tag}-json",
+        f"FT.CREATE {tag}-dropped PREFIX 1 none: SCHEMA f TAG",
+        f"FT.DROPINDEX {tag}-dropped",
+        f"BF.RESERVE {tag}:growing-filter 0.01 10 EXPANSION 3",
+        f"BF.RESERVE {tag}:large-filter 0.001 50000 NONSCALING",
+    ):
+        run(*command.split())
+
+    for n, city in enumerate(["Oslo", "Lima", "Oslo", "Pune"]):
+        person = {"bio": f"the runner number {n}", "city": city, "age": 20 + n}
+        fields = {**person, "home": f"{10 + n},59", "v": struct.pack("<2f", n, 1)}
+        service.client().hset(f"{tag}:user:{n}", mapping=fields)
+        run("JSON.SET", f"{tag}:doc:{n}", "$", json.dumps({**person, "v": [n, 1]}))
+
+    scalars = [None, True, False, 0, -1, 2**63 - 1, 1.5, -1e300, "", "\u00e9\U0001f600\n", [], {}]
+    items = [{"id": n, "text": numbered(100)} for n in range(300)]
+    run("JSON.SET", f"{tag}:scalars", "$", json.dumps(scalars))
+    run("JSON.SET", f"{tag}:large-json", "$", json.dumps({"count": 0, "items": items}))
+    run("PEXPIREAT", f"{tag}:large-json", YEAR_2100_MS)
+    edit_documents(service, tag, 1)
+
+
+def edit_documents(service, tag, step):
+    """Changes the documents and filters in place, differently for each `step`."""
+    run = service.client().execute_command
+    large = f"{tag}:large-json"
+    run("JSON.NUMINCRBY", large, "$.count", step)
+    run("JSON.STRAPPEND", large, f"$.items[{step}].text", '"-appended"')
+    run("JSON.ARRINSERT", large, "$.items", 100, json.dumps({"inserted": step}))
+    run("JSON.DEL", large, f"$.items[{200 + step}]")
+    run("JSON.MERGE", f"{tag}:doc:0", "$", json.dumps({"age": 30 + step}))
+    for name in "growing-filter", "large-filter":
+        run("BF.MADD", f"{tag}:{name}", *range(50 * step, 50 * step + 50))
+
+
+def read_filter(client, key):
+    """The filter's answers for items that it has and lacks, and its capacity and count."""
+    present = client.execute_command("BF.MEXISTS", key, *range(400))
+    sizes = [client.execute_command("BF.INFO", key, name) for name in ("CAPACITY", "ITEMS")]
+    return [item for item, found in enumerate(present) if found], sizes
+
+
+def read_index(client, name):
+    """The documents that a query of each kind of field finds."""
+    words = ["NOCONTENT", "DIALECT", 2, "PARAMS", 2, "v", struct.pack("<2f", 3, 1)]
+    queries = ["*", "@city:{oslo}", "@age:[21 22]", "@bio:runners", "*=>[KNN 2 @v $v]"]
+    if name.endswith("-hashes"):
+        queries.append("@home:[10 59 80 km]")
+
+    def is_built():
+        info = client.execute_command("FT.INFO", name)
+        return int(info[info.index(b"indexing") + 1]) == 0
+
+    wait_for(f"the index {name}", is_built)
+    results = (client.execute_command("FT.SEARCH", name, query, *words)[1:] for query in queries)
+    return [sorted(key.decode() for key in keys) for keys in results]
+
+
 def read_hash(client, key):
     """Each field with its value, and with its expiry time if it has one."""
     fields = sorted(client.hgetall(key).items())
@@ -135,11 +208,13 @@ READERS = {
     b"set": lambda client, key: sorted(client.smembers(key)),
     b"zset": lambda client, key: client.zrange(key, 0, -1, withscores=True),
     b"stream": read_stream,
+    b"ReJSON-RL": lambda client, key: client.execute_command("JSON.GET", key),
+    b"MBbloom--": read_filter,
 }
 
 
 def read_data(service, databases=16):
-    """Every key's value and expiry, with a long value shortened to its hash, and the functions."""
+    """Every key's value (a long one as its hash) and expiry, the functions and the indexes."""
     found = {}
     client = service.client(single_connection_client=True)
     for db in range(databases):
@@ -150,7 +225,13 @@ def read_data(service, databases=16):
                 value = hashlib.sha256(value.encode()).hexdigest()
             found[f"{db} {key!r}"] = f"{value}, expires {client.pexpiretime(key)}"
     found["functions"] = sorted(library[1] for library in service.command("FUNCTION", "LIST"))
-    return found
+
+    if service.admin("status")["vocabulary"] < DOCUMENTS_VERSION:
+        return found
+    client.select(0)
+    indexes = [name.decode() for name in client.execute_command("FT._LIST")]
+    aliases = [name.replace("-json", "-alias") for name in indexes if name.endswith("-json")]
+    return found | {f"index {name}": read_index(client, name) for name in indexes + aliases}
 
 
 def read_rules(service):

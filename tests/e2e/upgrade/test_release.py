@@ -22,6 +22,7 @@ from release_data import (
     MASTER_KEY,
     RELEASES,
     YEAR_2100_MS,
+    edit_documents,
     edit_long_values,
     read_console,
     read_data,
@@ -84,6 +85,8 @@ def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path)
     # Rows that this release writes over the old ones load again.
     for tag in "stored", "logged":
         edit_long_values(cluster, tag, 3)
+        if f"index {tag}-json" in expected["data"]:
+            edit_documents(cluster, tag, 3)
     edited = read_data(cluster)
     cluster.stop()
     cluster.start()

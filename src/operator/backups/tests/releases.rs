@@ -29,19 +29,27 @@ fn assert_contains(actual: &Value, expected: &Value, path: &str) {
 }
 
 #[test]
-fn the_state_of_release_0_2_0_decodes() {
-    let text = include_str!("../../../../tests/e2e/releases/6c20397/operator-state.json");
-    let state: State = serde_json::from_str(text).unwrap();
-    assert_contains(&json!(state), &text.parse().unwrap(), "state");
+fn the_state_of_each_release_decodes() {
+    for text in [
+        include_str!("../../../../tests/e2e/releases/6c20397/operator-state.json"),
+        include_str!("../../../../tests/e2e/releases/ac6ad85/operator-state.json"),
+    ] {
+        let state: State = serde_json::from_str(text).unwrap();
+        assert_contains(&json!(state), &text.parse().unwrap(), "state");
+    }
 }
 
 #[test]
-fn the_backup_record_of_release_0_2_0_decodes() {
-    let text = include_str!("../../../../tests/e2e/releases/6c20397/operator-backups.json");
-    let mut secret = Secret::default();
-    secret.metadata.name = Some("shop-backups-01234567".into());
-    secret.data = Some([("record.json".into(), ByteString(text.into()))].into());
+fn the_backup_record_of_each_release_decodes() {
+    for text in [
+        include_str!("../../../../tests/e2e/releases/6c20397/operator-backups.json"),
+        include_str!("../../../../tests/e2e/releases/ac6ad85/operator-backups.json"),
+    ] {
+        let mut secret = Secret::default();
+        secret.metadata.name = Some("shop-backups-01234567".into());
+        secret.data = Some([("record.json".into(), ByteString(text.into()))].into());
 
-    let record = Stored::decode(secret).unwrap().record;
-    assert_contains(&json!(record), &text.parse().unwrap(), "record");
+        let record = Stored::decode(secret).unwrap().record;
+        assert_contains(&json!(record), &text.parse().unwrap(), "record");
+    }
 }
