@@ -1,5 +1,5 @@
-//! Re-exports that keep programs written for Pontoon 0.1.0 and 0.2.0 compiling. New code uses the
-//! `pontoon_*` crates directly.
+//! Re-exports that keep programs written for earlier releases of Pontoon compiling. New code uses
+//! the `pontoon_*` crates directly.
 //!
 //! Each item is exported by name, because a glob or a whole module would add every new internal
 //! item to the stable API. `tests/public_paths.rs` fails if a name is added or missing. When an
