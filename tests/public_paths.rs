@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const NEWEST_RELEASE: &str = include_str!("e2e/releases/6c20397/rust_api.in");
+const NEWEST_RELEASE: &str = include_str!("e2e/releases/ac6ad85/rust_api.in");
 
 #[test]
 #[allow(unused, clippy::all)]
@@ -22,6 +22,11 @@ fn release_382cf59() {
 #[allow(warnings, unused, clippy::all)]
 fn release_6c20397() {
     include!("e2e/releases/6c20397/rust_api.in");
+}
+
+#[allow(warnings, unused, clippy::all)]
+fn release_ac6ad85() {
+    include!("e2e/releases/ac6ad85/rust_api.in");
 }
 
 /// Returns the paths of the public items in `source`, the source text of `module`. A glob re-export

@@ -12,7 +12,7 @@ import pytest
 from harness import REPOSITORY
 from release_data import RELEASES
 
-NEWEST = "6c20397"
+NEWEST = "ac6ad85"
 
 
 def promises(program):
