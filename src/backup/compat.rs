@@ -5,7 +5,9 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::manifest::{Manifest, Part};
+use crate::inventory::Inventory;
+use crate::manifest::{Kind, Manifest, Part};
+use crate::retention::{self, Period};
 use crate::scratch::check_room;
 use crate::{Error, Repository};
 
@@ -43,7 +45,57 @@ fn is_memory(kind: i64) -> bool {
     matches!(kind, TMPFS | RAMFS)
 }
 
+/// Returns the number of the oldest manifest that is needed to restore to `from_ms` or later.
+///
+/// This is the manifest of the newest full backup up to `from_ms`, unless a log file with a lower
+/// number contains entries after that backup. `chain` must be valid.
+pub fn first_kept(chain: &[Manifest], from_ms: u64) -> Option<u64> {
+    let bases = chain.iter().filter(|m| m.part.kind == Kind::Base);
+    let base = bases
+        .filter(|m| m.part.last_time_ms <= from_ms)
+        .max_by_key(|m| (m.part.last, m.number))?;
+    let logs = chain.iter().filter(|m| m.part.kind == Kind::Log);
+    let log = logs.filter(|m| m.part.last > base.part.last);
+    log.map(|m| m.number).chain([base.number]).min()
+}
+
 impl Repository {
+    /// Removes the files that are not needed to restore `from_ms` (Unix milliseconds) or later, and
+    /// unfinished files that are a day old. Returns the number of files removed. The full backup
+    /// that remains for `from_ms` is read first, and an older one stays if it is damaged.
+    ///
+    /// # Errors
+    /// Fails if the store fails, or the archive was rolled back, in which case nothing is removed.
+    pub async fn prune(&self, seen: u64, from_ms: u64) -> Result<usize, Error> {
+        let inventory = Inventory::read(self, seen).await?;
+        // Callers of this function do not have to verify their backups.
+        let numbers = inventory.manifests.iter().map(|file| file.number);
+        let mut trusted = Inventory {
+            verified: numbers.collect(),
+            ..inventory.clone()
+        };
+
+        let now_ms = crate::now_ms();
+        let period = Period { from_ms, now_ms };
+        let anchor = retention::find_anchor(self, &mut trusted, period).await?;
+        retention::prune(self, &inventory, anchor).await
+    }
+
+    /// Decides whether a read of the archive that failed with `error` can be retried. If a needed
+    /// file was pruned during the read, returns the current chain to start over with; otherwise
+    /// returns the error. `attempts` is the number of attempts so far, starting at 1.
+    pub async fn after_pruning(
+        &self,
+        error: Error,
+        seen: u64,
+        attempts: &mut u32,
+    ) -> Result<Vec<Manifest>, Error> {
+        if crate::restore::is_pruned(self, &error, seen, attempts).await? {
+            return self.chain(seen).await;
+        }
+        Err(error)
+    }
+
     /// Downloads a backup file to `file` without decrypting it, and checks it against its manifest.
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use pontoon_wal::{Entry, Id, KIND_NORMAL, Log};
 use crate::download::read_part;
 use crate::manifest::{Kind, Manifest, Part};
 use crate::source::{Client, MESSAGE_LEN, receive};
-use crate::{Error, Repository, format, time_of};
+use crate::{Error, Repository, findings, format, time_of};
 
 /// Maximum number of log entries to search, backwards from a full backup's index, for the last
 /// entry that was applied to the data. The search is needed because nodes skip some entries, such
@@ -156,6 +156,7 @@ async fn differs(
         return Ok(differs_from_base(entry, part, source).await);
     }
 
+    let is_stamped_otherwise = index == part.last.index && matches!(time_of(&entry), Ok(Some(_)));
     let compare = move |file: &mut dyn Read| {
         let mut differs = false;
         while let Some(archived) = format::read_entry(file)? {
@@ -163,7 +164,11 @@ async fn differs(
         }
         Ok(differs)
     };
-    read_part(repository, part, chain, compare).await
+    match read_part(repository, part, chain, compare).await {
+        // A damaged file must not stop the backups, so go by the time in its manifest.
+        Err(error) if findings::damaged_object(&error).is_some() => Ok(is_stamped_otherwise),
+        differs => differs,
+    }
 }
 
 fn has_time_of(entry: &Entry, part: &Part) -> bool {

@@ -210,7 +210,7 @@ impl PartWriter {
 /// # Errors
 /// Fails if the node or the store fails, or the node belongs to another service.
 pub async fn base(repository: &Repository, mut client: Client) -> Result<Manifest, Error> {
-    let chain = repository.chain(0).await?;
+    let chain = repository.read_manifests(0).await?.readable;
     continuity::check(repository, &chain, std::slice::from_ref(&client)).await?;
 
     let status = receive(client.status(Empty {})).await.map_err(node_error)?;
@@ -312,7 +312,7 @@ async fn copy_files(
 ///
 /// If no log is archived yet, the first position is that of the oldest full backup. Archiving then
 /// starts there, which makes the times between full backups restorable.
-fn archive_ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
+pub(crate) fn archive_ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
     let ends_of = |kind| {
         let parts = chain.iter().map(|m| &m.part);
         parts.filter(move |p| p.kind == kind).map(|p| p.last)
@@ -323,11 +323,18 @@ fn archive_ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
     Some((log, newest))
 }
 
+/// The cluster time at the end of the archive. A log file keeps it if none of its entries has a
+/// time. Otherwise the file gets that of its last entry, even if cluster time was set back.
+fn end_time(chain: &[Manifest]) -> u64 {
+    let end = chain.iter().map(|m| &m.part).max_by_key(|part| part.last);
+    end.map_or(0, |part| part.last_time_ms)
+}
+
 /// Tells a node how far the log is archived. The node forwards the position to the other nodes, so
 /// that all of them retain the entries that are not archived yet.
 async fn report_archived(repository: &Repository, mut client: Client) {
     let report = async {
-        if let Some((log, newest)) = archive_ends(&repository.chain(0).await?) {
+        if let Some((log, newest)) = archive_ends(&repository.read_manifests(0).await?.readable) {
             let log = log.index;
             let newest = newest.index;
             let to = ArchivedTo { log, newest };
@@ -362,7 +369,7 @@ async fn catches_up(client: &mut Client, committed: u64) -> bool {
 /// Fails if the archive has no full backup, all nodes have purged the next entry, or a node or the
 /// store fails.
 pub async fn archive(repository: &Repository, nodes: &[Client]) -> Result<Option<Manifest>, Error> {
-    let chain = repository.chain(0).await?;
+    let chain = repository.read_manifests(0).await?.readable;
     let Some((log, newest)) = archive_ends(&chain) else {
         return Err(Error::Reach(
             "the archive has no full backup yet; take one first".into(),
@@ -459,7 +466,7 @@ async fn archive_from(
     let mut writer: Option<PartWriter> = None;
     let mut first = None;
     let mut end = last;
-    let mut time = 0;
+    let mut time = end_time(chain);
     while let Some(entries) = receive(batches.message()).await.map_err(node_error)? {
         let mut buffer = Vec::new();
         for e in entries.entries {
@@ -485,7 +492,7 @@ async fn archive_from(
             };
 
             let entry_time = time_of(&entry).map_err(|e| Error::Content(e.to_string()))?;
-            time = entry_time.unwrap_or(time).max(time);
+            time = entry_time.unwrap_or(time);
             format::entry(&entry, &mut buffer).map_err(|e| Error::Content(e.to_string()))?;
         }
 
@@ -509,13 +516,12 @@ async fn archive_from(
         return Ok(None);
     }
 
-    let archived_time = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
     let describe = |name, len, sha256| Part {
         name,
         kind: Kind::Log,
         first,
         last: end,
-        last_time_ms: time.max(archived_time),
+        last_time_ms: time,
         digest: None,
         len,
         sha256,

@@ -23,6 +23,17 @@ pub fn pruned(from_ms: u64) -> String {
     format!("deleted expired backups that are not needed to restore to {from} or later")
 }
 
+/// Reports the `damage` of an archive, as `Inventory::damage` describes it.
+pub fn damaged(timeline: &str, damage: &str) -> String {
+    format!(
+        "the archive of {timeline} is damaged, and restores use the files that remain: {damage}"
+    )
+}
+
+pub(crate) fn replaced_damaged(damage: &str) -> String {
+    format!("took a new full backup, because the archive is damaged: {damage}")
+}
+
 pub(crate) fn fell_behind(reason: &str) -> String {
     format!(
         "the archive fell behind the log and continues with a new full backup; the time between \

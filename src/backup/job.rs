@@ -1,15 +1,17 @@
 //! One backup job of the console or the operator: archives a cluster's log, and then takes a full
-//! backup if one is wanted or the archive cannot continue without it.
+//! backup if one is wanted, the archive cannot continue without it, or its newest chain is damaged.
 //!
-//! Invariants: the log is archived first, so that the time before a full backup stays restorable.
-//! A slow full backup never delays the log of another cluster.
+//! Invariants: the log is archived before and after a full backup, so that the previous full backup
+//! can restore everything up to and including the new one. A slow full backup never delays the log
+//! of another cluster.
 
 use std::fmt::Display;
 
 use async_trait::async_trait;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::manifest::{Coverage, Manifest};
+use crate::inventory::Inventory;
+use crate::manifest::Manifest;
 use crate::schedule::Base;
 use crate::{Client, Error, Repository, events, now_ms};
 
@@ -62,8 +64,8 @@ impl Job<'_> {
         owner: &mut O,
         log_permit: Option<SemaphorePermit<'_>>,
     ) -> Result<bool, O::Error> {
-        let chain = self.repository.chain(self.seen).await?;
-        let is_empty = Coverage::of(&chain).is_none();
+        let inventory = Inventory::read(self.repository, self.seen).await?;
+        let is_empty = inventory.coverage().is_none();
         let may_take_base = self.base != Base::Never;
         if is_empty && !may_take_base {
             return Ok(false);
@@ -72,8 +74,9 @@ impl Job<'_> {
         let needs_base = is_empty || !self.archive_log(owner, may_take_base).await?;
         drop(log_permit);
 
+        let is_repair = may_take_base && inventory.needs_full_backup();
         let base = match (self.base, owner.confirm_due()?) {
-            _ if needs_base => Base::Now,
+            _ if needs_base || is_repair => Base::Now,
             (Base::Due, false) => Base::No,
             (base, _) => base,
         };
@@ -87,7 +90,14 @@ impl Job<'_> {
             let manifest = crate::base(self.repository, node).await?;
             owner.record_base(manifest, started_ms).await?;
 
-            if needs_base && self.catch_up {
+            if let Some(damage) = inventory.damage().filter(|_| is_repair) {
+                owner.warn(events::replaced_damaged(&damage)).await;
+            }
+
+            if !needs_base {
+                // The full backup has succeeded, and the next job reports a lasting failure.
+                let _ = self.archive_log(owner, false).await;
+            } else if self.catch_up {
                 self.archive_log(owner, false).await?;
             }
         }

@@ -8,8 +8,10 @@
 //! - `create` copies full backups and log entries from a node into an archive.
 //! - `spool` holds a backup in a temporary file while it is verified.
 //! - `writer` and `continuity` prevent a copy of a cluster from writing to the original's archive.
-//! - `schedule`, `job`, `retention`, `target` and `events` are the backup management that the
-//!   console and the operator share.
+//! - `inventory` and `findings` describe what an archive holds, and which files are damaged.
+//! - `history` chooses the timeline of a restore, `chain` its files, and `restore` reads them.
+//! - `schedule`, `job`, `retention` and `events` are the backup management that the console and the
+//!   operator share.
 //!
 //! In names, a *part* is a backup file, a *base* is a full backup, and to *seal* is to compress and
 //! encrypt.
@@ -17,6 +19,7 @@
 //! Nothing in an archive is readable without the master key. Nothing is trusted until it has been
 //! authenticated and found in the chain of manifests. Only committed log entries are archived.
 
+pub mod chain;
 #[doc(hidden)]
 pub mod compat;
 pub mod continuity;
@@ -25,12 +28,16 @@ mod credentials;
 pub mod download;
 mod error;
 pub mod events;
+pub mod findings;
 pub mod format;
+pub mod history;
+pub mod inventory;
 pub mod job;
 pub mod key;
 pub mod manifest;
 pub mod object;
 mod repository;
+pub mod restore;
 pub mod retention;
 pub mod rules;
 pub mod schedule;
@@ -40,6 +47,10 @@ pub mod spool;
 pub mod stall;
 mod stores;
 pub mod target;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
 mod upload;
 pub mod writer;
 

@@ -65,7 +65,8 @@ pub struct Manifest {
     pub cluster: String,
     /// The timeline: each restore or forced recovery begins a new one.
     pub timeline: u64,
-    /// The SHA-256 of the previous manifest's stored bytes, in hexadecimal. Empty in manifest 1.
+    /// The SHA-256 of the previous manifest's stored bytes, in hexadecimal. Empty in manifest 1,
+    /// and if the previous manifest was already damaged when this one was written.
     pub previous: String,
     /// The backup file that this manifest adds.
     pub part: Part,
@@ -154,37 +155,62 @@ pub fn checked(
         return Err(Error::RolledBack { found, seen });
     }
 
-    let mut chain: Vec<Manifest> = Vec::new();
-    let mut previous_hash: Option<&String> = None;
-    // The highest log position in the files checked so far. This is not always the end of the
-    // previous file, because a full backup from a lagging standby may end earlier.
-    let mut end: Option<LogPosition> = None;
+    let chain = linked(cluster, links)?;
+    check_complete(&chain)?;
+    Ok(chain)
+}
 
-    for (&number, link) in links {
-        let manifest = link.manifest.clone();
+/// Checks that the manifests in `links` belong to one history, and returns them, oldest first. Some
+/// may be absent. Accidental damage cannot fail this check, because each manifest is authentic.
+pub(crate) fn linked(cluster: &str, links: &BTreeMap<u64, &Link>) -> Result<Vec<Manifest>, Error> {
+    let mut chain: Vec<Manifest> = Vec::new();
+    let mut term = 0;
+
+    for (&number, Link { manifest, .. }) in links {
+        let part = &manifest.part;
         let broken = |what| Err(Error::Broken { number, what });
         if manifest.number != number || manifest.cluster != cluster {
             return broken("it has another manifest number or belongs to another cluster");
         }
 
-        if let Some(previous) = chain.last() {
-            if number != previous.number + 1 {
-                return Err(Error::Missing(Manifest::name_of(previous.number + 1)));
-            }
-            if previous_hash != Some(&manifest.previous) {
-                return broken("the previous manifest has been replaced");
-            }
-            if manifest.timeline < previous.timeline {
-                return broken("its timeline is older than that of the previous manifest");
-            }
-            if let Some(what) = discontinuity(end.as_ref(), &manifest.part) {
-                return broken(what);
-            }
+        let previous = number.checked_sub(1).and_then(|before| links.get(&before));
+        let previous = previous.filter(|_| !manifest.previous.is_empty());
+        if previous.is_some_and(|link| link.hash != manifest.previous) {
+            return broken("the previous manifest has been replaced");
+        }
+        if chain.last().is_some_and(|m| manifest.timeline < m.timeline) {
+            return broken("its timeline is older than that of the previous manifest");
+        }
+        if part.last < part.first {
+            return broken("its last entry is before its first");
+        }
+        if part.kind == Kind::Log && part.last.term < term {
+            return broken("its term is older than that of the log before it");
         }
 
-        end = end.max(Some(manifest.part.last));
-        previous_hash = Some(&link.hash);
-        chain.push(manifest);
+        term = term.max(part.last.term);
+        chain.push(manifest.clone());
+    }
+    Ok(chain)
+}
+
+/// Checks that `chain` lacks no manifest, that its log has no gap, and that it has a full backup.
+pub(crate) fn check_complete(chain: &[Manifest]) -> Result<(), Error> {
+    // The highest log index so far. This is not always the end of the previous file, because a full
+    // backup from a lagging standby may end earlier.
+    let mut end = 0;
+    for (previous, Manifest { number, part, .. }) in chain.iter().zip(chain.iter().skip(1)) {
+        if *number != previous.number + 1 {
+            return Err(Error::Missing(Manifest::name_of(previous.number + 1)));
+        }
+
+        end = end.max(previous.part.last.index);
+        if part.kind == Kind::Log && part.first.index > end + 1 {
+            return Err(Error::Broken {
+                number: *number,
+                what: "log entries before it are missing",
+            });
+        }
     }
 
     // After pruning, the chain may start with a log file, so the full backup can be anywhere in it.
@@ -193,8 +219,27 @@ pub fn checked(
             number: first.number,
             what: "the chain has no full backup",
         }),
-        _ => Ok(chain),
+        _ => Ok(()),
     }
+}
+
+/// The range that backup files cover, each given as its kind, its last log index and the time of
+/// that entry. Returns `None` if there is no full backup.
+pub fn coverage_of(files: impl Iterator<Item = (Kind, u64, u64)> + Clone) -> Option<Coverage> {
+    let bases = files.clone().filter(|(kind, ..)| *kind == Kind::Base);
+    let from_index = bases.map(|(_, index, _)| index).min()?;
+
+    // Cluster time can be set back, so the oldest full backup may not have the earliest stamp.
+    let ends = files.map(|(_, index, time_ms)| (index, time_ms));
+    let ends = ends.filter(|(index, _)| *index >= from_index);
+    let from_ms = ends.clone().map(|(_, time_ms)| time_ms).min()?;
+    let (to_index, to_ms) = ends.max()?;
+    Some(Coverage {
+        from_index,
+        from_ms,
+        to_index,
+        to_ms,
+    })
 }
 
 /// An archive's recovery window: from its oldest full backup to its last archived log entry.
@@ -213,16 +258,8 @@ pub struct Coverage {
 impl Coverage {
     /// Returns the range that `chain` can restore, or `None` if the chain has no full backup.
     pub fn of(chain: &[Manifest]) -> Option<Coverage> {
-        let parts = || chain.iter().map(|m| &m.part);
-        let bases = parts().filter(|part| part.kind == Kind::Base);
-        let from = bases.min_by_key(|part| part.last)?;
-        let to = parts().max_by_key(|part| (part.last.index, part.last_time_ms))?;
-        Some(Coverage {
-            from_index: from.last.index,
-            from_ms: from.last_time_ms,
-            to_index: to.last.index,
-            to_ms: to.last_time_ms,
-        })
+        let parts = chain.iter().map(|m| &m.part);
+        coverage_of(parts.map(|part| (part.kind, part.last.index, part.last_time_ms)))
     }
 
     /// Whether the log index is in the range.
@@ -247,41 +284,6 @@ impl std::fmt::Display for Coverage {
             f,
             "log index {first} ({from}) up to log index {last} ({to})"
         )
-    }
-}
-
-/// Returns the number of the oldest manifest that is needed to restore to `from_ms` or later.
-///
-/// This is the manifest of the newest full backup up to `from_ms`, unless a log file with a lower
-/// number contains entries after that backup. `chain` must be valid.
-pub fn first_kept(chain: &[Manifest], from_ms: u64) -> Option<u64> {
-    let bases = chain.iter().filter(|m| m.part.kind == Kind::Base);
-    let base = bases
-        .filter(|m| m.part.last_time_ms <= from_ms)
-        .max_by_key(|m| (m.part.last, m.number))?;
-    let logs = chain.iter().filter(|m| m.part.kind == Kind::Log);
-    let log = logs.filter(|m| m.part.last > base.part.last);
-    log.map(|m| m.number).chain([base.number]).min()
-}
-
-/// Returns the reason why the backup file `part` cannot be appended to an archive that ends at log
-/// position `end`, or `None` if it can be.
-fn discontinuity(end: Option<&LogPosition>, part: &Part) -> Option<&'static str> {
-    if part.last < part.first {
-        return Some("its last entry is before its first");
-    }
-    match part.kind {
-        // A full backup depends on no other file, so any position is valid.
-        Kind::Base => None,
-        Kind::Log => match end {
-            Some(end) if part.first.index > end.index + 1 => {
-                Some("log entries before it are missing")
-            }
-            Some(end) if part.last.term < end.term => {
-                Some("its term is older than that of the log before it")
-            }
-            _ => None,
-        },
     }
 }
 
@@ -312,6 +314,7 @@ pub fn check_stored<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::compat::first_kept;
 
     fn part(kind: Kind, first: u64, last: u64, stored: &[u8]) -> Part {
         let position = |index| LogPosition { term: 1, index };

@@ -5,8 +5,9 @@
 //! overwritten.
 
 pub(crate) mod conditional;
+mod listing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path as FsPath, PathBuf};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use tempfile::NamedTempFile;
@@ -25,20 +26,20 @@ use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::limits;
 
 use super::key::{DataKey, MasterKey};
-use super::manifest::{self, Link, Manifest, Part};
+use super::manifest::{self, Manifest, Part};
 use super::stores::{Location, local_dir, store_of, store_with};
 use super::upload::Upload;
-use super::{Error, StoreCredentials};
+use super::{Error, StoreCredentials, findings};
 
-/// Maximum number of attempts to read an archive that is being pruned concurrently.
-const READ_ATTEMPTS_MAX: u32 = 5;
+use listing::Listing;
+pub use listing::ManifestCache;
+pub(crate) use listing::READ_ATTEMPTS_MAX;
+
 /// Number of bytes of a backup file that one request downloads. The store's timeout applies to each
 /// request, not to the whole file.
 const FETCH_LEN: u64 = 8 << 20;
 /// A backup file that is being written to a local directory is synced after this many bytes.
 const SYNC_LEN: u64 = 512 * 1024;
-/// Maximum number of manifests that are fetched concurrently.
-const CONCURRENT_READS_MAX: usize = 32;
 /// A marker in the names of the backup files that a console or operator writes. It is followed by a
 /// run ID, which changes each time that process restarts.
 const RUN_MARKER: &str = "-console-";
@@ -66,19 +67,6 @@ impl PendingUpload {
         if let PendingUpload::Remote(upload) = self {
             upload.abort().await;
         }
-    }
-}
-
-/// The last valid chain that was read from an archive, by manifest number. Unchanged manifests are
-/// not read again, because an archive can have thousands.
-#[derive(Default)]
-pub struct ManifestCache(tokio::sync::Mutex<BTreeMap<u64, Link>>);
-
-impl ManifestCache {
-    /// Returns the cached manifests, oldest first, without reading the archive.
-    pub async fn chain(&self) -> Vec<Manifest> {
-        let links = self.0.lock().await;
-        links.values().map(|link| link.manifest.clone()).collect()
     }
 }
 
@@ -130,7 +118,7 @@ impl Repository {
         Repository::open_in(store_with(url, credentials)?, url, master, service, create).await
     }
 
-    async fn open_in(
+    pub(crate) async fn open_in(
         (store, base): Location,
         url: &str,
         master: &MasterKey,
@@ -188,11 +176,21 @@ impl Repository {
     pub async fn services(url: &str) -> Result<Vec<String>, Error> {
         let (store, base) = store_of(url)?;
         let below = store.list_with_delimiter(Some(&base)).await?;
-        let names = below.common_prefixes.iter();
-        Ok(names
-            .filter_map(|p| p.filename().map(str::to_string))
-            .filter(|name| name != super::CONSOLE)
-            .collect())
+
+        let mut services = Vec::new();
+        for prefix in below.common_prefixes {
+            let name = prefix.filename().unwrap_or_default().to_string();
+            // Directories such as `.Trashes` and `lost+found` belong to other programs.
+            let is_plain = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+                && name
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            if name != super::CONSOLE && (is_plain || store.head(&prefix.join("key")).await.is_ok())
+            {
+                services.push(name);
+            }
+        }
+        Ok(services)
     }
 
     /// Rotates the master key of a service's archive from `old` to `new`. Returns false if there is
@@ -315,71 +313,13 @@ impl Repository {
         self.dir.as_deref()
     }
 
+    pub(crate) fn cache(&self) -> &ManifestCache {
+        &self.cache
+    }
+
     fn path_of(&self, name: &str) -> Path {
         name.split('/')
             .fold(self.root.clone(), |location, part| location.join(part))
-    }
-
-    /// Reads and validates the chain of manifests. `seen` is the number of the newest manifest
-    /// known to have been written, and is used to detect a rollback.
-    ///
-    /// # Errors
-    /// Fails if the chain has been tampered with, is incomplete, or ends before `seen`.
-    pub async fn chain(&self, seen: u64) -> Result<Vec<Manifest>, Error> {
-        Ok(self.chain_and_hash(seen).await?.0)
-    }
-
-    /// Like [`Repository::chain`], but also returns the hash of the newest manifest.
-    async fn chain_and_hash(&self, seen: u64) -> Result<(Vec<Manifest>, String), Error> {
-        // Hold the lock while fetching, so that concurrent readers wait and then use the cache
-        // instead of fetching the same manifests.
-        let mut cache = self.cache.0.lock().await;
-        let mut found = self.manifests().await?;
-
-        for _ in 1..READ_ATTEMPTS_MAX {
-            let listed: BTreeSet<Path> = found.iter().map(|meta| meta.location.clone()).collect();
-            let error = match self.chain_of(found, &mut cache, seen).await {
-                Err(error @ (Error::Broken { .. } | Error::RolledBack { .. })) => error,
-                done => return done,
-            };
-
-            // The listing may be stale: another process may since have added a full backup and
-            // pruned all older files. Retry if a new listing shows new manifests.
-            found = self.manifests().await?;
-            if found.iter().all(|meta| listed.contains(&meta.location)) {
-                return Err(error);
-            }
-        }
-        self.chain_of(found, &mut cache, seen).await
-    }
-
-    /// Decides whether a read of the archive that failed with `error` can be retried. If a needed
-    /// file was pruned during the read, returns the current chain to start over with; otherwise
-    /// returns the error. `attempts` is the number of attempts so far, starting at 1.
-    pub async fn after_pruning(
-        &self,
-        error: Error,
-        seen: u64,
-        attempts: &mut u32,
-    ) -> Result<Vec<Manifest>, Error> {
-        let Error::Missing(name) = &error else {
-            return Err(error);
-        };
-
-        // Pruning deletes a manifest before its file. If the chain still lists the missing file,
-        // the file was lost, not pruned.
-        let chain = self.chain(seen).await?;
-        if chain.iter().any(|manifest| manifest.part.name == *name) {
-            return Err(error);
-        }
-
-        if *attempts == READ_ATTEMPTS_MAX {
-            return Err(Error::Reach(format!(
-                "the archive was pruned {attempts} times while it was being read; try again"
-            )));
-        }
-        *attempts += 1;
-        Ok(chain)
     }
 
     /// Returns the metadata of the object at `location`, or `None` if it does not exist.
@@ -398,114 +338,55 @@ impl Repository {
         }
     }
 
-    /// Repairs gaps in a listing of manifests that concurrent changes have caused. A listing is not
-    /// atomic: it can skip a manifest that was being added or pruned, and still show its
-    /// neighbours. A gap left by a lost manifest remains, so that validation reports it.
-    async fn close_gaps(&self, listed: &mut BTreeMap<u64, ObjectMeta>) -> Result<(), Error> {
-        let mut above = listed.keys().next_back().copied().unwrap_or(0);
-        while let Some(below) = listed.range(..above).next_back().map(|(number, _)| *number) {
-            above -= 1;
-            if below == above {
-                continue;
-            }
+    pub(crate) async fn delete_named(&self, name: &str) -> Result<(), Error> {
+        self.delete(&self.path_of(name)).await
+    }
 
-            if let Some(added) = self.find(&self.path_of(&Manifest::name_of(above))).await? {
-                listed.insert(above, added);
-                continue;
-            }
-            // Pruning deletes the oldest manifests first. If the manifest below the gap is gone
-            // too, pruning caused the gap, so drop all manifests below it.
-            if self.find(&listed[&below].location).await?.is_none() {
-                *listed = listed.split_off(&above);
-            }
-            break;
-        }
+    /// Stores an empty object.
+    pub(crate) async fn touch(&self, name: &str) -> Result<(), Error> {
+        self.store
+            .put(&self.path_of(name), PutPayload::new())
+            .await?;
         Ok(())
     }
 
-    async fn manifests(&self) -> Result<Vec<ObjectMeta>, Error> {
-        let dir = self.path_of("manifest");
-        Ok(self.store.list(Some(&dir)).try_collect().await?)
-    }
-
-    /// Reads the manifests in the listing `found`, of which the oldest may have been pruned since.
-    /// Returns the chain and the hash of its newest manifest.
-    async fn chain_of(
-        &self,
-        found: Vec<ObjectMeta>,
-        cache: &mut BTreeMap<u64, Link>,
-        seen: u64,
-    ) -> Result<(Vec<Manifest>, String), Error> {
-        let mut listed = BTreeMap::new();
-        for meta in found {
-            let number = meta.location.filename().and_then(|n| n.parse::<u64>().ok());
-            let Some(number) = number else {
-                return Err(Error::Tampered(meta.location.to_string()));
-            };
-            listed.insert(number, meta);
-        }
-        self.close_gaps(&mut listed).await?;
-
-        let mut present: BTreeSet<u64> = listed.keys().copied().collect();
-        let mut reads = Vec::new();
-        for (number, meta) in listed {
-            let fingerprint = fingerprint_of(&meta);
-            if cache
-                .get(&number)
-                .is_none_or(|link| link.look != fingerprint)
-            {
-                let store = self.store.clone();
-                reads.push(async move {
-                    let sealed = match store.get(&meta.location).await {
-                        Err(object_store::Error::NotFound { .. }) => None,
-                        found => Some(found?.bytes().await?),
-                    };
-                    Ok::<_, Error>((number, fingerprint, sealed))
-                });
+    /// Lists the objects in one of the archive's directories. Folder markers and the content of
+    /// subdirectories are left out, because other programs create them.
+    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>, Error> {
+        let prefix = self.path_of(directory);
+        let listed = self.store.list(Some(&prefix)).try_collect().await;
+        let mut found: Vec<ObjectMeta> = match (listed, &self.dir) {
+            (Err(object_store::Error::InvalidPath { .. }), Some(dir)) => {
+                self.list_valid_names(&prefix, dir).await?
             }
-        }
-
-        // Fetch the manifests concurrently: one at a time could take longer than the archiving
-        // interval.
-        let read: Vec<_> = stream::iter(reads)
-            .buffer_unordered(CONCURRENT_READS_MAX)
-            .try_collect()
-            .await?;
-
-        // Pruning removes the oldest first, so all manifests before a missing one are gone too.
-        let gone = read.iter().filter(|(.., sealed)| sealed.is_none());
-        let pruned = gone.map(|(number, ..)| *number).max();
-        // Pruning never deletes the newest manifest. If the newest listed one is gone, the listing
-        // is stale, and this error makes the caller list the manifests again.
-        if let Some(number) =
-            pruned.filter(|number| present.last() == Some(number) && *number > seen)
-        {
-            let what = "it was removed while it was being read";
-            return Err(Error::Broken { number, what });
-        }
-        present.retain(|number| Some(*number) > pruned);
-
-        let mut new = BTreeMap::new();
-        for (number, fingerprint, sealed) in read {
-            if let Some(sealed) = sealed.filter(|_| present.contains(&number)) {
-                new.insert(number, Link::open(&self.key, number, &sealed, fingerprint)?);
-            }
-        }
-
-        let (chain, hash) = {
-            let stays = |number: &u64| present.contains(number) && !new.contains_key(number);
-            let old = cache.iter().filter(|(number, _)| stays(number));
-            let links = old.chain(&new).map(|(number, link)| (*number, link));
-            let links: BTreeMap<u64, &Link> = links.collect();
-            let newest = links.values().next_back();
-            let hash = newest.map_or(String::new(), |link| link.hash.clone());
-            let chain = manifest::checked(&self.service, &links, seen)?;
-            (chain, hash)
+            (listed, _) => listed?,
         };
 
-        cache.retain(|number, _| present.contains(number));
-        cache.extend(new);
-        Ok((chain, hash))
+        let depth = prefix.parts().count() + 1;
+        found.retain(|meta| meta.location.parts().count() == depth);
+        Ok(found)
+    }
+
+    /// Lists a local directory in which a foreign file has a name that the object store rejects,
+    /// such as the folder icon of macOS, whose name ends with a carriage return.
+    async fn list_valid_names(
+        &self,
+        prefix: &Path,
+        dir: &FsPath,
+    ) -> Result<Vec<ObjectMeta>, Error> {
+        let dir = dir.join(prefix.as_ref());
+        let failed = |error| Error::Io(dir.display().to_string(), error);
+        let is_own = |c: char| c.is_ascii_alphanumeric() || ".-".contains(c);
+
+        let mut found = Vec::new();
+        let mut entries = tokio::fs::read_dir(&dir).await.map_err(failed)?;
+        while let Some(entry) = entries.next_entry().await.map_err(failed)? {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.chars().all(is_own) {
+                found.extend(self.find(&prefix.clone().join(name)).await?);
+            }
+        }
+        Ok(found)
     }
 
     /// A unique name for a backup file that starts at the log index `index`.
@@ -568,8 +449,8 @@ impl Repository {
             PendingUpload::Remote(upload) => upload.finish().await.map(|()| None)?,
         };
 
-        // Read the chain only now, because it may have grown during the upload.
-        let (chain, previous) = self.chain_and_hash(0).await?;
+        // Read the manifests only now, because they may have changed during the upload.
+        let listing = self.read_manifests(0).await?;
         if let Some((draft, to)) = local {
             let named = to.display().to_string();
             let naming = tokio::task::spawn_blocking(move || persist(draft, &to));
@@ -577,12 +458,16 @@ impl Repository {
             done.and_then(|d| d).map_err(|e| Error::Io(named, e))?;
         }
 
-        let newest = chain.last();
+        self.append(listing, part).await
+    }
+
+    /// Stores the manifest of a stored file, after those in `listing`.
+    pub(crate) async fn append(&self, listing: Listing, part: Part) -> Result<Manifest, Error> {
         let manifest = Manifest {
-            number: newest.map_or(1, |m| m.number + 1),
+            number: listing.newest.saturating_add(1),
             cluster: self.service.clone(),
-            timeline: newest.map_or(1, |m| m.timeline),
-            previous,
+            timeline: listing.readable.last().map_or(1, |m| m.timeline),
+            previous: listing.newest_hash,
             part,
         };
 
@@ -592,32 +477,25 @@ impl Repository {
         Ok(manifest)
     }
 
-    /// Removes the files that are not needed to restore `from_ms` (Unix milliseconds) or later, and
-    /// unfinished files that are a day old. Returns the number of files removed.
-    ///
-    /// # Errors
-    /// Fails if the store fails, or the chain is invalid, in which case nothing is removed.
-    pub async fn prune(&self, seen: u64, from_ms: u64) -> Result<usize, Error> {
-        let chain = self.chain(seen).await?;
-        let keep = manifest::first_kept(&chain, from_ms).unwrap_or(0);
-        let (old, kept): (Vec<_>, Vec<_>) = chain.iter().partition(|m| m.number < keep);
-
-        // Delete the oldest first, so that an interruption leaves a valid chain.
-        for manifest in &old {
-            let location = self.path_of(&Manifest::name_of(manifest.number));
-            self.delete(&location).await?;
-        }
-
+    /// Removes the files of the pruned manifests `old`. With `sweep`, also removes the files that
+    /// are a day old and not in `kept`. Returns the number of files removed.
+    pub(crate) async fn remove_pruned(
+        &self,
+        old: &[&Manifest],
+        kept: &[&Manifest],
+        sweep: bool,
+    ) -> Result<usize, Error> {
         let unneeded: BTreeSet<Path> = old.iter().map(|m| self.path_of(&m.part.name)).collect();
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let day_ago = i64::try_from(now.as_secs()).unwrap_or(i64::MAX) - 86_400;
+
         // A recent file without a manifest may belong to a backup in progress.
         let is_obsolete = |meta: &ObjectMeta| {
-            meta.last_modified.timestamp() < day_ago || unneeded.contains(&meta.location)
+            unneeded.contains(&meta.location) || sweep && meta.last_modified.timestamp() < day_ago
         };
-        self.remove_parts(kept, is_obsolete).await
+        self.remove_parts(kept.to_vec(), is_obsolete).await
     }
 
     /// Removes the unfinished backup files that this console or operator left before a restart,
@@ -641,8 +519,7 @@ impl Repository {
         is_obsolete: impl Fn(&ObjectMeta) -> bool,
     ) -> Result<usize, Error> {
         let named: BTreeSet<Path> = kept.iter().map(|m| self.path_of(&m.part.name)).collect();
-        let parts = self.store.list(Some(&self.path_of("part")));
-        let mut found: Vec<ObjectMeta> = parts.try_collect().await?;
+        let mut found = self.list("part").await?;
         found.retain(|meta| !named.contains(&meta.location) && is_obsolete(meta));
         for meta in &found {
             self.delete(&meta.location).await?;
@@ -681,19 +558,23 @@ impl Repository {
             _ => {}
         }
 
-        let found: Vec<_> = store.list(Some(&root)).try_collect().await?;
-        for meta in found {
-            store.delete(&meta.location).await?;
-        }
-
-        // The store leaves empty directories behind, which would be listed as an archive.
+        // The store would leave empty directories behind, and fail on some foreign file names.
         if let Some(dir) = local_dir(url) {
             let left = dir.join(root.as_ref());
-            match std::fs::remove_dir_all(&left) {
+            return match tokio::fs::remove_dir_all(&left).await {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    return Err(Error::Io(left.display().to_string(), e));
+                    Err(Error::Io(left.display().to_string(), e))
                 }
-                _ => {}
+                _ => Ok(()),
+            };
+        }
+
+        let found: Vec<_> = store.list(Some(&root)).try_collect().await?;
+        for meta in found {
+            match store.delete(&meta.location).await {
+                // A folder marker is listed without its final slash, so no object has that name.
+                Err(object_store::Error::NotFound { .. }) => {}
+                deleted => deleted?,
             }
         }
         Ok(())
@@ -718,7 +599,7 @@ impl Repository {
             let end = size.min(len + FETCH_LEN);
             let bytes = match self.store.get_range(&location, len..end).await {
                 Err(object_store::Error::NotFound { .. }) => return Err(missing()),
-                bytes => bytes?,
+                bytes => bytes.map_err(|error| findings::read_error(&part.name, error))?,
             };
             hash.update(&bytes);
             len += bytes.len() as u64;
@@ -729,12 +610,6 @@ impl Repository {
         out.flush().await.map_err(failed)?;
         manifest::check_stored(part, &hash.finish(), len, chain.iter().map(|m| &m.part))
     }
-}
-
-/// A hash of an object's modification time, size and ETag.
-fn fingerprint_of(meta: &ObjectMeta) -> u64 {
-    let metadata = format!("{} {} {:?}", meta.last_modified, meta.size, meta.e_tag);
-    xxhash_rust::xxh3::xxh3_64(metadata.as_bytes())
 }
 
 /// Syncs the temporary file `draft`, renames it to `to`, and syncs the directory.

@@ -28,8 +28,8 @@ pub const PAUSE_MS: u64 = 10_000;
 pub enum Base {
     /// Take no full backup, even if the archive cannot continue without one.
     Never,
-    /// Take a full backup only if the archive is empty, or the nodes have purged the log entries
-    /// that it needs next.
+    /// Take a full backup only if the archive is empty or damaged, or the nodes have purged the log
+    /// entries that it needs next.
     No,
     /// Take the daily full backup, unless too many others are in progress.
     Due,

@@ -1,5 +1,6 @@
 //! `pontoon backup`: writes a cluster's data and log to an archive, and restores a cluster from it.
 
+mod prune;
 mod replaced;
 mod restore;
 pub(super) mod rules;
@@ -12,9 +13,10 @@ use object_store::ObjectStoreScheme;
 use serde_json::json;
 
 use pontoon_admin_client::grpc::Client;
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Kind, Manifest};
-use pontoon_backup::{self as backup, Repository, writer};
+use pontoon_backup::{self as backup, Repository, events, writer};
 use pontoon_common::clock::Clock;
 use pontoon_common::input::{self, Moment, Zone};
 use pontoon_common::secret;
@@ -93,27 +95,20 @@ enum Action {
     /// Verify a full backup: restore it and compare its checksum with the recorded one
     Verify(VerifyArgs),
     /// Delete the backups that are needed only to restore to before a given time
-    #[command(
-        after_help = "Example:\n  pontoon backup prune --store ./archive --master-key master.key \\\n      --service dev-0123abcd --before 2026-11-12T00:00:00Z"
-    )]
-    Prune {
-        #[command(flatten)]
-        place: ArchiveArgs,
-        #[command(flatten)]
-        of: ArchiveSelection,
-        /// Earliest point in time that must remain restorable, such as "7d ago" or
-        /// "2026-11-12 00:00"; UTC unless a zone follows
-        #[arg(long, value_name = "TIME")]
-        before: String,
-    },
+    ///
+    /// The full backup that takes their place is verified first. If it is damaged, an older one is
+    /// kept.
+    Prune(prune::PruneArgs),
     /// Restore the console's own database
     ///
     /// Save the result as console.db in the console's directory, then start the console.
     RestoreConsole(RestoreConsoleArgs),
     /// Restore an archive as a single-node cluster
     ///
-    /// Without --time, --index or --full-backup, everything in the archive is restored. The command
-    /// prints how to start the restored cluster.
+    /// Without --time, --index or --full-backup, everything in the archive is restored. If a backup
+    /// file is damaged, other files that lead to the same point are used; if there are none, the
+    /// error names the last point that can be restored. The command prints how to start the
+    /// restored cluster.
     Restore(restore::RestoreArgs),
     /// Alias for `create`
     #[command(after_help = CREATE_EXAMPLE)]
@@ -330,11 +325,20 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             cluster
                 .place
                 .print_manifests(&repository, created.as_slice());
+
+            let inventory = Inventory::read(&repository, 0).await?;
+            if inventory.needs_full_backup() {
+                warn_of_damage(&repository, &inventory);
+                eprintln!("warning: take a new full backup with `pontoon backup create`");
+            }
         }
         Action::List { place, of } => {
             let repository = place.open_repository(of.service, false).await?;
-            let chain = repository.chain(of.seen).await?;
-            place.print_manifests(&repository, &chain);
+            let inventory = Inventory::read(&repository, of.seen).await?;
+            place.print_manifests(&repository, &inventory.manifests);
+            warn_of_damage(&repository, &inventory);
+            // The list above shows what remains, and this fails if the chain is not intact.
+            repository.chain(of.seen).await?;
         }
         Action::Verify(args) | Action::Prove(args) => {
             let VerifyArgs {
@@ -373,7 +377,9 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
             let repository = place
                 .open_repository(Some(backup::CONSOLE.into()), false)
                 .await?;
-            let copies = repository.kept_names("db-").await?;
+            let mut copies = repository.kept_names("db-").await?;
+            // Ignore foreign files, such as `db-3.bak`.
+            copies.retain(|(name, _)| name.len() == backup::generation(0).len());
             let Some((name, at_ms)) = copies.get(usize::try_from(days)?) else {
                 bail!(
                     "only {} copies of the console's database exist; lower --days",
@@ -390,19 +396,19 @@ async fn run_action(action: Action) -> anyhow::Result<()> {
                 || json!({"file": to, "time": at}),
             );
         }
-        Action::Prune { place, of, before } => {
-            let before = parse_time(&before)?.ms;
-            let repository = place.open_repository(of.service, false).await?;
-            let deleted = repository.prune(of.seen, before).await?;
-            print(
-                place.output,
-                || format!("deleted {deleted} backup files"),
-                || json!({"removed": deleted}),
-            );
-        }
+        Action::Prune(args) => prune::run(args).await?,
         Action::Restore(args) => restore::run(args).await?,
     }
     Ok(())
+}
+
+fn warn_of_damage(repository: &Repository, inventory: &Inventory) {
+    if let Some(damage) = inventory.damage() {
+        eprintln!(
+            "warning: {}",
+            events::damaged(repository.service(), &damage)
+        );
+    }
 }
 
 /// Removes temporary data, such as that of a failed restore. A failure to remove it, for example at

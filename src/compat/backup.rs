@@ -6,8 +6,8 @@ pub use pontoon_backup::{
     time_of,
 };
 pub use pontoon_common::time::{millis, stamp};
-pub use pontoon_node::compat::restore;
-pub use pontoon_node::restore::{Restored, Target};
+pub use pontoon_node::compat::{Target, restore};
+pub use pontoon_node::restore::Restored;
 pub use pontoon_node::verify::verify as prove;
 pub mod format {
     pub use pontoon_backup::format::{entry, file_head, read_entry, unpack};
@@ -16,9 +16,10 @@ pub mod key {
     pub use pontoon_backup::key::{DataKey, MasterKey};
 }
 pub mod manifest {
+    pub use pontoon_backup::compat::first_kept;
     pub use pontoon_backup::manifest::{
         Coverage, Hasher, Kind, Link, LogPosition as LogPlace, LogPosition, Manifest, Part,
-        check_stored, checked, first_kept, hash,
+        check_stored, checked, hash,
     };
 }
 pub mod object {

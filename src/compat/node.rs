@@ -25,8 +25,9 @@ pub mod process {
     pub use pontoon_node::process::prepare;
 }
 pub mod restore {
+    pub use pontoon_node::compat::Target;
     pub use pontoon_node::compat::{restore, restore_with};
-    pub use pontoon_node::restore::{Restored, Target};
+    pub use pontoon_node::restore::Restored;
 }
 pub mod verify {
     pub use pontoon_node::verify::verify;

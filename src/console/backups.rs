@@ -6,6 +6,7 @@
 //! own archive. A restore starts a new timeline; an old one is never continued.
 
 mod choice;
+mod damage;
 mod database;
 mod job;
 mod replaced;
@@ -14,6 +15,7 @@ mod retention;
 mod rules;
 mod schedule;
 mod target;
+mod timelines;
 mod window;
 
 use std::collections::HashMap;
@@ -26,8 +28,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::key::MasterKey;
-use pontoon_backup::manifest::Manifest;
+use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::stall::stalled;
 use pontoon_backup::{self as backup, ManifestCache, Repository, events};
 use pontoon_control::model::{DesiredState, Service};
@@ -165,6 +168,15 @@ impl From<&Manifest> for Backup {
     }
 }
 
+impl Backup {
+    /// The file as [`backup::manifest::coverage_of`] takes it.
+    fn end(&self) -> (Kind, u64, u64) {
+        let is_full = self.kind == <&str>::from(Kind::Base);
+        let kind = if is_full { Kind::Base } else { Kind::Log };
+        (kind, self.last, self.time_ms)
+    }
+}
+
 /// A request to create a new service from the backups of another.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -200,7 +212,7 @@ impl Console {
     /// Lists a service's backup files, oldest first, after validating their manifests.
     ///
     /// # Errors
-    /// Fails if an archive cannot be read or has been tampered with.
+    /// Fails if an archive cannot be read or was rolled back. A damaged manifest is left out.
     pub(super) async fn backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
         self.backups_in(id, None).await
     }
@@ -217,8 +229,8 @@ impl Console {
             if only.is_some_and(|timeline| timeline != cluster) {
                 continue;
             }
-            let chain = self.chain(id, &cluster, seen).await?;
-            files.extend(chain.iter().map(Backup::from));
+            let inventory = self.inventory(id, &cluster, seen).await?;
+            files.extend(inventory.manifests.iter().map(Backup::from));
         }
         Ok(files)
     }
@@ -233,18 +245,30 @@ impl Console {
 
         let mut files = Vec::new();
         for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
-            let mut chain = self.manifest_cache.of(&cluster).chain().await;
-            if chain.last().is_none_or(|m| m.number < seen) {
-                chain = self.chain(id, &cluster, seen).await?;
-            }
-            files.extend(chain.iter().map(Backup::from));
+            let inventory = match self.cached_inventory(&cluster, seen) {
+                Some(cached) => cached,
+                None => Arc::new(self.inventory(id, &cluster, seen).await?),
+            };
+            files.extend(inventory.manifests.iter().map(Backup::from));
         }
         Ok(files)
     }
 
-    async fn chain(&self, id: &str, cluster: &str, seen: u64) -> Result<Vec<Manifest>, Error> {
+    /// The inventory that was last read from a timeline, unless it lacks the manifest `seen`.
+    fn cached_inventory(&self, cluster: &str, seen: u64) -> Option<Arc<Inventory>> {
+        let cached = Inventory::cached(&self.manifest_cache.of(cluster));
+        cached.filter(|inventory| inventory.newest >= seen)
+    }
+
+    async fn inventory(&self, id: &str, cluster: &str, seen: u64) -> Result<Inventory, Error> {
         let repository = self.open_repository(id, cluster, false).await?;
-        Ok(repository.chain(seen).await?)
+        Ok(Inventory::read(&repository, seen).await?)
+    }
+
+    /// Like [`Console::inventory`], but also reads what remains of an archive that was rolled back.
+    async fn remains(&self, id: &str, cluster: &str, seen: u64) -> Result<Inventory, Error> {
+        let repository = self.open_repository(id, cluster, false).await?;
+        Ok(Inventory::read_remains(&repository, seen).await?)
     }
 
     /// The service's current cluster ID. The supervisor's status file is not used, because it may
@@ -375,8 +399,7 @@ pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
         let newest_manifest = async {
             let repository =
                 Repository::open(url, &console.archives.key, &found.cluster, false).await?;
-            let chain = repository.chain(0).await?;
-            Ok::<_, backup::Error>(chain.last().map_or(0, |m| m.number))
+            Ok::<_, backup::Error>(Inventory::read(&repository, 0).await?.newest)
         };
 
         match newest_manifest.await {

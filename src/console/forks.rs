@@ -297,13 +297,13 @@ impl Console {
             return remote.fork(self, fork, &choice).await;
         }
 
-        let timeline = match &job.timeline {
+        let (timeline, target) = match &job.timeline {
             Some(cluster) => {
                 let all = self.store.timelines(id)?;
                 let found = all.into_iter().find(|(name, _)| name == cluster);
                 let gone =
                     || Error::Conflict("the backups chosen for this fork no longer exist".into());
-                found.ok_or_else(gone)?
+                (found.ok_or_else(gone)?, choice.target.clone())
             }
             None => self.pin_restore_point(new, job, &source, &choice).await?,
         };
@@ -314,7 +314,7 @@ impl Console {
         let reserved = PortReservation::new(self, &taken)?;
         let port = reserved.1;
 
-        let mut request = self.restore_request(id, &timeline, &choice.target)?;
+        let mut request = self.restore_request(id, &timeline, &target)?;
         // The fork starts with one node. The reconciler adds any other nodes that its plan
         // requires.
         let options = ForkOptions {
@@ -340,8 +340,19 @@ impl Console {
         args.extend(source_mib.map(|mib| format!("--source-memory={mib}")));
 
         let result = self.provider.restore(new, port, &args).await;
-        let RestorePoint { index, time_ms } =
-            result.map_err(|e| Error::Conflict(format!("{e:#}")))?;
+        let damage = self.review_damage(id, &timeline.0).await;
+        let RestorePoint { index, time_ms } = result.map_err(|error| {
+            // An undelete has no way to name an earlier point.
+            let advice = match (&job.deleted, &damage) {
+                (Some(_), Some(_)) => format!(
+                    "; to restore an earlier point, use `pontoon backup restore --service {} \
+                     --index N`",
+                    timeline.0
+                ),
+                _ => String::new(),
+            };
+            Error::Conflict(format!("{error:#}{advice}"))
+        })?;
         let service = match self.register_fork(new, job, port, plan.memory_mib) {
             Ok(service) => service,
             Err(error) => {
@@ -352,6 +363,10 @@ impl Console {
             }
         };
 
+        if let Some(text) = damage {
+            let affected = if job.deleted.is_some() { new } else { id };
+            self.note_fork_event(job, affected, "problem", &text);
+        }
         let report = self.rules_report(new);
         if let Some(report) = report.filter(|r| !r.current || !r.notes.is_empty()) {
             self.note_fork_event(job, new, "fork", &report.text("the backup"));
@@ -372,7 +387,7 @@ impl Console {
         job: &ForkJob,
         source: &Service,
         choice: &RestoreChoice,
-    ) -> Result<(String, u64), Error> {
+    ) -> Result<((String, u64), RestoreTarget), Error> {
         let id = source.id.as_str();
         // If the source is unreachable, fork from what has already been archived.
         if source.wanted == DesiredState::On
@@ -382,15 +397,12 @@ impl Console {
             self.note(Some(id), "problem", &text);
         }
 
-        let (timeline, end) = self.timeline(id, choice).await?;
-        let moment = match &choice.target.moment {
-            PointInTime::Newest => PointInTime::Index(end),
-            chosen => chosen.clone(),
-        };
-        let target = RestoreTarget {
-            moment,
-            shift_expiry: choice.target.shift_expiry,
-        };
+        let found = self.timeline(id, choice).await?;
+        let timeline = found.timeline;
+        let mut target = found.target;
+        if target.moment == PointInTime::Newest {
+            target.moment = PointInTime::Index(found.end);
+        }
 
         let job = ForkJob {
             aim: target.name(),
@@ -398,7 +410,7 @@ impl Console {
             ..job.clone()
         };
         self.save_fork_job(new, &job)?;
-        Ok(timeline)
+        Ok((timeline, target))
     }
 
     /// Adds the fork to the database, after its data has been restored.

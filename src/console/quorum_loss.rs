@@ -59,6 +59,18 @@ impl Console {
         failures: &mut TaskFailures,
     ) -> Vec<RecoveryOption> {
         const UNREADABLE: &str = "cannot read the archive";
+        // If the archive is too damaged to restore all of its writes, a user must choose.
+        if let Some(obstacle) = self.restore_obstacle(id).await {
+            let offer = obstacle.offer();
+            let archive = offer.map(|point| RecoveryOption::archive(point.index, point.time_ms));
+            let options: Vec<_> = disks(observed).chain(archive).collect();
+            if !options.is_empty() {
+                observed.archived = false;
+                observed.archived_to = offer.map(|point| point.index);
+                return options;
+            }
+        }
+
         let archive = match self.known_backups(id).await {
             // The last file may be a full backup from a lagging standby, so take the highest index
             // instead.

@@ -312,7 +312,12 @@ fn plan_without_primary(status: &ServiceStatus) -> Option<Action> {
         )));
     }
 
-    let advice = if left.is_empty() {
+    let advice = if let Some(index) = status.archived_to.filter(|_| left.is_empty()) {
+        format!(
+            "The archive is damaged and can be restored only up to log index {index}; confirm that \
+             on the service page or with `pontoon service recover`"
+        )
+    } else if left.is_empty() {
         "The service has no backups, so its data is lost".to_string()
     } else {
         format!(

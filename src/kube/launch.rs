@@ -158,6 +158,13 @@ pub struct Restored {
     pub index: u64,
     /// The time of the last restored log entry, in Unix milliseconds; 0 if it is not known.
     pub time_ms: u64,
+    /// The number of damaged files in the archive, without which the restore succeeded.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub damaged_files: usize,
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// The termination message of a verification that succeeded.

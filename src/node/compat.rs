@@ -4,13 +4,24 @@
 use std::path::Path;
 
 use pontoon_backup::rules::{Installed, Replacement};
-use pontoon_backup::{Error, Repository};
+use pontoon_backup::{Error, Repository, target};
 use pontoon_config as config;
 use pontoon_raft::types::{Member, NodeId};
 
 use crate::env::SystemEnv;
-use crate::restore::{NewNode, Restored, Target, restore_node};
+use crate::restore::{NewNode, Request, Restored, restore_node};
 use crate::run_on;
+
+/// The point to restore to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    /// The end of the archive.
+    Newest,
+    /// Up to and including this log index.
+    Index(u64),
+    /// Up to and including this cluster time, in Unix milliseconds.
+    Time(u64),
+}
 
 /// Like [`run_on`], with the real clock, disk and network ([`SystemEnv`]).
 pub async fn run(config: config::Node, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
@@ -46,5 +57,16 @@ pub async fn restore_with(
         rules: rules.clone(),
         capacity: None,
     };
-    restore_node(repository, target, data_dir, &node).await
+    let request = Request {
+        target: match target.0 {
+            Target::Newest => target::Target::Newest,
+            Target::Index(index) => target::Target::Index(index),
+            Target::Time(ms) => target::Target::Time(ms),
+        },
+        shift_expiry: target.1,
+        seen: 0,
+    };
+
+    let (restored, installed, _) = restore_node(repository, request, data_dir, &node).await?;
+    Ok((restored, installed))
 }

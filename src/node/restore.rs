@@ -1,5 +1,5 @@
-//! Builds a node's data directory from an archive: the newest full backup before the target, then
-//! the log up to the target.
+//! Builds a node's data directory from an archive: the newest intact full backup before the target,
+//! then the log up to the target.
 //!
 //! Backup files are authenticated and applied as they are downloaded. The cluster id file, which
 //! marks the data directory as complete, is written last, after each backup file has been checked
@@ -9,13 +9,17 @@ mod capacity;
 
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
+use pontoon_backup::chain::Chain;
 use pontoon_backup::download::read_part;
-use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::inventory::Inventory;
+use pontoon_backup::restore::{Reached, Search};
 use pontoon_backup::rules::{Installed, Replacement};
-use pontoon_backup::{Error, Repository, format, time_of};
-use pontoon_common::time::stamp;
+use pontoon_backup::target::Target;
+use pontoon_backup::{Error, Repository, format};
 use pontoon_raft::force_recover::{bootstrap_checked, shift_after};
 use pontoon_raft::types::{Member, NodeId};
 use pontoon_wal::{Entry, Id};
@@ -33,32 +37,14 @@ pub struct NewNode {
     pub capacity: Option<Capacity>,
 }
 
-/// The point to restore to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Target {
-    /// The end of the archive.
-    Newest,
-    /// Up to and including this log index.
-    Index(u64),
-    /// Up to and including this cluster time, in Unix milliseconds.
-    Time(u64),
-}
-
-impl Target {
-    /// Whether an entry with this log index and cluster time comes after the restore target, and so
-    /// must not be restored.
-    fn is_before(self, index: u64, time_ms: u64) -> bool {
-        match self {
-            Target::Newest => false,
-            Target::Index(last) => index > last,
-            Target::Time(last) => time_ms > last,
-        }
-    }
-
-    /// Whether all entries of a backup file are at or before the target.
-    fn includes(self, manifest: &Manifest) -> bool {
-        !self.is_before(manifest.part.last.index, manifest.part.last_time_ms)
-    }
+/// What to restore.
+#[derive(Debug, Clone, Copy)]
+pub struct Request {
+    pub target: Target,
+    /// Keys keep the time to live that they had at the target, instead of their expiry times.
+    pub shift_expiry: bool,
+    /// The number of the newest manifest known to have been written.
+    pub seen: u64,
 }
 
 /// When a restore postpones expiry times, it uses one log entry per this many bytes of backup
@@ -69,12 +55,8 @@ const SHIFT_LEN: u64 = 4 * 1024 * 1024;
 const SHIFTS_MIN: u64 = 16;
 const SHIFTS_MAX: u64 = 256;
 
-/// The size in bytes at which a batch of log entries is sent to the thread that applies them. One
-/// batch is queued while another is applied.
-const BATCH_LEN: usize = 256 * 1024;
-
 /// A batch of log entries for the thread that applies them. An `Err` element makes that thread
-/// abort the restore.
+/// abort the restore. One batch is queued while another is applied.
 type Batch = Vec<anyhow::Result<Entry>>;
 
 /// The result of a restore.
@@ -92,47 +74,61 @@ pub struct Restored {
     pub shifted_ms: Option<u64>,
 }
 
-/// Restores the archive up to `target.0` as the data of `node`, in the new directory `data_dir`.
-/// Keys keep their expiry times. If `target.1` is true, they instead keep the time to live that
-/// they had at the target.
+/// Restores the archive as the data of `node`, in the new directory `data_dir`. If a backup file is
+/// damaged, another chain to the same target is used; the returned inventory lists that damage.
 ///
 /// # Errors
-/// Fails if the archive does not reach the target, a backup file is corrupt, the data does not fit
-/// into the node, or the disk fails.
+/// Fails if no intact chain reaches the target, the data does not fit into the node, or the disk
+/// fails.
 pub async fn restore_node(
     repository: &Repository,
-    target: (Target, bool),
+    request: Request,
     data_dir: &Path,
     node: &NewNode,
-) -> Result<(Restored, Installed), Error> {
-    if let Target::Time(ms) = target.0 {
+) -> Result<(Restored, Installed, Inventory), Error> {
+    if let Target::Time(ms) = request.target {
         pontoon_backup::check_restore_time(ms).map_err(Error::Reach)?;
     }
 
-    let mut chain = repository.chain(0).await?;
-    let mut attempts = 1;
+    let mut search = Search::start(repository, request.seen, request.target).await?;
     loop {
-        match try_restore(repository, &chain, target, data_dir, node.clone()).await {
-            Err(error) => chain = repository.after_pruning(error, 0, &mut attempts).await?,
-            done => return done,
+        let chain = search.chain()?;
+        let attempt = Attempt {
+            chain: &chain,
+            shift_expiry: request.shift_expiry,
+            is_loaded: Arc::default(),
+        };
+        match try_restore(repository, &search, &attempt, data_dir, node.clone()).await {
+            Ok((restored, installed)) => {
+                return Ok((restored, installed, search.finish(&chain).await));
+            }
+            Err(Error::Content(why)) if !attempt.is_loaded.load(Relaxed) => {
+                search.skip_full_backup(&chain, why)?;
+            }
+            Err(error) => search.recover(&chain, error).await?,
         }
     }
 }
 
-/// Restores from the backup files that `chain` lists. After a failure it can be repeated in the
-/// same directory.
+/// The restore of one chain.
+struct Attempt<'a> {
+    chain: &'a Chain,
+    shift_expiry: bool,
+    /// Set once the full backup has loaded. A later failure is not that backup's fault.
+    is_loaded: Arc<AtomicBool>,
+}
+
+/// Restores the files of a chain. After a failure it can be repeated in the same directory.
 async fn try_restore(
     repository: &Repository,
-    chain: &[Manifest],
-    (target, shift_expiry): (Target, bool),
+    search: &Search<'_>,
+    attempt: &Attempt<'_>,
     data_dir: &Path,
     node: NewNode,
 ) -> Result<(Restored, Installed), Error> {
-    let full_backup = newest_full_backup(chain, target)?;
-    let logs =
-        logs_after(chain, full_backup.part.last.index).filter(|manifest| target.includes(manifest));
-    let needed = full_backup.part.len + logs.map(|manifest| manifest.part.len).sum::<u64>();
-    repository.expect(needed);
+    let chain = attempt.chain;
+    let full_backup = &chain.base;
+    repository.expect(chain.stored_len());
 
     std::fs::create_dir_all(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
     let scratch =
@@ -141,7 +137,8 @@ async fn try_restore(
 
     let to = unpacked.clone();
     let unpack = move |backup: &mut dyn Read| format::unpack(backup, &to);
-    read_part(repository, &full_backup.part, chain, unpack).await?;
+    let manifests = &search.inventory().manifests;
+    read_part(repository, &full_backup.part, manifests, unpack).await?;
 
     // Entries are applied on another thread as they are decrypted.
     let at = Id {
@@ -149,12 +146,18 @@ async fn try_restore(
         index: full_backup.part.last.index,
     };
     let (out, entries) = sync_channel::<Batch>(1);
+    let is_loaded = attempt.is_loaded.clone();
+    // The first entry is requested only after the full backup has loaded.
+    let on_load = std::iter::from_fn(move || {
+        is_loaded.store(true, Relaxed);
+        None
+    });
     let dir = data_dir.to_path_buf();
     let bootstrap = tokio::task::spawn_blocking(move || {
         bootstrap_checked(
             &dir,
             (&unpacked, at),
-            entries.into_iter().flatten(),
+            on_load.chain(entries.into_iter().flatten()),
             (node.id, node.member),
             &node.cluster,
             &node.rules,
@@ -165,16 +168,13 @@ async fn try_restore(
         )
     });
 
-    let start = Restored {
-        index: at.index,
-        term: at.term,
-        time_ms: full_backup.part.last_time_ms,
-        base: at.index,
-        shifted_ms: None,
+    let sender = out.clone();
+    let apply = move |batch: Vec<Entry>| {
+        let sent = sender.send(batch.into_iter().map(Ok).collect());
+        sent.map_err(|_| io::Error::other("the log cannot be applied"))
     };
-    let replayed = replay(repository, chain, target, start, &out).await;
-    let (mut last, bytes_read) = match replayed {
-        Ok(replayed) => replayed,
+    let Reached { position, time_ms } = match search.replay(chain, apply).await {
+        Ok(reached) => reached,
         Err(error) => {
             // Pass the error to the bootstrap thread, so that it does not mark the directory as
             // complete.
@@ -189,9 +189,15 @@ async fn try_restore(
         }
     };
 
-    if shift_expiry {
-        last.shifted_ms =
-            Some(shift_expiry_times(&last, full_backup.part.len + bytes_read, out).await?);
+    let mut last = Restored {
+        index: position.index,
+        term: position.term,
+        time_ms,
+        base: at.index,
+        shifted_ms: None,
+    };
+    if attempt.shift_expiry {
+        last.shifted_ms = Some(shift_expiry_times(&last, chain.stored_len(), out).await?);
     } else {
         drop(out);
     }
@@ -199,152 +205,6 @@ async fn try_restore(
     let result = bootstrap.await.map_err(|e| Error::Content(e.to_string()))?;
     let (_, installed) = result.map_err(|e| Error::Content(format!("{e:#}")))?;
     Ok((last, installed))
-}
-
-/// The last log index in an archive.
-fn last_index(chain: &[Manifest]) -> u64 {
-    chain
-        .iter()
-        .map(|manifest| manifest.part.last.index)
-        .max()
-        .unwrap_or(0)
-}
-
-/// The archived log files that have entries after `index`.
-fn logs_after(chain: &[Manifest], index: u64) -> impl Iterator<Item = &Manifest> {
-    let logs = chain
-        .iter()
-        .filter(|manifest| manifest.part.kind == Kind::Log);
-    logs.filter(move |manifest| manifest.part.last.index > index)
-}
-
-/// The newest full backup that ends at or before the target.
-fn newest_full_backup(chain: &[Manifest], target: Target) -> Result<&Manifest, Error> {
-    let full_backups = || {
-        chain
-            .iter()
-            .filter(|manifest| manifest.part.kind == Kind::Base)
-    };
-    let within = full_backups().filter(|manifest| target.includes(manifest));
-    let Some(full_backup) = within.max_by_key(|manifest| manifest.part.last.index) else {
-        return Err(Error::Reach(match full_backups().next() {
-            Some(manifest) => format!(
-                "the oldest full backup ends at log index {} ({}); nothing earlier can be \
-                 restored",
-                manifest.part.last.index,
-                stamp(manifest.part.last_time_ms)
-            ),
-            None => "the archive has no full backup".into(),
-        }));
-    };
-
-    match (target, last_index(chain)) {
-        (Target::Index(index), end) if index > end => Err(Error::Reach(format!(
-            "the archive ends at log index {end}, before the requested index {index}"
-        ))),
-        _ => Ok(full_backup),
-    }
-}
-
-/// Sends the log entries after `last` to `out`, up to the target. Returns the new position, and the
-/// total size in bytes of the backup files that were read.
-async fn replay(
-    repository: &Repository,
-    chain: &[Manifest],
-    target: Target,
-    mut last: Restored,
-    out: &SyncSender<Batch>,
-) -> Result<(Restored, u64), Error> {
-    let mut bytes_read = 0;
-    let mut stopped = false;
-    for log in logs_after(chain, last.index) {
-        // Cluster time never decreases, so this file's entries are at `last.time_ms` or later.
-        if target.is_before(log.part.first.index, last.time_ms) {
-            stopped = true;
-            break;
-        }
-        if log.part.first.index > last.index + 1 {
-            // The archive has a gap here.
-            break;
-        }
-
-        bytes_read += log.part.len;
-        let out = out.clone();
-        let apply = move |part: &mut dyn Read| replay_part(part, target, last, &out);
-        (last, stopped) = read_part(repository, &log.part, chain, apply).await?;
-        if stopped {
-            break;
-        }
-    }
-
-    let end = last_index(chain);
-    let reached = match target {
-        Target::Index(index) => last.index == index,
-        Target::Newest | Target::Time(_) => stopped || last.index >= end,
-    };
-    if reached {
-        return Ok((last, bytes_read));
-    }
-
-    let later = chain
-        .iter()
-        .filter(|manifest| manifest.part.last.index > last.index);
-    let next = later
-        .min_by_key(|manifest| manifest.part.first.index)
-        .map(|manifest| &manifest.part);
-    Err(Error::Reach(format!(
-        "the archive has a gap in the log between index {} ({}) and index {}; no point in between \
-         can be restored",
-        last.index,
-        stamp(last.time_ms),
-        next.map_or(end, |part| part.first.index)
-    )))
-}
-
-/// Sends the entries of one archived log file to `out`, up to the restore target. Returns the new
-/// position, and whether an entry beyond the target was reached.
-fn replay_part(
-    part: &mut dyn Read,
-    target: Target,
-    mut last: Restored,
-    out: &SyncSender<Batch>,
-) -> io::Result<(Restored, bool)> {
-    let send = |batch| {
-        out.send(batch)
-            .map_err(|_| io::Error::other("the log cannot be applied"))
-    };
-    let mut batch = Batch::new();
-    let mut batch_len = 0;
-    let mut stopped = false;
-
-    while let Some(entry) = format::read_entry(part)? {
-        let time = time_of(&entry).map_err(io::Error::other)?;
-        let time = time.unwrap_or(last.time_ms);
-        if target.is_before(entry.id.index, time) {
-            // Read the rest, so that the whole file is authenticated.
-            io::copy(part, &mut io::sink())?;
-            stopped = true;
-            break;
-        }
-        // Skip entries that are already restored: a full backup from a standby may end in the
-        // middle of this log file.
-        if entry.id.index <= last.index {
-            continue;
-        }
-
-        last.index = entry.id.index;
-        last.term = entry.id.term;
-        last.time_ms = time;
-        batch_len += size_of::<Entry>() + entry.body.len();
-        batch.push(Ok(entry));
-        if batch_len >= BATCH_LEN {
-            send(std::mem::take(&mut batch))?;
-            batch_len = 0;
-        }
-    }
-
-    send(batch)?;
-    Ok((last, stopped))
 }
 
 /// Appends entries that postpone all expiry times by the age of the last restored entry. Returns

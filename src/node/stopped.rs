@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 use pontoon_backup::Repository;
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::manifest::{LogPosition, Manifest};
 use pontoon_backup::offline::{self, Checkpoint};
 use pontoon_common::data_dir;
@@ -79,15 +80,18 @@ impl StoppedNode {
     /// cannot continue the archive. Returns the manifests of the added files.
     pub async fn archive(&self, repository: &Repository) -> anyhow::Result<Vec<Manifest>> {
         let mut added = Vec::from_iter(offline::archive(repository, &self.log).await?);
-        let chain = repository.chain(0).await?;
-        let archived = chain.iter().map(|manifest| manifest.part.last).max();
-        if archived >= self.last() {
+        let inventory = Inventory::read(repository, 0).await?;
+        let archived = inventory.manifests.iter().map(|m| m.part.last).max();
+        let is_complete = archived >= self.last();
+        // The disk is about to be deleted, and may hold the only copy of what is damaged.
+        let is_repair = inventory.needs_full_backup() && self.stored.is_some();
+        if is_complete && !is_repair {
             return Ok(added);
         }
 
-        // The archive is empty, or the node has purged the entries that would continue it.
+        // Otherwise the archive is empty, or the node has purged the entries that continue it.
         ensure!(
-            self.stored > archived,
+            is_complete || self.stored > archived,
             "the log in {} does not continue the archive",
             self.dir.display()
         );

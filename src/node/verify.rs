@@ -10,9 +10,10 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::path::Path;
 
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::spool::Spool;
-use pontoon_backup::{Error, Repository, download, format};
+use pontoon_backup::{Error, Repository, download, findings, format};
 use pontoon_store::sst::{Checkpoint, Files};
 
 /// The files of a full backup, buffered in an encrypted temporary file. They are downloaded one
@@ -47,7 +48,8 @@ impl Files for SpooledFiles {
 }
 
 /// Verifies the newest full backup, or that of manifest `number`, with encrypted temporary files in
-/// the directory `temp_dir`. Returns the backup's manifest and its number of keys.
+/// the directory `temp_dir`. Returns the backup's manifest and its number of keys. The result
+/// is recorded in the archive, unless the failure says nothing about the backup.
 ///
 /// # Errors
 /// Fails if there is no such backup, its file is corrupt, or its data does not match the digest.
@@ -57,48 +59,90 @@ pub async fn verify(
     number: Option<u64>,
     temp_dir: &Path,
 ) -> Result<(Manifest, u64), Error> {
-    let mut chain = repository.chain(seen).await?;
     let mut attempts = 1;
     loop {
-        match try_verify(repository, &chain, number, temp_dir).await {
-            Err(error) => chain = repository.after_pruning(error, seen, &mut attempts).await?,
-            done => return done,
+        let inventory = Inventory::read(repository, seen).await?;
+        let full_backup = find(&inventory, number)?;
+
+        let error = match try_verify(repository, &inventory, full_backup, temp_dir).await {
+            Ok(keys) => {
+                findings::record_verified(repository, full_backup).await;
+                return Ok((full_backup.clone(), keys));
+            }
+            Err(Failure::Inconclusive(error)) => return Err(error),
+            Err(Failure::Damaged(error)) => error,
+        };
+        if !pontoon_backup::restore::is_pruned(repository, &error, seen, &mut attempts).await? {
+            findings::record_damaged(repository, full_backup).await;
+            return Err(error);
         }
     }
 }
 
+/// The full backup of manifest `number`, or else the newest.
+fn find(inventory: &Inventory, number: Option<u64>) -> Result<&Manifest, Error> {
+    let is_wanted =
+        |m: &&Manifest| m.part.kind == Kind::Base && number.is_none_or(|n| n == m.number);
+    let found = inventory.manifests.iter().rfind(is_wanted);
+
+    // A lost manifest may be that of the wanted backup, so an older one must not pass in its place.
+    let lost = match number {
+        Some(number) => inventory.lost.get_key_value(&number),
+        None => inventory.lost.range(found.map_or(0, |m| m.number)..).next(),
+    };
+    if let Some((_, reason)) = lost {
+        return Err(Error::Content(reason.clone()));
+    }
+    found.ok_or_else(|| Error::Reach("the archive has no such full backup".into()))
+}
+
+enum Failure {
+    Damaged(Error),
+    /// The backup may be intact: the store or the disk failed, or a newer release wrote it.
+    Inconclusive(Error),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match findings::damaged_object(&error) {
+            Some(_) => Failure::Damaged(error),
+            None => Failure::Inconclusive(error),
+        }
+    }
+}
+
+/// Returns the number of keys in `full_backup`.
 async fn try_verify(
     repository: &Repository,
-    chain: &[Manifest],
-    number: Option<u64>,
+    inventory: &Inventory,
+    full_backup: &Manifest,
     temp_dir: &Path,
-) -> Result<(Manifest, u64), Error> {
-    let mut full_backups = chain.iter().filter(|m| m.part.kind == Kind::Base);
-    let full_backup = match number {
-        Some(number) => full_backups.find(|m| m.number == number),
-        None => full_backups.next_back(),
-    };
-    let full_backup =
-        full_backup.ok_or_else(|| Error::Reach("the archive has no such full backup".into()))?;
-
+) -> Result<u64, Failure> {
+    let part = &full_backup.part;
     let unusable = |error| Error::Io(temp_dir.display().to_string(), error);
-    let for_files = Spool::create(temp_dir, full_backup.part.len).map_err(unusable)?;
+    let for_files = Spool::create(temp_dir, part.len).map_err(unusable)?;
     let for_keys = Spool::create(temp_dir, 0).map_err(unusable)?;
     let unpack = |backup: &mut dyn Read| SpooledFiles::unpack(backup, for_files);
-    let files = download::read_part(repository, &full_backup.part, chain, unpack).await?;
+    let files = download::read_part(repository, part, &inventory.manifests, unpack).await?;
 
     let recompute = move || digest::recompute(&Checkpoint::open(&files)?, for_keys);
     let computed = tokio::task::spawn_blocking(recompute).await;
     let computed = computed.map_err(|e| Error::Content(e.to_string()))?;
-    let name = &full_backup.part.name;
-    let (digest, keys) = computed.map_err(|e| Error::Content(format!("{name}: {e:#}")))?;
+    let name = &part.name;
+    let (digest, keys) = computed.map_err(|cause| {
+        let error = Error::Content(format!("{name}: {cause:#}"));
+        match cause.downcast_ref().map(io::Error::kind) {
+            Some(io::ErrorKind::InvalidData) => Failure::Damaged(error),
+            _ => Failure::Inconclusive(error),
+        }
+    })?;
 
-    let recorded = full_backup.part.digest.as_deref().unwrap_or("");
+    let recorded = part.digest.as_deref().unwrap_or("");
     if recorded != hex::encode(digest.to_be_bytes()) {
-        return Err(Error::Content(format!(
+        return Err(Failure::Damaged(Error::Content(format!(
             "{name}: digest mismatch: the restored data has {digest:032x}, but the manifest \
              records {recorded}"
-        )));
+        ))));
     }
-    Ok((full_backup.clone(), keys))
+    Ok(keys)
 }

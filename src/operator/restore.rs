@@ -335,7 +335,14 @@ impl Pass<'_> {
             0 => String::new(),
             count => format!("; {count} keys had already expired"),
         };
-        format!("restored{index}{time}; later writes are not included{expired}")
+        let damage = match restored.map_or(0, |r| r.damaged_files) {
+            0 => String::new(),
+            count => format!(
+                "; the archive has {count} damaged files, which the pod's log names, so an intact \
+                 chain of other files was used"
+            ),
+        };
+        format!("restored{index}{time}; later writes are not included{expired}{damage}")
     }
 
     /// Rolls back to the previous cluster if a restore that the user requested has failed, or was

@@ -15,14 +15,14 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use pontoon_backup::rules::{self, Installed, Replacement, Report, SavedRules};
-use pontoon_backup::{Error, Repository};
+use pontoon_backup::{Error, Repository, events};
 use pontoon_common::{background, data_dir, fs, memory};
 use pontoon_config as config;
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
-use pontoon_kube::launch::{Restore, Restored, Target, path};
+use pontoon_kube::launch::{Restore, Restored, path};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
-use pontoon_node::restore::{self, Capacity, NewNode, restore_node};
+use pontoon_node::restore::{Capacity, NewNode, Request, restore_node};
 use pontoon_raft::force_recover::Survivor;
 use pontoon_raft::types::Member;
 
@@ -194,13 +194,6 @@ async fn stage(
         _ => {}
     }
 
-    repository.chain(restore.source.seen).await?;
-    let target = match restore.target {
-        Target::Newest => restore::Target::Newest,
-        Target::Index(index) => restore::Target::Index(index),
-        Target::Time(ms) => restore::Target::Time(ms),
-    };
-
     let id = pod.launch.id;
     let names = pod.names();
     let member = Member {
@@ -217,11 +210,20 @@ async fn stage(
         capacity: Some(capacity),
     };
 
-    let target = (target, restore.shift_expiry);
-    let (done, installed) = restore_node(repository, target, staging, &node).await?;
+    let request = Request {
+        target: restore.target,
+        shift_expiry: restore.shift_expiry,
+        seen: restore.source.seen,
+    };
+    let (done, installed, inventory) = restore_node(repository, request, staging, &node).await?;
+    if let Some(damage) = inventory.damage() {
+        tracing::warn!("{}", events::damaged(&restore.source.timeline, &damage));
+    }
+
     let restored = Restored {
         index: done.index,
         time_ms: done.time_ms,
+        damaged_files: inventory.problems().len(),
     };
     Ok((restored, installed))
 }
@@ -265,6 +267,7 @@ fn recover(
     let restored = Restored {
         index: survivor.last.index,
         time_ms: survivor.time_ms,
+        damaged_files: 0,
     };
     volume::record(dir, cluster, restored)?;
     Ok((restored, installed))

@@ -252,7 +252,11 @@ mod tests {
     fn a_recovery_is_repeated_until_it_is_recorded_for_this_cluster() {
         let (pod, _root) = example(recover());
         fill(&pod);
-        let point = |index| Restored { index, time_ms: 0 };
+        let point = |index| Restored {
+            index,
+            time_ms: 0,
+            damaged_files: 0,
+        };
         record(&pod.data_dir(), "c-0", point(5)).unwrap();
         assert_eq!(offline(&pod), Ok(Preparation::Recover { from: "c-0" }));
         record(&pod.data_dir(), "c-1", point(9)).unwrap();

@@ -10,7 +10,7 @@ use anyhow::Context;
 
 use pontoon_wal::{self as wal, Id, Log};
 
-use super::{PartWriter, archive_ends};
+use super::{PartWriter, archive_ends, end_time};
 use crate::manifest::{Kind, LogPosition, Manifest, Part};
 use crate::{Repository, continuity, format, time_of};
 
@@ -90,7 +90,7 @@ fn continues(log: &Log, position: LogPosition) -> bool {
 /// are none, or if `log` does not reach back that far. Fails if `log` has diverged from the
 /// archive.
 pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Option<Manifest>> {
-    let chain = repository.chain(0).await?;
+    let chain = repository.read_manifests(0).await?.readable;
     anyhow::ensure!(
         !continuity::disk_diverges(repository, &chain, log).await?,
         "the nodes' log does not continue the archive, as after a rollback to older disks, so \
@@ -116,7 +116,7 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
     let len_max = sealed_len_max(wal::bytes_after(log, after.index));
     let mut writer = PartWriter::start(repository, next, "log", len_max)?;
     let mut first = last;
-    let mut time_ms = chain.iter().map(|m| m.part.last_time_ms).max();
+    let mut time_ms = end_time(&chain);
 
     while next <= last.index {
         let entries = log.read(next..last.index + 1, READ_LEN)?;
@@ -126,7 +126,7 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
         let mut buffer = Vec::new();
         for entry in &entries {
             first = first.min(position_of(entry.id));
-            time_ms = time_ms.max(time_of(entry)?);
+            time_ms = time_of(entry)?.unwrap_or(time_ms);
             format::entry(entry, &mut buffer)?;
         }
         writer.send(buffer).await?;
@@ -137,7 +137,7 @@ pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Optio
         kind: Kind::Log,
         first,
         last,
-        last_time_ms: time_ms.unwrap_or(0),
+        last_time_ms: time_ms,
         digest: None,
         len,
         sha256,

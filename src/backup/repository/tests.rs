@@ -1,8 +1,10 @@
 //! Tests of an archive in a local directory.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
+use crate::inventory::Inventory;
 use crate::manifest::{Kind, LogPosition};
 
 /// Adds an empty full backup, and returns its name.
@@ -112,12 +114,13 @@ async fn a_chain_is_read_while_it_is_pruned() {
     let read = async |gone: u64| {
         std::fs::remove_file(dir.path().join("one").join(Manifest::name_of(gone))).unwrap();
         repository
-            .chain_of(found.clone(), &mut BTreeMap::new(), 3)
-            .await
+            .listing_of(found.clone(), &mut BTreeMap::new(), 3)
+            .await?
+            .into_chain()
     };
 
     // Manifest 1 is still readable, as if it had been fetched just before it was pruned.
-    let (chain, _) = read(2).await.unwrap();
+    let chain = read(2).await.unwrap();
     assert_eq!(chain.iter().map(|m| m.number).collect::<Vec<_>>(), [3]);
     let newest = read(3).await;
     assert!(
@@ -140,8 +143,9 @@ async fn a_listing_with_a_gap_is_corrected_unless_the_gap_is_real() {
     let mut found = repository.manifests().await.unwrap();
     found.retain(|meta| meta.location != repository.path_of(&Manifest::name_of(2)));
     let read = async || {
-        let mut cache = repository.cache.0.lock().await.clone();
-        let (chain, _) = repository.chain_of(found.clone(), &mut cache, 4).await?;
+        let mut cache = repository.cache.links.lock().await.clone();
+        let listing = repository.listing_of(found.clone(), &mut cache, 4).await?;
+        let chain = listing.into_chain()?;
         Ok::<_, Error>(chain.iter().map(|m| m.number).collect::<Vec<_>>())
     };
     let remove = |number| {
@@ -202,4 +206,55 @@ async fn a_removed_archive_is_gone_and_the_others_are_not() {
     assert_eq!(Repository::services(&url).await.unwrap(), ["two"]);
     Repository::open(&url, &master, "two", false).await.unwrap();
     assert!(dir.path().join("two/part/x").exists());
+}
+
+#[tokio::test]
+async fn foreign_files_are_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let repository = Repository::open(&url, &master, "one", true).await.unwrap();
+    add_base(&repository).await;
+
+    let nested = format!("@eaDir/{:020}", 9);
+    let copy = format!("{:020} copy", 1);
+    for name in [".DS_Store", "Thumbs.db", "7", &nested, &copy, "Icon\r"] {
+        for directory in ["one", "one/manifest", "one/part", "one/check", ".Trashes"] {
+            let path = dir.path().join(directory).join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "").unwrap();
+        }
+        assert_eq!(repository.chain(1).await.unwrap().len(), 1, "{name}");
+        assert_eq!(repository.prune(1, 0).await.unwrap(), 0, "{name}");
+    }
+
+    assert_eq!(Repository::services(&url).await.unwrap(), ["one"]);
+    Repository::remove(&url, "one").await.unwrap();
+    assert!(!dir.path().join("one").exists());
+}
+
+#[tokio::test]
+async fn backups_continue_after_a_damaged_manifest_but_not_after_a_replaced_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let open = async || Repository::open(&url, &master, "one", true).await.unwrap();
+    let path = |number| dir.path().join("one").join(Manifest::name_of(number));
+    add_base(&open().await).await;
+    add_base(&open().await).await;
+
+    let original = std::fs::read(path(2)).unwrap();
+    std::fs::write(path(2), &original[1..]).unwrap();
+    add_base(&open().await).await;
+    let inventory = Inventory::read(&open().await, 3).await.unwrap();
+    assert_eq!(Vec::from_iter(inventory.lost.into_keys()), [2]);
+
+    std::fs::write(path(2), original).unwrap();
+    let chain = open().await.chain(3).await.unwrap();
+    assert_eq!(chain.len(), 3, "repaired");
+
+    let authentic = chain[0].seal(&open().await.key).unwrap();
+    std::fs::write(path(1), authentic).unwrap();
+    let replaced = Inventory::read(&open().await, 3).await;
+    assert!(matches!(replaced, Err(Error::Broken { number: 2, .. })));
 }

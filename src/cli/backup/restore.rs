@@ -1,7 +1,7 @@
 //! `pontoon backup restore`: restores an archive into a new cluster directory (--to), an existing
 //! cluster (--in-place), or the data directory of a node without a supervisor (--node).
 //!
-//! Invariants: a restore never modifies the archive, and a failed restore leaves existing data
+//! Invariants: a restore never modifies a backup file, and a failed restore leaves existing data
 //! unchanged.
 
 use std::net::IpAddr;
@@ -11,15 +11,16 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
-use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
-use pontoon_backup::{Repository, check_restore_time};
+use pontoon_backup::target::Target;
+use pontoon_backup::{Repository, chain, check_restore_time, events};
 use pontoon_common::time::stamp;
 use pontoon_common::{fs, input};
 use pontoon_config as config;
 use pontoon_control::plan::Plan;
 use pontoon_gateway::loading_responder::PROGRESS;
-use pontoon_node::restore::{Capacity, NewNode, Restored, Target, restore_node};
+use pontoon_node::restore::{Capacity, NewNode, Request, Restored, restore_node};
 use pontoon_node::stopped::StoppedNode;
 use pontoon_raft::types::Member;
 use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
@@ -122,17 +123,20 @@ pub(super) struct RestoreArgs {
 /// The source and options of a restore.
 struct Job {
     repository: Repository,
-    target: Target,
-    shift_expiry: bool,
+    request: Request,
     rules: Option<SavedRules>,
     new_password: bool,
     source_memory_mib: Option<u64>,
 }
 
+/// The point that was reached, the rules in force, and the archive with its damage.
+type NodeRestored = (Restored, Installed, Inventory);
+
 /// A restore that has finished.
 struct Outcome {
     restored: Restored,
     installed: Installed,
+    inventory: Inventory,
     /// The cluster directory, or the data directory of a node that is started by hand.
     dir: PathBuf,
     next_step: String,
@@ -154,18 +158,24 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let rules = args.rules.as_deref().map(rules::given).transpose()?;
 
     let repository = args.place.open_repository(args.of.service, false).await?;
-    let chain = repository.chain(args.of.seen).await?;
+    let seen = args.of.seen;
+    let timeline = repository.service().to_string();
     let target = match (args.index, time_ms) {
         (Some(index), _) => Target::Index(index),
         (_, Some(ms)) => Target::Time(ms),
-        _ if args.full_backup => Target::Index(newest_full_backup(&chain)?),
+        _ if args.full_backup => {
+            chain::full_backup(&Inventory::read(&repository, seen).await?, Target::Newest)?
+        }
         _ => Target::Newest,
     };
 
     let job = Job {
         repository,
-        target,
-        shift_expiry: args.shift_expiry,
+        request: Request {
+            target,
+            shift_expiry: args.shift_expiry,
+            seen,
+        },
         rules,
         new_password: args.new_password,
         source_memory_mib: args.source_memory,
@@ -190,6 +200,9 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         _ => bail!("pass --to DIR and --port PORT, --in-place DIR, or --node"),
     };
 
+    if let Some(damage) = outcome.inventory.damage() {
+        eprintln!("warning: {}", events::damaged(&timeline, &damage));
+    }
     let reached_ms = outcome.restored.time_ms;
     if let Some(wanted) = time_ms.filter(|ms| ms.saturating_sub(reached_ms) > RESTORE_GAP_MAX_MS) {
         eprintln!(
@@ -201,13 +214,6 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     }
     outcome.print(args.place.output);
     Ok(())
-}
-
-/// The log index of the newest full backup.
-fn newest_full_backup(chain: &[Manifest]) -> anyhow::Result<u64> {
-    let full_backups = chain.iter().filter(|m| m.part.kind == Kind::Base);
-    let newest = full_backups.map(|m| m.part.last.index).max();
-    newest.context("the archive has no full backup")
 }
 
 /// Whether `dir` is missing or empty, ignoring a lock file left by a failed restore.
@@ -238,10 +244,9 @@ impl Job {
         }
     }
 
-    async fn restore(&self, data: &Path, node: &NewNode) -> anyhow::Result<(Restored, Installed)> {
+    async fn restore(&self, data: &Path, node: &NewNode) -> anyhow::Result<NodeRestored> {
         eprintln!("backup: reading the archive");
-        let target = (self.target, self.shift_expiry);
-        Ok(restore_node(&self.repository, target, data, node).await?)
+        Ok(restore_node(&self.repository, self.request, data, node).await?)
     }
 
     /// Restores a node of a cluster directory, and writes the progress there for the console.
@@ -250,7 +255,7 @@ impl Job {
         cluster: &ClusterDir,
         node: &NodeSpec,
         cluster_id: &str,
-    ) -> anyhow::Result<(Restored, Installed)> {
+    ) -> anyhow::Result<NodeRestored> {
         let spec = &cluster.spec;
         let data = cluster.node_dir(node.id).join("data");
         let node = NewNode {
@@ -314,7 +319,7 @@ impl Job {
         if self.rules.is_none() {
             self.rules = rules::current(&cluster).await;
         }
-        if self.target == Target::Newest && self.repository.service() == old_id {
+        if self.request.target == Target::Newest && self.repository.service() == old_id {
             self.source_memory_mib
                 .get_or_insert(cluster.spec.memory_mib);
         }
@@ -327,7 +332,7 @@ impl Job {
         let restored = result.inspect_err(|_| discard(&node_dir))?;
 
         let is_unchanged = || has_same_data(&cluster, node.id, &new_id);
-        if self.target == Target::Newest && tokio::task::block_in_place(is_unchanged) {
+        if self.request.target == Target::Newest && tokio::task::block_in_place(is_unchanged) {
             eprintln!(
                 "warning: this restore changes nothing, because the archive ends with the data \
                  that the cluster already had; to go back, pass --full-backup, --time or --index"
@@ -387,11 +392,12 @@ impl Job {
         std::fs::rename(dir, &staging).with_context(unusable)?;
 
         let result = self.restore(&staging, &node).await;
-        let (restored, installed) = result.inspect_err(|_| discard(&staging))?;
+        let (restored, installed, inventory) = result.inspect_err(|_| discard(&staging))?;
         fs::put(&staging, dir).with_context(unusable)?;
         Ok(Outcome {
             restored,
             installed,
+            inventory,
             dir: dir.clone(),
             next_step: format!("start node {id}, then add the others with `pontoon admin add`"),
             replaced: None,
@@ -417,8 +423,8 @@ fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
 
 /// Saves a restored cluster's users, allow-list and settings in its directory, and builds the
 /// result to print.
-fn finish_cluster(dir: &Path, cluster_id: &str, result: (Restored, Installed)) -> Outcome {
-    let (restored, installed) = result;
+fn finish_cluster(dir: &Path, cluster_id: &str, result: NodeRestored) -> Outcome {
+    let (restored, installed, inventory) = result;
     let saved = SavedRules::installed(cluster_id, restored.term, restored.index, &installed);
     rules::save(dir, &saved);
 
@@ -426,6 +432,7 @@ fn finish_cluster(dir: &Path, cluster_id: &str, result: (Restored, Installed)) -
     Outcome {
         restored,
         installed,
+        inventory,
         dir: dir.into(),
         next_step: format!("start the cluster with: {command}"),
         replaced: None,
@@ -465,6 +472,7 @@ impl Outcome {
             "term": restored.term,
             "time_ms": restored.time_ms,
             "base": restored.base,
+            "damaged": self.inventory.problems(),
             "shifted_ms": restored.shifted_ms,
             "dir": self.dir,
             "rules": report,
@@ -512,8 +520,11 @@ mod tests {
         runtime.block_on(async {
             let job = Job {
                 repository,
-                target: Target::Newest,
-                shift_expiry: false,
+                request: Request {
+                    target: Target::Newest,
+                    shift_expiry: false,
+                    seen: 0,
+                },
                 rules: None,
                 new_password: false,
                 source_memory_mib: None,

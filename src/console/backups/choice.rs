@@ -10,7 +10,8 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_backup::manifest::Coverage;
+use pontoon_backup::history::{self, History};
+use pontoon_backup::manifest::{Coverage, coverage_of};
 use pontoon_common::time::stamp;
 use pontoon_control::model::Service;
 
@@ -47,7 +48,7 @@ pub(crate) struct Resolved {
 
 /// The backups of one timeline.
 struct Timeline<'a> {
-    oldest_full: &'a Backup,
+    coverage: Coverage,
     newest_full: &'a Backup,
     /// The file with the highest log index.
     end: &'a Backup,
@@ -72,16 +73,14 @@ impl Timeline<'_> {
         self.kept_until_ms() > Some(now_ms().cast_unsigned())
     }
 
-    /// Whether a restore has replaced this timeline and `moment` lies within the timeline.
-    fn has_replaced(&self, moment: &PointInTime) -> bool {
-        self.replaced_ms.is_some_and(|replaced_ms| {
-            moment.to_target().is_in(Coverage {
-                from_index: self.oldest_full.last,
-                from_ms: self.oldest_full.time_ms,
-                to_index: self.end.last,
-                to_ms: replaced_ms,
-            })
-        })
+    fn to_shared(&self) -> history::Timeline {
+        history::Timeline {
+            cluster: self.name().into(),
+            coverage: Some(self.coverage),
+            until_ms: self.replaced_ms.unwrap_or(0),
+            kept_until_ms: self.kept_until_ms().unwrap_or(0),
+            is_inherited: false,
+        }
     }
 
     fn full_backup(&self) -> RestoreOption {
@@ -163,16 +162,19 @@ impl Console {
         for files in files.chunk_by(|a, b| a.timeline == b.timeline).rev() {
             let mut files: Vec<&Backup> = files.iter().collect();
             files.sort_by_key(|file| file.last);
-            let mut full_backups = files.iter().filter(|file| file.kind == "base");
-            let Some((oldest_full, end)) = full_backups.next().zip(files.last()) else {
+            let newest_full = files.iter().rfind(|file| file.kind == "base");
+            let coverage = coverage_of(files.iter().map(|file| file.end()));
+            let (Some(newest_full), Some(coverage), Some(end)) =
+                (newest_full, coverage, files.last())
+            else {
                 continue;
             };
 
             let is_replaced = current.as_ref() != Some(&end.timeline);
             let replaced_ms = self.replaced_ms(id, &end.timeline)?.unwrap_or(end.time_ms);
             timelines.push(Timeline {
-                oldest_full,
-                newest_full: full_backups.next_back().unwrap_or(oldest_full),
+                coverage,
+                newest_full,
                 end,
                 replaced_ms: is_replaced.then_some(replaced_ms),
             });
@@ -218,7 +220,8 @@ impl Console {
         }
 
         let is_plain = choice.timeline.is_none() && !choice.full_backup;
-        if is_plain && self.check_offered(service, moment).is_ok() {
+        let is_offered = self.check_offered(service, moment).is_ok();
+        if is_plain && (is_offered || self.is_before_damage(&service.id, moment).await) {
             return Ok(Resolved {
                 choice: choice.clone(),
                 description: moment.text(),
@@ -243,10 +246,19 @@ impl Console {
         }
 
         let moment = &mut choice.target.moment;
-        let found = timelines.iter().find(|timeline| match &choice.timeline {
-            Some(name) => timeline.name() == name,
-            None => choice.full_backup || timeline.has_replaced(moment),
-        });
+        let found = match &choice.timeline {
+            Some(name) => timelines.iter().find(|timeline| timeline.name() == name),
+            None if choice.full_backup => timelines.first(),
+            // The plan has no point-in-time restore, or the request would not have come here.
+            None => {
+                let history = History {
+                    timelines: timelines.iter().rev().map(Timeline::to_shared).collect(),
+                    ..History::default()
+                };
+                let chosen = history.choose(moment.to_target());
+                chosen.and_then(|(at, _)| timelines.iter().rev().nth(at))
+            }
+        };
         let Some(timeline) = found else {
             let Some(name) = &choice.timeline else {
                 self.check_offered(service, moment)?;

@@ -67,7 +67,13 @@ impl Console {
             recorder.commit(&started_ms)?;
         }
         result?;
-        Ok(recorder.added.iter().rev().map(Backup::from).collect())
+
+        // Clients take the first file for the full backup, so leave out the log that follows it.
+        let mut added = recorder.added;
+        if let Some(at) = added.iter().position(|file| file.part.kind == Kind::Base) {
+            added.truncate(at + 1);
+        }
+        Ok(added.iter().rev().map(Backup::from).collect())
     }
 }
 

@@ -124,7 +124,7 @@ impl Console {
         }
         later.extend(self.cluster_of(id));
 
-        let chain = self.chain(id, &timeline, 0).await?;
+        let chain = self.inventory(id, &timeline, 0).await?.manifests;
         let newest = chain.last().context("the disks hold no data")?;
         self.store.insert_timeline(id, &timeline, &later)?;
         self.store.archived(id, &timeline, newest.number)?;

@@ -1,12 +1,11 @@
-//! Restores a service in place, and finds the timeline that a restore or a fork reads.
+//! Restores a service in place.
 //!
 //! Invariant: a restore that fails leaves the service with its data and its timeline.
 
-use pontoon_backup::manifest::Coverage;
-use pontoon_backup::target::out_of_range;
 use pontoon_common::time::stamp;
 use pontoon_control::model::{RecoveryOption, Service};
 
+use super::timelines::RESTORED;
 use super::{
     Base, GRACE_DAYS, PointInTime, Resolved, RestoreChoice, RestoreTarget, STALE_PASSWORDS,
     ensure_on,
@@ -14,63 +13,7 @@ use super::{
 use crate::provider::{RestoreRequest, RestoreTo};
 use crate::{Console, Error, now_ms};
 
-/// The per-service setting that stores when a restore or recovery last started a new timeline.
-const RESTORED: &str = "restored";
-
 impl Console {
-    /// Finds the newest timeline that contains the chosen point. Returns the timeline's cluster ID
-    /// and newest known manifest number, followed by its last log index.
-    pub(crate) async fn timeline(
-        &self,
-        id: &str,
-        choice: &RestoreChoice,
-    ) -> Result<((String, u64), u64), Error> {
-        let moment = &choice.target.moment;
-        let mut timelines = self.store.timelines(id)?;
-        timelines
-            .retain(|(cluster, _)| choice.timeline.as_ref().is_none_or(|name| name == cluster));
-
-        let mut covered: Option<Coverage> = None;
-        let restored_ms = self.store.setting(&format!("{RESTORED}/{id}"))?;
-        let restored_ms = restored_ms.and_then(|at| at.parse::<u64>().ok());
-        let current = self.cluster_of(id);
-
-        for (cluster, seen) in timelines {
-            // If the target time is after the last restore, do not search older timelines, even if
-            // the current timeline has no backup that early.
-            if let PointInTime::Time(_, ms) = moment
-                && choice.timeline.is_none()
-                && (covered.is_some()
-                    || current.as_ref().is_some_and(|current| *current != cluster))
-                && restored_ms.is_some_and(|at| at <= *ms)
-            {
-                break;
-            }
-
-            let chain = self.chain(id, &cluster, seen).await?;
-            let Some(coverage) = Coverage::of(&chain) else {
-                continue;
-            };
-            if moment.to_target().is_reached_by(coverage) {
-                return Ok(((cluster, seen), coverage.to_index));
-            }
-
-            let end = covered
-                .filter(|c| c.to_index > coverage.to_index)
-                .unwrap_or(coverage);
-            covered = Some(Coverage {
-                to_index: end.to_index,
-                to_ms: end.to_ms,
-                ..coverage
-            });
-        }
-
-        Err(Error::Conflict(match covered {
-            Some(covered) => out_of_range(covered),
-            None => "the service has no backups yet".into(),
-        }))
-    }
-
     /// Builds the request that restores `target` from one timeline of a service's archive.
     pub(crate) fn restore_request(
         &self,
@@ -142,8 +85,8 @@ impl Console {
         }
 
         let choice = RestoreChoice::named(&service.restore)?;
-        let (timeline, _) = self.timeline(id, &choice).await?;
-        let mut request = self.restore_request(id, &timeline, &choice.target)?;
+        let source = self.timeline(id, &choice).await?;
+        let mut request = self.restore_request(id, &source.timeline, &source.target)?;
         // A restore can read the current users and settings from the nodes' disks, but for a
         // container it would have to copy the whole volume. Pass the console's copy instead.
         if self
@@ -168,9 +111,18 @@ impl Console {
             // No new timeline was started, so the previous start time still applies.
             self.store.set(&restored_key, &before)?;
         }
-        let result = result?;
+        if let Ok(point) = &result {
+            self.begin_timeline(id)?;
+            self.record_origin(id, &source, point.index)?;
+        }
 
-        self.begin_timeline(id)?;
+        let damage = self.review_damage(id, &source.timeline.0).await;
+        // The error of a failed restore names the damage itself.
+        let result = result?;
+        if let Some(text) = damage {
+            self.note(Some(id), "problem", &text);
+        }
+
         let report = self.rules_report(id);
         if report.as_ref().is_some_and(|report| report.current) {
             self.store.set(&stale_key, &was_stale)?;

@@ -5,11 +5,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use pontoon_backup::{self as backup, events, retention, writer};
+use pontoon_backup::history::{Fate, History, Timeline};
+use pontoon_backup::inventory::Inventory;
+use pontoon_backup::retention::{self, Period};
+use pontoon_backup::{self as backup, Repository, events, findings, writer};
 use pontoon_common::time::stamp;
 use pontoon_control::model::Service;
 
-use super::{DAY_MS, GRACE_DAYS, GRACE_MS, PointInTime, replaced};
+use super::timelines::RESTORED;
+use super::{DAY_MS, GRACE_DAYS, GRACE_MS, PointInTime, damage, replaced};
 use crate::catalog::Plan;
 use crate::limits::HISTORY_DAYS_MAX;
 use crate::{Console, Error, now_ms};
@@ -23,6 +27,12 @@ const HOLD: &str = "history-hold";
 pub(crate) struct Hold {
     pub days: u32,
     pub until_ms: i64,
+}
+
+/// The archive of a timeline that the service may prune.
+struct OwnArchive {
+    repository: Repository,
+    inventory: Inventory,
 }
 
 impl Console {
@@ -84,43 +94,153 @@ impl Console {
 
     /// Deletes the backups and timelines that the retention period no longer needs.
     pub(super) async fn prune(&self, id: &str) -> Result<(), Error> {
-        let _guard = self.lock_for_pruning(id).await?;
-        // Read the plan again: it may have changed during the backup verification that precedes
-        // pruning, or while waiting for the lock.
+        // The lock is not held while full backups are read, because that would delay the log.
+        drop(self.lock_for_pruning(id).await?);
         let Some(days) = self.retention_days(&self.service(id)?)? else {
             return Ok(());
         };
-        let from = retention::start_ms(days, backup::now_ms());
-        let current = self.cluster_of(id);
+        let period = Period::of_days(days, backup::now_ms());
 
-        for (age, (cluster, seen)) in self.store.timelines(id)?.into_iter().enumerate() {
-            let repository = self.open_repository(id, &cluster, false).await?;
-            match writer::claim(&repository, &self.cluster_dir(id)?).await {
-                // The service's directory is a copy of another one, whose cluster owns the archive
-                // and may still need it.
-                Err(backup::Error::Content(_)) => continue,
-                claimed => claimed?,
+        let mut history = History {
+            current: self.cluster_of(id).unwrap_or_default(),
+            ..History::default()
+        };
+        let mut archives = Vec::new();
+        let mut result = Ok(());
+        for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
+            // An archive that cannot be read stays, and does not block the pruning of the others.
+            let opened = self.open_for_pruning(id, &cluster, seen).await;
+            let archive = opened.unwrap_or_else(|error| {
+                result = Err(error);
+                None
+            });
+            let timeline =
+                self.describe_timeline(id, cluster, archive.as_ref(), &history.current)?;
+            history.timelines.push(timeline);
+            archives.push(archive);
+        }
+
+        let is_secured = match archives.last_mut() {
+            Some(Some(last)) if history.has_expirable(period) => {
+                retention::is_secured(&last.repository, &mut last.inventory).await?
             }
+            _ => false,
+        };
 
-            let chain = repository.chain(seen).await?;
-            let end = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
-            self.manifest_cache.forget(&cluster);
-
-            let replaced_ms = self.replaced_ms(id, &cluster)?.unwrap_or(end).cast_signed();
-            if current.as_ref() != Some(&cluster) && now_ms() < replaced_ms + GRACE_MS {
-                continue;
+        let fates = history.fates(period, is_secured);
+        for (archive, fate) in archives.into_iter().zip(fates) {
+            if let Some(archive) = archive {
+                result = result.and(self.apply(id, archive, fate, days, period).await);
             }
+        }
+        result
+    }
 
-            if age > 0 && end < from {
-                // Queue the archive for the task that removes the archives of deleted services,
-                // because that task resumes after an interruption.
-                self.store.bury_timeline(id, &cluster, now_ms())?;
-                self.store.unset(&replaced::setting(id, &cluster))?;
-                let text = format!("deleted the expired backups up to {}", stamp(end));
-                self.note(Some(id), "backup", &text);
-            } else if repository.prune(seen, from).await? > 0 {
-                self.note(Some(id), "backup", &events::pruned(from));
-            }
+    /// Opens a timeline's archive and reads every manifest again. Returns `None` if the service's
+    /// directory is a copy of another one, whose cluster owns the archive and may still need it.
+    async fn open_for_pruning(
+        &self,
+        id: &str,
+        cluster: &str,
+        seen: u64,
+    ) -> Result<Option<OwnArchive>, Error> {
+        self.manifest_cache.forget(cluster);
+        let repository = self.open_repository(id, cluster, false).await?;
+        match writer::claim(&repository, &self.cluster_dir(id)?).await {
+            Err(backup::Error::Content(_)) => return Ok(None),
+            claimed => claimed?,
+        }
+
+        let mut inventory = Inventory::read(&repository, seen).await?;
+        let verified = self.verified_backups(id, cluster)?;
+        findings::import_verified(&repository, &mut inventory, &verified).await?;
+        Ok(Some(OwnArchive {
+            repository,
+            inventory,
+        }))
+    }
+
+    fn describe_timeline(
+        &self,
+        id: &str,
+        cluster: String,
+        archive: Option<&OwnArchive>,
+        current: &str,
+    ) -> anyhow::Result<Timeline> {
+        let coverage = archive.and_then(|archive| archive.inventory.coverage());
+        let replaced_ms = self.replaced_ms(id, &cluster)?;
+        let replaced_ms = replaced_ms.or(coverage.map(|range| range.to_ms));
+        let replaced_ms = replaced_ms.filter(|_| cluster != current);
+
+        let grace_end = replaced_ms.map_or(0, |ms| ms + GRACE_MS.cast_unsigned());
+        Ok(Timeline {
+            cluster,
+            coverage,
+            until_ms: replaced_ms.unwrap_or(0),
+            kept_until_ms: if archive.is_some() {
+                grace_end
+            } else {
+                u64::MAX
+            },
+            is_inherited: false,
+        })
+    }
+
+    /// Carries out the `fate` of an archive, which was decided for a retention of `days`.
+    async fn apply(
+        &self,
+        id: &str,
+        archive: OwnArchive,
+        fate: Fate,
+        days: u32,
+        period: Period,
+    ) -> Result<(), Error> {
+        let OwnArchive {
+            repository,
+            mut inventory,
+        } = archive;
+        let cluster = repository.service();
+        if fate == Fate::Keep {
+            return Ok(());
+        }
+
+        let mut anchor = None;
+        if fate == Fate::Prune {
+            anchor = retention::find_anchor(&repository, &mut inventory, period).await?;
+            self.report_damage(id, cluster, &inventory)?;
+        }
+
+        // The plan may have changed meanwhile, or a restore may have started a grace period.
+        let _guard = self.lock_for_pruning(id).await?;
+        let restored_ms = self
+            .store
+            .json::<u64>(&format!("{RESTORED}/{id}"))
+            .ok()
+            .flatten();
+        if restored_ms >= Some(period.now_ms)
+            || self.retention_days(&self.service(id)?)? != Some(days)
+        {
+            return Ok(());
+        }
+
+        if fate == Fate::Expire {
+            // Queue the archive for the task that removes the archives of deleted services, because
+            // that task resumes after an interruption.
+            self.store.bury_timeline(id, cluster, now_ms())?;
+            self.store.unset(&replaced::setting(id, cluster))?;
+            self.store.unset(&damage::setting(id, cluster))?;
+            let end = inventory.coverage().map_or(0, |range| range.to_ms);
+            let text = format!("deleted the expired backups up to {}", stamp(end));
+            self.note(Some(id), "backup", &text);
+            return Ok(());
+        }
+
+        let current = Inventory::read(&repository, inventory.newest).await?;
+        let deleted = retention::prune(&repository, &current, anchor).await?;
+        // Bring the cached inventory up to date, because the lists of backups come from it.
+        Inventory::read(&repository, current.newest).await?;
+        if deleted > 0 {
+            self.note(Some(id), "backup", &events::pruned(period.from_ms));
         }
         Ok(())
     }

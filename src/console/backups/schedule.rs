@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
+use pontoon_backup::Repository;
 use pontoon_backup::events::{self, LastFailure};
 use pontoon_backup::job::base_permit;
 use pontoon_backup::schedule::{
     Base, LastBackups, Situation, due_job, is_base_due, retry_delay, verify_retry_delay,
 };
-use pontoon_backup::{Repository, retention};
 use pontoon_control::model::{DesiredState, Overview, Service};
 
 use super::{UNVERIFIED, replaced};
@@ -307,12 +307,9 @@ async fn verify_and_prune(
         tracing::error!(service = id, %error, "cannot record a backup verification");
     }
 
-    let plan = console.catalog.plan(&service.plan);
-    let pruned = if retention::may_prune(plan.map_or(0, |plan| plan.history_days), is_verified) {
-        console.prune(id).await
-    } else {
-        Ok(())
-    };
+    // Pruning is safe after a failure too, because it relies only on verified backups. It also
+    // reports the damage that the verification has found, and makes a new full backup due.
+    let pruned = console.prune(id).await;
 
     // A full backup that was taken meanwhile still needs its own verification.
     if is_verified && unverified_backup(console, id).as_ref() == Some(&base) {

@@ -6,6 +6,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use pontoon_backup::history::{History, Timeline};
+use pontoon_backup::manifest::{Kind, coverage_of};
 use pontoon_control::model::{DesiredState, Overview};
 
 use super::{Backup, UNVERIFIED};
@@ -68,7 +70,7 @@ pub enum Verification {
     Verified,
     /// The verification has not finished yet.
     Pending,
-    /// The last attempt failed.
+    /// The last attempt failed, or the backup was found to be damaged later.
     Failed,
     /// No outcome was recorded: a newer backup was verified instead, or an earlier release took
     /// this one.
@@ -120,6 +122,16 @@ impl Console {
         self.store.set_json(&format!("{OUTCOMES}/{id}"), &outcomes)
     }
 
+    /// The numbers of the full backups of `timeline` that have passed their verification.
+    pub(super) fn verified_backups(&self, id: &str, timeline: &str) -> anyhow::Result<Vec<u64>> {
+        let passed = self.outcomes(id)?.into_iter().filter(|o| o.result.is_ok());
+        let number = |outcome: Outcome| {
+            let (name, number) = outcome.base.split_once(' ')?;
+            number.parse().ok().filter(|_| name == timeline)
+        };
+        Ok(passed.filter_map(number).collect())
+    }
+
     fn full_backups(&self, id: &str, files: &[Backup]) -> anyhow::Result<Vec<FullBackup>> {
         let outcomes = self.outcomes(id)?;
         let newest = files.iter().rfind(|file| file.kind == "base");
@@ -128,7 +140,10 @@ impl Console {
 
         let describe = |file: &Backup| {
             let base = format!("{} {}", file.timeline, file.number);
-            let result = outcomes.iter().find(|o| o.base == base).map(|o| &o.result);
+            let recorded = outcomes.iter().find(|o| o.base == base).map(|o| &o.result);
+            let damage = self.known_damage(&file.timeline, file.number).map(Err);
+            let failure = recorded.filter(|result| result.is_err());
+            let result = failure.or(damage.as_ref()).or(recorded);
             FullBackup {
                 timeline: file.timeline.clone(),
                 number: file.number,
@@ -164,28 +179,47 @@ impl Console {
         let is_serving = service.wanted == DesiredState::On
             && overview.nodes.iter().any(|n| n.role == "primary");
         let present = is_serving.then(|| now_ms().cast_unsigned());
-        let times = files.iter().map(|file| file.time_ms);
-        let to_ms = times.chain(archived_ms).chain(present).max();
-        let to_ms = to_ms.filter(|_| !full_backups.is_empty());
-
         let point_in_time = self.has_history(service)?;
-        // A backup from before the first write has no cluster time.
-        let start = |backup: &FullBackup| match backup.time_ms {
-            0 => service.created_ms.cast_unsigned(),
-            time_ms => time_ms,
-        };
-        let earliest = full_backups.iter().map(start).min();
 
-        let timeline = full_backups.last().map(|backup| &backup.timeline);
-        let current = files.iter().filter(|file| Some(&file.timeline) == timeline);
+        let end = |file: &Backup| match file.end() {
+            // A backup from before the first write has no cluster time.
+            (kind, index, 0) => (kind, index, service.created_ms.cast_unsigned()),
+            end => end,
+        };
+        let timeline = |files: &[Backup]| {
+            let is_usable = |file: &&Backup| {
+                file.end().0 == Kind::Log
+                    || self.known_damage(&file.timeline, file.number).is_none()
+            };
+            Timeline {
+                coverage: coverage_of(files.iter().filter(is_usable).map(end)),
+                ..Timeline::default()
+            }
+        };
+        let timelines = files.chunk_by(|a, b| a.timeline == b.timeline);
+        let mut history = History {
+            timelines: timelines.map(timeline).collect(),
+            point_in_time,
+            ..History::default()
+        };
+        if let Some(range) = history
+            .timelines
+            .iter_mut()
+            .rev()
+            .find_map(|t| t.coverage.as_mut())
+        {
+            range.to_ms = range.to_ms.max(archived_ms.max(present).unwrap_or(0));
+        }
+        let range = history.window();
+
         let history_days = self.history_days(service);
         let hold = self.hold(id)?.filter(|hold| hold.days > history_days);
 
         Ok(RecoveryWindow {
-            from_ms: if point_in_time { earliest } else { to_ms },
-            to_ms,
-            from_index: full_backups.iter().map(|backup| backup.index).min(),
-            to_index: current.map(|file| file.last).max(),
+            from_ms: range.map(|range| range.from_ms),
+            to_ms: range.map(|range| range.to_ms),
+            from_index: range.map(|range| range.from_index),
+            to_index: range.map(|range| range.to_index),
             archived_ms,
             point_in_time,
             history_days,

@@ -14,7 +14,7 @@ use pontoon_control::model::{
 use pontoon_control::planner::shape_of;
 
 use super::Operations;
-use crate::backups::{GRACE_DAYS, RestoreTarget};
+use crate::backups::GRACE_DAYS;
 use crate::catalog::{Plan, Release, Runtime};
 use crate::{Error, checked_name, quorum_loss};
 
@@ -154,7 +154,7 @@ impl Operations {
         let chosen = quorum_loss::chosen(&options, confirm)?;
         let target = match chosen.node {
             Some(_) => chosen.confirm.clone(),
-            None => RestoreTarget::NEWEST.name(),
+            None => self.console.recovery_target(id, chosen.last).name(),
         };
         if let Some(remote) = self.console.kubernetes.of(id) {
             remote.confirm_restore(&self.console)?;

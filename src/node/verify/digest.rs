@@ -48,11 +48,12 @@ pub(super) fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Re
     add_elements(checkpoint, &mut digest, &owners)?;
 
     let (found, keys) = digest.finish().ok_or_else(malformed)?;
-    ensure!(
-        found == position.digest,
-        "the rows have digest {found:032x}, but the store records {:032x}",
-        position.digest
-    );
+    if found != position.digest {
+        let recorded = position.digest;
+        let text =
+            format!("the rows have digest {found:032x}, but the store records {recorded:032x}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, text).into());
+    }
     Ok((found, keys))
 }
 

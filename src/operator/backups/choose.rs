@@ -1,14 +1,11 @@
-//! Decides which timeline a restore reads, and whether it reaches the requested point. No I/O.
-//!
-//! Invariants: a restore to the newest state uses the history of the cache's current cluster, so
-//! writes that an earlier restore discarded come back only if the user requests a time or log index
-//! that includes them. A time is accepted only if every write before it has been archived.
+//! Applies the choice of a timeline to a cache's backup record, and explains a refusal in the terms
+//! of the `Cache` resource. No I/O.
 
 use pontoon_control::plan::Plan;
 use pontoon_kube::CacheSpec;
 use pontoon_kube::launch::{Restore, Target};
 
-use super::record::{Record, Timeline};
+use super::record::Record;
 
 /// Maximum number of recovery windows that an error message lists.
 const RANGES_LISTED_MAX: usize = 4;
@@ -16,8 +13,9 @@ const RANGES_LISTED_MAX: usize = 4;
 /// Refuses a restore to a time or log index if the cache has no retention period. The exception is
 /// a point in a timeline that an earlier restore replaced, which is kept for a grace period.
 pub(super) fn check_offered(record: &Record, target: Target) -> Result<(), String> {
-    let is_offered = |(timeline, window)| has_history(record, timeline) && target.is_in(window);
-    if target == Target::Newest || record.retention_days > 0 || record.restorable().any(is_offered)
+    if target == Target::Newest
+        || record.retention_days > 0
+        || record.history().choose(target).is_some()
     {
         return Ok(());
     }
@@ -34,11 +32,6 @@ pub(super) fn check_offered(record: &Record, target: Target) -> Result<(), Strin
         record.cache,
         plans.join(", ")
     ))
-}
-
-/// Whether a timeline offers point-in-time restore, and not only its newest state.
-fn has_history(record: &Record, timeline: &Timeline) -> bool {
-    record.retention_days > 0 || timeline.kept_until_ms > 0
 }
 
 /// Whether `target` may lie in the part of the current cluster's log that is not archived yet.
@@ -60,34 +53,18 @@ pub(super) fn choose(
 ) -> Result<Restore, String> {
     check_offered(record, target)?;
 
-    let restore = |timeline: &Timeline, target, shift_expiry| Restore {
-        source: timeline.source.clone(),
-        target,
-        shift_expiry,
-        rules_secret: None,
-    };
-    let find = |cluster: Option<&str>, target| match (cluster, target) {
-        (Some(cluster), Target::Newest) => record.furthest(cluster),
-        _ => record.restorable().rfind(|(timeline, window)| {
-            let is_candidate = match cluster {
-                Some(id) => id == timeline.source.timeline,
-                None => has_history(record, timeline),
-            };
-            is_candidate && target.is_in(*window)
-        }),
-    };
-
     let is_newest = target == Target::Newest;
-    if let Some((timeline, _)) = find(is_newest.then_some(record.cluster.as_str()), target) {
-        return Ok(restore(timeline, target, shift_expiry));
-    }
-
-    // A newly restored cluster has no backup of its own yet, so repeat the restore that created it.
-    if let Some(origin) = record.origin.as_ref().filter(|_| is_newest)
-        && let Some((timeline, _)) = find(Some(&origin.cluster), origin.target)
-    {
-        let shift_expiry = shift_expiry || origin.shift_expiry;
-        return Ok(restore(timeline, origin.target, shift_expiry));
+    if let Some((at, target)) = record.history().choose(target) {
+        let source = record.timelines[at].source.clone();
+        // The newest state lies in another timeline if it repeats the restore that created it.
+        let repeated = record.origin.as_ref();
+        let repeated = repeated.filter(|_| is_newest && source.timeline != record.cluster);
+        return Ok(Restore {
+            source,
+            target,
+            shift_expiry: shift_expiry || repeated.is_some_and(|origin| origin.shift_expiry),
+            rules_secret: None,
+        });
     }
 
     let newest_first = record.restorable().rev().take(RANGES_LISTED_MAX);

@@ -13,6 +13,7 @@ use kube::ResourceExt;
 use tokio::sync::Semaphore;
 
 use pontoon_admin_client::grpc;
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::job::{Owner, connect_sources};
 use pontoon_backup::manifest::Manifest;
 use pontoon_backup::schedule::{Base, ranked_sources};
@@ -211,7 +212,7 @@ impl Job {
 
         let manifests = task.shared.manifests(&source);
         let repository = repository.of_console(*RUN).knowing(manifests);
-        let chain = repository.chain(source.seen).await?;
+        let chain = Inventory::read(&repository, source.seen).await?.manifests;
         if backup::continuity::diverges(&repository, &chain, &self.sources().await?).await? {
             return Ok(None);
         }
@@ -274,7 +275,7 @@ impl Owner for Recorder<'_> {
     async fn record_log(&mut self, log: Option<Manifest>, started_ms: u64) -> Result<(), Error> {
         let Recorder { job, archive } = *self;
         let seen = log.map_or(archive.source.seen, |log| log.number);
-        let chain = archive.repository.chain(seen).await?;
+        let chain = Inventory::read(&archive.repository, seen).await?.manifests;
         // Ignore a failure to read the users and settings: the `upkeep` task reports it.
         let rules = RulesCopy::read(&job.cluster).await.ok().flatten();
 
@@ -297,7 +298,9 @@ impl Owner for Recorder<'_> {
 
     async fn record_base(&mut self, base: Manifest, started_ms: u64) -> Result<(), Error> {
         let Recorder { job, archive } = *self;
-        let chain = archive.repository.chain(base.number).await?;
+        let chain = Inventory::read(&archive.repository, base.number)
+            .await?
+            .manifests;
         let change = |stored: &mut Stored| {
             let record = &mut stored.record;
             record.change(&archive.source, |t| t.update_from(&chain, started_ms));

@@ -5,7 +5,10 @@
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use pontoon_backup::{events, now_ms};
+use pontoon_backup::history::Fate;
+use pontoon_backup::inventory::Inventory;
+use pontoon_backup::retention::{self, Period};
+use pontoon_backup::{Repository, events, findings, now_ms};
 use pontoon_kube::names::reason;
 
 use super::error::Error;
@@ -20,31 +23,53 @@ pub(super) async fn prune(
     task: TaskContext,
     _permit: SemaphorePermit<'static>,
 ) -> Result<(), Error> {
+    let stored = task
+        .update(|s| s.record.follow(&task.cache.spec, None))
+        .await?;
     let now = now_ms();
-    let expire = |stored: &mut Stored| {
-        stored.record.follow(&task.cache.spec, None);
-        stored.record.expire(now);
-    };
-    let stored = task.update(expire).await?;
+    let period = Period::of_days(stored.record.retention_days, now);
+    task.shared.forget_manifests();
 
-    if let Some(from) = stored.record.clone().expire(now) {
-        task.shared.forget_manifests();
-        let mut has_deleted = false;
-        let mut failure = None;
-        // Continue after an error: an unreachable former store must not block the other timelines.
-        for timeline in stored.record.timelines.iter().rev() {
-            match prune_timeline(&task, &stored, timeline, from).await {
-                Ok(deleted) => has_deleted |= deleted,
-                Err(error) => failure = Some(error),
-            }
+    let mut secured = None;
+    if let Some(last) = stored.record.timelines.last()
+        && last.coverage.is_some()
+        && !last.is_inherited
+        && stored.record.history().has_expirable(period)
+    {
+        let (repository, mut inventory) = open(&task, &stored, last).await?;
+        if retention::is_secured(&repository, &mut inventory).await? {
+            secured = Some(last.source.clone());
         }
+    }
+    let stored = task
+        .update(|s| s.record.expire(now, secured.as_ref()))
+        .await?;
 
-        if has_deleted {
-            task.note(reason::BACKUP, events::pruned(from)).await;
+    let mut has_deleted = false;
+    let mut failure = None;
+    // The timelines that expire have been marked by now.
+    let fates = stored.record.history().fates(period, false);
+    // Continue after an error: an unreachable former store must not block the other timelines.
+    for (timeline, fate) in stored.record.timelines.iter().zip(fates).rev() {
+        let deleted = if timeline.is_expired {
+            delete_timeline(&task, &stored, timeline).await
+        } else if fate == Fate::Prune && timeline.coverage.is_some() {
+            prune_timeline(&task, &stored, timeline, period).await
+        } else {
+            Ok(false)
+        };
+        match deleted {
+            Ok(deleted) => has_deleted |= deleted,
+            Err(error) => failure = Some(error),
         }
-        if let Some(error) = failure {
-            return Err(error);
-        }
+    }
+
+    if has_deleted {
+        task.note(reason::BACKUP, events::pruned(period.from_ms))
+            .await;
+    }
+    if let Some(error) = failure {
+        return Err(error);
     }
 
     // If a verification finished meanwhile, more backups may have expired, so pruning stays due.
@@ -53,35 +78,58 @@ pub(super) async fn prune(
     task.update(done).await.map(drop)
 }
 
-/// Deletes an expired timeline entirely, or else the backups in it that are not needed to restore
-/// to the time `from` or later. Returns whether any backup was deleted.
+/// Opens the archive of a timeline that the cache has written.
+async fn open(
+    task: &TaskContext,
+    stored: &Stored,
+    timeline: &Timeline,
+) -> Result<(Repository, Inventory), Error> {
+    let repository = task.access(stored).open(&timeline.source).await?;
+    let mut inventory = Inventory::read(&repository, timeline.source.seen).await?;
+
+    // A verification pod of an earlier release does not record its result in the archive.
+    if timeline.unverified.is_none() {
+        findings::import_verified(&repository, &mut inventory, &[timeline.base_number]).await?;
+    }
+    Ok((repository, inventory))
+}
+
+/// Deletes an expired timeline. Returns whether any backup was deleted.
+async fn delete_timeline(
+    task: &TaskContext,
+    stored: &Stored,
+    timeline: &Timeline,
+) -> Result<bool, Error> {
+    let source = &timeline.source;
+    let warning = task.access(stored).delete(timeline).await?;
+    task.update(|s| s.record.forget(source)).await?;
+
+    let has_deleted = warning.is_none() && source.seen > 0;
+    if let Some(warning) = warning {
+        task.warn(reason::PROBLEM, warning).await;
+    }
+    Ok(has_deleted)
+}
+
+/// Deletes the backups of a timeline that `period` does not need. Returns whether there were any.
 async fn prune_timeline(
     task: &TaskContext,
     stored: &Stored,
     timeline: &Timeline,
-    from: u64,
+    period: Period,
 ) -> Result<bool, Error> {
-    let access = task.access(stored);
     let source = &timeline.source;
-    if timeline.is_expired {
-        let warning = access.delete(timeline).await?;
-        task.update(|s| s.record.forget(source)).await?;
-        let has_deleted = warning.is_none() && source.seen > 0;
-        if let Some(warning) = warning {
-            task.warn(reason::PROBLEM, warning).await;
-        }
-        return Ok(has_deleted);
+    let (repository, mut inventory) = open(task, stored, timeline).await?;
+    let anchor = retention::find_anchor(&repository, &mut inventory, period).await?;
+    if let Some(damage) = inventory.damage() {
+        let text = events::damaged(&source.timeline, &damage);
+        task.warn(reason::PROBLEM, text).await;
     }
 
-    if timeline.is_inherited || now_ms() < timeline.kept_until_ms {
-        return Ok(false);
-    }
-
-    let repository = access.open(source).await?;
-    let deleted = repository.prune(source.seen, from).await?;
-    let chain = repository.chain(source.seen).await?;
+    let deleted = retention::prune(&repository, &inventory, anchor).await?;
+    let remaining = Inventory::read(&repository, source.seen).await?;
     let now = now_ms();
-    let pruned = |s: &mut Stored| s.record.change(source, |t| t.update_from(&chain, now));
-    task.update(pruned).await?;
+    let update = |timeline: &mut Timeline| timeline.update_from(&remaining.manifests, now);
+    task.update(|s| s.record.change(source, update)).await?;
     Ok(deleted > 0)
 }

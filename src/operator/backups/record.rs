@@ -8,8 +8,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use pontoon_backup::history::{self, Fate, History};
 use pontoon_backup::manifest::{Coverage, Kind, Manifest};
-use pontoon_backup::retention;
+use pontoon_backup::retention::Period;
 use pontoon_backup::schedule::DAY_MS;
 use pontoon_common::time::stamp;
 use pontoon_kube::CacheSpec;
@@ -23,8 +24,6 @@ pub(super) const VERSION: u32 = 1;
 pub(crate) const GRACE_MS: u64 = 7 * DAY_MS;
 /// Maximum number of backup files listed in the record and in the cache's status.
 pub(super) const FILES_MAX: usize = 64;
-/// Maximum number of timelines that are retained. If there are more, the oldest expire early.
-const TIMELINES_MAX: usize = 128;
 const BRANCH_PREFIX: &str = "recovered-";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -123,7 +122,9 @@ impl Timeline {
     /// `now`.
     pub(super) fn update_from(&mut self, chain: &[Manifest], now: u64) {
         let of = |kind| chain.iter().filter(move |m| m.part.kind == kind);
-        self.source.seen = chain.last().map_or(self.source.seen, |m| m.number);
+        self.source.seen = chain
+            .iter()
+            .fold(self.source.seen, |seen, m| seen.max(m.number));
         self.coverage = Coverage::of(chain);
 
         if let Some(base) = of(Kind::Base).rfind(|base| base.number > self.base_number) {
@@ -290,33 +291,40 @@ impl Record {
     /// Returns the timeline of `cluster` with the highest archived log index, and its recovery
     /// window.
     pub(super) fn furthest(&self, cluster: &str) -> Option<(&Timeline, Coverage)> {
-        let own = self
-            .restorable()
-            .filter(|(t, _)| t.source.timeline == cluster);
-        // Timelines inherited from another cache may have diverged, so their indexes cannot be
-        // compared. Prefer this cache's own timelines, and otherwise take the last inherited one.
-        own.max_by_key(|(timeline, window)| (!timeline.is_inherited).then_some(window.to_index))
+        let timeline = &self.timelines[self.history().furthest(cluster)?];
+        Some((timeline, timeline.window()?))
     }
 
-    /// Marks the timelines that have expired, and returns the earliest time that must stay
-    /// restorable. `None` if nothing may be deleted yet.
-    pub(super) fn expire(&mut self, now: u64) -> Option<u64> {
-        let (current, older) = self.timelines.split_last_mut()?;
-        let is_verified = current.unverified.is_none();
-        let is_own = current.source.timeline == self.cluster && current.coverage.is_some();
-        if !is_own || !retention::may_prune(self.retention_days, is_verified) {
-            return None;
+    /// The timelines, in the same order, for the decisions that the console shares.
+    pub(super) fn history(&self) -> History {
+        let shared = |timeline: &Timeline| history::Timeline {
+            cluster: timeline.source.timeline.clone(),
+            coverage: timeline.window(),
+            // A time is accepted only if every write before it has been archived.
+            until_ms: 0,
+            kept_until_ms: timeline.kept_until_ms,
+            is_inherited: timeline.is_inherited,
+        };
+        History {
+            timelines: self.timelines.iter().map(shared).collect(),
+            current: self.cluster.clone(),
+            origin: self.origin.as_ref().map(|o| (o.cluster.clone(), o.target)),
+            point_in_time: self.retention_days > 0,
         }
+    }
 
-        let from = retention::start_ms(self.retention_days, now);
-        let excess = (older.len() + 1).saturating_sub(TIMELINES_MAX);
-        for (at, timeline) in older.iter_mut().enumerate() {
-            let is_kept = now < timeline.kept_until_ms;
-            let is_old = |window: Coverage| is_verified && window.to_ms < from && !is_kept;
-            if at < excess || timeline.window().is_none_or(is_old) {
+    /// Marks the timelines that have expired. `secured` is the archive, if any, whose newest full
+    /// backup has just been found verified and intact.
+    pub(super) fn expire(&mut self, now: u64, secured: Option<&ArchiveSource>) {
+        let last = self.timelines.last().zip(secured);
+        let is_secured = last.is_some_and(|(t, source)| t.is(source) && t.unverified.is_none());
+
+        let period = Period::of_days(self.retention_days, now);
+        let fates = self.history().fates(period, is_secured);
+        for (timeline, fate) in self.timelines.iter_mut().zip(fates) {
+            if fate == Fate::Expire {
                 timeline.expire();
             }
         }
-        Some(from)
     }
 }

@@ -86,17 +86,16 @@ pub(super) fn report(record: &Record, master_key_secret: String) -> BackupReport
 }
 
 fn window(record: &Record) -> Option<RecoveryWindow> {
-    let windows = || record.restorable().map(|(_, window)| window);
-    let first = windows().min_by_key(|window| window.from_ms)?;
-    let last = windows().max_by_key(|window| window.to_ms)?;
-    let (from_ms, from_index) = match record.retention_days {
-        0 => (last.to_ms, last.to_index),
-        _ => (first.from_ms, first.from_index),
-    };
+    let history = record.history();
+    let window = history.window()?;
     Some(RecoveryWindow {
-        from: stamp(from_ms),
-        to: stamp(last.to_ms),
-        from_index,
-        to_index: last.to_index,
+        from: stamp(window.from_ms),
+        to: stamp(window.to_ms),
+        from_index: if history.point_in_time {
+            window.from_index
+        } else {
+            window.to_index
+        },
+        to_index: window.to_index,
     })
 }

@@ -1,8 +1,8 @@
 //! Prepares a restore: archives the latest log, chooses the timeline, and checks in the object
 //! store that the requested point can be restored. The restore itself runs in a node's pod.
 //!
-//! Invariants: a fork never writes to its source's archive. Every wait in this module has a
-//! timeout.
+//! Invariants: a fork never adds or deletes a backup in its source's archive. Every wait in this
+//! module has a timeout.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use tokio::time::timeout;
 
+use pontoon_backup::inventory::Inventory;
 use pontoon_backup::schedule::Base;
-use pontoon_backup::target::{check_reachable, full_backup};
-use pontoon_backup::{self as backup, check_restore_time, now_ms};
+use pontoon_backup::{self as backup, chain, check_restore_time, now_ms};
 use pontoon_common::time::stamp;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Restore, Target};
@@ -59,6 +59,11 @@ pub(super) fn check_request(task: &TaskContext, point: &Point) -> Result<(), Res
     let Some(stored) = task.shared.ledger.get(&task.ctx, &task.cache)? else {
         return Err(no_backups(&task.cache.name_any()));
     };
+    if matches!(target, Target::Index(_)) {
+        // Every plan offers the last index before damage, which only the archive shows.
+        return Ok(());
+    }
+
     let mut record = stored.record.clone();
     record.follow(&task.cache.spec, None);
     check_offered(&record, target).map_err(Refused)
@@ -146,9 +151,9 @@ pub(crate) async fn source_of(
                 account: cache.spec.service_account_name.as_deref(),
             };
 
-            let chain = read_chain(&access, &source).await?;
-            let target = resolve(&chain, target, &from.point)?;
-            let seen = chain.last().map_or(0, |manifest| manifest.number);
+            let inventory = read_inventory(&access, &source).await?;
+            let target = resolve(&inventory, target, &from.point)?;
+            let seen = inventory.newest;
             Ok(Restore {
                 source: ArchiveSource { seen, ..source },
                 target,
@@ -259,9 +264,9 @@ async fn from_record(
     let mut record = stored.record.clone();
     // An operator may have been killed after storing the first full backup but before recording it.
     if let Some(last) = record.timelines.last_mut().filter(|t| t.coverage.is_none())
-        && let Ok(chain) = read_chain(&access, &last.source).await
+        && let Ok(inventory) = read_inventory(&access, &last.source).await
     {
-        last.update_from(&chain, now_ms());
+        last.update_from(&inventory.manifests, now_ms());
     }
 
     if let Some(timeline) = &point.timeline {
@@ -274,43 +279,52 @@ async fn from_record(
         }
     }
 
+    // Every plan offers the last point before damage.
+    if let Target::Index(index) = target
+        && check_offered(&record, target).is_err()
+        && let Ok(newest) = choose(&record, Target::Newest, false)
+        && chain::is_offered(&read_inventory(&access, &newest.source).await?, index)
+    {
+        record.timelines.retain(|t| t.is(&newest.source));
+        record.retention_days = 1;
+    }
+
     let shift_expiry = point.shift_expiry == Some(true);
     let mut restore = choose(&record, target, shift_expiry).map_err(Refused)?;
-    let mut chain = read_chain(&access, &restore.source).await;
+    let mut inventory = read_inventory(&access, &restore.source).await;
 
     // An operator may have been killed after rotating the master key but before recording that.
-    if matches!(chain, Err(Error::Archive(backup::Error::WrongKey(_))))
+    if matches!(inventory, Err(Error::Archive(backup::Error::WrongKey(_))))
         && let Some(owner) = live_cache(ctx, cache, &record.cache)
         && let Some(wanted) = destination(&owner, &record.cluster)
         && wanted.master_key_secret != restore.source.master_key_secret
     {
         restore.source.master_key_secret = wanted.master_key_secret;
-        chain = read_chain(&access, &restore.source).await.or(chain);
+        inventory = read_inventory(&access, &restore.source).await.or(inventory);
     }
 
-    restore.target = resolve(&chain?, restore.target, point)?;
+    let inventory = inventory?;
+    restore.target = resolve(&inventory, restore.target, point)?;
+    // After a rollback, only a point that does not depend on the missing manifests gets here.
+    restore.source.seen = inventory.newest;
     restore.rules_secret = Some(stored.secret.name_any());
     Ok(restore)
 }
 
-/// Returns the point at which a restore from `chain` stops. Fails if `chain` cannot reach it.
-fn resolve(
-    chain: &[backup::manifest::Manifest],
-    target: Target,
-    point: &Point,
-) -> Result<Target, RestoreError> {
+/// Returns the point at which a restore stops. Fails if the archive's manifests do not reach it.
+fn resolve(inventory: &Inventory, mut target: Target, point: &Point) -> Result<Target, Error> {
     if point.full_backup == Some(true) {
-        return full_backup(chain, target).map_err(Refused);
+        target = chain::full_backup(inventory, target)?;
     }
-    check_reachable(chain, target).map_err(Refused)?;
+    chain::check(inventory, target)?;
     Ok(target)
 }
 
-async fn read_chain(
-    access: &Access<'_>,
-    source: &ArchiveSource,
-) -> Result<Vec<backup::manifest::Manifest>, Error> {
-    let read = async { Ok(access.open(source).await?.chain(source.seen).await?) };
+async fn read_inventory(access: &Access<'_>, source: &ArchiveSource) -> Result<Inventory, Error> {
+    let read = async {
+        let repository = access.open(source).await?;
+        Ok(Inventory::read_remains(&repository, source.seen).await?)
+    };
     let timed_out = |_| Error::Other(format!("the store {} did not answer in time", source.store));
     timeout(READ_TIMEOUT, read).await.map_err(timed_out)?
 }

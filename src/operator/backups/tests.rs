@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use pontoon_backup::manifest::{Kind, LogPosition, Manifest, Part};
 use pontoon_backup::rules::{FILE, Rules, SavedRules};
 use pontoon_backup::schedule::DAY_MS;
-use pontoon_backup::target::check_reachable;
 use pontoon_kube::launch::Target::{self, Index, Newest, Time};
 use pontoon_kube::launch::{ArchiveSource, Verified};
 use pontoon_kube::names::request;
@@ -192,7 +191,8 @@ fn a_restored_cluster_without_a_backup_repeats_its_restore() {
     for cluster in ["b", "c"] {
         record.follow(&spec, Some(cluster));
         assert_eq!(chosen(&record, Newest), Ok(("a".into(), Index(20))));
-        assert_eq!(record.expire(START + 9 * DAY_MS), None);
+        record.expire(START + 9 * DAY_MS, Some(&source("a")));
+        assert!(record.has_backups());
         prepare(&mut record, Newest);
     }
 
@@ -229,49 +229,24 @@ fn a_change_of_store_or_key_keeps_the_backups_and_makes_a_full_one_due() {
 }
 
 #[test]
-fn a_gap_in_the_log_is_found_before_the_restore() {
-    let chain = chain(&[(10, 10), (11, 30), (60, 60), (61, 70)]);
-    let check = |target| check_reachable(&chain, target);
-    for target in [
-        Newest,
-        Index(30),
-        Index(65),
-        Time(time_of(20)),
-        Time(time_of(99)),
-    ] {
-        assert_eq!(check(target), Ok(()), "{target:?}");
-    }
-
-    for target in [Index(31), Time(time_of(45))] {
-        assert!(check(target).unwrap_err().contains("after index 30"));
-    }
-
-    for target in [Index(9), Index(71), Time(time_of(9))] {
-        assert!(check(target).unwrap_err().contains("the backups cover"));
-    }
-}
-
-#[test]
 fn an_old_timeline_expires_after_the_retention_period_and_a_verification() {
-    let expired = |days, unverified, now| {
+    let expired = |days, unverified, is_intact: bool, now| {
         let mut record = record();
         back_up(&mut record, "b", &[(70, 70)]);
         record.retention_days = days;
         record.timelines[1].unverified = unverified;
-        let from = record.expire(now);
+        record.expire(now, is_intact.then(|| source("b")).as_ref());
         assert!(!record.timelines[1].is_expired);
-        (from, record.timelines[0].is_expired)
+        record.timelines[0].is_expired
     };
 
     let end = time_of(50);
-    assert_eq!(expired(1, None, end + DAY_MS), (Some(end), false));
-    assert_eq!(expired(1, None, end + DAY_MS + 1), (Some(end + 1), true));
-    assert_eq!(
-        expired(1, Some(1), end + DAY_MS + 1),
-        (Some(end + 1), false)
-    );
-    assert_eq!(expired(0, Some(1), end + 1), (None, false));
-    assert_eq!(expired(0, None, end + 1), (Some(end + 1), true));
+    assert!(!expired(1, None, true, end + DAY_MS));
+    assert!(expired(1, None, true, end + DAY_MS + 1));
+    assert!(!expired(1, Some(1), true, end + DAY_MS + 1));
+    assert!(!expired(1, None, false, end + DAY_MS + 1));
+    assert!(!expired(0, Some(1), true, end + 1));
+    assert!(expired(0, None, true, end + 1));
 }
 
 #[test]
@@ -421,10 +396,10 @@ fn what_a_restore_replaces_stays_restorable_without_retention() {
     back_up(&mut record, "b", &[(10, 10), (11, 45)]);
     record.retention_days = 0;
 
-    record.expire(time_of(59) + GRACE_MS);
+    record.expire(time_of(59) + GRACE_MS, Some(&source("b")));
     assert_eq!(chosen(&record, Index(40)), Ok(("a".into(), Index(40))));
 
-    record.expire(time_of(60) + GRACE_MS);
+    record.expire(time_of(60) + GRACE_MS, Some(&source("b")));
     assert!(chosen(&record, Index(40)).is_err());
 }
 

@@ -248,6 +248,7 @@ mod tests {
             restored: Some(Restored {
                 index: 7,
                 time_ms: 8,
+                damaged_files: 0,
             }),
         };
         let slice = decide(&slice, &pod, &claim).unwrap();

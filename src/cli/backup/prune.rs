@@ -1,0 +1,84 @@
+//! `pontoon backup prune`: deletes the backups that no restore from a given time on needs.
+//!
+//! Invariant: nothing is deleted on the strength of a full backup that has not been verified.
+//! Without a console nobody else verifies backups, so this command does.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use pontoon_backup::inventory::Inventory;
+use pontoon_backup::retention::{self, Period};
+use pontoon_backup::{Repository, now_ms, spool};
+use pontoon_node::verify::verify;
+use pontoon_term::print;
+
+use super::{ArchiveArgs, ArchiveSelection, parse_time, warn_of_damage};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  pontoon backup prune --store ./archive --master-key master.key \\
+      --service dev-0123abcd --before 2026-11-12T00:00:00Z")]
+pub(super) struct PruneArgs {
+    #[command(flatten)]
+    place: ArchiveArgs,
+    #[command(flatten)]
+    of: ArchiveSelection,
+    /// Earliest point in time that must remain restorable, such as "7d ago" or
+    /// "2026-11-12 00:00"; UTC unless a zone follows
+    #[arg(long, value_name = "TIME")]
+    before: String,
+    /// Directory for the encrypted temporary files of a verification [default: $TMPDIR or /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+}
+
+pub(super) async fn run(args: PruneArgs) -> anyhow::Result<()> {
+    let period = Period {
+        from_ms: parse_time(&args.before)?.ms,
+        now_ms: now_ms(),
+    };
+    let repository = args.place.open_repository(args.of.service, false).await?;
+    let scratch = args.scratch.unwrap_or_else(spool::default_dir);
+
+    let mut inventory = verify_anchor(&repository, args.of.seen, period, scratch).await?;
+    let anchor = retention::find_anchor(&repository, &mut inventory, period).await?;
+    warn_of_damage(&repository, &inventory);
+
+    let deleted = retention::prune(&repository, &inventory, anchor).await?;
+    print(
+        args.place.output,
+        || format!("deleted {deleted} backup files"),
+        || json!({"removed": deleted, "damaged": inventory.problems()}),
+    );
+    Ok(())
+}
+
+/// Verifies the full backups that could anchor `period`, best first, until one has passed. Returns
+/// the inventory with the results.
+async fn verify_anchor(
+    repository: &Repository,
+    seen: u64,
+    period: Period,
+    scratch: PathBuf,
+) -> anyhow::Result<Inventory> {
+    let inventory = Inventory::read(repository, seen).await?;
+    for base in retention::candidates(&inventory, period) {
+        let number = base.number;
+        if inventory.verified.contains(&number) {
+            break;
+        }
+
+        eprintln!("backup: verifying full backup {number} before deleting older ones");
+        let Err(error) = verify(repository, seen, Some(number), &scratch).await else {
+            break;
+        };
+        let found = Inventory::read(repository, seen).await?;
+        if !found.damaged.contains_key(&number) {
+            let context = format!("cannot verify full backup {number}, so nothing was deleted");
+            return Err(anyhow::Error::from(error).context(context));
+        }
+    }
+    Ok(Inventory::read(repository, seen).await?)
+}
