@@ -237,3 +237,32 @@ def test_a_reader_starts_over_when_its_backup_is_pruned(archive, tmp_path, verb)
     bucket.before = replace_the_backup
     flags = {"restore": ["--to", tmp_path / "new", "--port", free_port()], "prove": []}
     assert archive.run(verb, *flags[verb])["index"] == newer[0]["part"]["last"]["index"]
+
+
+def test_folder_markers_and_foreign_files_are_ignored(archive, tmp_path):
+    archive.run("take")
+    for name in ("", "manifest/", "manifest/.DS_Store", "manifest/old/", "part/", "part/Thumbs.db"):
+        archive.bucket.objects[f"{archive.id}/{name}"] = b""
+
+    archive.run("take")
+    assert len(archive.run("list")["manifests"]) == 2
+    assert archive.run("restore", "--to", tmp_path / "new", "--port", free_port())["damaged"] == []
+
+
+@pytest.mark.parametrize("is_verified", [False, True])
+def test_pruning_keeps_the_backup_before_a_damaged_one(archive, is_verified):
+    [good] = archive.run("take")["manifests"]
+    archive.cluster.client().set("newer", "yes")
+    [bad] = archive.run("take")["manifests"]
+    if is_verified:
+        archive.run("verify")
+    key = f"{archive.id}/{bad['part']['name']}"
+    archive.bucket.objects[key] = archive.bucket.objects[key][:-16] + bytes(16)
+
+    archive.prune()
+    assert archive.run("list")["manifests"] == [good, bad]
+
+    newest = archive.run("take")["manifests"]
+    archive.prune()
+    assert archive.run("list")["manifests"] == newest
+    assert len(archive.bucket.keys(f"{archive.id}/check/")) == 1

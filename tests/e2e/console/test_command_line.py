@@ -222,11 +222,9 @@ def test_wait_fails_with_the_cause(new_console):
     service(console, "power", "test", "on", "--wait")
 
     service(console, "backup", "test", "--full")
-    listed = result(console, "backups", "test")
-    largest = max(part["bytes"] for part in listed if part["kind"] == "base")
-    for path in (console.dir / "archive").rglob("*"):
-        if path.is_file() and path.stat().st_size == largest:
-            path.write_bytes(bytes(largest))
+    assert any(part["kind"] == "base" for part in result(console, "backups", "test"))
+    for path in (console.dir / "archive").glob("*/part/*-base-*"):
+        path.write_bytes(bytes(path.stat().st_size))
     error = failure(console, "restore", "test", "--yes", "--wait")
     assert f"({service_id}) is not restored: " in error["message"]
     [failed] = [e for e in console.events(service_id) if e["reason"] == "restore-failed"]
