@@ -490,6 +490,9 @@ impl Reconciler {
             && observed.nodes.iter().filter(|n| n.witness).count() == witnesses
             && observed.nodes.iter().all(|n| n.voter && !n.outdated);
 
+        let awaits_recovery =
+            observed.has_lost_majority() && matches!(action, Some(Action::Alarm(_)));
+
         let health = match (self.service.wanted, observed.primary) {
             (DesiredState::Gone, _) => Health::Deleting,
             (DesiredState::Off, _) => Health::Off,
@@ -500,7 +503,8 @@ impl Reconciler {
                 Health::Changing
             }
             (DesiredState::On, Some(_)) => Health::Degraded,
-            (DesiredState::On, None) if self.served => Health::Down,
+            // A service that waits for a recovery decision is not starting, even after a restart.
+            (DesiredState::On, None) if self.served || awaits_recovery => Health::Down,
             (DesiredState::On, None) => Health::Starting,
         };
 

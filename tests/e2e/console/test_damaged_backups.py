@@ -169,7 +169,7 @@ def test_the_last_point_before_a_hole_is_offered(new_console, damaged):
 
     [option] = wait_for("an offer", lambda: shop.console.api("GET", shop.path)[1]["left"])
     assert option["confirm"] == f"archive@{last}"
-    assert shop.console.api("GET", shop.path)[1]["health"] == "down"
+    wait_for("the outage", lambda: shop.console.api("GET", shop.path)[1]["health"] == "down")
     status, refusal = shop.console.api("POST", f"{shop.path}/restore", {"index": last - 1})
     assert status == 422, refusal
 
