@@ -1,8 +1,42 @@
-//! The wall clock, against which expiry times are compared.
+//! The clocks against which expiry times are compared: this host's, and the service's.
+
+use pontoon_psync::Conn;
+use pontoon_resp::number::parse_u64;
 
 /// Returns the current Unix time in milliseconds.
 pub(crate) fn now_ms() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |t| t.as_millis() as u64)
+}
+
+/// Returns a server's TIME in Unix microseconds, or `None` if it refuses the command.
+pub(crate) fn server_time_us(server: &mut Conn) -> Option<u64> {
+    let reply = server.ask(&[b"TIME"]).ok()?;
+    let [seconds, micros] = reply.as_slice()? else {
+        return None;
+    };
+    let seconds = parse_u64(seconds.as_bytes()?)?;
+    let micros = parse_u64(micros.as_bytes()?)?;
+    seconds.checked_mul(1_000_000)?.checked_add(micros)
+}
+
+/// The service's cluster time. It decides which keys have expired, whatever this host's clock says.
+pub(crate) struct ServiceTime {
+    time_ms: u64,
+    read_at: std::time::Instant,
+}
+
+impl ServiceTime {
+    /// Reads the service's TIME. Falls back on this host's clock if the user may not run it.
+    pub(crate) fn read(service: &mut Conn) -> ServiceTime {
+        ServiceTime {
+            time_ms: server_time_us(service).map_or_else(now_ms, |us| us / 1000),
+            read_at: std::time::Instant::now(),
+        }
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.time_ms + self.read_at.elapsed().as_millis() as u64
+    }
 }

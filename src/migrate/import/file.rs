@@ -27,7 +27,7 @@ use super::options::Options;
 use super::report::Report;
 use super::snapshot::{Meter, Visit, format_position};
 use super::verify::{self, Samples};
-use crate::clock::now_ms;
+use crate::clock::ServiceTime;
 use crate::service::check_databases;
 
 fn evicted_keys(service: &mut Conn) -> anyhow::Result<u64> {
@@ -216,9 +216,9 @@ pub(crate) fn run(options: &Options, mut service: Conn) -> anyhow::Result<Report
     }
 
     let evicted_before = evicted_keys(&mut service)?;
+    let now = ServiceTime::read(&mut service).now_ms();
     let mut loader = Loader::new(service);
     let mut samples = Samples::new(options.samples);
-    let now = now_ms();
     let mut meter = Meter::new();
     let found = files.read(now, &mut |item| {
         meter.count(&item, || files.progress());

@@ -10,7 +10,7 @@ use pontoon_keyspace::types::{Hash, Limits, Stream};
 use pontoon_psync::Conn;
 
 use super::report::{ComparisonResult, Report};
-use crate::clock::now_ms;
+use crate::clock::{ServiceTime, now_ms};
 use crate::read::fetched::Fetched;
 use crate::read::large;
 use crate::read::reply::is_size_refusal;
@@ -304,6 +304,16 @@ pub(crate) fn compare_written(
         compared
             .databases
             .push((db, expected, found, is_consistent));
+    }
+
+    // The samples expire by the service's time, but `read` adds each TTL to this host's clock.
+    let skew_ms = now_ms().wrapping_sub(ServiceTime::read(service).now_ms());
+    let to_local = |at: u64| at.saturating_add_signed(skew_ms.cast_signed());
+    for Sample { expected, .. } in &mut samples {
+        expected.expiry = expected
+            .expiry
+            .map(|(from, to)| (to_local(from), to_local(to)));
+        expected.vanishes_at = expected.vanishes_at.map(to_local);
     }
 
     samples.sort_by_key(|sample| sample.db);

@@ -21,6 +21,7 @@ use super::cutover;
 use super::follower::Follower;
 use super::session::{Session, Shard};
 use super::topology::{Node, TICK, Topology};
+use crate::clock::server_time_us;
 use crate::import::loader::Loader;
 use crate::import::options::{Method, Signals};
 use crate::import::report::Report;
@@ -247,17 +248,9 @@ fn follow(
 /// Waits until the source's clock shows the service's current time. After that, the source can no
 /// longer extend the life of a key that has already expired at the service.
 fn wait_for_clock(source: &mut Conn, service: &mut Conn) {
-    let time = |server: &mut Conn| -> Option<Vec<u64>> {
-        let reply = server.ask(&[b"TIME"]).ok()?;
-        let parts = reply.as_slice()?.iter();
-        parts
-            .map(|part| pontoon_resp::number::parse_u64(part.as_bytes()?))
-            .collect()
-    };
-
-    let service_time = time(service);
+    let service_time = server_time_us(service);
     let started = Instant::now();
-    while time(source).is_some_and(|now| Some(now) < service_time)
+    while server_time_us(source).is_some_and(|now| Some(now) < service_time)
         && started.elapsed() < CLOCK_SKEW_MAX
     {
         std::thread::sleep(TICK);

@@ -17,7 +17,7 @@ use super::control::{Control, Scan};
 use super::lease::Lease;
 use super::requests::KeyName;
 use super::topology::{Node, Topology};
-use crate::clock::now_ms;
+use crate::clock::ServiceTime;
 use crate::import::loader::Loader;
 use crate::import::report::Report;
 use crate::service::check_databases;
@@ -76,6 +76,7 @@ type Position = (Option<ReplOffset>, u64);
 pub(crate) struct Session<'a> {
     pub topology: &'a Topology<'a>,
     pub lease: Lease,
+    time: ServiceTime,
     positions: Mutex<Vec<Position>>,
 }
 
@@ -83,10 +84,12 @@ impl<'a> Session<'a> {
     /// Acquires the lease, and leaves the service's data as it is.
     pub(crate) fn resume(topology: &'a Topology<'a>) -> anyhow::Result<Session<'a>> {
         let options = topology.options;
+        let mut service = options.service.open()?;
         Ok(Session {
             topology,
+            time: ServiceTime::read(&mut service),
             // With --merge, the keys that the service already holds must go on expiring.
-            lease: Lease::acquire(options.service.open()?, !options.merges())?,
+            lease: Lease::acquire(service, !options.merges())?,
             positions: Mutex::new(vec![(None, 0); topology.nodes.len()]),
         })
     }
@@ -116,7 +119,7 @@ impl<'a> Session<'a> {
         if self.lease.suspends_expiry() {
             0
         } else {
-            now_ms()
+            self.time.now_ms()
         }
     }
 
