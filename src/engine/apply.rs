@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use pontoon_common::memory;
 use pontoon_common::write_batch::WriteBatch;
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::hints::{GROUP_LEN, Hints};
 use pontoon_keyspace::indexing;
 use pontoon_keyspace::modules::WHOLE_VALUE;
@@ -87,8 +88,6 @@ impl EngineState {
         // Indexing can be slow, and the caller has prepared only this call for slow work.
         self.update_indexes();
 
-        let boot_us = self.time.boottime_us();
-        self.clock_anchor.lock().saw(self.sequence.time_ms, boot_us);
         self.remember_digest();
         Ok(applied)
     }
@@ -150,7 +149,11 @@ impl EngineState {
         }
 
         let last_commit_ms = self.sequence.time_ms;
-        self.sequence.open(epoch, time_ms);
+        // A leader may stamp this entry before it has applied the latest correction of cluster
+        // time, so in a corrected service only batches set the time.
+        let is_corrected = ClockOffset::is_stored(&self.ks);
+        self.sequence
+            .open(epoch, if is_corrected { 0 } else { time_ms });
         if is_own {
             self.start_leading(epoch);
             self.detect_async_loss(last_commit_ms);
@@ -194,6 +197,8 @@ impl EngineState {
 
         let early = self.runs_early();
         self.sequence.advance(header);
+        // A batch that corrects cluster time can have an earlier timestamp than the one before.
+        self.sequence.time_ms = header.time_ms;
         if is_own && let Some(batch) = self.in_flight.pop_front() {
             return Ok(self.commit_own_batch(header, batch));
         }
@@ -242,7 +247,7 @@ impl EngineState {
         let mut effects = Effects {
             // The store's rows are usually a little larger than the mutations that produce them.
             rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),
-            access: evict::fresh(header.time_ms, &self.settings.eviction),
+            access: evict::fresh(self.applied_time_ms(), &self.settings.eviction),
             ..Effects::default()
         };
 
@@ -420,7 +425,7 @@ impl EngineState {
     /// Counts a replicated write as an access to its key, for eviction. The primary also reports
     /// accesses to standbys, but those reports may be lost, and an older primary sends none.
     fn record_access(&mut self, db: u32, key: &[u8]) {
-        let now_ms = self.sequence.time_ms;
+        let now_ms = self.applied_time_ms();
         let eviction = &self.settings.eviction;
         evict::record_replicated_use(&mut self.ks, (db, key), now_ms, eviction, &mut self.rng);
     }

@@ -56,7 +56,7 @@ use pontoon_common::clock::Clock;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::Keyspace;
 
-use self::clock::ClockAnchor;
+use self::clock::{ClockAnchor, ClusterClock};
 use crate::command::acl::Users;
 use crate::command::batch::Event;
 use crate::limits::SETTLE_MAX;
@@ -104,9 +104,10 @@ pub struct Engine {
     pub long: Pause,
     /// Set to abort the running script.
     pub kill: Arc<AtomicBool>,
-    /// This node's observations of cluster time. They have their own lock, so that reading the time
-    /// does not wait for a command.
+    /// This node's estimate of cluster time. It has its own lock, so that reading the time does not
+    /// wait for a command.
     pub course: Arc<Mutex<ClockAnchor>>,
+    clock: Arc<ClusterClock>,
     /// The last value of `era` at which this node lost leadership. Slow scripts must abort while
     /// `era` still has this value.
     ended_era: AtomicU64,
@@ -167,7 +168,8 @@ impl Engine {
         loading.begin();
 
         Arc::new(Engine {
-            course: state.clock_anchor.clone(),
+            course: state.clock.anchor.clone(),
+            clock: state.clock.clone(),
             state: Mutex::new(state),
             propose: Notify::new(),
             proposable: AtomicBool::new(false),

@@ -1,6 +1,7 @@
 //! Records executed commands for the replication stream: see [`crate::command::propagate`].
 
 use pontoon_keyspace::Value;
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::Reader;
 
 use super::state::EngineState;
@@ -39,16 +40,18 @@ impl EngineState {
             _ => 0,
         };
 
+        let offset = ClockOffset::of(&self.ks);
+        let changes = Reader::new(changes).map_while(Result::ok);
         let done = Done {
             spec,
             args,
             db,
-            changes: Reader::new(changes).map_while(Result::ok).collect(),
+            changes: changes.map(|m| offset.mutation_to_cluster(m)).collect(),
             reply,
             unlink_expired: self.settings.is_on("lazyfree-lazy-expire"),
             unlink_replaced: self.settings.is_on("lazyfree-lazy-server-del"),
             stream_len,
-            expire_at: first.map_or(0, |entry| entry.expire_at),
+            expire_at: first.map_or(0, |entry| offset.to_cluster(entry.expire_at)),
         };
         self.record.add(&done);
     }

@@ -11,18 +11,18 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use pontoon_common::clock::Clock;
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory;
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence, evict};
 
-use super::clock::{ClockAnchor, ServiceClock};
+use super::clock::{self, ClusterClock};
 use super::durability::AsyncWrites;
 use super::group_commit::GroupCommit;
 use super::indexes::Indexes;
@@ -135,9 +135,7 @@ pub struct EngineState {
     past_eras: VecDeque<(u64, u64)>,
     /// The machine's clocks.
     pub(super) time: Clock,
-    clock: ServiceClock,
-    /// This node's observations of cluster time, shared with [`super::Engine::course`].
-    pub(super) clock_anchor: Arc<Mutex<ClockAnchor>>,
+    pub(super) clock: Arc<ClusterClock>,
     now_ms: u64,
     pending_next_gen: u64,
     epochs_opened: u64,
@@ -218,9 +216,8 @@ impl EngineState {
             committed_gen: 1,
             waiters: BTreeMap::new(),
             past_eras: VecDeque::new(),
+            clock: Arc::new(ClusterClock::new(time.clone())),
             time,
-            clock: ServiceClock::default(),
-            clock_anchor: Arc::default(),
             now_ms: 0,
             pending_next_gen: 0,
             epochs_opened: 0,
@@ -430,7 +427,8 @@ impl EngineState {
         }
     }
 
-    /// Updates and returns the cluster time. Commands see this time until the next call.
+    /// Updates and returns the internal time (see `clock.rs`). Commands see this time until the
+    /// next call.
     pub fn tick(&mut self) -> u64 {
         self.now_ms = match self.role {
             Role::Leading { .. }
@@ -438,25 +436,27 @@ impl EngineState {
             {
                 self.time.wall_ms()
             }
-            Role::Leading { .. } => {
-                let wall_us = self.time.wall_us();
-                let boot_us = self.time.boottime_us();
-                self.clock.now_ms(wall_us, boot_us).max(self.now_ms)
-            }
-            _ => self.sequence.time_ms,
+            Role::Leading { .. } => self.clock.internal_ms().max(self.now_ms),
+            _ => self.applied_time_ms(),
         };
         self.now_ms
     }
 
-    /// The cluster time at the last [`Self::tick`].
+    /// The internal time of the last applied entry. It is valid only while no batch is uncommitted,
+    /// because such a batch may have changed the offset.
+    pub(super) fn applied_time_ms(&self) -> u64 {
+        ClockOffset::of(&self.ks).to_internal(self.sequence.time_ms)
+    }
+
+    /// The internal time at the last [`Self::tick`].
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// The age of the last applied entry by the local wall clock. It includes clock skew, so it is
-    /// only for display.
+    /// The age of the last applied entry by this node's estimate of cluster time. It is only for
+    /// display.
     pub fn staleness_ms(&self) -> u64 {
-        self.time.wall_ms().saturating_sub(self.sequence.time_ms)
+        (clock::current_us(self) / 1000).saturating_sub(self.sequence.time_ms)
     }
 
     pub fn era(&self) -> u64 {

@@ -7,6 +7,7 @@
 //! the cluster time ([`Entry::expired`]).
 
 pub mod apply;
+pub mod clock_offset;
 mod collections;
 mod compact;
 #[doc(hidden)]

@@ -18,7 +18,7 @@ pub mod version;
 pub use entry::{Entry, Header};
 
 /// One change. `db` is a database number; an `expire_at` of 0 means that the key never expires,
-/// any other value is a time in milliseconds since 1970.
+/// any other value is an internal time in milliseconds; see `clock_offset.rs`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Mutation<'a> {
     /// Sets the key to a string, replacing a value of any type.

@@ -15,7 +15,7 @@ pub struct Sequence {
     pub epoch: u64,
     /// The number of the last batch that took effect in the epoch.
     pub number: u64,
-    /// The cluster time in milliseconds since 1970. It never decreases, even across leaders.
+    /// The cluster time in milliseconds since 1970. Only an operator's correction decreases it.
     pub time_ms: u64,
 }
 

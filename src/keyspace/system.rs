@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::clock_offset::{self, ClockOffset};
 use crate::mutation::version;
 
 use super::rows;
@@ -19,7 +20,7 @@ use super::undo::Undo;
 use super::{Effects, Keyspace};
 
 /// Identifies a system table. The numbers are stored in the log and the store, so they must never
-/// be reassigned. Number 7 holds the definitions of search indexes.
+/// be reassigned. Number 7 holds the definitions of search indexes, and 8 the clock offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
     /// SHA-1 in hexadecimal -> the body of a script (SCRIPT LOAD, EVAL).
@@ -52,6 +53,8 @@ pub struct System {
     tables: BTreeMap<u8, Summary>,
     /// The cluster version, cached from its table entry.
     cluster_version: Option<u32>,
+    /// The clock offset, cached from its table entry.
+    pub(crate) clock_offset: Option<ClockOffset>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -143,6 +146,8 @@ impl System {
     pub(super) fn set(&mut self, table: u8, name: &[u8], value: Option<Bytes>) -> Option<Bytes> {
         if table == Table::Vocabulary as u8 {
             self.cluster_version = value.as_deref().map(version::of_entry);
+        } else if table == clock_offset::TABLE {
+            self.clock_offset = value.as_deref().map(ClockOffset::parse);
         }
 
         let summary = self.tables.entry(table).or_default();

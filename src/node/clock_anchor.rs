@@ -12,13 +12,18 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use pontoon_common::clock::Clock;
 use pontoon_common::{background, fs};
 use pontoon_engine::Engine;
-use pontoon_engine::clock::ClockAnchor;
+use pontoon_engine::clock::{self, ClockAnchor};
 
 /// The name of the file in the data directory.
 const FILE: &str = "course.json";
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node without an estimate checks for one, so that even a short run saves it.
+const FIRST_SAVE_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a release up to 0.3.0 had to observe a leader before its anchor was valid.
+const OBSERVATION_MIN_US: u64 = 3_000_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct SavedAnchor {
@@ -26,11 +31,29 @@ struct SavedAnchor {
     course: ClockAnchor,
 }
 
+/// Whether the file is from a release up to 0.3.0, and holds only the timestamps of a log replay.
+/// Those releases saved the first and the last observation, each as cluster time and boot time.
+fn is_from_replay(file: &serde_json::Value) -> bool {
+    let boot_us = |observation: &str| file["course"][observation][1].as_u64();
+    let observed = boot_us("since").zip(boot_us("last"));
+    observed.is_some_and(|(since, last)| last.saturating_sub(since) < OBSERVATION_MIN_US)
+}
+
 /// Reads the saved clock anchor, if it was saved during the machine boot whose id is `boot`. An
 /// unreadable file counts as missing.
 pub(crate) fn read(dir: &Path, boot: &str) -> Option<ClockAnchor> {
-    let saved: SavedAnchor = serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()?;
-    (saved.boot == boot).then_some(saved.course)
+    let file = serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()?;
+    let saved = SavedAnchor::deserialize(&file).ok()?;
+    (saved.boot == boot && !is_from_replay(&file)).then_some(saved.course)
+}
+
+/// Returns how far this machine's wall clock is ahead of the cluster time of the node whose data
+/// directory is `dir`, in milliseconds. Returns `None` if no node has run there since the boot.
+pub fn skew_ms(dir: &Path) -> Option<i64> {
+    let anchor = read(dir, &pontoon_common::clock::boot()?)?;
+    let machine = Clock::system();
+    let time_ms = clock::estimate_ms(&anchor, machine.boottime_us())?;
+    Some(machine.wall_ms().wrapping_sub(time_ms).cast_signed())
 }
 
 fn write(dir: &Path, boot: String, anchor: ClockAnchor) -> std::io::Result<()> {
@@ -44,13 +67,18 @@ fn write(dir: &Path, boot: String, anchor: ClockAnchor) -> std::io::Result<()> {
 /// Saves the anchor periodically until the engine is dropped. Logs only the first failure.
 pub(crate) async fn save_periodically(engine: Weak<Engine>, dir: PathBuf, boot: String) {
     let mut warned = false;
+    let mut interval = FIRST_SAVE_INTERVAL;
     loop {
-        tokio::time::sleep(SAVE_INTERVAL).await;
+        tokio::time::sleep(interval).await;
         let Some(engine): Option<Arc<Engine>> = engine.upgrade() else {
             return;
         };
         let anchor = *engine.course.lock();
         drop(engine);
+        if anchor == ClockAnchor::default() {
+            continue;
+        }
+        interval = SAVE_INTERVAL;
 
         let dir = dir.clone();
         let boot = boot.clone();
@@ -72,12 +100,24 @@ mod tests {
     fn only_this_boot_counts() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read(dir.path(), "b").is_none());
-        let mut anchor = ClockAnchor::default();
-        anchor.saw(7_000, 9);
+        let anchor = ClockAnchor::told(7_000, 9);
         write(dir.path(), "b".into(), anchor).unwrap();
         assert_eq!(read(dir.path(), "b"), Some(anchor));
         assert!(read(dir.path(), "c").is_none());
         std::fs::write(dir.path().join(FILE), "{").unwrap();
         assert!(read(dir.path(), "b").is_none());
+    }
+
+    #[test]
+    fn the_anchor_of_an_earlier_release_counts_if_it_observed_a_leader() {
+        let dir = tempfile::tempdir().unwrap();
+        let read_with = |since_us: u64| {
+            let course = format!(r#"{{"since":[1000,{since_us}],"last":[7000000,9000000]}}"#);
+            let text = format!(r#"{{"boot":"b","course":{course}}}"#);
+            std::fs::write(dir.path().join(FILE), text).unwrap();
+            read(dir.path(), "b")
+        };
+        assert_eq!(read_with(0), Some(ClockAnchor::told(7_000, 9_000_000)));
+        assert_eq!(read_with(8_000_000), None);
     }
 }

@@ -28,9 +28,7 @@ pub(crate) fn start(
         pontoon_engine::defrag::spawn(Arc::downgrade(&engine))?;
     }
 
-    if let Some(boot) = env.boot()
-        && config.role != config::Role::Witness
-    {
+    if let Some(boot) = env.boot() {
         let dir = config.data_dir.clone();
         if let Some(anchor) = clock_anchor::read(&dir, &boot) {
             *engine.course.lock() = anchor;

@@ -3,7 +3,7 @@
 
 mod bridge;
 mod checkpoints;
-mod clock_anchor;
+pub mod clock_anchor;
 mod cluster;
 #[doc(hidden)]
 pub mod compat;

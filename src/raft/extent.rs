@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::rt::WatchReceiver as _;
 
+use pontoon_engine::clock;
 use pontoon_keyspace::mutation::version;
 use pontoon_proto::{ExtentReply, ExtentRequest};
 
@@ -54,13 +55,8 @@ impl Group {
         let first = self.log.first_index();
 
         let wall_us = self.clock.wall_us();
-        let boot_us = self.clock.boottime_us();
         let anchor = *self.engine.course.lock();
-        let service_ms = if anchor.known(boot_us) {
-            anchor.resume_ms(0, wall_us, boot_us)
-        } else {
-            0
-        };
+        let service_ms = clock::estimate_ms(&anchor, self.clock.boottime_us()).unwrap_or(0);
 
         ExtentReply {
             durable: self.store.durable().map_or(0, |p| p.index),

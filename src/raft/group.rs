@@ -268,6 +268,7 @@ impl Group {
         if !group.options.certificates.is_empty() {
             tokio::spawn(group.clone().watch_certificates());
         }
+        tokio::spawn(group.clone().follow_clocks());
         if let Some(watchdog) = group.watchdog.clone() {
             tokio::spawn(group.clone().watch_leader(watchdog));
             tokio::spawn(group.clone().purge_witness());
@@ -344,6 +345,8 @@ impl Group {
     async fn follow_raft_role(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut opened_term = 0;
+        // The last term in which this node asked the voters for the cluster time.
+        let mut timed_term = 0;
         // Poll the members' cluster versions before opening an epoch only if this node is the first
         // leader that it sees. After a failover, the poll would wait for the failed node and could
         // not raise the version.
@@ -366,8 +369,10 @@ impl Group {
             };
 
             poll.take_if(|(polled_in, _)| !leads || *polled_in != term);
-            if leads && opened_term != term && !self.knows_cluster_time() {
-                self.fetch_cluster_time(&membership).await;
+            if leads && opened_term != term && timed_term != term && !self.knows_cluster_time() {
+                if self.fetch_cluster_time().await {
+                    timed_term = term;
+                }
                 // The leader may have changed meanwhile, so check again.
                 self.reopen.notify_one();
             } else if leads {

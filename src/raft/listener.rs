@@ -4,9 +4,9 @@
 //! Invariants:
 //!
 //! - Nothing after the handshake is read from a caller without a certificate of this cluster.
-//! - Only nodes may call the `Peer` and `AccessHints` services. Only operators may call the `Admin`
-//!   service, except that gateways may read the node's status. The certificate is checked before a
-//!   request's body is read.
+//! - Only nodes may call the `Peer`, `AccessHints` and `Clocks` services. Only operators may call
+//!   the `Admin` service, except that gateways may read the node's status. The certificate is
+//!   checked before a request's body is read.
 //! - The numbers of handshakes, connections and forwarded sessions are limited.
 
 use std::convert::Infallible;
@@ -29,9 +29,11 @@ use pontoon_net::transport::Relayed;
 use pontoon_net::transport::{Handshake, Listen, Protocol, Stream};
 use pontoon_proto::access_hints_server::AccessHintsServer;
 use pontoon_proto::admin_server::{Admin, AdminServer};
+use pontoon_proto::clocks_server::ClocksServer;
 use pontoon_proto::peer_server::{Peer, PeerServer};
 
 use crate::access_hints::HintService;
+use crate::clock_sync::ClockService;
 use crate::limits;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,12 +84,14 @@ pub async fn serve_with_hints<P: Peer, A: Admin>(
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
+    let engine = hints.as_ref().map(|hints| hints.0.clone());
     let router = Router {
         peer: PeerServer::new(peer)
             .max_decoding_message_size(limits::PEER_MESSAGE_LEN_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_LEN_MAX),
         admin: AdminServer::new(admin),
         hints: hints.map(AccessHintsServer::new),
+        clocks: engine.map(|engine| ClocksServer::new(ClockService(engine))),
     };
 
     let (accepted, incoming) = mpsc::channel(1);
@@ -293,6 +297,7 @@ struct Router<P, A> {
     peer: PeerServer<P>,
     admin: AdminServer<A>,
     hints: Option<AccessHintsServer<HintService>>,
+    clocks: Option<ClocksServer<ClockService>>,
 }
 
 impl<P, A> Clone for Router<P, A> {
@@ -301,6 +306,7 @@ impl<P, A> Clone for Router<P, A> {
             peer: self.peer.clone(),
             admin: self.admin.clone(),
             hints: self.hints.clone(),
+            clocks: self.clocks.clone(),
         }
     }
 }
@@ -332,6 +338,12 @@ impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Router<P, A> 
             ("pontoon.v1.AccessHints", _, Some(Identity::Node(_))) => match &mut self.hints {
                 Some(hints) => hints.call(request),
                 None => refused(Status::unimplemented("this node sends no access hints")),
+            },
+            ("pontoon.v1.Clocks", _, Some(Identity::Node(_))) => match &mut self.clocks {
+                Some(clocks) => clocks.call(request),
+                None => refused(Status::unimplemented(
+                    "this node does not report its clocks",
+                )),
             },
             ("pontoon.v1.Admin", _, Some(Identity::Admin))
             | ("pontoon.v1.Admin", "Status" | "Watch", Some(Identity::Gateway)) => {

@@ -18,6 +18,7 @@ use pontoon_common::background;
 use pontoon_common::write_batch::WriteBatch;
 use pontoon_engine::{Engine, Role};
 use pontoon_keyspace::Layout;
+use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::load::streaming::{Load, OnRow, RowSource};
 use pontoon_keyspace::load::{self, Part, Recorded};
 use pontoon_keyspace::mutation::version;
@@ -530,7 +531,9 @@ pub(crate) fn load_data(
         let policy = evict::Policy::parse(&String::from_utf8_lossy(&name));
         eviction.policy = policy.unwrap_or(eviction.policy);
     }
-    let access = evict::fresh(position.service_time_ms, &eviction);
+    let offset = store.row(&rows::system_row(clock_offset::TABLE, clock_offset::NAME))?;
+    let offset = ClockOffset::parse(&offset.unwrap_or_default());
+    let access = evict::fresh(offset.to_internal(position.service_time_ms), &eviction);
 
     if Layout::of_process() == Layout::Compact {
         let load = Load {

@@ -82,7 +82,7 @@ pub struct Exec<'a> {
 }
 
 /// The error of a write while the disk is full.
-const DISK_FULL: CommandError =
+pub(crate) const DISK_FULL: CommandError =
     CommandError::new("MISCONF the disk is full; writes are refused until disk space is freed");
 
 /// How often a write is tried again while the cgroup has no memory for it.

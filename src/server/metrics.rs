@@ -24,6 +24,7 @@ use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 
 use pontoon_common::telemetry;
+use pontoon_engine::clock::ClusterClock;
 use pontoon_engine::command::table::{self, runs_as};
 use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::{EngineState, Guard, Role, indexes};
@@ -426,6 +427,7 @@ impl Collector for Node {
         )?;
 
         certificates(&mut out, &self.server)?;
+        clocks(&mut out, &self.server)?;
         clients(&mut out, &self.server)?;
         raft(&mut out, &(self.server.facts)())?;
         command_latencies(&mut out, &self.server)?;
@@ -454,6 +456,20 @@ fn certificates(out: &mut Families<'_>, server: &Server) -> fmt::Result {
         "1 if renewal is overdue: less than 14 days and at most a sixth of the lifetime remain.",
         "of",
         files().map(|(name, path)| (*name, overdue(path))),
+    )
+}
+
+fn clocks(out: &mut Families<'_>, server: &Server) -> fmt::Result {
+    let report = ClusterClock::of(&server.engine).report();
+    out.gauge(
+        "pontoon_clock_skew_seconds",
+        "How far this node's wall clock is ahead of cluster time.",
+        report.skew_ms as f64 / 1000.0,
+    )?;
+    out.gauge(
+        "pontoon_cluster_time_error_seconds",
+        "How far cluster time is ahead of a majority of the voters' wall clocks.",
+        report.error_ms as f64 / 1000.0,
     )
 }
 

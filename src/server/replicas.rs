@@ -35,10 +35,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use pontoon_engine::EngineState;
+use pontoon_engine::clock;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::generic::view;
 use pontoon_engine::command::propagate::Unit;
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{KeyRef, Keys, indexing};
@@ -387,7 +389,7 @@ pub(crate) fn copy_for(
     }
     let dialect = announced.dialect(additions).map_err(io::Error::other)?;
 
-    let seconds = (core.now_ms() / 1000).to_string();
+    let seconds = (clock::cluster_ms(core) / 1000).to_string();
     let mut writer = Writer::with_dialect(Vec::new(), dialect, &dump::header_fields(&seconds))?;
 
     let mut functions = Vec::new();
@@ -405,6 +407,7 @@ pub(crate) fn copy_for(
         }
     }
 
+    let offset = ClockOffset::of(ks);
     for number in 0..databases {
         let db = ks.db_size(number);
         if db.keys == 0 {
@@ -414,7 +417,10 @@ pub(crate) fn copy_for(
         for entry in ks.keys(number).map(KeyRef::to_entry) {
             let key = entry.key.as_bytes();
             let value = view(&entry.value);
-            writer.key(number, key, value, entry.expire_at, &ks.limits)?;
+            let converted = offset.value_to_cluster(value);
+            let value = converted.as_ref().map_or(value, rdb::Value::view);
+            let expire_at = offset.to_cluster(entry.expire_at);
+            writer.key(number, key, value, expire_at, &ks.limits)?;
         }
     }
     writer.finish()

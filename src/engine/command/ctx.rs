@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
@@ -58,7 +59,8 @@ pub struct Ctx<'a> {
     pub rng: &'a mut SmallRng,
     /// The selected database.
     pub db: u32,
-    /// Cluster time in Unix milliseconds. Commands must not read any other clock.
+    /// The internal time in milliseconds, which stored times are compared with. Commands must not
+    /// read any other clock, and convert absolute times with `Ctx::clock_offset`.
     pub now: u64,
     /// Whether the command runs on a standby. A standby changes no data, so it hides expired keys
     /// instead of deleting them.
@@ -190,6 +192,12 @@ impl Ctx<'_> {
             self.notify_in(notify::NEW, "new", db, key);
         }
         Ok(())
+    }
+
+    /// Converts between stored times and the absolute times of requests and replies.
+    #[inline]
+    pub(crate) fn clock_offset(&self) -> ClockOffset {
+        ClockOffset::of(self.ks)
     }
 
     /// Fails unless the cluster version is at least `version`. A command that needs a newer kind of

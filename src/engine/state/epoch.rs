@@ -8,10 +8,10 @@
 
 use bytes::Bytes;
 
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::entry::encode_open;
 
 use super::{EngineState, Role};
-use crate::clock::{ClockAnchor, ServiceClock};
 use crate::command::PendingBatch;
 use crate::limits::ERAS_REMEMBERED;
 
@@ -33,14 +33,9 @@ impl EngineState {
         let epoch = (term << 16) | (self.epochs_opened & 0xffff);
         self.role = Role::Opening { epoch };
 
-        let wall_us = self.time.wall_us();
-        let boot_us = self.time.boottime_us();
-        let last_ms = self.sequence.time_ms;
-        let time_ms = self
-            .clock_anchor
-            .lock()
-            .resume_ms(last_ms, wall_us, boot_us);
-        self.clock = ServiceClock::start(time_ms, boot_us);
+        let offset = ClockOffset::of(&self.ks);
+        let time_ms = offset.to_cluster(self.clock.resume_us(offset) / 1000);
+        let time_ms = time_ms.max(self.sequence.time_ms);
 
         if pontoon_common::fault_injection::is("early-execution") {
             self.start_leading(epoch);
@@ -71,6 +66,7 @@ impl EngineState {
             self.ks.set_next_gen(self.pending_next_gen);
         }
         self.in_flight.clear();
+        self.clock.stop_leading(ClockOffset::of(&self.ks));
 
         // Save CLIENT PAUSE, which resumes if this node opens another epoch in the same term.
         let until = std::mem::take(&mut self.settings.paused_until);
@@ -117,16 +113,9 @@ impl EngineState {
         self.role = Role::Leading { epoch };
         self.next_era();
 
-        // Continue the clock that `open_epoch` started, unless a later timestamp has committed
-        // since.
-        let wall_us = self.time.wall_us();
-        let boot_us = self.time.boottime_us();
-        let time_ms = self.clock.now_ms(wall_us, boot_us);
-        let time_ms = time_ms.max(self.sequence.time_ms);
-        self.clock = ServiceClock::start(time_ms, boot_us);
-        *self.clock_anchor.lock() = ClockAnchor::told(time_ms, boot_us);
-
-        self.now_ms = self.sequence.time_ms;
+        self.now_ms = self.applied_time_ms();
+        self.clock
+            .start_leading(self.now_ms, ClockOffset::of(&self.ks));
         let now_ms = self.tick();
         self.expired_before = self.ks.expired(now_ms);
     }

@@ -148,7 +148,7 @@ impl EngineState {
         let header = Header {
             epoch,
             sequence: batch,
-            time_ms: self.now_ms,
+            time_ms: crate::clock::cluster_ms(self),
             part: 0,
             more: false,
             cut: false,

@@ -10,7 +10,7 @@ use pontoon_common::fault_injection::staged;
 use super::kind;
 
 /// The newest version that this build supports. Each version includes all earlier mutation kinds.
-const NEWEST: u32 = 3;
+const NEWEST: u32 = 4;
 /// The version that introduced expiry times for hash fields.
 pub const FIELD_EXPIRY: u32 = 2;
 /// The version that introduced pending stream entries without a consumer.
@@ -30,6 +30,8 @@ pub const S3FIFO: u32 = 3;
 pub const ASYNC_WRITES: u32 = 3;
 /// The version that introduced JSON documents, Bloom filters and search indexes.
 pub const MODULES: u32 = 3;
+/// From this version, an operator can correct cluster time. An older node would ignore the offset.
+pub const CLOCK_OFFSET: u32 = 4;
 /// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
 /// The failpoint with which tests simulate a future cluster version. While it is enabled, the

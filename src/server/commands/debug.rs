@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use sha2::{Digest, Sha256};
 
+use pontoon_common::disk_space::Space;
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
+use pontoon_engine::clock;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::ctx::as_hash;
 use pontoon_engine::command::generic::view;
@@ -17,6 +19,7 @@ use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_engine::durability;
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -25,7 +28,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::config;
-use crate::dispatch::{Exec, Handler};
+use crate::dispatch::{DISK_FULL, Exec, Handler};
 use crate::limits::{DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX};
 use crate::{Server, Session};
 
@@ -109,6 +112,7 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             out.ok();
         }
         ("rules", 2) if exec.session.operator => return rules(exec, out),
+        ("correct-clock", 2) if exec.session.operator => return correct_clock(exec, out),
         ("digest", 2) => {
             let digest = exec.core.ks.digest_without_version();
             out.simple(&format!("{digest:040x}"));
@@ -188,6 +192,30 @@ fn debug(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         }
         _ => return Err(CommandError::subcommand(args)),
     }
+    Ok(())
+}
+
+/// Handles DEBUG CORRECT-CLOCK, which only admin sessions may run. Replies with the step in
+/// milliseconds. Like every reply, this one waits for the commit of the changed system table.
+fn correct_clock(exec: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    // The clock keeps a copy of the offset, which a transaction's rollback would not restore.
+    if exec.session.in_exec || exec.session.in_script {
+        return Err(CommandError::new(
+            "ERR DEBUG CORRECT-CLOCK cannot run in a transaction or script",
+        ));
+    }
+    if exec.server.disk.for_commands() == Space::Full {
+        return Err(DISK_FULL);
+    }
+
+    let step_ms = clock::correct(exec.core)?;
+    if step_ms != 0 {
+        tracing::warn!(step_ms, "correcting cluster time");
+        durability::require_commit(exec.core);
+        // Redis replicas hold absolute expiry times, which they now have to copy again.
+        exec.server.replicas.end();
+    }
+    out.int(step_ms);
     Ok(())
 }
 

@@ -24,6 +24,7 @@ use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::{Args, CommandError, Cursor};
 use pontoon_engine::{Engine, durability};
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::{Dialect, ValueRef, module, payload};
 use pontoon_keyspace::types::{Hash, Limits};
@@ -128,6 +129,7 @@ struct Item {
     ttl: String,
     /// The value, if it is a hash with expiring fields.
     expiring: Option<Hash>,
+    offset: ClockOffset,
 }
 
 impl Item {
@@ -205,6 +207,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     );
 
     let mut ctx = exec.core.ctx(db);
+    let offset = ClockOffset::of(ctx.ks);
     let mut items = Vec::new();
     for &key in request.keys {
         let now = ctx.now;
@@ -218,7 +221,8 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             at => at.saturating_sub(now).max(1),
         };
         let stored = view(&entry.value);
-        if !pontoon_common::memory::fits_scratch(module::scratch_len(stored)) {
+        let copy_len = usize::from(offset.changes(stored)) * entry.bytes() as usize;
+        if !pontoon_common::memory::fits_scratch(module::scratch_len(stored) + copy_len) {
             return Err(CommandError::NO_MEMORY);
         }
 
@@ -230,7 +234,8 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         };
         let value = live.as_ref().map_or(stored, ValueRef::Hash);
         let fingerprint = value.fingerprint();
-        let payload = payload::encode(value, &limits);
+        let converted = offset.value_to_cluster(value);
+        let payload = payload::encode(converted.as_ref().map_or(value, |v| v.view()), &limits);
 
         let item = Item {
             key: Bytes::copy_from_slice(key),
@@ -238,6 +243,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             expire_at: entry.expire_at,
             ttl: ttl.to_string(),
             expiring: live.filter(|hash| hash.expiring() > 0),
+            offset,
         };
         item.put_restore(&mut requests, &payload, request.replace);
         items.push(item);
@@ -363,6 +369,8 @@ impl Job {
                 (None, _) => replies.accepted.push(item),
                 (Some(error), Some(hash)) if error == WRONG_VERSION => {
                     let value = ValueRef::Hash(hash);
+                    let converted = item.offset.value_to_cluster(value);
+                    let value = converted.as_ref().map_or(value, |v| v.view());
                     let payload = payload::encode_as(Dialect::Redis74, value, &self.limits);
                     item.put_restore(&mut requests, &payload, self.replace);
                     retried.push(item);

@@ -1,6 +1,7 @@
 //! TIME, ROLE, WAIT, MONITOR and other server commands. SHUTDOWN and FAILOVER are not supported,
 //! and their error messages say what to use instead.
 
+use pontoon_engine::clock;
 use pontoon_engine::command::blocking::timeout_ms;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::MODULES;
@@ -10,7 +11,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::cluster::split;
 use super::info::REDIS_VERSION;
-use crate::dispatch::{Exec, Handler, wall_us};
+use crate::dispatch::{Exec, Handler};
 use crate::replicas::Position;
 use crate::wait::{Target, WaitTarget};
 
@@ -115,9 +116,9 @@ fn time(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     // Time is frozen inside a transaction or script.
     let is_frozen = exec.session.in_exec || exec.session.in_script;
     let us = if is_frozen {
-        exec.core.now_ms() * 1000
+        clock::cluster_ms(exec.core) * 1000
     } else {
-        wall_us()
+        clock::current_us(exec.core)
     };
     out.array(2);
     out.bulk_uint(us / 1_000_000);
@@ -276,9 +277,9 @@ fn waitaof(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     Ok(())
 }
 
-fn lastsave(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+fn lastsave(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     // Writes are saved continuously, so report the current time.
-    out.int((wall_us() / 1_000_000) as i64);
+    out.int((clock::current_us(exec.core) / 1_000_000) as i64);
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use anyhow::{Context, anyhow, ensure};
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::generic;
 use pontoon_engine::{EngineState, Guard};
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::modules::AsModule;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{Item, Reader, indexes};
@@ -257,7 +258,10 @@ impl<'a> BatchWriter<'a> {
     }
 
     fn write(&mut self, mutation: &Mutation<'_>) -> anyhow::Result<()> {
-        let apply = |core: &mut EngineState| core.ctx(0).apply(*mutation);
+        let apply = |core: &mut EngineState| {
+            let mutation = ClockOffset::of(&core.ks).mutation_to_internal(*mutation);
+            core.ctx(0).apply(mutation)
+        };
         self.core_with_room()?
             .within_budget(apply)
             .map_err(to_anyhow)

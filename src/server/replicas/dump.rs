@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use pontoon_keyspace::clock_offset::{self, ClockOffset};
 use pontoon_keyspace::deltas::{self, DELTA, Overlay};
 use pontoon_keyspace::indexing::DEFINITIONS;
 use pontoon_keyspace::owners::{Owner, Owners, generation_of};
@@ -20,7 +21,7 @@ use pontoon_keyspace::rdb::budget::Growth;
 use pontoon_keyspace::rdb::hash::ExpiringForm;
 use pontoon_keyspace::rdb::module::Piece;
 use pontoon_keyspace::rdb::output::{put_len, put_plain, put_string};
-use pontoon_keyspace::rdb::{Dialect, Writer, kind, stream};
+use pontoon_keyspace::rdb::{Dialect, Value, ValueRef, Writer, kind, stream};
 use pontoon_keyspace::rows::{self, Kind};
 use pontoon_keyspace::streams;
 use pontoon_keyspace::strings::{Chunk, ChunkReader};
@@ -79,6 +80,7 @@ pub(super) struct Dump<'a> {
     /// Each database's number of keys and of expiring keys.
     sizes: BTreeMap<u32, (u64, u64)>,
     owners: Owners<KeyFile<'a>>,
+    offset: ClockOffset,
     pub additions: Additions,
 }
 
@@ -92,11 +94,16 @@ impl<'a> Dump<'a> {
         sort_limit: usize,
         out: &mut dyn Output,
     ) -> io::Result<Dump<'a>> {
+        let entry = Scan::of(checkpoint, &[rows::SYSTEM, clock_offset::TABLE])?;
+        let offset = entry.row().map(|(_, value)| ClockOffset::parse(value));
+        drop(entry);
+
         let mut dump = Dump {
             checkpoint,
             databases: BTreeMap::new(),
             sizes: BTreeMap::new(),
             owners: Owners::new(sort_limit, KeyFile::new(scratch)),
+            offset: offset.unwrap_or_default(),
             additions: Additions::default(),
         };
 
@@ -186,6 +193,7 @@ impl<'a> Dump<'a> {
             writer: Writer::with_dialect(out, format.dialect, &header_fields(&seconds))?,
             piece: Vec::new(),
             format,
+            offset: self.offset,
         };
 
         let mut libraries = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Libraries as u8])?;
@@ -379,11 +387,14 @@ struct Encoder<'a, 'o> {
     /// Encoded bytes that have not been passed to the writer yet.
     piece: Vec<u8>,
     format: &'a Format,
+    /// Converts the rows' times to the cluster time that the file holds.
+    offset: ClockOffset,
 }
 
 impl Encoder<'_, '_> {
     fn begin(&mut self, key: &Key<'_>, kind: u8) -> io::Result<()> {
-        self.writer.begin_key(key.db, kind, key.name, key.expire_at)
+        let expire_at = self.offset.to_cluster(key.expire_at);
+        self.writer.begin_key(key.db, kind, key.name, expire_at)
     }
 
     fn step(&mut self) -> io::Result<()> {
@@ -469,7 +480,7 @@ impl Elements<'_> {
         if kind == kind::HASH
             && let Some(earliest) = self.earliest_time(generation, file)?
         {
-            let form = ExpiringForm::new(file.format.dialect, earliest);
+            let form = ExpiringForm::new(file.format.dialect, file.offset.to_cluster(earliest));
             file.begin(key, form.kind())?;
             form.put_head(&mut file.piece, len);
             return self.write_expiring_fields(form, generation, file);
@@ -541,7 +552,7 @@ impl Elements<'_> {
                 Some((name, at)) if name == field => u64::from_be_bytes(fixed(at)?),
                 _ => 0,
             };
-            form.put_field(&mut file.piece, field, value, at);
+            form.put_field(&mut file.piece, field, value, file.offset.to_cluster(at));
             file.step()?;
             self.rows.advance()?;
         }
@@ -631,6 +642,10 @@ impl Elements<'_> {
             stream::put_nodes(entries, dialect, &limits, piece);
         })?;
 
+        let rest = match file.offset.value_to_cluster(ValueRef::Stream(&rest)) {
+            Some(Value::Stream(converted)) => converted,
+            _ => rest,
+        };
         stream::put_tail(&rest, len, first.unwrap_or(0), dialect, &mut file.piece);
         Ok(())
     }

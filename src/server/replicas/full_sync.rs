@@ -262,7 +262,7 @@ impl FullSync {
             // Compress only for a client that keeps the file. A replica would decompress it at
             // once.
             compress: !self.replica.wants_stream,
-            now_ms: core.now_ms(),
+            now_ms: pontoon_engine::clock::cluster_ms(&core),
             limits: core.ks.limits,
         };
         drop(core);

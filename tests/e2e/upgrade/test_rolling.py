@@ -17,7 +17,7 @@ from inputs import OLD_BIN, needs_first_release
 from ports import STEADY, free_port
 from release_data import MASTER_KEY, read_data, write_data
 
-NEWEST_VERSION = 3
+NEWEST_VERSION = 4
 REFUSAL = "this command needs a newer cluster version"
 # What release 0.1.0 says about data of a later cluster version.
 TOO_OLD = f"version {NEWEST_VERSION} of the mutations is in force in this service"

@@ -5,6 +5,7 @@
 //! normal expiry then deletes them.
 
 use pontoon_keyspace::Keys;
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::modules::{self, AsModule};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, kind, payload};
@@ -39,9 +40,11 @@ pub fn view(value: &Value) -> ValueRef<'_> {
 }
 
 /// Whether there is memory to encode a key's payload, and to copy it into the reply.
-fn fits_dump(entry: &Entry) -> bool {
-    let scratch_len = rdb::module::scratch_len(view(&entry.value));
-    pontoon_common::memory::fits_scratch(scratch_len + 2 * entry.bytes() as usize)
+fn fits_dump(entry: &Entry, offset: ClockOffset) -> bool {
+    let value = view(&entry.value);
+    let copies = 2 + usize::from(offset.changes(value));
+    let scratch_len = rdb::module::scratch_len(value);
+    pontoon_common::memory::fits_scratch(scratch_len + copies * entry.bytes() as usize)
 }
 
 pub(super) fn dump(
@@ -51,16 +54,22 @@ pub(super) fn dump(
 ) -> Result<(), CommandError> {
     let limits = ctx.ks.limits;
     let until = ctx.expired_until();
+    let offset = ctx.clock_offset();
+    let encode = |value: ValueRef<'_>| {
+        let converted = offset.value_to_cluster(value);
+        payload::encode(converted.as_ref().map_or(value, rdb::Value::view), &limits)
+    };
+
     match ctx.lookup(args[1]) {
-        Some(entry) if !fits_dump(entry) => {
+        Some(entry) if !fits_dump(entry, offset) => {
             return Err(CommandError::NO_MEMORY_FOR_REPLY);
         }
         Some(entry) => out.bulk(&match view(&entry.value) {
             ValueRef::Hash(hash) => {
                 let live = LiveHash::new(hash, until).to_hash(&limits);
-                payload::encode(ValueRef::Hash(&live), &limits)
+                encode(ValueRef::Hash(&live))
             }
-            value => payload::encode(value, &limits),
+            value => encode(value),
         }),
         None => out.null(),
     }
@@ -150,12 +159,15 @@ pub(super) fn restore(
         ctx.require_cluster_version(version::MODULES)?;
     }
 
+    // Like the times in the payload, `expire_at` is in cluster time.
+    let offset = ctx.clock_offset();
+    let now = offset.to_cluster(ctx.now);
     let expire_at = match ttl {
         0 => 0,
         ttl if options.absolute => ttl,
-        ttl => ctx.now.saturating_add(ttl).min(i64::MAX as u64),
+        ttl => now.saturating_add(ttl).min(i64::MAX as u64),
     };
-    let is_past = ctx.is_past(expire_at);
+    let is_past = ctx.is_past(offset.to_internal(expire_at));
     let is_newer = value.view().needs_version_2();
     if is_newer && !is_past {
         ctx.require_cluster_version(match value {
@@ -177,7 +189,9 @@ pub(super) fn restore(
         return Ok(());
     }
 
-    build((db, key), &value, expire_at, &mut |m| ctx.apply(m))?;
+    build((db, key), &value, expire_at, &mut |mutation| {
+        ctx.apply(offset.mutation_to_internal(mutation))
+    })?;
     used((db, key), options.idle_seconds, options.freq, ctx);
     ctx.notify(notify::GENERIC, "restore", key);
     if ctx.record.on && (is_newer || rdb_version > rdb::VERSION) {

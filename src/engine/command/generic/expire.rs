@@ -1,6 +1,6 @@
 //! The EXPIRE and TTL command families, and PERSIST.
 //!
-//! Relative times are converted here using the cluster time, so the log holds only absolute times.
+//! All times are converted to internal time here, so the log holds no relative ones.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
@@ -61,7 +61,8 @@ impl ExpireCondition {
     }
 }
 
-/// Sets a key's expiry time to `base_ms` plus the time argument multiplied by `unit_ms`.
+/// Sets a key's expiry time to the cluster time `base_ms` plus the time argument multiplied by
+/// `unit_ms`.
 fn set_expiry(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -76,6 +77,7 @@ fn set_expiry(
         .checked_mul(unit_ms)
         .ok_or_else(invalid)?;
     let at = at.checked_add(base_ms as i64).ok_or_else(invalid)?;
+    let at = u64::try_from(at).map_or(at, |at| ctx.clock_offset().to_internal(at) as i64);
 
     let db = ctx.db;
     let Some(current) = ctx.lookup_write(key).map(|e| e.expire_at) else {
@@ -115,7 +117,7 @@ pub(super) fn expire(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let now = ctx.now;
+    let now = ctx.clock_offset().to_cluster(ctx.now);
     set_expiry(ctx, args, out, now, 1000)
 }
 
@@ -124,7 +126,7 @@ pub(super) fn pexpire(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let now = ctx.now;
+    let now = ctx.clock_offset().to_cluster(ctx.now);
     set_expiry(ctx, args, out, now, 1)
 }
 
@@ -145,7 +147,7 @@ pub(super) fn pexpireat(
 }
 
 /// Replies with -2 for a missing key, -1 for a key without expiry, and otherwise with
-/// `convert(expire_at, now)`.
+/// `convert(expire_at, now)`, both in cluster time.
 fn reply_expiry(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -153,10 +155,11 @@ fn reply_expiry(
     convert: impl Fn(u64, u64) -> u64,
 ) -> Result<(), CommandError> {
     let at = ctx.find_untouched(args[1]).map(|e| e.expire_at());
+    let offset = ctx.clock_offset();
     out.int(match at {
         None => -2,
         Some(0) => -1,
-        Some(at) => convert(at, ctx.now) as i64,
+        Some(at) => convert(offset.to_cluster(at), offset.to_cluster(ctx.now)) as i64,
     });
     Ok(())
 }

@@ -21,7 +21,7 @@ fn change_of(
         ExpiryOption::Unspecified | ExpiryOption::Keep => Ok(None),
         ExpiryOption::Persist => Ok(Some(Change::Persist)),
         ExpiryOption::Until(unit, arg) => {
-            let at = fields::time(unit, arg, ctx.now, name)?;
+            let at = fields::time(unit, arg, ctx, name)?;
             Change::to(ctx, at).map(Some)
         }
     }

@@ -122,7 +122,7 @@ fn set_expiry(
     let (options, list) = fields::split(&args[3..])?;
     let condition = ExpireCondition::parse(options)?;
     let fields = fields::counted(list, 1, NUMFIELDS)?;
-    let at = fields::time(unit, args[2], ctx.now, name)?;
+    let at = fields::time(unit, args[2], ctx, name)?;
     let allows = |current| condition.allows(current, at as i64);
     Change::to(ctx, at)?.apply_to_all(ctx, args[1], fields, allows, out)
 }
@@ -169,7 +169,7 @@ pub(super) fn hpersist(
     Change::Persist.apply_to_all(ctx, args[1], fields, |_| true, out)
 }
 
-/// Replies with `convert(expire_at, now)` for each field.
+/// Replies with `convert(expire_at, now)` for each field. Both are in cluster time.
 fn reply_expiries(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -177,7 +177,8 @@ fn reply_expiries(
     convert: impl Fn(u64, u64) -> u64,
 ) -> Result<(), CommandError> {
     let fields = fields::counted(&args[3..], 1, CommandError::SYNTAX)?;
-    let now = ctx.now;
+    let offset = ctx.clock_offset();
+    let now = offset.to_cluster(ctx.now);
     let hash = ctx.live_hash(args[1])?;
 
     out.array(fields.len());
@@ -185,7 +186,7 @@ fn reply_expiries(
         out.int(match hash.and_then(|h| h.expiry(field)) {
             None => MISSING,
             Some(0) => NO_EXPIRY,
-            Some(at) => i64::try_from(convert(at, now)).unwrap_or(i64::MAX),
+            Some(at) => i64::try_from(convert(offset.to_cluster(at), now)).unwrap_or(i64::MAX),
         });
     }
     Ok(())

@@ -5,7 +5,7 @@
 
 use crate::command::args::{int, is};
 use crate::command::string::expiry::Unit;
-use crate::command::{Args, CommandError};
+use crate::command::{Args, CommandError, Ctx};
 
 pub(super) const NUMFIELDS: CommandError = CommandError::new(
     "ERR numfields should be greater than 0 and match the provided number of fields",
@@ -35,11 +35,16 @@ pub(super) fn counted(
     Ok(items)
 }
 
-/// Parses an expiry argument into Unix milliseconds. Unlike SET, these commands accept 0.
-pub(super) fn time(unit: Unit, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
+/// Parses an expiry argument into an internal time. Unlike SET, these commands accept 0.
+pub(super) fn time(
+    unit: Unit,
+    arg: &[u8],
+    ctx: &Ctx<'_>,
+    command: &str,
+) -> Result<u64, CommandError> {
     match int(arg)? {
         0 if unit.is_absolute() => Ok(0),
-        0 => Ok(now),
-        _ => unit.resolve(arg, now, command),
+        0 => Ok(ctx.now),
+        _ => unit.resolve(arg, ctx, command),
     }
 }

@@ -257,7 +257,7 @@ pub(super) fn xadd(
     if last == Id::MAX {
         return Err(EXHAUSTED);
     }
-    let id = next_id(options.id, last, ctx.now)?;
+    let id = next_id(options.id, last, ctx.clock_offset().to_cluster(ctx.now))?;
 
     let len = fields.iter().map(|item| item.len()).sum::<usize>();
     if len > ENTRY_LEN_MAX {

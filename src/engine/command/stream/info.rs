@@ -1,5 +1,6 @@
 //! XINFO: information about a stream, its groups and their consumers.
 
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Consumer, Group, Id, Pending};
 use pontoon_resp::ReplyBuffer;
@@ -24,6 +25,7 @@ pub(super) fn stream(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
+    let offset = ctx.clock_offset();
     let stream = ctx.stream(args[2])?.ok_or(CommandError::NO_KEY)?;
     let count = match args[3..] {
         [] => None,
@@ -69,7 +71,7 @@ pub(super) fn stream(
             write_label(out, "groups");
             out.array(stream.group_count());
             for (name, group) in stream.groups() {
-                write_full_group(out, stream, name, group, count);
+                write_full_group(out, stream, name, group, count, offset);
             }
         }
     }
@@ -92,6 +94,7 @@ fn write_full_group(
     name: &[u8],
     group: &Group,
     count: usize,
+    offset: ClockOffset,
 ) {
     out.map(7);
     write_label(out, "name");
@@ -111,13 +114,13 @@ fn write_full_group(
         out.array(4);
         id::write(out, *id);
         out.bulk(&pending.consumer);
-        write_delivery(out, pending);
+        write_delivery(out, pending, offset);
     }
 
     write_label(out, "consumers");
     out.array(group.consumers.len());
     for (name, consumer) in &group.consumers {
-        write_full_consumer(out, group, name, consumer, count);
+        write_full_consumer(out, group, name, consumer, count, offset);
     }
 }
 
@@ -127,14 +130,19 @@ fn write_full_consumer(
     name: &[u8],
     consumer: &Consumer,
     count: usize,
+    offset: ClockOffset,
 ) {
     out.map(5);
     write_label(out, "name");
     out.bulk(name);
     write_label(out, "seen-time");
-    out.int(consumer.seen as i64);
+    out.int(offset.to_cluster(consumer.seen) as i64);
     write_label(out, "active-time");
-    out.int(consumer.active.map_or(-1, |at| at as i64));
+    out.int(
+        consumer
+            .active
+            .map_or(-1, |at| offset.to_cluster(at) as i64),
+    );
 
     write_label(out, "pel-count");
     out.len_int(consumer.pending.len());
@@ -145,12 +153,12 @@ fn write_full_consumer(
     for (id, pending) in pending {
         out.array(3);
         id::write(out, id);
-        write_delivery(out, pending);
+        write_delivery(out, pending, offset);
     }
 }
 
-fn write_delivery(out: &mut ReplyBuffer, pending: &Pending) {
-    out.int(pending.time as i64);
+fn write_delivery(out: &mut ReplyBuffer, pending: &Pending, offset: ClockOffset) {
+    out.int(offset.to_cluster(pending.time) as i64);
     out.int(pending.count as i64);
 }
 

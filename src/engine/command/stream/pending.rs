@@ -319,7 +319,8 @@ pub(crate) fn xclaim(
             let idle = number(options.next()?, "IDLE option")?;
             claim.time = time_or_now(i128::from(now) - i128::from(idle), now);
         } else if has_value && options.keyword("time") {
-            claim.time = time_or_now(number(options.next()?, "TIME option")?.into(), now);
+            let time = u64::try_from(number(options.next()?, "TIME option")?);
+            claim.time = time.map_or(now, |time| ctx.clock_offset().to_internal(time).min(now));
         } else if has_value && options.keyword("retrycount") {
             let count = number(options.next()?, "RETRYCOUNT option")?;
             claim.count = u64::try_from(count).ok();

@@ -1,10 +1,10 @@
 //! The expiry options of SET and GETEX: EX, PX, EXAT, PXAT, KEEPTTL and PERSIST.
 //!
-//! Invariant: `resolve` converts every time argument to a positive Unix time in milliseconds, which
-//! may be in the past.
+//! Invariant: `resolve` converts every time argument to a positive internal time in milliseconds,
+//! which may be in the past.
 
 use super::super::args::int;
-use super::super::{CommandError, Cursor};
+use super::super::{CommandError, Ctx, Cursor};
 
 /// The unit of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,19 +38,29 @@ impl Unit {
         matches!(self, Unit::ExAt | Unit::PxAt)
     }
 
-    /// Parses an argument in this unit into Unix milliseconds. `command` appears in the error.
-    pub(crate) fn resolve(self, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
+    /// Parses an argument in this unit into an internal time. `command` appears in the error.
+    pub(crate) fn resolve(
+        self,
+        arg: &[u8],
+        ctx: &Ctx<'_>,
+        command: &str,
+    ) -> Result<u64, CommandError> {
         let number = int(arg)?;
         let factor = match self {
             Unit::Ex | Unit::ExAt => 1000,
             Unit::Px | Unit::PxAt => 1,
         };
-        let base = if self.is_absolute() { 0 } else { now as i64 };
+        let offset = ctx.clock_offset();
+        let base = if self.is_absolute() {
+            0
+        } else {
+            offset.to_cluster(ctx.now) as i64
+        };
         Some(number)
             .filter(|&n| n > 0)
             .and_then(|n| n.checked_mul(factor))
             .and_then(|ms| ms.checked_add(base))
-            .map(|at| at as u64)
+            .map(|at| offset.to_internal(at as u64))
             .ok_or_else(|| CommandError::expire_time(command))
     }
 }
@@ -108,10 +118,10 @@ impl<'a> ExpiryOption<'a> {
         Ok(true)
     }
 
-    /// The expiry time in Unix milliseconds, if the option gives one.
-    pub(crate) fn resolve(self, now: u64, command: &str) -> Result<Option<u64>, CommandError> {
+    /// The expiry time as an internal time, if the option gives one.
+    pub(crate) fn resolve(self, ctx: &Ctx<'_>, command: &str) -> Result<Option<u64>, CommandError> {
         match self {
-            ExpiryOption::Until(unit, arg) => unit.resolve(arg, now, command).map(Some),
+            ExpiryOption::Until(unit, arg) => unit.resolve(arg, ctx, command).map(Some),
             _ => Ok(None),
         }
     }

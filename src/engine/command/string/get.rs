@@ -79,7 +79,7 @@ pub(super) fn getex(
         return Ok(());
     }
 
-    match (expiry_option, expiry_option.resolve(ctx.now, "getex")?) {
+    match (expiry_option, expiry_option.resolve(ctx, "getex")?) {
         (ExpiryOption::Until(unit, _), Some(at)) if unit.is_absolute() && ctx.is_past(at) => {
             remove(ctx, key)?;
         }

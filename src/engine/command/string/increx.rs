@@ -205,7 +205,7 @@ fn add<N: Number>(
         return Err(CommandError::new("ERR LBOUND can't be greater than UBOUND"));
     }
 
-    let new_expiry = options.expiry_option.resolve(ctx.now, "increx")?;
+    let new_expiry = options.expiry_option.resolve(ctx, "increx")?;
     if options.keeps_expiry && new_expiry.is_none() {
         return Err(CommandError::new("ERR ENX flag requires an expiration"));
     }

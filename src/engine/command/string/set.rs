@@ -92,7 +92,7 @@ impl<'a> SetRequest<'a> {
     /// Sets the value if the condition holds, and returns whether it did. Writes a reply only for
     /// the GET option.
     fn run(&self, ctx: &mut Ctx<'_>, out: &mut ReplyBuffer) -> Result<bool, CommandError> {
-        let new_expiry = self.expiry_option.resolve(ctx.now, self.command)?;
+        let new_expiry = self.expiry_option.resolve(ctx, self.command)?;
         if self.get {
             reply_value(ctx, self.key, out)?;
         }
@@ -252,7 +252,7 @@ pub(super) fn msetex(
     }
 
     // An invalid expiry is reported even if the condition fails.
-    expiry_option.resolve(ctx.now, "msetex")?;
+    expiry_option.resolve(ctx, "msetex")?;
     let fails =
         |pair: &[&[u8]]| ctx.find_write(pair[0]).is_some() != (condition == Condition::Present);
     if condition != Condition::Always && pairs.chunks_exact(2).any(fails) {

@@ -6,14 +6,16 @@ use std::time::Instant;
 use hdrhistogram::Histogram;
 
 use pontoon_engine::Role;
+use pontoon_engine::clock::{self, ClusterClock};
 use pontoon_engine::command::table::{self, runs_as};
 use pontoon_keyspace::Keys;
+use pontoon_keyspace::clock_offset::ClockOffset;
 use pontoon_keyspace::evict;
 
 use super::field;
 use crate::commands::cluster::split;
 use crate::commands::config;
-use crate::dispatch::{Exec, wall_us};
+use crate::dispatch::Exec;
 use crate::replicaof::State;
 use crate::replicas::Position;
 
@@ -81,12 +83,12 @@ pub(super) fn server(exec: &Exec<'_>, text: &mut String) {
     field(text, "run_id", &exec.server.live.run_id);
     field(text, "tcp_port", exec.server.options.port);
 
-    field(text, "server_time_usec", wall_us());
+    field(text, "server_time_usec", clock::current_us(exec.core));
     field(text, "uptime_in_seconds", uptime);
     field(text, "uptime_in_days", uptime / 86_400);
     field(text, "hz", config::shown(exec, "hz"));
     field(text, "configured_hz", config::shown(exec, "hz"));
-    field(text, "lru_clock", evict::lru_clock(wall_us() / 1000));
+    field(text, "lru_clock", evict::lru_clock(exec.core.now_ms()));
 
     let executable = std::env::current_exe().unwrap_or_default();
     field(text, "executable", executable.display());
@@ -150,7 +152,11 @@ pub(super) fn persistence(exec: &Exec<'_>, text: &mut String) {
 
     field(text, "rdb_changes_since_last_save", exec.core.unsaved());
     field(text, "rdb_bgsave_in_progress", 0);
-    field(text, "rdb_last_save_time", wall_us() / 1_000_000);
+    field(
+        text,
+        "rdb_last_save_time",
+        clock::current_us(exec.core) / 1_000_000,
+    );
     field(text, "rdb_last_bgsave_status", "ok");
     field(text, "rdb_last_bgsave_time_sec", -1);
     field(text, "rdb_current_bgsave_time_sec", -1);
@@ -641,7 +647,24 @@ pub(super) fn pontoon(exec: &Exec<'_>, text: &mut String) {
     let in_bytes = Position::of(exec.server, exec.core, raft_stats.applied).in_bytes;
     let unit = if in_bytes { "bytes" } else { "log-entries" };
     field(text, "repl_offset_unit", unit);
+    clock_fields(exec, text);
     super::modes::fields(exec, text);
+}
+
+fn clock_fields(exec: &Exec<'_>, text: &mut String) {
+    let report = ClusterClock::of(&exec.server.engine).report();
+    let voters = report.voter_skews_ms.iter();
+    let voters: Vec<_> = voters.map(|(id, ms)| format!("node{id}={ms}")).collect();
+
+    field(text, "cluster_time_ms", clock::current_us(exec.core) / 1000);
+    field(text, "cluster_time_error_ms", report.error_ms);
+    field(
+        text,
+        "cluster_time_corrected_ms",
+        ClockOffset::of(&exec.core.ks).0,
+    );
+    field(text, "clock_skew_ms", report.skew_ms);
+    field(text, "voter_clock_skews_ms", voters.join(","));
 }
 
 #[cfg(test)]
