@@ -2,6 +2,7 @@
 //!
 //! Invariant: every connection uses mutual TLS with the cluster's CA.
 
+pub mod clock;
 pub mod grpc;
 pub mod limits;
 pub mod resp_client;

@@ -6,8 +6,10 @@
 //!   lists what each node reported.
 //!
 //! `target` finds the nodes, `inspect` reports their state, `membership` changes members and the
-//! primary, `exec` runs Redis commands, and `recover` works on a stopped node's disk.
+//! primary, `clock` corrects cluster time, `exec` runs Redis commands, and `recover` works on a
+//! stopped node's disk.
 
+mod clock;
 mod exec;
 mod inspect;
 mod membership;
@@ -78,6 +80,12 @@ enum Action {
     /// Show log statistics [default: of all nodes]
     #[command(after_help = "Example:\n  pontoon admin log --dir ./cluster")]
     Log(inspect::NodeSelection),
+    /// Set cluster time to the time that a majority of the voters' clocks shows
+    ///
+    /// Synchronize the hosts' clocks first. Every key and hash field keeps its remaining TTL, so
+    /// absolute expiry times move with cluster time. Redis replicas copy the data again.
+    #[command(after_help = "Example:\n  pontoon admin correct-clock --dir ./cluster")]
+    CorrectClock,
     /// Run a Redis command with admin rights, including restricted commands
     ///
     /// CONFIG SET applies to the whole service: every node receives the setting, and it survives
@@ -124,6 +132,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 membership::transfer(&cluster, &transfer, output).await
             }
             Action::Replace(replace) => membership::replace(&cluster, replace, output).await,
+            Action::CorrectClock => clock::correct(&cluster, output).await,
             Action::Command(command) => exec::command(&cluster, &command, output).await,
             Action::Recover(_) => Ok(ExitStatus::No),
         }

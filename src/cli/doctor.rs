@@ -15,6 +15,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use pontoon_config as config;
+use pontoon_control::clock::{difference, disagrees};
 use pontoon_term::{ExitStatus, Output, print};
 
 /// Check whether this host is fit to run a node, and suggest fixes
@@ -27,7 +28,8 @@ Examples:
   pontoon doctor --data-dir /var/lib/pontoon --listen 0.0.0.0:6379 \\
       --listen 0.0.0.0:7379 --output json")]
 pub(super) struct Args {
-    /// Data directory of the node; disk latency is measured there
+    /// Data directory of the node; disk latency is measured there, and cluster time is read
+    /// from it
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
     /// Memory of the node's plan, in MiB
@@ -88,6 +90,8 @@ struct Facts {
     processors: usize,
     clock_synchronized: Option<bool>,
     clock_source: Option<String>,
+    /// How far the wall clock is ahead of the cluster time of the node in the data directory.
+    clock_skew_ms: Option<i64>,
     overcommit: Option<u64>,
     huge_pages: Option<String>,
     backlog: Option<u64>,
@@ -171,6 +175,7 @@ fn inspect_host(dir: &Path, listens: &[SocketAddr]) -> Facts {
         )
         .ok()
         .map(|t| t.trim().to_string()),
+        clock_skew_ms: clock_skew_ms(dir),
         overcommit: read_number("/proc/sys/vm/overcommit_memory"),
         huge_pages: huge.and_then(chosen),
         backlog: read_number("/proc/sys/net/core/somaxconn"),
@@ -181,6 +186,18 @@ fn inspect_host(dir: &Path, listens: &[SocketAddr]) -> Facts {
             .map(|at| (*at, TcpListener::bind(at).err().map(|e| e.to_string())))
             .collect(),
     }
+}
+
+/// Compares the wall clock with the cluster time that a node has saved. `dir` may be its data
+/// directory, or the directory of a node or a cluster that `pontoon cluster` runs.
+fn clock_skew_ms(dir: &Path) -> Option<i64> {
+    let children = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let nodes = children.filter(|child| child.file_name().to_string_lossy().starts_with("node-"));
+    let candidates = [dir.to_path_buf(), dir.join("data")].into_iter();
+    let candidates = candidates.chain(nodes.map(|node| node.path().join("data")));
+    // Take the smallest skew, because a node that is stopped knows of no later correction.
+    let skews = candidates.filter_map(|dir| pontoon_node::clock_anchor::skew_ms(&dir));
+    skews.min_by_key(|skew| skew.unsigned_abs())
 }
 
 /// Whether a common time synchronization daemon is running, or has left its marker file.
@@ -346,6 +363,7 @@ fn evaluate(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             )
         }
     }));
+    findings.extend(facts.clock_skew_ms.map(cluster_time));
     findings.extend(facts.clock_source.as_deref().map(|source| match source {
         "hpet" | "acpi_pm" | "jiffies" => problem(
             Note,
@@ -425,6 +443,18 @@ fn evaluate(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
     findings
 }
 
+fn cluster_time(skew_ms: i64) -> Finding {
+    if !disagrees(skew_ms) {
+        return good("cluster time", "agrees with this host's clock");
+    }
+    problem(
+        Grade::Bad,
+        "cluster time",
+        format!("this host's clock is {} cluster time", difference(skew_ms)),
+        "if the host's clock is wrong, synchronize it; otherwise run `pontoon admin correct-clock`",
+    )
+}
+
 fn disk(facts: &Facts) -> Finding {
     use Grade::{Bad, Note};
     if facts.in_memory {
@@ -484,6 +514,7 @@ mod tests {
             processors: 4,
             clock_synchronized: Some(true),
             clock_source: Some("tsc".into()),
+            clock_skew_ms: Some(3),
             overcommit: Some(0),
             huge_pages: Some("madvise".into()),
             backlog: Some(4096),
@@ -510,7 +541,7 @@ mod tests {
 
     #[test]
     fn each_problem_is_reported_with_its_fix() {
-        let cases: [Case; 17] = [
+        let cases: [Case; 18] = [
             (
                 |f| f.files = 1024,
                 "open files",
@@ -571,6 +602,12 @@ mod tests {
                 "clock",
                 Grade::Note,
                 "chrony",
+            ),
+            (
+                |f| f.clock_skew_ms = Some(-5000),
+                "cluster time",
+                Grade::Bad,
+                "correct-clock",
             ),
             (
                 |f| f.clock_source = Some("hpet".into()),

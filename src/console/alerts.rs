@@ -2,7 +2,7 @@
 //!
 //! A node is checked for reachability, disk state, fsync latency, clock offset, memory usage,
 //! certificate expiry and replication lag. A service is checked for overdue backups, the
-//! lack of a healthy standby, and nodes that share a host.
+//! lack of a healthy standby, nodes that share a host, and a cluster time that needs correcting.
 //! These checks are built in; `thresholds` adds the alerts that users configure for a service.
 //!
 //! Invariant: a condition raises one event after it has lasted for its alert delay, and one more
@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use pontoon_backup::schedule::overdue_full_backup;
+use pontoon_control::clock::ClockStatus;
 use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::planner::ServiceStatus;
 use pontoon_proto::StatusReply;
@@ -29,8 +30,8 @@ const ALERT_DELAY: Duration = Duration::from_secs(5);
 const UNREACHABLE_ALERT_DELAY: Duration = Duration::from_secs(30);
 /// The memory usage that raises an alert, in percent of the limit at which writes are refused.
 const MEMORY_ALERT_PERCENT: u64 = 90;
-/// The tolerated offset between a node's clock and the console's. Key expiry and point-in-time
-/// restores depend on the node's clock.
+/// The tolerated offset between a node's clock and the console's. Cluster time follows a majority
+/// of the nodes' clocks.
 const CLOCK_MAX_MS: i64 = 1000;
 /// The tolerated fsync latency of the log, in microseconds.
 const SYNC_MAX_US: u64 = 1_000_000;
@@ -166,6 +167,12 @@ pub fn standby(status: &ServiceStatus) -> Option<(Kind, String)> {
     let (up, down): (Vec<_>, Vec<_>) = others.partition(|n| n.answers && !n.lost);
     let text = "no healthy standby: if the primary fails, the service goes down";
     (up.is_empty() && !down.is_empty()).then(|| (Kind::Standby, text.into()))
+}
+
+/// Checks whether the cluster time of service `id` disagrees with a majority of its nodes' clocks.
+pub(crate) fn cluster_time(id: &str, status: Option<&ClockStatus>) -> Option<(Kind, String)> {
+    let text = status?.error_text(&format!("pontoon service correct-clock {id}"))?;
+    Some((Kind::Clock, text))
 }
 
 /// Combines the warnings about nodes that share a host into one condition.

@@ -14,6 +14,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_control::clock::ClockStatus;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_resp::Value;
@@ -191,6 +192,8 @@ pub struct Sampler {
     pub(super) unapplied: super::imports::UnappliedChanges,
     /// The durability status from the last INFO reply, until the caller takes it.
     pub(super) durability: Option<DurabilityStatus>,
+    /// The state of cluster time in the last INFO reply.
+    pub(super) clock: Option<ClockStatus>,
 }
 
 impl Sampler {
@@ -224,6 +227,7 @@ impl Sampler {
 
         self.unapplied.observe(&info);
         self.durability = DurabilityStatus::from_info(&info);
+        self.clock = ClockStatus::from_info(&info);
         let before = self.before.take();
         self.before = Snapshot::parse(Instant::now(), &info, histogram);
         Some(self.before.as_ref()?.since(&before?, lag))

@@ -8,6 +8,7 @@
 
 mod accounts;
 mod bulk;
+mod clock;
 mod data;
 mod imports;
 mod monitoring;

@@ -354,6 +354,7 @@ impl Reconciler {
             let last = self.console.archived_ms(id)?;
             let mut conditions = alerts::archive(last, self.service.created_ms, now_ms());
             conditions.extend(alerts::standby(observed));
+            conditions.extend(alerts::cluster_time(id, self.sampler.clock.as_ref()));
             let shared = deployment.map(|p| colocation_warnings(&p.nodes, observed));
             conditions.extend(alerts::hosts(&shared.unwrap_or_default()));
             self.conditions.insert(alerts::SERVICE, conditions);

@@ -3,6 +3,7 @@
 //!
 //! This crate uses no database, web server or process, so any controller can share it.
 
+pub mod clock;
 pub mod colocation;
 pub mod durability;
 pub mod events;

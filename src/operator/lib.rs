@@ -8,6 +8,7 @@
 mod actions;
 mod backups;
 mod certificates;
+mod clock;
 mod configure;
 mod context;
 mod copies;

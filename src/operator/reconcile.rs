@@ -196,6 +196,7 @@ impl Pass<'_> {
             return Ok(());
         }
 
+        self.check_cluster_time().await;
         self.note_foreign_peers();
         self.note_nodes();
         self.adopt_memory();

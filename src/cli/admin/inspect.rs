@@ -172,6 +172,7 @@ pub(super) async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<
                 "modes": modes.as_ref().ok().map(Modes::names),
                 "notices": notices,
                 "durability": durability,
+                "clock": modes.as_ref().ok().and_then(Modes::clock),
                 "vocabulary": cluster_version,
                 "nodes": statuses.nodes.values().map(|node| status_json(&node.status, &node.addr)).collect::<Vec<_>>(),
                 "silent": statuses.unreachable.iter().map(|(a, reason)| json!({ "addr": a, "reason": reason })).collect::<Vec<_>>(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_control::clock::ClockStatus;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_resp::Value;
 
@@ -60,6 +61,10 @@ impl Modes {
         DurabilityStatus::from_info(&self.0)
     }
 
+    pub(super) fn clock(&self) -> Option<ClockStatus> {
+        ClockStatus::from_info(&self.0)
+    }
+
     pub(super) fn names(&self) -> Vec<&str> {
         self.field("modes").split_terminator(',').collect()
     }
@@ -72,7 +77,8 @@ impl Modes {
             .then(|| format!("{count} of the source's changes were not applied; the last: {last}"))
     }
 
-    /// Returns one line of text for each active mode, and for any changes that were not applied.
+    /// Returns one line of text for each active mode, for any changes that were not applied, and
+    /// for each clock that disagrees.
     pub(super) fn notices(&self) -> Vec<String> {
         let names = self.names();
         let explain = |name: &&str| {
@@ -96,6 +102,7 @@ impl Modes {
         if skipped > 0 && names.contains(&"import") {
             notices.push(format!("the import has skipped {skipped} keys or changes"));
         }
+        notices.extend(self.clock().iter().flat_map(super::clock::notices));
         notices
     }
 }

@@ -4,6 +4,7 @@ use reqwest::Method;
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
+use pontoon_control::clock::correction_text;
 
 use super::catalog;
 use super::client::url_encode;
@@ -70,6 +71,14 @@ Example:
         /// Node id
         #[arg(long, value_name = "ID")]
         node: u64,
+    },
+    /// Set cluster time to the time that a majority of the nodes' clocks shows
+    ///
+    /// Synchronize the hosts' clocks first. Every key and hash field keeps its remaining TTL.
+    #[command(after_help = "Example:\n  pontoon service correct-clock sessions --dir ./console")]
+    CorrectClock {
+        #[command(flatten)]
+        one: ServiceSelector,
     },
     /// Make a standby the primary
     Switchover(Switchover),
@@ -149,6 +158,12 @@ pub(super) async fn run(action: Action) -> anyhow::Result<()> {
             let path = format!("/nodes/{node}/restart");
             let response = service.send(Method::POST, &path, None).await?;
             let text = format!("node {node} restarted");
+            service.console.print(&response, &text);
+        }
+        Action::CorrectClock { one } => {
+            let service = one.find().await?;
+            let response = service.send(Method::POST, "/correct-clock", None).await?;
+            let text = correction_text(response["step_ms"].as_i64().unwrap_or(0));
             service.console.print(&response, &text);
         }
         Action::Switchover(Switchover { one, node })

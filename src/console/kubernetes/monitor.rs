@@ -411,6 +411,10 @@ impl Monitor {
         if self.service.wanted == DesiredState::On {
             let mut own = BTreeMap::from_iter(alerts::standby(live));
             own.extend(alerts::hosts(sharing));
+            own.extend(alerts::cluster_time(
+                &self.service.id,
+                self.sampler.clock.as_ref(),
+            ));
             if self.cache.as_ref().is_some_and(|cache| cache.has_backups())
                 && let Ok(last) = self.console.archived_ms(&self.service.id)
                 && let Ok(verified) = self.console.verified_ms(&self.service.id)

@@ -64,6 +64,7 @@ pub(super) fn router() -> (Router<Arc<Console>>, Document) {
         .routes(routes!(undelete))
         .routes(routes!(switchover))
         .routes(routes!(hand_over))
+        .routes(routes!(correct_clock))
         .routes(routes!(backups, back_up))
         .routes(routes!(recovery_window))
         .routes(routes!(fork))
@@ -358,6 +359,28 @@ async fn undelete(
 ) -> Result<(StatusCode, Json<Forked>), Problem> {
     let restored = operations.undelete(&id, &request).await?;
     Ok((StatusCode::CREATED, Json(restored)))
+}
+
+/// The result of a correction of cluster time.
+#[derive(Debug, Serialize, ToSchema)]
+struct ClockCorrection {
+    /// How far cluster time moved, in milliseconds; negative if it was set back, and 0 if it was
+    /// already right.
+    step_ms: i64,
+}
+
+/// Sets cluster time to the time that a majority of the nodes' clocks shows.
+///
+/// Every key keeps its remaining TTL. The request is safe to repeat.
+#[utoipa::path(post, path = "/api/v1/services/{id}/correct-clock", security(("token" = [])),
+    params(("id" = String, Path)),
+    responses((status = 200, body = ClockCorrection), CommonErrors))]
+async fn correct_clock(
+    TokenUser(operations): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<ClockCorrection>, Problem> {
+    let step_ms = operations.correct_clock(&id).await?;
+    Ok(Json(ClockCorrection { step_ms }))
 }
 
 /// The target of a switchover.

@@ -53,6 +53,21 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} for {{ $labels.of }} expires in {{ $value | humanizeDuration }}"
           description: "Replace the certificate files. They are reloaded within seconds, and no client is disconnected."
+      - alert: PontoonClockSkew
+        # While cluster time itself is wrong, PontoonClusterTimeWrong fires instead.
+        expr: abs(pontoon_clock_skew_seconds) > 1 unless abs(pontoon_cluster_time_error_seconds) > 1
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from cluster time by {{ $value | humanizeDuration }}"
+          description: "TTLs are not affected. Synchronize the host's clock."
+      - alert: PontoonClusterTimeWrong
+        expr: max by (cluster) (abs(pontoon_cluster_time_error_seconds)) > 1
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "The time of cluster {{ $labels.cluster }} differs from its hosts' clocks by {{ $value | humanizeDuration }}"
+          description: "Absolute expiry times and backup times are off. If the hosts' clocks are right, run `pontoon admin correct-clock`."
       - alert: PontoonSlowSync
         expr: histogram_quantile(0.99, rate(pontoon_log_sync_seconds_bucket[5m])) > 0.05
         for: 5m
