@@ -24,6 +24,7 @@ use crate::hash_fields;
 use crate::invariants::{mark, marks};
 use crate::leases;
 use crate::ledger::Ledger;
+use crate::locks;
 use crate::messages;
 use crate::mixed;
 use crate::model::{self, NEVER, Op, Operation, Reply};
@@ -93,6 +94,7 @@ pub(crate) struct Observations {
     pub fields: hash_fields::Observed,
     pub documents: documents::History,
     pub ledger: Ledger,
+    pub locks: locks::Observed,
     /// Replies that a correct server would never send.
     pub violations: Vec<String>,
 }
@@ -130,6 +132,7 @@ impl Clients {
             fields: hash_fields::Observed::default(),
             documents: documents::History::default(),
             ledger: Ledger::default(),
+            locks: locks::Observed::default(),
             violations: Vec::new(),
         }));
 
@@ -153,6 +156,7 @@ impl Clients {
             local.spawn_local(hash_fields::run(client(number)));
         }
         leases::start(&local, || client(CLIENTS));
+        locks::start(&local, || client(CLIENTS));
         let first_mixed = CLIENTS + 2 + multi_key::CLIENTS + hash_fields::CLIENTS;
         mixed::start(&local, |number| client(first_mixed + number));
         documents::start(&local, seed, || client(CLIENTS));

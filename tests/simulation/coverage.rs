@@ -19,6 +19,13 @@ pub(crate) struct Coverage {
     pub disks: u64,
     pub failed_syncs: u64,
     pub clock_jumps: u64,
+    pub clock_drifts: u64,
+    /// Number of times that an operator corrected cluster time.
+    pub corrections: u64,
+    /// Number of times that cluster time was set from the wall clocks, including the first.
+    pub time_guesses: u64,
+    /// Number of locks whose duration was measured.
+    pub locks: u64,
     pub transfers: u64,
     /// Number of members that were removed in order to be added again.
     pub changes: u64,
@@ -64,7 +71,7 @@ pub(crate) struct Coverage {
 }
 
 /// The events that must each occur in 90 % of the seeds of a long run.
-pub(crate) const REQUIRED_COVERAGE: [&str; 11] = [
+pub(crate) const REQUIRED_COVERAGE: [&str; 12] = [
     "leaders",
     "truncations",
     "snapshots",
@@ -76,11 +83,12 @@ pub(crate) const REQUIRED_COVERAGE: [&str; 11] = [
     "lost-writes",
     "barriers",
     "searches",
+    "locks",
 ];
 
 impl Coverage {
     /// The counters by name.
-    pub(crate) fn list(&self) -> [(&'static str, u64); 35] {
+    pub(crate) fn list(&self) -> [(&'static str, u64); 39] {
         [
             ("execs", self.execs),
             ("scripts", self.scripts),
@@ -102,6 +110,10 @@ impl Coverage {
             ("disks", self.disks),
             ("failed-syncs", self.failed_syncs),
             ("jumps", self.clock_jumps),
+            ("drifts", self.clock_drifts),
+            ("corrections", self.corrections),
+            ("time-guesses", self.time_guesses),
+            ("locks", self.locks),
             ("transfers", self.transfers),
             ("changes", self.changes),
             ("replaced", self.replaced),

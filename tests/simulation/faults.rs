@@ -4,9 +4,10 @@
 //!
 //! - Only one disk at a time is lost or corrupt. Its node is replaced under a new ID before another
 //!   disk fails.
-//! - Only one clock at a time is skewed. No clock is skewed once the cluster may have shrunk to one
-//!   voter, because that node has no other clock to compare its own with.
+//! - Only one clock at a time is far off (see `clocks`). No clock is skewed once the cluster may
+//!   have shrunk to one voter, because that node has no other clock to compare its own with.
 
+mod clocks;
 mod members;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use pontoon_proto::NodeRequest;
 use pontoon_proto::admin_server::Admin as _;
 use pontoon_raft::admin::Service;
 
+use self::clocks::ClockFaults;
 pub(crate) use self::members::repair_membership;
 use crate::ledger::leading_epoch;
 use crate::node::NodeHandles;
@@ -38,7 +40,7 @@ pub(crate) const CLOCK_SKEW_US: i64 = 3_600_000_000;
 /// of these numbers. Each of the following constants is the first number of such a range.
 const KILL: u32 = 0;
 const POWER_CUT: u32 = 18;
-const TRANSFER: u32 = 73;
+const TRANSFER: u32 = 70;
 const CHANGE_MEMBERS: u32 = 79;
 const LOSE_DISK: u32 = 82;
 const DEPOSE: u32 = 85;
@@ -57,6 +59,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) struct Faults {
     rng: SmallRng,
     next_fault_at: Instant,
+    clocks: ClockFaults,
     /// When the last membership change started.
     members_changed_at: Option<Instant>,
     repaired_at: Instant,
@@ -102,6 +105,7 @@ impl Faults {
         initial.extend([TRANSFER; INITIAL_TRANSFERS]);
 
         Faults {
+            clocks: ClockFaults::new(rng.random()),
             rng,
             initial,
             retries: 0,
@@ -149,6 +153,11 @@ impl Faults {
         if self.replay_at <= now {
             self.replay_at = now + Duration::from_millis(self.rng.random_range(REPLAY_INTERVAL_MS));
             world.net.replay_requests();
+        }
+
+        if self.clocks.is_due() && !self.may_have_single_voter {
+            let victim = self.choose_victim(world);
+            self.clocks.inject(world, victim);
         }
 
         self.isolate_successor(world);
@@ -287,18 +296,6 @@ impl Faults {
                 }
                 self.disks_recover_at =
                     Some(Instant::now() + Duration::from_millis(self.rng.random_range(200..4000)));
-            }
-            70..73 if self.may_have_single_voter => {}
-            70..73 => {
-                let us = if self.rng.random() {
-                    CLOCK_SKEW_US
-                } else {
-                    -CLOCK_SKEW_US
-                };
-                trace_fault(world, &format!("its wall clock is off by {us} us"));
-                world.coverage.clock_jumps += 1;
-                world.reset_clocks();
-                world.nodes[index].clocks.set_skew(us);
             }
             TRANSFER..CHANGE_MEMBERS => self.transfer(world),
             CHANGE_MEMBERS..LOSE_DISK => self.change_members(world),

@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 use openraft::rt::WatchReceiver as _;
 
+use pontoon_keyspace::clock_offset::ClockOffset;
+
 pub(crate) use self::gate::{mark, marks};
 use crate::hash_fields;
 use crate::node::NodeHandles;
@@ -117,7 +119,8 @@ impl Invariants {
                 let engine = handles.server.engine.lock();
                 digests.push(engine.committed_digest());
                 // Clients have stopped, so only active expiry can delete their short-lived fields.
-                let horizon = engine.sequence.time_ms + hash_fields::TTL_MS_MAX;
+                let now_ms = ClockOffset::of(&engine.ks).to_internal(engine.sequence.time_ms);
+                let horizon = now_ms + hash_fields::TTL_MS_MAX;
                 if !engine.ks.due_hashes(horizon, 1).is_empty() {
                     return false;
                 }

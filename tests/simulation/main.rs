@@ -16,6 +16,7 @@ mod hash_fields;
 mod invariants;
 mod leases;
 mod ledger;
+mod locks;
 mod messages;
 mod mixed;
 mod multi_key;

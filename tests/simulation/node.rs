@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -38,29 +38,61 @@ pub(crate) struct NodeHandles {
     pub server: Arc<Server>,
 }
 
-/// A node's clocks: the simulated time, and a wall clock that can be skewed.
-#[derive(Default)]
+/// The largest drift of a boot clock. Quartz oscillators stay within half of it.
+const BOOT_DRIFT_MAX_PPM: u64 = 200;
+
+/// A machine's clocks: a boot clock that drifts slightly, and a wall clock that can be skewed.
 pub(crate) struct Clocks {
-    skew_us: AtomicI64,
+    boot_drift_ppm: i64,
+    /// Increases at each loss of power. The boot clock of one boot says nothing about the next.
+    boots: AtomicU64,
+    skew: Mutex<Skew>,
+}
+
+/// The error of a wall clock: `step_us` at the simulated time `since`, growing by `drift_ppm`.
+#[derive(Default)]
+struct Skew {
+    step_us: i64,
+    drift_ppm: i64,
+    since: Duration,
+}
+
+fn drift_us(elapsed: Duration, ppm: i64) -> i64 {
+    elapsed.as_micros() as i64 * ppm / 1_000_000
 }
 
 impl Clocks {
-    /// Sets the offset of the wall clock, which may be negative.
-    pub(crate) fn set_skew(&self, us: i64) {
-        self.skew_us.store(us, Ordering::Relaxed);
+    fn new(seed: u64) -> Clocks {
+        Clocks {
+            boot_drift_ppm: (seed % (2 * BOOT_DRIFT_MAX_PPM)) as i64 - BOOT_DRIFT_MAX_PPM as i64,
+            boots: AtomicU64::new(0),
+            skew: Mutex::default(),
+        }
+    }
+
+    /// Sets the wall clock to the true time plus `step_us`, from where it drifts by `drift_ppm`.
+    pub(crate) fn set_skew(&self, step_us: i64, drift_ppm: i64) {
+        *self.skew.lock() = Skew {
+            step_us,
+            drift_ppm,
+            since: uptime(),
+        };
     }
 }
 
 impl Source for Clocks {
     fn boottime_us(&self) -> u64 {
-        uptime().as_micros() as u64
+        let uptime = uptime();
+        (uptime.as_micros() as u64).saturating_add_signed(drift_us(uptime, self.boot_drift_ppm))
     }
 
     fn wall_us(&self) -> u64 {
         let now = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap_or_default();
-        (now.as_micros() as u64).saturating_add_signed(self.skew_us.load(Ordering::Relaxed))
+        let skew = self.skew.lock();
+        let skew_us = skew.step_us + drift_us(uptime() - skew.since, skew.drift_ppm);
+        (now.as_micros() as u64).saturating_add_signed(skew_us)
     }
 }
 
@@ -113,6 +145,10 @@ struct SimEnv {
 impl Env for SimEnv {
     fn clock(&self) -> Clock {
         Clock::new(self.clocks.clone())
+    }
+
+    fn boot(&self) -> Option<String> {
+        Some(self.clocks.boots.load(Ordering::Relaxed).to_string())
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
@@ -178,7 +214,7 @@ impl Node {
             id,
             dir,
             disk: SimDisk::new(seed),
-            clocks: Arc::default(),
+            clocks: Arc::new(Clocks::new(seed)),
             net,
             bootstrap: members.first().is_some_and(|m| m.id == id),
             witness: members.iter().any(|m| m.id == id && !m.data),
@@ -272,6 +308,8 @@ impl Node {
             return;
         };
 
+        let boots = &self.clocks.boots;
+        boots.fetch_add(u64::from(power_lost), Ordering::Relaxed);
         self.net.host_down(self.id, power_lost);
         // Stop the disk first, so that destructors cannot write to it.
         self.disk.stop(power_lost);

@@ -29,7 +29,7 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
     }
 }
 
-const CASES: [Case; 20] = [
+const CASES: [Case; 21] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -48,8 +48,12 @@ const CASES: [Case; 20] = [
     case("early-execution", &["state equality", "linearizable"]),
     case("stale-snapshot", &["state equality"]),
     case("purge-too-far", &["state equality"]),
-    case("expiry-by-local-clock", &["expiry", "linearizable"]),
+    case(
+        "expiry-by-local-clock",
+        &["expiry", "linearizable", "clock"],
+    ),
     case("time-by-own-clock", &["expiry", "linearizable"]),
+    case("fast-slew", &["clock"]),
     case("torn-transaction", &["whole"]),
     case("stale-standby", &["fresh"]),
     case("async-leak", &["gate"]),

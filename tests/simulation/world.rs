@@ -13,6 +13,8 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
+use pontoon_engine::clock::ClusterClock;
+
 use crate::clients::Clients;
 use crate::coverage::Coverage;
 use crate::faults::{self, Faults};
@@ -46,6 +48,13 @@ pub(crate) struct World {
 const CORRUPTION_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long the cluster may take to converge after the last fault.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often a node's process has set cluster time from the wall clocks.
+fn time_guesses(node: &Node) -> u64 {
+    node.handles().map_or(0, |handles| {
+        ClusterClock::of(&handles.server.engine).starts_from_wall_clocks()
+    })
+}
 
 impl World {
     /// Creates three nodes, without starting them, and the clients.
@@ -90,7 +99,7 @@ impl World {
         }
         // In half of the seeds, one clock is ahead from the start.
         if let Some(node) = self.nodes.get(plan.seed as usize % 6) {
-            node.clocks.set_skew(faults::CLOCK_SKEW_US);
+            node.clocks.set_skew(faults::CLOCK_SKEW_US, 0);
         }
 
         let mut steps = 0;
@@ -123,6 +132,8 @@ impl World {
         self.coverage.expired = observed.fields.expired;
         self.coverage.json_writes = observed.documents.confirmed.len() as u64;
         self.coverage.searches = observed.documents.searches;
+        self.coverage.locks = observed.locks.timed;
+        self.coverage.time_guesses = observed.locks.guesses;
 
         [
             self.coverage.duplicate_appends,
@@ -163,7 +174,10 @@ impl World {
             }
 
             steps += 1;
+            let guesses = time_guesses(node);
             let exit_reason = node.run_turn();
+            self.clients.observed.lock().locks.guesses +=
+                time_guesses(node).saturating_sub(guesses);
             if let Some(handles) = node.handles().filter(|_| !node.witness) {
                 let ledger = &mut self.clients.observed.lock().ledger;
                 ledger.observe(node.id, &handles.server.engine.lock());
@@ -295,7 +309,7 @@ impl World {
 
     /// Removes the skew from all wall clocks.
     pub(crate) fn reset_clocks(&self) {
-        self.nodes.iter().for_each(|n| n.clocks.set_skew(0));
+        self.nodes.iter().for_each(|n| n.clocks.set_skew(0, 0));
     }
 
     /// Summarizes the state of each node, for error messages.
