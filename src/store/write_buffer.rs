@@ -137,15 +137,24 @@ impl WriteBuffer {
         std::mem::take(&mut self.large_rows)
     }
 
-    /// Passes the net effect of all batches to `visit`: first the range deletions, then the last
-    /// change of each row in key order.
+    /// Passes the net effect of all batches to `visit`: first the range deletions, none of which
+    /// overlap, then the last change of each row in key order.
     pub fn drain<E>(&self, mut visit: impl FnMut(RowOp<'_>) -> Result<(), E>) -> Result<(), E> {
         let (mut points, mut ranges) = self.slots();
         self.sort(&mut points, PREFIX_PASSES);
         ranges.sort_unstable_by(|a, b| self.key(a).cmp(self.key(b)));
 
-        for slot in &ranges {
-            visit(self.at(slot))?;
+        // Merge overlapping ranges, such as those of repeated flushes of a database. RocksDB keeps
+        // them in memory, in space that grows with the square of their number.
+        let bounds = ranges
+            .iter()
+            .map(|slot| (self.key(slot), self.range_end(slot)));
+        let mut bounds = bounds.peekable();
+        while let Some((from, mut to)) = bounds.next() {
+            while let Some((_, end)) = bounds.next_if(|(start, _)| *start < to) {
+                to = to.max(end);
+            }
+            visit(RowOp::DeleteRange { from, to })?;
         }
 
         let mut ranges = ranges.into_iter().peekable();
@@ -418,7 +427,12 @@ mod tests {
             }
 
             let (ranges, points) = drain(&buffer);
-            prop_assert_eq!(ranges.into_iter().collect::<BTreeSet<_>>(), removed);
+            prop_assert!(ranges.windows(2).all(|pair| pair[0].1 <= pair[1].0));
+            // Two sets of ranges cover the same keys if they agree at all of their bounds.
+            for key in removed.iter().chain(&ranges).flat_map(|(from, to)| [from, to]) {
+                let covers = |(from, to): &(Vec<u8>, Vec<u8>)| from <= key && key < to;
+                prop_assert_eq!(ranges.iter().any(covers), removed.iter().any(covers));
+            }
             prop_assert!(points.windows(2).all(|pair| pair[0].0 < pair[1].0));
             prop_assert_eq!(points.into_iter().collect::<Points>(), model);
         }
