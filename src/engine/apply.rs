@@ -17,7 +17,8 @@ use pontoon_keyspace::mutation::codec::{Error as CodecError, Reader};
 use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, decode};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Undos, evict};
+use pontoon_keyspace::undo::retained;
+use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, evict, lazyfree};
 
 use super::command::ctx::payload_len;
 use super::state::{EngineState, InFlight, Role};
@@ -68,6 +69,11 @@ pub enum ApplyError {
     },
 }
 
+/// Returns the index of the last applied log entry that may have changed data.
+pub fn last_change(state: &EngineState) -> u64 {
+    state.last_change
+}
+
 impl EngineState {
     /// Applies the committed entry at `index`.
     pub fn apply(&mut self, index: u64, term: u64, payload: &Bytes) -> Result<Applied, ApplyError> {
@@ -84,6 +90,10 @@ impl EngineState {
             Entry::Batch(header, mutations) => self.apply_batch(&header, payload, mutations)?,
             Entry::Shift { by_ms, slice, of } => self.apply_shift(by_ms, slice, of)?,
         };
+
+        if !applied.rows.is_empty() {
+            self.last_change = index;
+        }
 
         // Indexing can be slow, and the caller has prepared only this call for slow work.
         self.update_indexes();
@@ -226,9 +236,7 @@ impl EngineState {
         self.queue_ready_events(batch.later_events);
 
         // Undo records can hold large values, so hand them to the caller to free in the background.
-        let mut garbage = Garbage::default();
-        let objects = batch.effects.undo.as_ref().map_or(0, Undos::objects);
-        garbage.push(Box::new(batch.effects.undo), objects);
+        let garbage = retained::into_garbage(batch.effects.undo);
         Applied {
             rows: batch.effects.rows,
             complete: true,
@@ -248,7 +256,8 @@ impl EngineState {
             // The store's rows are usually a little larger than the mutations that produce them.
             rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),
             access: evict::fresh(self.applied_time_ms(), &self.settings.eviction),
-            ..Effects::default()
+            garbage: lazyfree::for_replay(self.ks.next_gen()),
+            undo: None,
         };
 
         // Reassemble each mutation that was split across parts.

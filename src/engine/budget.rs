@@ -1,6 +1,8 @@
 //! Applies the node's memory budget in the engine: exempts commands that free memory, and frees
 //! memory on a standby for a large batch, which a standby cannot refuse.
 
+pub mod transactions;
+
 use bytes::Bytes;
 
 use pontoon_common::memory::{self, Freeing, STEP, pressure};

@@ -2,7 +2,7 @@
 //! to Raft but not yet committed, and whether this node is the primary.
 
 mod epoch;
-mod events;
+pub mod events;
 mod proposal;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,6 +22,7 @@ use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence, evict};
 
+use super::budget::transactions::Allowance;
 use super::clock::{self, ClusterClock};
 use super::durability::AsyncWrites;
 use super::group_commit::GroupCommit;
@@ -40,7 +41,7 @@ const WAKERS_COMPARED: usize = 8;
 
 /// Number of bytes that a request's changes may use before the memory budget is checked. It is
 /// enough for a 1 MiB value.
-const UNCHECKED_BYTES: usize = 4 * memory::STEP;
+pub(super) const UNCHECKED_BYTES: usize = 4 * memory::STEP;
 
 /// Determines whether this node executes commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +100,8 @@ pub struct EngineState {
     pub sequence: Sequence,
     /// The index and term of the last applied log entry.
     pub applied: (u64, u64),
+    /// See [`crate::apply::last_change`].
+    pub(super) last_change: u64,
     pub(super) era: u64,
     /// The number of the last committed batch. Batch numbers restart whenever `era` increases.
     pub(super) committed: u64,
@@ -123,7 +126,8 @@ pub struct EngineState {
     is_placeholder: bool,
     /// Events that can be delivered as soon as leadership is confirmed.
     ready_events: Vec<Event>,
-    /// Total size in bytes of the published messages that may still be waiting for a commit.
+    /// Total size in bytes of the messages for subscribers and Redis replicas that may still be
+    /// waiting for a commit.
     published: usize,
     pub(super) committed_digest: u128,
     /// The log index and resulting digest of recent entries.
@@ -168,6 +172,8 @@ pub struct EngineState {
     saved: u64,
     /// Whether a write in the running transaction or script was refused for lack of memory.
     pub out_of_memory: bool,
+    /// How much more the running transaction or script may allocate before the next budget check.
+    pub(super) allowance: Allowance,
     /// The size of the data when eviction last stopped above maxmemory; 0 if it finished.
     pub(super) evicted_to: u64,
     /// Maximum number of bytes by which data may exceed maxmemory because an upgrade changed the
@@ -202,6 +208,7 @@ impl EngineState {
             role: Role::Loading,
             sequence: Sequence::default(),
             applied: (0, 0),
+            last_change: 0,
             era: 0,
             committed: 0,
             wake: Vec::new(),
@@ -236,6 +243,7 @@ impl EngineState {
             changes: 0,
             saved: 0,
             out_of_memory: false,
+            allowance: Allowance::default(),
             evicted_to: 0,
             upgrade_allowance: u64::MAX,
             #[cfg(feature = "planted-bugs")]
@@ -288,6 +296,7 @@ impl EngineState {
 
         self.sequence = sequence;
         self.applied = applied;
+        self.last_change = applied.0;
         self.digests.clear();
         self.remember_digest();
         self.parts.clear();
@@ -540,7 +549,13 @@ impl EngineState {
         }
         self.ks.set_next_gen(savepoint.next_gen);
 
-        self.pending.effects.rows.truncate(savepoint.rows);
+        let rows = &mut self.pending.effects.rows;
+        let discarded = rows.len().saturating_sub(savepoint.rows);
+        rows.truncate(savepoint.rows);
+        if discarded > UNCHECKED_BYTES {
+            // Release the spare capacity, which would otherwise wait in the store's queue.
+            *rows = rows.clone();
+        }
         self.pending.mutations.truncate(savepoint.mutations);
         self.pending.events.truncate(savepoint.events);
         self.record.truncate(savepoint.said);

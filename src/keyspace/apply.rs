@@ -14,10 +14,10 @@ use super::entries::Contents;
 use super::rows;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Effects, Keys, Keyspace, lazyfree};
+use super::{Effects, Keys, Keyspace};
 
-/// Values of more bytes than this are freed in the background.
-const LAZY_FREE_THRESHOLD_BYTES: u64 = 64 * 1024;
+/// The fewest bytes that the row of a new key adds to a batch.
+const KEY_ROW_LEN_MIN: usize = 16;
 /// Maximum number of elements, and maximum bytes, of a collection whose rows are deleted one by one
 /// instead of as a range. RocksDB keeps range tombstones in memory, and a cache that evicts small
 /// collections would write millions.
@@ -404,15 +404,6 @@ impl Keyspace {
         Some(())
     }
 
-    /// Frees a replaced entry that the undo log does not need. A large entry is freed in the
-    /// background.
-    fn discard(old: Box<Entry>, effects: &mut Effects) {
-        if old.bytes() > LAZY_FREE_THRESHOLD_BYTES {
-            let objects = lazyfree::count_lazy_objects(&old);
-            effects.garbage.push(old, objects);
-        }
-    }
-
     /// Saves a key's previous entry in the undo log, or frees the entry if there is no undo log.
     /// `old` is `None` if the key did not exist.
     pub(super) fn retire_entry(
@@ -427,7 +418,7 @@ impl Keyspace {
                 key: Small::new(key),
                 entry,
             }),
-            (None, Some(old)) => Self::discard(old, effects),
+            (None, Some(old)) => effects.garbage.discard(old),
             (None, _) => {}
         }
     }
@@ -612,7 +603,7 @@ impl Keyspace {
             }
             None => {
                 if let Some(old) = replaced {
-                    Self::discard(old, effects);
+                    effects.garbage.discard(old);
                 }
             }
         }
@@ -652,6 +643,7 @@ impl Keyspace {
 
     fn flush(&mut self, db: u32, effects: &mut Effects) {
         let slot = self.dbs[db as usize].slot;
+        let may_be_all_new = self.db_size(db).keys <= effects.rows.len() / KEY_ROW_LEN_MIN;
         rows::delete_slot(slot, &mut effects.rows);
 
         // Delete the rows of this database's collections. They are not keyed by database, and
@@ -669,10 +661,17 @@ impl Keyspace {
             _ => rows::delete_generations_before(self.next_gen, &mut effects.rows),
         }
 
+        if self.expiring_hashes(db) > 0 && !others_have_rows {
+            rows::delete_field_expiries(self.next_gen, &mut effects.rows);
+        }
+
+        // Look for values that this batch has created, unless the database is so large that the
+        // search would take longer than the batch has so far.
+        if may_be_all_new && own_generations > 0 {
+            self.retire_large_values(db, effects);
+        }
+
         if self.expiring_hashes(db) > 0 {
-            if !others_have_rows {
-                rows::delete_field_expiries(self.next_gen, &mut effects.rows);
-            }
             let old = std::mem::take(self.indexed_hashes_mut(db));
             match &mut effects.undo {
                 Some(undo) => undo.push(Undo::ExpiringHashes { db, was: old }),
@@ -685,8 +684,21 @@ impl Keyspace {
             Some(undo) => undo.push_flushed(db, old),
             None => {
                 let objects = old.keys() as u64;
-                effects.garbage.push(old, objects);
+                let bytes = old.bytes();
+                effects.garbage.push_sized(old, objects, bytes);
             }
+        }
+    }
+
+    /// Removes a database's large values one by one ahead of a flush, so that those which the
+    /// current batch has created can be freed before it commits. Writes no rows.
+    fn retire_large_values(&mut self, db: u32, effects: &mut Effects) {
+        let large = self.keys(db).filter(|key| key.bytes() > STR_ROW_MAX as u64);
+        let names: Vec<_> = large.map(|key| Small::new(key.name())).collect();
+
+        for name in names {
+            let old = self.take_entry(db, &name);
+            Self::retire_entry(db, &name, old, effects);
         }
     }
 }

@@ -7,6 +7,7 @@
 //! list elements.
 
 use super::deltas::{Index, RowSet};
+use super::lazyfree::LAZYFREE_THRESHOLD_BYTES;
 use super::undo::{Key, Step};
 use super::value::Value;
 use super::{Effects, Keyspace, streams};
@@ -17,8 +18,6 @@ use crate::types::stream::Trimmed;
 /// Maximum bytes of an element's name or value that is copied into the [`ElementLog`]. A longer
 /// element gets a separate undo step.
 const LOGGED_LEN_MAX: usize = 128;
-/// Removed data of more bytes than this is freed in the background.
-const LAZY_FREE_THRESHOLD_BYTES: usize = 64 * 1024;
 
 /// The information needed to undo a change to one key.
 pub(crate) enum Edit {
@@ -49,6 +48,20 @@ pub(crate) enum Edit {
     Deltas(RowSet),
     /// The index of delta rows that the database had before it was flushed.
     DeltaIndex(Box<Index>),
+}
+
+impl Edit {
+    /// Estimates the bytes of the old data that the edit owns.
+    pub(crate) fn retained(&self) -> usize {
+        match self {
+            Edit::ListRemoved { value, .. } => value.len(),
+            Edit::ListRelabelled { old, .. } => size_of_val(&old[..]),
+            Edit::ListTrimmed { taken, .. } => taken.heap_bytes(),
+            Edit::StreamTrimmed(trimmed) => trimmed.bytes(),
+            Edit::DeltaIndex(index) => index.heap_bytes(),
+            Edit::Elements { .. } | Edit::ListInserted { .. } | Edit::Deltas(_) => 0,
+        }
+    }
 }
 
 pub(crate) struct KeyEdit {
@@ -97,14 +110,9 @@ impl Effects {
             return undo.push_step(Step::Edit(KeyEdit { db, key, edit }));
         }
 
-        let bytes = match &edit {
-            Edit::ListTrimmed { taken, .. } => taken.heap_bytes(),
-            Edit::StreamTrimmed(trimmed) => trimmed.bytes(),
-            Edit::DeltaIndex(index) => index.heap_bytes(),
-            _ => 0,
-        };
-        if bytes > LAZY_FREE_THRESHOLD_BYTES {
-            self.garbage.push(Box::new(edit), 0);
+        let bytes = edit.retained();
+        if bytes > LAZYFREE_THRESHOLD_BYTES {
+            self.garbage.push_sized(Box::new(edit), 0, bytes);
         }
     }
 

@@ -28,6 +28,10 @@ impl Contents {
     pub(crate) fn keys(&self) -> usize {
         self.db.table.len() + self.compact.len()
     }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.db.bytes as usize
+    }
 }
 
 impl Keyspace {

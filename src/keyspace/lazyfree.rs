@@ -8,6 +8,8 @@ use super::value::Entry;
 
 /// A value with more elements than this counts in INFO's lazy-free counters, as in Redis.
 const LAZYFREE_THRESHOLD: usize = 64;
+/// Removed data of more bytes than this is freed in the background.
+pub(crate) const LAZYFREE_THRESHOLD_BYTES: usize = 64 * 1024;
 
 /// Allocations that wait to be freed in the background.
 #[derive(Default)]
@@ -15,6 +17,25 @@ pub struct Garbage {
     allocations: Vec<Box<dyn Any + Send>>,
     /// The number of objects to report in INFO's lazy-free counters.
     objects: u64,
+    /// The total size of those allocations whose size is known.
+    bytes: usize,
+    /// The first generation of the batch that is being replayed; see [`for_replay`].
+    first_generation: Option<u64>,
+}
+
+/// Returns an empty collection for the replay of a batch whose new values have generations from
+/// `first_generation` on. Such a value is freed as soon as the batch removes it again, so that a
+/// transaction that creates and deletes many large values holds only one at a time.
+pub fn for_replay(first_generation: u64) -> Garbage {
+    Garbage {
+        first_generation: Some(first_generation),
+        ..Garbage::default()
+    }
+}
+
+/// Returns the estimated bytes of replaced and deleted data in `garbage`.
+pub fn bytes(garbage: &Garbage) -> usize {
+    garbage.bytes
 }
 
 impl Garbage {
@@ -24,9 +45,32 @@ impl Garbage {
         self.objects += objects;
     }
 
+    /// Like [`Garbage::push`], for an allocation of about `bytes`.
+    pub(crate) fn push_sized(
+        &mut self,
+        allocation: Box<dyn Any + Send>,
+        objects: u64,
+        bytes: usize,
+    ) {
+        self.push(allocation, objects);
+        self.bytes += bytes;
+    }
+
+    /// Frees a replaced or deleted entry, or adds it if freeing it now could be slow. Freeing a
+    /// value that the current batch has created takes less time than creating it did.
+    pub(crate) fn discard(&mut self, old: Box<Entry>) {
+        let is_new = |first| old.value.generation() >= Some(first);
+        let bytes = old.bytes() as usize;
+        if bytes > LAZYFREE_THRESHOLD_BYTES && !self.first_generation.is_some_and(is_new) {
+            let objects = count_lazy_objects(&old);
+            self.push_sized(old, objects, bytes);
+        }
+    }
+
     pub fn append(&mut self, mut other: Garbage) {
         self.allocations.append(&mut other.allocations);
         self.objects += other.objects;
+        self.bytes += other.bytes;
     }
 
     /// The number of allocations that were pushed.

@@ -75,6 +75,19 @@ pub enum Step {
     },
 }
 
+impl Step {
+    /// Estimates the bytes of the entries and pending entries that the step owns.
+    pub(crate) fn retained(&self) -> usize {
+        let owned = match self {
+            Step::Entries { gone, .. } => gone.iter().map(|(_, fields)| fields.len()).sum(),
+            Step::GroupGone { was, .. } => was.group.cost(),
+            Step::ConsumerGone { pending, .. } => size_of_val(&pending[..]),
+            Step::Position { .. } | Step::Times { .. } | Step::Pending { .. } => 0,
+        };
+        size_of::<Step>() + owned
+    }
+}
+
 // ---- rows ----------------------------------------------------------------------------------------
 
 /// Builds the name of a stream's row, which is the part of the row key after the generation. It

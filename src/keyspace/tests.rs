@@ -302,6 +302,67 @@ fn digests_undos_followers_and_loads_agree() {
 }
 
 #[test]
+fn nested_savepoints_survive_the_freeing_of_temporaries() {
+    let long: Vec<u8> = (0..50_000u32).map(|i| (i % 251) as u8).collect();
+    let mut freed = 0;
+
+    for seed in 0..300 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut keyspace = empty_in([Layout::Compact, Layout::Classic][seed as usize % 2]);
+        keyspace.set_cluster_version(mutation::version::known());
+        let mut effects = Effects::undoable();
+        let mark = |keyspace: &Keyspace, effects: &Effects| {
+            let steps = effects.undo.as_ref().expect("undoable").len();
+            (steps, keyspace.next_gen(), keyspace.digest())
+        };
+
+        // The savepoints in use, as of a batch, a transaction, a script and a command.
+        let mut savepoints = vec![mark(&keyspace, &effects)];
+        for turn in 0..500 {
+            let is_ending = turn >= 490;
+            if !is_ending && rng.random_ratio(9, 10) {
+                if savepoints.len() < 4 && rng.random_ratio(1, 8) {
+                    savepoints.push(mark(&keyspace, &effects));
+                }
+                let flush = Mutation::FlushDb { db: turn % 2 };
+                let flush = rng.random_ratio(1, 60).then_some(flush);
+                let mutation = flush.unwrap_or_else(|| random_mutation(&mut rng, &long));
+                let _ = keyspace.apply(&mutation, &mut effects);
+                continue;
+            }
+
+            let ended = savepoints.pop().expect("the batch's savepoint");
+            let (steps, generation, digest) = ended;
+            let retained = undo::retained::retained_bytes(&effects);
+            let undos = effects.undo.as_mut().expect("undoable");
+            match savepoints.last() {
+                Some(&(_, outer_generation, _)) if rng.random_ratio(2, 3) => {
+                    undo::retained::free_temporaries(undos, steps, outer_generation);
+                    freed += retained - undo::retained::retained_bytes(&effects);
+                }
+                None if !is_ending => savepoints.push(ended),
+                _ => {
+                    keyspace.undo_down_to(undos, steps);
+                    keyspace.set_next_gen(generation);
+                    assert_eq!(keyspace.digest_slow(), digest, "seed {seed}");
+                    assert_eq!(keyspace.digest(), digest, "seed {seed}");
+                    assert_eq!(keyspace.bytes(), keyspace.recount_bytes(), "seed {seed}");
+                    assert!(counts_generations(&keyspace), "seed {seed}");
+                    assert!(lists_expiring_hashes(&keyspace), "seed {seed}");
+                }
+            }
+            if savepoints.is_empty() {
+                break;
+            }
+        }
+
+        assert!(keyspace.is_empty(), "seed {seed}");
+        assert_eq!(undo::retained::retained_bytes(&effects), 0, "seed {seed}");
+    }
+    assert!(freed > 10 << 20, "only {freed} bytes were temporaries");
+}
+
+#[test]
 fn an_undo_step_is_small() {
     // Every write records an undo step, so the size of a step affects the cost of all writes.
     assert!(

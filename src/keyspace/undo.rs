@@ -1,6 +1,8 @@
 //! The undo log: before-images with which the primary rolls back mutations that it executed but
 //! Raft did not commit.
 
+pub mod retained;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -222,6 +224,10 @@ pub struct Undos {
     pub(super) elements: ElementLog,
     /// See [`Undos::objects`].
     objects: u64,
+    /// The bytes of old data that the steps own.
+    retained: usize,
+    /// The bytes of long key names that the steps have copied.
+    names: usize,
     /// The most recently recorded key name that is too long to be stored inline. Further steps for
     /// that key share this allocation.
     last_long_key: Option<Arc<[u8]>>,
@@ -243,9 +249,9 @@ impl Undos {
     }
 
     /// Returns the size in bytes of the steps and the element log. It excludes `images` and the old
-    /// values that steps own.
+    /// values that steps own, which [`retained::retained_bytes`] counts.
     pub(super) fn weight(&self) -> usize {
-        self.steps.len() * size_of::<Step>() + self.elements.bytes()
+        self.steps.len() * size_of::<Step>() + self.elements.bytes() + self.names
     }
 
     pub(super) fn last_edit(&mut self) -> Option<&mut KeyEdit> {
@@ -283,6 +289,8 @@ impl Undos {
     #[inline]
     pub(super) fn push_step(&mut self, step: Step) {
         self.objects += step.objects();
+        self.retained += step.retained();
+        self.names += step.name_bytes();
         self.steps.push(step);
     }
 
@@ -338,6 +346,8 @@ impl Keyspace {
             && let Some(step) = undos.steps.pop()
         {
             undos.objects -= step.objects();
+            undos.retained -= step.retained();
+            undos.names -= step.name_bytes();
             self.undo_step(step, undos);
         }
     }

@@ -23,7 +23,7 @@ use pontoon_keyspace::load::streaming::{Load, OnRow, RowSource};
 use pontoon_keyspace::load::{self, Part, Recorded};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, rows};
+use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, lazyfree, rows};
 use pontoon_store::{Position, Store};
 use pontoon_wal::Log;
 
@@ -388,9 +388,9 @@ impl RaftStateMachine<Config> for StateMachine {
                     _ => core.apply_other(index, term),
                 };
 
-                // A large batch may have replaced as much data as it wrote, so free the replaced
-                // data at once.
-                let free_now = applied.rows.is_empty() || applied.rows.weight() > LARGE_ENTRY_LEN;
+                let free_now = applied.rows.is_empty()
+                    || applied.rows.weight() > LARGE_ENTRY_LEN
+                    || lazyfree::bytes(&applied.garbage) > LARGE_ENTRY_LEN;
                 if applied.complete {
                     let position = self.position(&core, index, term, applied.digest);
                     self.store.submit(applied.rows, position);

@@ -5,7 +5,31 @@
 //! the lease or a later commit has confirmed its leadership.
 
 use super::{EngineState, Role};
-use crate::command::batch::Event;
+use crate::command::batch::{Event, Savepoint};
+
+/// Whether any event is queued but not yet delivered.
+pub fn has_undelivered(state: &EngineState) -> bool {
+    let mut in_flight = state.in_flight.iter();
+    !state.pending.events.is_empty()
+        || !state.ready_events.is_empty()
+        || in_flight.any(|batch| !batch.events.is_empty() || !batch.later_events.is_empty())
+}
+
+/// Adds the keyspace notifications and the commands for Redis replicas that were queued since
+/// `savepoint` to the size of the pending batch. They can be much larger than its mutations.
+pub fn count_since(state: &mut EngineState, savepoint: &Savepoint) {
+    let events = state.pending.events.iter().skip(savepoint.events);
+    let sizes = events.map(|event| match event {
+        Event::Keyspace { key, .. } => size_of::<Event>() + key.len(),
+        Event::Propagate(unit) => {
+            let args = unit.ops.iter().flat_map(|op| &op.args);
+            args.map(|arg| size_of_val(arg) + arg.len()).sum()
+        }
+        // `publish` has counted a message, and the tracking table limits invalidations.
+        Event::Publish { .. } | Event::Invalidate(_) | Event::StreamEnds => 0,
+    });
+    state.published += sizes.sum::<usize>();
+}
 
 impl EngineState {
     /// Queues an event for delivery once everything executed so far has committed.

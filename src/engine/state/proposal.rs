@@ -8,6 +8,7 @@ use std::time::Duration;
 use pontoon_common::memory;
 use pontoon_keyspace::mutation::codec::{PIECE_LEN_MAX, Piece};
 use pontoon_keyspace::mutation::entry::{Header, encode_batch};
+use pontoon_keyspace::undo::retained::retained_bytes;
 
 use super::{EngineState, InFlight, Proposal, Role};
 use crate::limits::DEFERRED_BYTES_MAX;
@@ -19,10 +20,10 @@ impl EngineState {
         self.pending.count
     }
 
-    /// The size of the pending batch in bytes, including its rows, its undo records, and published
-    /// messages that may be waiting for a commit.
+    /// The size of the pending batch in bytes, including its rows, its undo records with the old
+    /// values, and messages that may be waiting for a commit.
     pub fn turn_len(&self) -> usize {
-        self.pending.bytes() + self.published
+        self.pending.bytes() + retained_bytes(&self.pending.effects) + self.published
     }
 
     /// Whether the pending batch has exceeded its size limit, and so must be proposed before more
@@ -57,7 +58,11 @@ impl EngineState {
     }
 
     fn has_room_in_flight(&self) -> bool {
-        let in_flight = self.in_flight.iter().map(|batch| batch.size);
+        // A small batch can keep large old values in memory until it commits.
+        let in_flight = self.in_flight.iter().map(|batch| BatchSize {
+            bytes: batch.size.bytes + retained_bytes(&batch.effects),
+            ..batch.size
+        });
         // The `refused-proposal` failpoint allows a second batch in flight, which it needs to
         // create a gap in the batch numbers.
         self.pipeline.admits(in_flight, self.pending_size())

@@ -130,7 +130,7 @@ pub struct Group {
 }
 
 impl Group {
-    fn cost(&self) -> usize {
+    pub(crate) fn cost(&self) -> usize {
         let names = self.consumers.keys().map(|name| NAMED_COST + name.len());
         NAMED_COST + names.sum::<usize>() + PENDING_COST * self.pending.len()
     }

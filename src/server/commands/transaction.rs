@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use pontoon_engine::budget::transactions;
 use pontoon_engine::command::table;
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::ReplyBuffer;
@@ -107,6 +108,7 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
             continue;
         }
 
+        let command_start = core.mark();
         match dispatch::execute(server, core, session, spec, &args, out) {
             DispatchResult::Replied { wait: batch } => *wait = (*wait).max(batch),
             DispatchResult::Long => {
@@ -115,6 +117,11 @@ fn exec(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
             }
             _ => {}
         }
+        if core.out_of_memory {
+            // The caller undoes the transaction and replaces its reply.
+            break;
+        }
+        transactions::free_temporaries(core, &command_start, &savepoint);
         #[cfg(feature = "planted-bugs")]
         core.tear();
     }

@@ -12,9 +12,11 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory;
+use pontoon_engine::budget::transactions::{self, Meter};
 use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Waiter};
 use pontoon_engine::command::table::{CommandId, Flags, Spec};
 use pontoon_engine::command::{self, Args, CommandError, Ctx};
+use pontoon_engine::state::events;
 use pontoon_engine::{EngineState, budget, indexes};
 use pontoon_resp::ReplyBuffer;
 
@@ -59,6 +61,7 @@ pub fn execute(
     // inside EXEC or a script gets its own nested record.
     let record = core.begin_record();
     let nested = session.in_exec;
+    let meter = nested.then(|| Meter::start(core));
 
     // Clear the engine's flag that a mutation was refused for needing a newer cluster version, so
     // that the check below reflects only this command. The flag may have been set outside any
@@ -69,6 +72,7 @@ pub fn execute(
     let mut outcome = if nested {
         run(core)
     } else {
+        transactions::begin(core);
         core.within_budget(run)
     };
     if exempt.is_some() && memory::crosses_step(from, out.len()) {
@@ -145,6 +149,9 @@ pub fn execute(
     if let Some(record) = &record {
         core.record_done(record, spec, args, db, &out.as_slice()[from..]);
     }
+    if let Some(meter) = meter {
+        meter.charge(core, spec, &savepoint);
+    }
     let failed = outcome.result.is_err();
     let mut wait = outcome.wait;
     let blocked = outcome
@@ -155,6 +162,7 @@ pub fn execute(
         core.end_unit(!spec.has(Flags::TOUCHES_ARBITRARY_KEYS));
         core.serve_blocked();
         if core.events_since(&savepoint) {
+            events::count_since(core, &savepoint);
             wait = wait.max(core.settle_events());
         }
     }

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use pontoon_common::limits::{BATCH_LEN_MAX, FOLLOW_BATCH_LEN, QUEUED_BYTES_MAX};
 use pontoon_common::{backoff, memory};
 use pontoon_engine::EngineState;
+use pontoon_engine::budget::transactions;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_keyspace::mutation::Mutation;
@@ -321,12 +322,14 @@ impl Follower {
         }
 
         let start = core.mark();
+        transactions::begin(&mut core);
         self.session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
         // The number of completed steps, and the savepoint at the start of the current transaction.
         let mut count = 0;
         let mut unit_start = start;
         for (at, (event, _)) in steps.iter().enumerate() {
             let before = core.bytes_since(&start);
+            let change_start = core.mark();
             let (applied, ends_unit) = match event {
                 ReplEvent::Change(change) => (self.apply_change(&mut core, change), !change.within),
                 ReplEvent::Exec => (Ok(()), true),
@@ -337,6 +340,7 @@ impl Follower {
                 ensure!(count > 0, error);
                 break;
             }
+            transactions::free_temporaries(&mut core, &change_start, &unit_start);
             if !ends_unit {
                 continue;
             }

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use pontoon_common::memory::{Freeing, STEP, pressure};
-use pontoon_engine::budget::frees_memory;
+use pontoon_engine::budget::{frees_memory, transactions};
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
+use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::table::{self, CommandId, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::slot;
@@ -139,6 +140,7 @@ pub fn run(
     let mut host = Caller {
         read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
         full: full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
+        savepoint,
         wrote: false,
         popped_bytes: 0,
         exempt: None,
@@ -230,6 +232,8 @@ struct Caller<'a, 'b> {
     read_only: bool,
     /// Memory was full when the script started, and it lacks the flag allow-oom.
     full: bool,
+    /// The state of the pending batch when the script started.
+    savepoint: Savepoint,
     /// The script has written. Memory, disk and replica checks no longer apply, so that it can
     /// finish.
     wrote: bool,
@@ -263,6 +267,11 @@ impl Caller<'_, '_> {
 
     /// Checks that the script may run a command.
     fn check_command(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), CommandError> {
+        // The script will be undone, even if it has caught the error.
+        if self.exec.core.out_of_memory {
+            return Err(CommandError::NO_MEMORY);
+        }
+
         let server = self.exec.server;
         let debug = || {
             let harmless = args
@@ -381,7 +390,9 @@ impl Host for Caller<'_, '_> {
                     wait,
                     ..
                 } = &mut *self.exec;
+                let command_start = core.mark();
                 let result = dispatch::execute(server, core, session, spec, args, &mut out);
+                transactions::free_temporaries(core, &command_start, &self.savepoint);
                 if let DispatchResult::Replied { wait: batch } = result {
                     *wait = (*wait).max(batch);
                 }

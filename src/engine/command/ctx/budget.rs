@@ -6,15 +6,22 @@
 //!
 //! Invariant: a refused mutation has changed nothing. The caller undoes the rest of the request.
 
+use std::sync::Arc;
+
 use rand::Rng;
 
 use pontoon_common::memory::{self, STEP};
-use pontoon_keyspace::Entry;
 use pontoon_keyspace::modules::WHOLE_VALUE;
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::types::Str;
+use pontoon_keyspace::{Entry, KeyRef, Keys};
 
 use super::Ctx;
 use crate::command::CommandError;
+
+/// Estimated bytes that an element's row takes apart from the element, in its batch and while the
+/// store sorts it. For a list of short elements, this is many times the list's size in memory.
+const ROW_OVERHEAD: usize = 40;
 
 /// Returns the total length of a mutation's variable-size fields, or 0 if the mutation adds no
 /// data.
@@ -75,11 +82,26 @@ impl Ctx<'_> {
             } => {
                 let end = (offset as usize).saturating_add(len);
                 let reallocates = end >= STEP && end > size(db, key);
-                (3 * len).saturating_add(if reallocates { end } else { 0 })
+                let copied = self.shared_len(db, key);
+                (3 * len + copied).saturating_add(if reallocates { end } else { 0 })
             }
-            Mutation::Copy { db, key, .. } => 3 * len + 2 * size(db, key),
+            Mutation::Copy { db, key, .. } => {
+                let elements = self.ks.entry(db, key).map_or(0, |e| e.value.elements());
+                3 * len + 2 * size(db, key) + elements * ROW_OVERHEAD
+            }
             _ => 3 * len,
         }
+    }
+
+    /// Returns the length of a string whose buffer is shared with a copy of it or with the store's
+    /// queue, so that a write must copy it first. Returns 0 for any other key.
+    fn shared_len(&self, db: u32, key: &[u8]) -> usize {
+        let Some(KeyRef::Entry(entry)) = self.ks.key(db, key) else {
+            return 0;
+        };
+        let buffer = entry.value.as_str().and_then(Str::shared);
+        let shared = buffer.filter(|buffer| Arc::strong_count(buffer) > 1);
+        shared.map_or(0, |buffer| buffer.len())
     }
 
     #[cold]

@@ -1,0 +1,122 @@
+//! Keeps a transaction or script within the memory budget while it runs.
+//!
+//! Its commands can each be too small to check the budget, yet together hold any amount until the
+//! commit: new values, old ones for undo, rows, messages and commands for Redis replicas. Instead of
+//! estimating each of these, a [`Meter`] reads the allocator's counters for the current thread.
+//!
+//! Invariant: the commands of one request allocate at most `UNCHECKED_BYTES` before the first check
+//! of the budget and `memory::STEP` between two checks, plus what one command takes.
+
+use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
+
+use pontoon_common::memory::{self, OVERHEAD_MIB, STEP};
+use pontoon_keyspace::undo::retained;
+
+use crate::EngineState;
+use crate::command::batch::{Event, Savepoint};
+use crate::command::propagate::Op;
+use crate::command::table::{Flags, Spec};
+use crate::state::UNCHECKED_BYTES;
+
+/// The bytes by which a transaction may take the data beyond the plan's memory. Resident memory
+/// does not show all of the data, because copies of a large string share one buffer until the node
+/// loads them from its store.
+const DATA_EXCESS_MAX: u64 = (OVERHEAD_MIB << 20) / 2;
+
+thread_local! {
+    /// The total bytes that this thread has allocated, and those that it has freed.
+    static COUNTERS: Option<(ThreadLocal<u64>, ThreadLocal<u64>)> =
+        thread::allocatedp::read().ok().zip(thread::deallocatedp::read().ok());
+}
+
+/// The bytes that the running request may still allocate before the budget is checked. Commands
+/// that free memory have their own, so that a small write is not charged for large deletions.
+pub(crate) struct Allowance {
+    adding: usize,
+    freeing: usize,
+}
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Allowance {
+            adding: UNCHECKED_BYTES,
+            freeing: UNCHECKED_BYTES,
+        }
+    }
+}
+
+/// Starts a request, which may be a transaction or script.
+#[inline]
+pub fn begin(state: &mut EngineState) {
+    state.allowance = Allowance::default();
+}
+
+/// Frees the values that a transaction or script has created since `start`, and that its command at
+/// `command_start` has removed again. No savepoint after `start` may be rolled back to afterwards.
+#[inline]
+pub fn free_temporaries(state: &mut EngineState, command_start: &Savepoint, start: &Savepoint) {
+    if state.ks.next_gen() > start.next_gen
+        && let Some(undos) = &mut state.pending.effects.undo
+    {
+        retained::free_temporaries(undos, command_start.undo, start.next_gen);
+    }
+}
+
+/// Measures the memory that one command of a transaction or script leaves allocated.
+pub struct Meter(u64);
+
+impl Meter {
+    #[inline]
+    pub fn start(state: &EngineState) -> Meter {
+        let allocated = COUNTERS.with(|counters| {
+            counters.map_or(0, |(allocated, freed)| {
+                allocated.get().wrapping_sub(freed.get())
+            })
+        });
+
+        // A copy of a large string allocates nothing, but its rows show its size.
+        let rows = &state.pending.effects.rows;
+        Meter(allocated.wrapping_add((rows.weight() - rows.len()) as u64))
+    }
+
+    /// Charges the request for the command `spec`, which started at `savepoint`. If the memory
+    /// budget is used up, sets `EngineState::out_of_memory`, so that the whole request is undone.
+    #[inline]
+    pub fn charge(self, state: &mut EngineState, spec: &Spec, savepoint: &Savepoint) {
+        // A reply checks the budget by itself, and a script's commands were charged one by one.
+        let is_unchanged = state.pending.mutations.len() == savepoint.mutations
+            && state.pending.events.len() == savepoint.events;
+        if is_unchanged || spec.has(Flags::NO_MANDATORY_KEYS) {
+            return;
+        }
+
+        let growth = Meter::start(state).0.wrapping_sub(self.0).cast_signed();
+        let growth = usize::try_from(growth).unwrap_or(0);
+        let allowance = if super::frees_memory(spec) {
+            &mut state.allowance.freeing
+        } else {
+            &mut state.allowance.adding
+        };
+
+        let left = allowance.checked_sub(growth);
+        *allowance = left.unwrap_or(STEP);
+        if left.is_none() && !has_room(state, spec) {
+            state.out_of_memory = true;
+        }
+    }
+}
+
+/// Whether a request whose last command was `spec` may continue until the next check.
+#[cold]
+fn has_room(state: &EngineState, spec: &Spec) -> bool {
+    let exempt = super::exempt(spec);
+    let is_too_large = |plan: usize| state.memory() > plan as u64 + DATA_EXCESS_MAX;
+    if exempt.is_none() && memory::share_of_plan(1).is_some_and(is_too_large) {
+        return false;
+    }
+
+    // Growing one of these lists briefly needs a second copy of it.
+    let events = state.pending.events.len() * size_of::<Event>();
+    let recorded = state.record.len() * size_of::<Op>();
+    memory::fits(STEP + events.max(recorded))
+}
