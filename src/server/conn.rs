@@ -424,12 +424,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 });
             }
 
-            // Run no requests while the session needs another node, the client has too many unread
-            // replies, or the log cannot keep up with writes.
+            // Run no requests while the session needs another node, a reply waits for pushed
+            // messages, the client has too many unread replies, or the log cannot keep up with
+            // writes.
             let log_is_behind =
                 !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker());
+            let is_held = self.need.is_some() || self.replies.is_withholding();
             let is_backlogged =
-                self.need.is_some() || self.replies.len() >= self.backlog_max() || log_is_behind;
+                is_held || self.replies.len() >= self.backlog_max() || log_is_behind;
             if !self.session.closing {
                 if !is_backlogged && !self.input.is_empty() && !is_waiting {
                     let ran = self.execute(cx);
@@ -452,7 +454,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 let is_waiting = is_stalled || self.blocked.is_some() || self.worker_job.is_some();
                 let has_room =
                     !is_waiting && !is_backlogged || self.input.len() < self.pipeline_len_max();
-                let backlog = if is_waiting || self.need.is_some() {
+                let backlog = if is_waiting || is_held {
                     Backlog::Command
                 } else if self.replies.len() >= self.backlog_max() {
                     Backlog::Replies
@@ -507,6 +509,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 let Some(message) = self.session.client.receive(cx.waker()) else {
                     break;
                 };
+                if message.is_empty() {
+                    // See `PubSub::signal_when_delivered`.
+                    self.replies.restore_withheld();
+                    pushed = true;
+                    continue;
+                }
+
                 // Collect a finished request's reply first. It must reach the client before any
                 // pushed message that the same commit produced.
                 self.poll_blocked(cx);

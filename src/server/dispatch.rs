@@ -132,7 +132,13 @@ pub fn run(
 ) -> DispatchResult {
     let from = out.len();
     let errors = out.error_count();
+    let names_changed = session.names_changed;
     let mut result = check_and_execute(server, core, session, args, out);
+    if session.names_changed != names_changed && session.last_command == "exec" {
+        // Rolling back a transaction discards its events, but not its subscription changes.
+        server.hub.repeat_marker(core);
+    }
+
     match result {
         DispatchResult::Long => {
             session.progress.again();

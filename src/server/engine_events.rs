@@ -79,6 +79,7 @@ impl Server {
             Event::StreamEnds => {
                 self.replicas.end();
                 self.monitors.end();
+                self.hub.release(event);
             }
             event => self.hub.release(event),
         }

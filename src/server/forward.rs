@@ -431,11 +431,8 @@ impl Session {
             self.track(&mut *server.engine.locked().await, preamble.tracking);
         }
 
-        for (kind, names) in KINDS.into_iter().zip(preamble.names) {
-            for name in names {
-                server.hub.subscribe(kind, &name, &self.client);
-                self.names(kind).insert(name);
-            }
+        if preamble.names.iter().any(|names| !names.is_empty()) {
+            self.resubscribe(server, preamble.names).await;
         }
 
         // Watched keys and queued commands do not move with a session. If it had any, make the next
@@ -462,6 +459,28 @@ impl Session {
         // request.
         self.show();
         self.leave_unless_welcome(server);
+    }
+
+    /// Restores the subscriptions of a session that has moved here. If they exceed this node's
+    /// limits, disconnects the client instead, so that its driver subscribes again and gets the
+    /// error.
+    async fn resubscribe(&mut self, server: &Server, names: [Vec<Bytes>; 3]) {
+        let core = &mut *server.engine.locked().await;
+        let account = self.client.names.clone();
+        let all = names.iter().flatten().map(|name| &name[..]);
+        if account.admit(all).is_err() {
+            server.counters.evicted.fetch_add(1, Relaxed);
+            return self.client.kill();
+        }
+
+        let change = server.hub.begin_change(core);
+        core.settle_events();
+        for (kind, names) in KINDS.into_iter().zip(names) {
+            for name in names {
+                server.hub.start(kind, &name, &self.client, change);
+                self.names(kind).insert(account.charge(&name));
+            }
+        }
     }
 
     /// Disconnects the client if, while the session had no primary, its ACL user was deleted or

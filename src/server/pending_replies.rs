@@ -31,6 +31,24 @@ struct Span {
     may_leave_early: bool,
 }
 
+/// Replies to subscription changes, which must follow the messages that were published before those
+/// changes. They wait for the commit of `batch` as well.
+#[derive(Default)]
+struct Withheld {
+    bytes: BytesMut,
+    era: u64,
+    batch: u64,
+}
+
+impl Withheld {
+    fn wait_for(&mut self, era: u64, batch: u64) {
+        if batch > self.batch {
+            self.era = era;
+            self.batch = batch;
+        }
+    }
+}
+
 /// The unsent replies of one connection.
 pub struct PendingReplies {
     /// Where commands write their replies.
@@ -45,6 +63,7 @@ pub struct PendingReplies {
     /// The number of replies that may be sent early and that `release_early` has not considered
     /// yet.
     undecided: u64,
+    withheld: Option<Box<Withheld>>,
 }
 
 impl PendingReplies {
@@ -57,6 +76,7 @@ impl PendingReplies {
             ready: BytesMut::new(),
             cut: false,
             undecided: 0,
+            withheld: None,
         }
     }
 
@@ -94,6 +114,35 @@ impl PendingReplies {
             }),
         }
         self.starts_span = false;
+    }
+
+    /// Like [`PendingReplies::mark`], but sets the reply aside until
+    /// [`PendingReplies::restore_withheld`], so that pushed messages can overtake it.
+    pub(crate) fn withhold(&mut self, era: u64, batch: u64) {
+        let withheld = self.withheld.get_or_insert_default();
+        let reply = self.out.buffer_mut().split_off(self.marked);
+        withheld.bytes.unsplit(reply);
+        withheld.wait_for(era, batch);
+
+        // The empty span makes the connection wait for the batch, like any other reply.
+        self.mark(era, batch);
+    }
+
+    /// Queues the withheld replies behind all others.
+    pub(crate) fn restore_withheld(&mut self) {
+        if let Some(withheld) = self.withheld.take() {
+            self.out.adopt(withheld.bytes);
+            self.mark(withheld.era, withheld.batch);
+        }
+    }
+
+    pub(crate) fn is_withholding(&self) -> bool {
+        self.withheld.is_some()
+    }
+
+    /// Returns the bytes of the withheld replies, which [`PendingReplies::len`] leaves out.
+    pub(crate) fn withheld_len(&self) -> usize {
+        self.withheld.as_ref().map_or(0, |w| w.bytes.len())
     }
 
     /// Releases the replies that are eligible to be sent before their commit, if `allow` returns
@@ -149,6 +198,9 @@ impl PendingReplies {
             span.era = era;
             span.batch = span.batch.max(batch);
         }
+        if let Some(withheld) = &mut self.withheld {
+            withheld.wait_for(era, batch);
+        }
     }
 
     /// Whether any reply from span index `from` onward could be sent before the current batch,
@@ -201,6 +253,7 @@ impl PendingReplies {
 
     fn drop_all(&mut self) {
         self.spans.clear();
+        self.withheld = None;
         self.out.buffer_mut().clear();
         self.marked = 0;
     }
@@ -261,7 +314,7 @@ impl PendingReplies {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.len() == 0 && !self.is_withholding()
     }
 
     /// Returns the numbers of the batches that pending replies wait for. Replies from an

@@ -1,7 +1,10 @@
 //! Publish/subscribe: this node's subscriptions. Only the primary has subscribers, because standbys
 //! forward their sessions to it.
 //!
-//! The engine releases messages only at commit, so nothing uncommitted is ever published.
+//! The engine releases messages only at commit, so nothing uncommitted is ever published. They still
+//! go to the clients that were subscribed when the command ran; see [`ordering`].
+
+mod ordering;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +18,28 @@ use pontoon_engine::command::settings::notify;
 use pontoon_resp::glob;
 use pontoon_resp::{Proto, ReplyBuffer};
 
+use self::ordering::{MARKER_CLASS, Order};
 use super::clients::Client;
 
-type Subscribers = BTreeMap<u64, Arc<Client>>;
+struct Subscription {
+    client: Arc<Client>,
+    /// The number of the change that started the subscription.
+    since: u64,
+    /// The client's protocol when it ended the subscription. RESET then changes it.
+    proto: Option<Proto>,
+}
+
+impl Subscription {
+    fn proto(&self) -> Proto {
+        match self.proto {
+            Some(proto) => proto,
+            None if self.client.resp3() => Proto::Resp3,
+            None => Proto::Resp2,
+        }
+    }
+}
+
+type Subscribers = BTreeMap<u64, Subscription>;
 
 /// The three kinds of subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,10 +56,62 @@ struct Maps {
     shards: HashMap<Bytes, Subscribers>,
 }
 
+impl Maps {
+    fn insert(&mut self, kind: Kind, name: &[u8], id: u64, subscription: Subscription) {
+        let name = Bytes::copy_from_slice(name);
+        let subscribers = match kind {
+            Kind::Channel => self.channels.entry(name).or_default(),
+            Kind::Pattern => self.patterns.entry(name).or_default(),
+            Kind::Shard => self.shards.entry(name).or_default(),
+        };
+        subscribers.insert(id, subscription);
+    }
+
+    fn remove(&mut self, kind: Kind, name: &[u8], id: u64) -> Option<Subscription> {
+        let subscribers = match kind {
+            Kind::Channel => self.channels.get_mut(name),
+            Kind::Pattern => self.patterns.get_mut(name),
+            Kind::Shard => self.shards.get_mut(name),
+        }?;
+
+        let removed = subscribers.remove(&id);
+        if subscribers.is_empty() {
+            match kind {
+                Kind::Channel => self.channels.remove(name),
+                Kind::Pattern => self.patterns.remove(name),
+                Kind::Shard => self.shards.remove(name),
+            };
+        }
+        removed
+    }
+
+    /// Returns the subscribers of a channel or shard channel, without pattern subscriptions.
+    fn direct(&self, channel: &[u8], sharded: bool) -> Option<&Subscribers> {
+        if sharded {
+            self.shards.get(channel)
+        } else {
+            self.channels.get(channel)
+        }
+    }
+
+    /// Returns the patterns that match a channel, with their subscribers.
+    fn matching(&self, channel: &[u8]) -> impl Iterator<Item = (&Bytes, &Subscribers)> {
+        let patterns = self.patterns.iter();
+        patterns.filter(move |(pattern, _)| glob::matches(pattern, channel))
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// The subscriptions as commands see them, each under its client's id.
+    current: Maps,
+    order: Order,
+}
+
 /// All subscriptions of this node.
 #[derive(Default)]
 pub struct PubSub {
-    maps: Mutex<Maps>,
+    state: Mutex<State>,
     notify_flags: Mutex<u32>,
 }
 
@@ -47,56 +121,30 @@ impl PubSub {
         *self.notify_flags.lock() = flags;
     }
 
-    /// Subscribes a client.
+    /// Subscribes a client at once, also to the messages that are waiting for a commit.
     pub fn subscribe(&self, kind: Kind, name: &[u8], client: &Arc<Client>) {
-        let mut maps = self.maps.lock();
-        let name = Bytes::copy_from_slice(name);
-        let subscribers = match kind {
-            Kind::Channel => maps.channels.entry(name).or_default(),
-            Kind::Pattern => maps.patterns.entry(name).or_default(),
-            Kind::Shard => maps.shards.entry(name).or_default(),
-        };
-        subscribers.insert(client.id, client.clone());
+        self.start(kind, name, client, 0);
     }
 
-    /// Ends a subscription.
+    /// Ends a subscription at once, also for the messages that are waiting for a commit.
     pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: u64) {
-        let mut maps = self.maps.lock();
-        match kind {
-            Kind::Channel => remove_subscriber(&mut maps.channels, name, client),
-            Kind::Shard => remove_subscriber(&mut maps.shards, name, client),
-            Kind::Pattern => {
-                if let Some(subscribers) = maps.patterns.get_mut(name) {
-                    subscribers.remove(&client);
-                    if subscribers.is_empty() {
-                        maps.patterns.remove(name);
-                    }
-                }
-            }
-        }
+        self.state.lock().current.remove(kind, name, client);
     }
 
     /// Returns the number of subscriptions that a message to `channel` is delivered to.
     pub fn receivers(&self, channel: &[u8], sharded: bool) -> usize {
-        let maps = self.maps.lock();
+        let maps = &self.state.lock().current;
+        let direct = maps.direct(channel, sharded).map_or(0, Subscribers::len);
         if sharded {
-            return maps.shards.get(channel).map_or(0, Subscribers::len);
+            return direct;
         }
-
-        let direct = maps.channels.get(channel).map_or(0, Subscribers::len);
-        direct
-            + maps
-                .patterns
-                .iter()
-                .filter(|(p, _)| glob::matches(p, channel))
-                .map(|(_, s)| s.len())
-                .sum::<usize>()
+        direct + maps.matching(channel).map(|(_, s)| s.len()).sum::<usize>()
     }
 
     /// Returns the sorted channels that match `pattern` and have subscribers. Pattern subscriptions
     /// do not count.
     pub fn channels(&self, pattern: Option<&[u8]>, sharded: bool) -> Vec<Bytes> {
-        let maps = self.maps.lock();
+        let maps = &self.state.lock().current;
         let map = if sharded {
             &maps.shards
         } else {
@@ -114,36 +162,40 @@ impl PubSub {
 
     /// Returns the number of a channel's subscribers, without pattern subscriptions.
     pub fn subscribers(&self, channel: &[u8], sharded: bool) -> usize {
-        let maps = self.maps.lock();
-        let map = if sharded {
-            &maps.shards
-        } else {
-            &maps.channels
-        };
-        map.get(channel).map_or(0, Subscribers::len)
+        let maps = &self.state.lock().current;
+        maps.direct(channel, sharded).map_or(0, Subscribers::len)
     }
 
     /// Calls `visit` for every subscription.
     pub fn each(&self, mut visit: impl FnMut(Kind, &[u8], &Client)) {
-        let maps = self.maps.lock();
+        let maps = &self.state.lock().current;
         let channels = maps.channels.iter().map(|(n, s)| (Kind::Channel, n, s));
         let patterns = maps.patterns.iter().map(|(n, s)| (Kind::Pattern, n, s));
         let shards = maps.shards.iter().map(|(n, s)| (Kind::Shard, n, s));
         for (kind, name, subscribers) in channels.chain(patterns).chain(shards) {
-            subscribers.values().for_each(|c| visit(kind, name, c));
+            subscribers
+                .values()
+                .for_each(|s| visit(kind, name, &s.client));
         }
     }
 
     /// Returns the number of patterns with subscribers.
     pub fn patterns(&self) -> usize {
-        self.maps.lock().patterns.len()
+        self.state.lock().current.patterns.len()
     }
 
     /// Delivers a committed event to its subscribers.
     pub fn release(&self, event: Event) {
         match event {
             // These events are handled by `invalidation` and `replicas`.
-            Event::Invalidate(_) | Event::Propagate(_) | Event::StreamEnds => {}
+            Event::Invalidate(_) | Event::Propagate(_) => {}
+            // The engine has discarded its undelivered events, and with them any markers.
+            Event::StreamEnds => self.state.lock().order.reach_latest(),
+            Event::Keyspace {
+                class: MARKER_CLASS,
+                key,
+                ..
+            } => self.state.lock().order.reach_marker(&key),
             Event::Publish {
                 channel,
                 payload,
@@ -164,40 +216,25 @@ impl PubSub {
     }
 
     fn deliver(&self, channel: &[u8], payload: &[u8], sharded: bool) {
-        let maps = self.maps.lock();
+        let State { current, order } = &*self.state.lock();
         let kind: &[u8] = if sharded { b"smessage" } else { b"message" };
-        let direct = if sharded {
-            maps.shards.get(channel)
-        } else {
-            maps.channels.get(channel)
-        };
-        if let Some(subscribers) = direct {
-            send_all(subscribers, &[kind, channel, payload]);
-        }
+        let all = [current, &order.ending];
 
+        for subscribers in all.iter().filter_map(|maps| maps.direct(channel, sharded)) {
+            send_all(subscribers, order.reached, &[kind, channel, payload]);
+        }
         if !sharded {
-            for (pattern, subscribers) in maps
-                .patterns
-                .iter()
-                .filter(|(p, _)| glob::matches(p, channel))
-            {
-                send_all(subscribers, &[b"pmessage", pattern, channel, payload]);
+            for (pattern, subscribers) in all.iter().flat_map(|maps| maps.matching(channel)) {
+                let parts = [b"pmessage", &pattern[..], channel, payload];
+                send_all(subscribers, order.reached, &parts);
             }
         }
     }
 }
 
-fn remove_subscriber(map: &mut HashMap<Bytes, Subscribers>, name: &[u8], client: u64) {
-    if let Some(subscribers) = map.get_mut(name) {
-        subscribers.remove(&client);
-        if subscribers.is_empty() {
-            map.remove(name);
-        }
-    }
-}
-
-/// Sends a message to all `subscribers`, encoding it at most once per RESP version.
-fn send_all(subscribers: &Subscribers, parts: &[&[u8]]) {
+/// Sends a message to those `subscribers` that the changes up to number `reached` have started. It
+/// is encoded at most once per RESP version.
+fn send_all(subscribers: &Subscribers, reached: u64, parts: &[&[u8]]) {
     let encode = |proto| {
         let mut out = ReplyBuffer::new(proto);
         out.push(parts.len());
@@ -207,12 +244,11 @@ fn send_all(subscribers: &Subscribers, parts: &[&[u8]]) {
 
     let mut resp2 = None;
     let mut resp3 = None;
-    for client in subscribers.values() {
-        let message = if client.resp3() {
-            resp3.get_or_insert_with(|| encode(Proto::Resp3))
-        } else {
-            resp2.get_or_insert_with(|| encode(Proto::Resp2))
+    for subscription in subscribers.values().filter(|s| s.since <= reached) {
+        let message = match subscription.proto() {
+            Proto::Resp3 => resp3.get_or_insert_with(|| encode(Proto::Resp3)),
+            Proto::Resp2 => resp2.get_or_insert_with(|| encode(Proto::Resp2)),
         };
-        client.send(message.clone());
+        subscription.client.send(message.clone());
     }
 }

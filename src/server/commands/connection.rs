@@ -233,6 +233,7 @@ fn select(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 }
 
 fn quit(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    super::pubsub::end_subscriptions(exec);
     exec.session.closing = true;
     out.ok();
     Ok(())
@@ -249,6 +250,7 @@ fn reset(exec: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     if exec.session.tracking.on {
         exec.session.track(exec.core, None);
     }
+    super::pubsub::end_subscriptions(exec);
     exec.session.reset(&exec.server.hub);
 
     exec.core.refresh_users();

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use pontoon_common::memory;
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError};
@@ -53,6 +54,13 @@ fn publish(
     out: &mut ReplyBuffer,
     sharded: bool,
 ) -> Result<(), CommandError> {
+    // The message is copied now and again for its subscribers. For a request of its own, the
+    // connection has already reserved that memory.
+    if exec.session.in_exec && !memory::fits_scratch(2 * (args[1].len() + args[2].len())) {
+        exec.core.out_of_memory = true;
+        return Err(CommandError::NO_MEMORY);
+    }
+
     let channel = Bytes::copy_from_slice(args[1]);
     let payload = Bytes::copy_from_slice(args[2]);
     out.int(exec.server.hub.receivers(&channel, sharded) as i64);
@@ -98,9 +106,11 @@ fn subscribe(
     let names = args[1..].iter().copied();
     account.admit(names.filter(|name| !subscribed.contains(*name)))?;
 
+    let hub = &exec.server.hub;
+    let change = hub.begin_change(exec.core);
     for name in &args[1..] {
         if exec.session.names(kind).insert(account.charge(name)) {
-            exec.server.hub.subscribe(kind, name, &exec.session.client);
+            hub.start(kind, name, &exec.session.client, change);
         }
         out.push(3);
         out.bulk(confirmation_names(kind).0);
@@ -132,11 +142,11 @@ fn unsubscribe(
         out.int(subscription_count(exec, kind));
     }
 
+    let hub = &exec.server.hub;
+    let change = hub.begin_change(exec.core);
     for name in names {
-        if exec.session.names(kind).remove(&name) {
-            exec.server
-                .hub
-                .unsubscribe(kind, &name, exec.session.client.id);
+        if let Some(charged) = exec.session.names(kind).take(&name) {
+            hub.end(kind, charged, exec.session.client.id, change);
         }
         out.push(3);
         out.bulk(confirmation_names(kind).1);
@@ -144,6 +154,22 @@ fn unsubscribe(
         out.int(subscription_count(exec, kind));
     }
     Ok(())
+}
+
+/// Ends all subscriptions of a session, for RESET and QUIT. The client still gets the messages that
+/// were published before.
+pub(super) fn end_subscriptions(exec: &mut Exec<'_>) {
+    if exec.session.subscriptions() == 0 {
+        return;
+    }
+
+    let hub = &exec.server.hub;
+    let change = hub.begin_change(exec.core);
+    for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
+        for name in std::mem::take(exec.session.names(kind)) {
+            hub.end(kind, name, exec.session.client.id, change);
+        }
+    }
 }
 
 fn channels(

@@ -28,7 +28,7 @@ impl<S> Conn<S> {
     #[inline]
     pub(super) fn count_buffers(&mut self) {
         let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let replies = self.replies.len().max(self.replies.room());
+        let replies = self.replies.len().max(self.replies.room()) + self.replies.withheld_len();
         let encrypted = if self.flushing { TLS_BACKLOG_BYTES } else { 0 };
 
         let bytes = self.input.capacity() + queued + replies + encrypted;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use pontoon_common::memory::pressure;
-use pontoon_engine::command::blocking;
+use pontoon_engine::command::{Args, blocking, table};
 use pontoon_engine::durability::take_barrier;
 
 use super::prefetch::Prefetcher;
@@ -81,7 +81,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 Ok(false) => break,
                 Err(e) => {
                     self.replies.out.error_bytes(&e.message());
-                    self.replies.mark(0, 0);
+                    if self.replies.is_withholding() {
+                        self.replies.withhold(0, 0);
+                    } else {
+                        self.replies.mark(0, 0);
+                    }
                     self.session.closing = true;
                     ran += 1;
                     break;
@@ -92,6 +96,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             let mut args = smallvec::SmallVec::<[&[u8]; 16]>::new();
             args.extend(prefetcher.words(&self.input[consumed..]));
             if !args.is_empty() {
+                // Consecutive subscription changes wait for earlier messages together. Any other
+                // request runs afterwards, because its reply must follow theirs.
+                let is_withholding = self.replies.is_withholding();
+                if is_withholding && !is_subscription_command(&args) {
+                    break;
+                }
+
+                let names_changed = self.session.names_changed;
                 let (covered, index) = self.read_index;
                 self.session.read_index = (consumed < covered).then_some(index);
                 match dispatch::run(
@@ -101,6 +113,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     &args,
                     &mut self.replies.out,
                 ) {
+                    DispatchResult::Replied { wait }
+                        if is_withholding || self.session.names_changed != names_changed =>
+                    {
+                        take_barrier(&mut core);
+                        self.replies.withhold(core.era(), wait);
+                    }
                     DispatchResult::Replied { wait } => {
                         let may_leave_early =
                             !take_barrier(&mut core) && wait > 0 && self.session.is_async(&core);
@@ -158,6 +176,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
         }
         prefetcher.finish(&mut self.parser, consumed);
+        if self.replies.is_withholding() {
+            self.server.hub.signal_when_delivered(&self.session.client);
+        }
 
         // Check the leader lease after running the reads: if it is still valid, they saw current
         // data. Without a lease, hold the replies until a new batch commits, which confirms that
@@ -221,4 +242,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
         ran > 0 || self.need.is_some()
     }
+}
+
+/// Whether a request is one of the SUBSCRIBE and UNSUBSCRIBE commands.
+fn is_subscription_command(args: Args<'_>) -> bool {
+    table::resolve(args).is_ok_and(|spec| spec.full_name.ends_with("subscribe"))
 }

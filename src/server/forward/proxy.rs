@@ -37,6 +37,8 @@ const FORMER_PRIMARY_TIMEOUT: Duration = Duration::from_millis(300);
 /// Estimated memory of one connection to the primary, in bytes: its TLS state and a buffer for each
 /// direction.
 const UPSTREAM_BYTES: usize = 22 * 1024;
+/// Estimated bytes that a name in a forwarded session's state takes apart from its text.
+const NAME_OVERHEAD: usize = 64;
 
 /// The state of a session after forwarding has stopped.
 pub enum After {
@@ -59,6 +61,8 @@ pub struct Returned {
 /// Tracks which of a forwarded session's requests the primary has answered.
 pub(super) struct Pipe {
     state: SessionState,
+    /// The size of the names in `state`; see [`names_bytes`].
+    names_bytes: usize,
     /// The primary has accepted the session, by sending its first state update.
     pub(super) accepted: bool,
     /// The total bytes sent to the primary.
@@ -79,6 +83,7 @@ pub(super) struct Pipe {
 impl Pipe {
     pub(super) fn new(session: Preamble) -> Pipe {
         Pipe {
+            names_bytes: names_bytes(&session),
             state: SessionState {
                 consumed: 0,
                 blocked: false,
@@ -144,7 +149,7 @@ impl Pipe {
             .as_ref()
             .map_or(TLS_BACKLOG_BYTES, BytesMut::capacity);
         let replies = self.heard_at.map_or(TLS_BACKLOG_BYTES, |_| 0);
-        UPSTREAM_BYTES + requests + replies
+        UPSTREAM_BYTES + self.names_bytes + requests + replies
     }
 
     /// Whether every request has been answered completely.
@@ -187,6 +192,20 @@ impl Pipe {
             unknown: false,
         }))
     }
+}
+
+/// Estimates the bytes of the subscriptions, tracked prefixes and labels that this node keeps for a
+/// forwarded session, in order to restore them at the next primary.
+fn names_bytes(session: &Preamble) -> usize {
+    let subscriptions = session.names.iter().flatten().map(Bytes::len);
+    let prefixes = session
+        .tracking
+        .iter()
+        .flat_map(|options| &options.prefixes);
+    let labels = [&session.name, &session.lib_name, &session.lib_ver].map(String::len);
+
+    let lens = subscriptions.chain(prefixes.map(Vec::len));
+    lens.map(|len| len + NAME_OVERHEAD).chain(labels).sum()
 }
 
 /// Why forwarding stopped.
@@ -327,6 +346,7 @@ async fn copy_replies<C: AsyncRead + AsyncWrite + Unpin>(
                 let mut pipe = pipe.lock();
                 pipe.accepted = true;
                 let result = pipe.answered(state.consumed, state.blocked);
+                pipe.names_bytes = names_bytes(&state.session);
                 pipe.state = *state;
                 result
             }

@@ -70,6 +70,10 @@ pub fn answer(
         // RESET must wait: it turns tracking off, which needs the real engine and not the stand-in.
         return false;
     }
+    if matches!(spec.full_name, "reset" | "quit") && session.subscriptions() > 0 {
+        // The reply must follow the messages that the script has published so far.
+        return false;
+    }
 
     if session.multi.is_none() {
         let result = match spec.full_name {

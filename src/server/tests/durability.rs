@@ -269,6 +269,70 @@ fn blocked_clients_follow_their_mode_and_subscribers_wait() {
 }
 
 #[test]
+fn an_uncommitted_message_goes_to_those_who_were_counted() {
+    const MESSAGE: &str = "*3 $7 message $1 c $1 m";
+    for (leave, confirmation) in [
+        ("UNSUBSCRIBE", "*3 $11 unsubscribe $1 c :0"),
+        ("RESET", "+RESET"),
+        ("QUIT", "+OK"),
+    ] {
+        run(async {
+            let primary = Primary::new();
+            let mut producer = primary.async_client().await;
+            let [mut leaving, mut joining] = [primary.0.client(), primary.0.client()];
+            send(&mut leaving, "SUBSCRIBE c\r\n").await;
+            lines(&mut leaving, 6).await;
+
+            assert_eq!(ask(&mut producer, "SET k v").await, "+OK");
+            assert_eq!(ask(&mut producer, "PUBLISH c m").await, ":1");
+            send(&mut leaving, &format!("{leave}\r\nPING\r\n")).await;
+            assert!(is_silent(&mut leaving).await);
+            assert_eq!(ask(&mut producer, "PUBLISH c nobody").await, ":0");
+            send(&mut joining, "SUBSCRIBE c\r\n").await;
+            settle().await;
+            assert_eq!(ask(&mut producer, "PUBLISH c n").await, ":1");
+
+            assert!(primary.commit());
+            assert_eq!(lines(&mut leaving, 7).await, MESSAGE);
+            let count = confirmation.split(' ').count();
+            assert_eq!(lines(&mut leaving, count).await, confirmation);
+            let next = if leave == "QUIT" { CLOSED } else { "+PONG" };
+            assert_eq!(line(&mut leaving).await, next);
+
+            assert_eq!(lines(&mut joining, 6).await, "*3 $9 subscribe $1 c :1");
+            assert_eq!(
+                lines(&mut joining, 7).await,
+                MESSAGE.replace("$1 m", "$1 n")
+            );
+            assert!(is_silent(&mut joining).await);
+        });
+    }
+}
+
+#[test]
+fn a_subscription_starts_although_its_transaction_was_rolled_back() {
+    run(async {
+        let primary = Primary::new();
+        let mut producer = primary.async_client().await;
+        let mut subscriber = Shell::of(&primary.0.server);
+        subscriber.check(&[("multi", "OK"), ("subscribe c", "QUEUED")]);
+        let slow = "eval 'for i = 1, 2e7 do end' 0";
+        assert_eq!(subscriber.run(slow), "QUEUED");
+
+        assert_eq!(ask(&mut producer, "SET k v").await, "+OK");
+        assert_eq!(ask(&mut producer, "PUBLISH c early").await, ":0");
+        assert!(subscriber.is_long("exec"));
+        assert_eq!(ask(&mut producer, "PUBLISH c late").await, ":1");
+
+        assert!(primary.commit());
+        let client = &subscriber.session.client;
+        let message = client.receive(std::task::Waker::noop()).unwrap();
+        assert_eq!(Shell::render(&message), r#"["message", "c", "late"]"#);
+        assert_eq!(client.unread().0, 0);
+    });
+}
+
+#[test]
 fn an_asynchronous_cache_is_invalidated_with_the_reply() {
     run(async {
         let primary = Primary::new();
