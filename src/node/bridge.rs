@@ -8,9 +8,10 @@ use tokio::sync::{oneshot, watch};
 
 use pontoon_net::transport::Stream;
 use pontoon_raft::group::Group;
+use pontoon_raft::standby_progress;
 use pontoon_server::forward::Dial;
 use pontoon_server::listener::Pool;
-use pontoon_server::{ClusterView, Peer, RaftStats, Server};
+use pontoon_server::{ClusterView, Peer, RaftStats, Server, wait};
 
 /// The server's reference to the Raft group. It is empty until Raft has started.
 pub(crate) type GroupSlot = Arc<OnceLock<Arc<Group>>>;
@@ -70,17 +71,32 @@ pub(crate) async fn publish_cluster_view(
     }
 }
 
-/// Replies to clients that are blocked in WAIT, as the standbys acknowledge entries.
+/// Replies to clients that are blocked in WAIT, as the standbys log and apply entries.
 pub(crate) async fn serve_wait_commands(group: Arc<Group>, server: Arc<Server>) {
     let mut metrics = group.raft.metrics();
+    let mut reports = standby_progress::watch_reports(&group);
     loop {
         server.acks.somebody().await;
         pontoon_raft::follower_delay::suspend(&group);
         server.serve_acks(&mut *server.engine.locked().await);
-        if metrics.changed().await.is_err() {
-            return;
+        standby_progress::ask_for(&group, wait::awaited_index(&server.acks));
+
+        tokio::select! {
+            changed = metrics.changed() => if changed.is_err() { return },
+            _ = reports.changed() => {}
+            () = wait::waiter_added(&server.acks) => {}
         }
     }
+}
+
+/// The progress of each standby, which WAIT compares with its target.
+pub(crate) fn progress_of_standbys(group: &Group) -> Vec<wait::Progress> {
+    let progress = |standby: standby_progress::Standby| wait::Progress {
+        logged: standby.logged,
+        applied: standby.applied,
+    };
+    let standbys = standby_progress::standbys(group);
+    standbys.into_iter().map(progress).collect()
 }
 
 /// The statistics of Raft, the log and the store, which the server reports.

@@ -14,6 +14,7 @@ use pontoon_net::transport::{Listen, Relayed};
 use pontoon_raft::access_hints::HintService;
 use pontoon_raft::group::{Group, Options};
 use pontoon_raft::peers::Peers;
+use pontoon_raft::standby_progress::ProgressService;
 use pontoon_raft::types::Member;
 use pontoon_raft::{admin, follower_delay, listener, peer_service};
 use pontoon_server::Server;
@@ -122,6 +123,7 @@ impl PeerPort {
             follower_delay::attach(service, group),
             admin::Service(group.clone()),
             Some(HintService(group.engine.clone())),
+            Some(ProgressService(group.clone())),
             session_sender,
             stopping,
         ));

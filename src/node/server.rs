@@ -15,7 +15,7 @@ use pontoon_engine::Engine;
 use pontoon_net::tls::proxy::Key;
 use pontoon_server::{
     Clients, ClusterView, Options, RaftStats, Server, client_eviction, durability, forward,
-    metrics, replicaof, replicas, staleness,
+    metrics, replicaof, replicas, staleness, wait,
 };
 
 use crate::bridge::{self, GroupDialer, GroupSlot};
@@ -44,6 +44,13 @@ pub(crate) fn create(
             Arc::new(move || match group.get() {
                 Some(group) => bridge::raft_stats(group),
                 None => RaftStats::default(),
+            })
+        },
+        acks: {
+            let group = group.clone();
+            wait::with_progress(move || match group.get() {
+                Some(group) => bridge::progress_of_standbys(group),
+                None => Vec::new(),
             })
         },
         reload: {

@@ -47,7 +47,7 @@ pub fn bootstrap_with_rules(
     )
 }
 
-/// Like [`serve_with_hints`], but without the service for access hints.
+/// Like [`serve_with_hints`], but without the services for access hints and for WAIT.
 pub async fn serve<P: Peer, A: Admin>(
     listener: Box<dyn Listen>,
     peer: P,
@@ -55,7 +55,7 @@ pub async fn serve<P: Peer, A: Admin>(
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
-    serve_with_hints(listener, peer, admin, None, relays, stop).await
+    serve_with_hints(listener, peer, admin, None, None, relays, stop).await
 }
 
 /// Loads a checkpoint into memory as a node would, using the new directory `dir`. Returns its

@@ -283,6 +283,7 @@ impl Group {
         tokio::spawn(group.clone().admit_new_learners());
         tokio::spawn(group.clone().maintain_cluster_version());
         tokio::spawn(group.clone().follow_access_hints());
+        tokio::spawn(group.clone().poll_standbys());
         Ok(group)
     }
 

@@ -44,6 +44,7 @@ mod reload;
 mod round_trips;
 pub mod snapshot_stream;
 mod snapshots;
+pub mod standby_progress;
 pub mod state_machine;
 mod throttle;
 pub mod types;

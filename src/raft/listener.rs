@@ -4,9 +4,9 @@
 //! Invariants:
 //!
 //! - Nothing after the handshake is read from a caller without a certificate of this cluster.
-//! - Only nodes may call the `Peer`, `AccessHints` and `Clocks` services. Only operators may call
-//!   the `Admin` service, except that gateways may read the node's status. The certificate is
-//!   checked before a request's body is read.
+//! - Only nodes may call the `Peer`, `AccessHints`, `Clocks` and `StandbyProgress` services. Only
+//!   operators may call the `Admin` service, except that gateways may read the node's status. The
+//!   certificate is checked before a request's body is read.
 //! - The numbers of handshakes, connections and forwarded sessions are limited.
 
 use std::convert::Infallible;
@@ -31,10 +31,12 @@ use pontoon_proto::access_hints_server::AccessHintsServer;
 use pontoon_proto::admin_server::{Admin, AdminServer};
 use pontoon_proto::clocks_server::ClocksServer;
 use pontoon_proto::peer_server::{Peer, PeerServer};
+use pontoon_proto::standby_progress_server::StandbyProgressServer;
 
 use crate::access_hints::HintService;
 use crate::clock_sync::ClockService;
 use crate::limits;
+use crate::standby_progress::ProgressService;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, as when the process is out of file descriptors.
@@ -81,6 +83,7 @@ pub async fn serve_with_hints<P: Peer, A: Admin>(
     peer: P,
     admin: A,
     hints: Option<HintService>,
+    progress: Option<ProgressService>,
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
@@ -92,6 +95,7 @@ pub async fn serve_with_hints<P: Peer, A: Admin>(
         admin: AdminServer::new(admin),
         hints: hints.map(AccessHintsServer::new),
         clocks: engine.map(|engine| ClocksServer::new(ClockService(engine))),
+        progress: progress.map(StandbyProgressServer::new),
     };
 
     let (accepted, incoming) = mpsc::channel(1);
@@ -298,6 +302,7 @@ struct Router<P, A> {
     admin: AdminServer<A>,
     hints: Option<AccessHintsServer<HintService>>,
     clocks: Option<ClocksServer<ClockService>>,
+    progress: Option<StandbyProgressServer<ProgressService>>,
 }
 
 impl<P, A> Clone for Router<P, A> {
@@ -307,6 +312,7 @@ impl<P, A> Clone for Router<P, A> {
             admin: self.admin.clone(),
             hints: self.hints.clone(),
             clocks: self.clocks.clone(),
+            progress: self.progress.clone(),
         }
     }
 }
@@ -345,6 +351,12 @@ impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Router<P, A> 
                     "this node does not report its clocks",
                 )),
             },
+            ("pontoon.v1.StandbyProgress", _, Some(Identity::Node(_))) => {
+                match &mut self.progress {
+                    Some(progress) => progress.call(request),
+                    None => refused(Status::unimplemented("this node reports no progress")),
+                }
+            }
             ("pontoon.v1.Admin", _, Some(Identity::Admin))
             | ("pontoon.v1.Admin", "Status" | "Watch", Some(Identity::Gateway)) => {
                 self.admin.call(request)

@@ -40,6 +40,7 @@ use super::peer_service::{PROMISE, REMEMBERED, SPACE};
 use super::peers::{Lane, Peers};
 use super::round_trips::RoundTrips;
 use super::snapshot_stream::{self, Progress, SnapshotDir};
+use super::standby_progress::Tracker;
 use super::throttle::Throttle;
 use super::types::{Config, LogId, Member, NodeId, Vote};
 use super::wire;
@@ -74,6 +75,7 @@ struct Shared {
     promises: Mutex<HashMap<NodeId, u64>>,
     round_trips: RoundTrips,
     follower_delay: Arc<FollowerDelay>,
+    standby_progress: Tracker,
     events: EventLog,
 }
 
@@ -94,6 +96,7 @@ impl Factory {
             promises: Mutex::default(),
             round_trips: RoundTrips::default(),
             follower_delay: Arc::default(),
+            standby_progress: Tracker::default(),
             events: EventLog::default(),
         }))
     }
@@ -109,6 +112,10 @@ impl Factory {
 
     pub(crate) fn follower_delay(&self) -> &Arc<FollowerDelay> {
         &self.0.follower_delay
+    }
+
+    pub(crate) fn standby_progress(&self) -> &Tracker {
+        &self.0.standby_progress
     }
 
     /// Returns the disk-space state that a follower last reported, or `Space::Ok` if it has

@@ -24,6 +24,17 @@ pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
     forward(server, client, node, stream, session).await.0
 }
 
+impl Server {
+    /// Returns the number of standbys that have the log up to `index`.
+    pub fn standbys_with(&self, index: u64) -> usize {
+        let followers = (self.facts)().followers;
+        followers
+            .iter()
+            .filter(|(_, matched, _)| *matched >= index)
+            .count()
+    }
+}
+
 impl Stats {
     /// Records the latency of one command.
     pub fn took(&self, id: CommandId, elapsed: Duration) {

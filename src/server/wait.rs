@@ -1,6 +1,6 @@
-//! WAIT and WAITAOF. A client blocks until enough standbys have logged every write that was
-//! executed before its request, or until its timeout. The reply is the number of standbys that have
-//! logged those writes.
+//! WAIT and WAITAOF. A client blocks until enough standbys have logged and applied every write that
+//! was executed before its request, or until its timeout. The reply is the number of such standbys,
+//! so a read at any of them sees those writes.
 //!
 //! Invariant: a waiting client is also in the engine's queue of blocked clients, with no keys and
 //! the same reply slot. CLIENT UNBLOCK, loss of leadership and disconnection therefore end a WAIT
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use pontoon_engine::command::blocking::{Block, Kind, ReplySlot};
-use pontoon_engine::{EngineState, Outcome};
+use pontoon_engine::{EngineState, Outcome, apply};
 use pontoon_resp::ReplyBuffer;
 
 use super::Server;
@@ -63,6 +63,45 @@ impl WaitTarget {
     }
 }
 
+/// How far a standby has followed the log.
+#[derive(Debug, Clone, Copy)]
+pub struct Progress {
+    /// The index of the last entry on its disk.
+    pub logged: u64,
+    /// An index that it is known to have applied.
+    pub applied: u64,
+}
+
+type ProgressSource = Box<dyn Fn() -> Vec<Progress> + Send + Sync>;
+
+/// For each standby, the index up to which it has all writes on its disk and in its data.
+pub(crate) struct Positions(Vec<u64>);
+
+impl Positions {
+    pub(crate) fn of(server: &Server, core: &EngineState) -> Positions {
+        let Some(progress) = &server.acks.progress else {
+            let followers = (server.facts)().followers;
+            return Positions(followers.iter().map(|(_, logged, _)| *logged).collect());
+        };
+
+        // The entries after the last change only advance the cluster time.
+        let last_change = apply::last_change(core);
+        let position = |standby: &Progress| {
+            if standby.applied >= last_change {
+                standby.logged
+            } else {
+                standby.logged.min(standby.applied)
+            }
+        };
+        Positions(progress().iter().map(position).collect())
+    }
+
+    /// Returns the number of standbys that have reached `index`.
+    pub(crate) fn count(&self, index: u64) -> usize {
+        self.0.iter().filter(|position| **position >= index).count()
+    }
+}
+
 struct Waiter {
     client: u64,
     reply_slot: Arc<ReplySlot>,
@@ -82,8 +121,33 @@ impl Waiter {
 pub struct Acks {
     waiting: Mutex<Vec<Waiter>>,
     waiter_added: Notify,
+    /// Returns the progress of each standby. Without it, `Server::facts` is used, which knows only
+    /// what they have logged.
+    progress: Option<ProgressSource>,
     /// When the reachable standbys were last counted, and their number.
     pub(super) reachable: Mutex<Option<(Instant, usize)>>,
+}
+
+/// Creates an empty list of waiting clients, for a node whose standbys `progress` reports on.
+pub fn with_progress(progress: impl Fn() -> Vec<Progress> + Send + Sync + 'static) -> Acks {
+    Acks {
+        progress: Some(Box::new(progress)),
+        ..Acks::default()
+    }
+}
+
+/// Returns the highest log index that a client waits for, or 0 if there is none yet.
+pub fn awaited_index(acks: &Acks) -> u64 {
+    let index = |waiter: &Waiter| match waiter.wait_target.target {
+        Target::Index(index) => index,
+        Target::Batch { .. } => 0,
+    };
+    acks.waiting.lock().iter().map(index).max().unwrap_or(0)
+}
+
+/// Resolves when another client has started to wait.
+pub async fn waiter_added(acks: &Acks) {
+    acks.waiter_added.notified().await;
 }
 
 impl Acks {
@@ -106,32 +170,17 @@ impl Acks {
 }
 
 impl Server {
-    /// Returns the number of standbys that have the log up to `index`.
-    pub fn standbys_with(&self, index: u64) -> usize {
-        let followers = (self.facts)().followers;
-        followers
-            .iter()
-            .filter(|(_, matched, _)| *matched >= index)
-            .count()
-    }
-
     /// Replies to the clients whose WAIT or WAITAOF is satisfied. Call this whenever a standby has
-    /// replicated, or this node has applied, more of the log.
+    /// logged or applied, or this node has applied, more of the log.
     pub fn serve_acks(&self, core: &mut EngineState) {
         // Read the standbys' progress only once, because the engine lock is held.
-        let followers = (self.facts)().followers;
-        let standbys_with = |index: u64| {
-            followers
-                .iter()
-                .filter(|(_, matched, _)| *matched >= index)
-                .count()
-        };
+        let positions = Positions::of(self, core);
 
         self.acks.waiting.lock().retain_mut(|waiter| {
             if !waiter.is_blocked(core) {
                 return false;
             }
-            let count = count_acks(core, &mut waiter.wait_target, standbys_with);
+            let count = count_acks(core, &mut waiter.wait_target, &positions);
             if count < waiter.wait_target.standbys {
                 return true;
             }
@@ -162,26 +211,20 @@ impl Server {
             return core.unblock_after(client, wait, ReplyBuffer::null_array);
         };
 
-        let count = count_acks(core, &mut ended.wait_target, |index| {
-            self.standbys_with(index)
-        });
+        let count = count_acks(core, &mut ended.wait_target, &Positions::of(self, core));
         core.unblock(client, |out| ended.wait_target.write(out, count))
     }
 }
 
 /// Returns the number of standbys that have reached the target.
-fn count_acks(
-    core: &EngineState,
-    wait_target: &mut WaitTarget,
-    standbys_with: impl Fn(u64) -> usize,
-) -> usize {
+fn count_acks(core: &EngineState, wait_target: &mut WaitTarget, positions: &Positions) -> usize {
     if let Target::Batch { era, batch } = wait_target.target
         && core.outcome(era, batch) == Outcome::Committed
     {
         wait_target.target = Target::Index(core.applied.0);
     }
     match wait_target.target {
-        Target::Index(index) => standbys_with(index),
+        Target::Index(index) => positions.count(index),
         Target::Batch { .. } => 0,
     }
 }

@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::network::RPCTypes;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
@@ -95,7 +95,7 @@ where
     S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
 {
     let sender = RequestSender {
-        input: CoalescedRequests::new(input),
+        input: CoalescedRequests::new(input, session.shared.standby_progress.watch_awaited()),
         parts: VecDeque::new(),
         catch_up: CatchUp::default(),
         throttle: None,
@@ -173,7 +173,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> RequestSender<S> {
 }
 
 /// Yields Raft's append requests in order. Under load, it drops a request that only announces a
-/// commit if another request follows within [`COMMIT_WAIT`].
+/// commit if another request follows within [`COMMIT_WAIT`], unless a WAIT command needs it.
 ///
 /// Raft notifies a follower of each commit at once. The clients that were waiting for that commit
 /// write again within milliseconds, so under load each batch would cost two round trips per
@@ -188,15 +188,34 @@ struct CoalescedRequests<S> {
     /// Whether the last request reached the end of the log: it had entries, omitted no committed
     /// one, and was below the size limit.
     is_caught_up: bool,
+    /// The highest log index that a WAIT command has needed the standbys to apply.
+    awaited: watch::Receiver<u64>,
+    /// The commit index of the last request.
+    announced: u64,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> CoalescedRequests<S> {
-    fn new(input: S) -> Self {
+    fn new(input: S, awaited: watch::Receiver<u64>) -> Self {
         Self {
             input: input.fuse(),
             entries_at: None,
             busy: false,
             is_caught_up: false,
+            awaited,
+            announced: 0,
+        }
+    }
+
+    /// Returns Raft's next request, or `None` if the one that is held back must be sent first.
+    async fn next_before(&mut self, deadline: Instant) -> Option<AppendEntriesRequest<Config>> {
+        let is_awaited = async {
+            let awaited = self.awaited.wait_for(|index| *index > self.announced);
+            awaited.await.is_ok()
+        };
+        tokio::select! {
+            biased;
+            next = tokio::time::timeout_at(deadline, self.input.next()) => next.ok()?,
+            true = is_awaited => None,
         }
     }
 
@@ -205,11 +224,12 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> CoalescedRequests<S
         if request.entries.is_empty() && self.busy {
             let deadline = Instant::now() + COMMIT_WAIT;
             while request.entries.is_empty()
-                && let Ok(Some(next)) = tokio::time::timeout_at(deadline, self.input.next()).await
+                && let Some(next) = self.next_before(deadline).await
             {
                 request = next;
             }
         }
+        self.announced = request.leader_commit.map_or(0, |id| id.index);
         if !request.entries.is_empty() {
             let now = Instant::now();
             let before = self.entries_at.replace(now);
@@ -429,15 +449,15 @@ mod tests {
             (true, vec![vec![]], vec![0]),
         ] {
             let requests: Vec<_> = lens.iter().map(|lens| request(lens)).collect();
-            let mut coalesced =
-                CoalescedRequests::new(stream::iter(requests).chain(stream::pending()));
+            let input = stream::iter(requests).chain(stream::pending());
+            let mut coalesced = CoalescedRequests::new(input, watch::channel(0).1);
             coalesced.busy = busy;
             for count in sent {
                 assert_eq!(coalesced.next().await.unwrap().entries.len(), count);
             }
         }
 
-        let mut ending = CoalescedRequests::new(stream::iter([request(&[])]));
+        let mut ending = CoalescedRequests::new(stream::iter([request(&[])]), watch::channel(0).1);
         ending.busy = true;
         assert!(ending.next().await.is_some() && ending.next().await.is_none());
     }

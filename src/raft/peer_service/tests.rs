@@ -288,6 +288,7 @@ impl Fixture {
             service,
             MockAdmin,
             None,
+            None,
             relayed,
             stopped,
         );
@@ -358,6 +359,7 @@ impl Fixture {
             Box::new(TlsListen { tcp, credentials }),
             service,
             MockAdmin,
+            None,
             None,
             mpsc::channel(1).0,
             stopped,

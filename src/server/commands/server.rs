@@ -13,7 +13,7 @@ use super::cluster::split;
 use super::info::REDIS_VERSION;
 use crate::dispatch::{Exec, Handler};
 use crate::replicas::Position;
-use crate::wait::{Target, WaitTarget};
+use crate::wait::{Positions, Target, WaitTarget};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("time", time),
@@ -214,7 +214,7 @@ const NO_WAITAOF: CommandError = CommandError::new(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
-/// Handles WAIT and WAITAOF. Replies with the number of standbys that have replicated all earlier
+/// Handles WAIT and WAITAOF. Replies with the number of standbys that have applied all earlier
 /// writes. If that is fewer than `standbys`, the client blocks first, except in a transaction or
 /// script.
 fn wait_for_standbys(
@@ -230,10 +230,12 @@ fn wait_for_standbys(
     let applied = exec.core.applied.0;
     let batch = exec.core.gate.all();
     let (target, acknowledged) = match batch {
-        0 => (Target::Index(applied), exec.server.standbys_with(applied)),
-        // The reply is sent only after the batch commits, so report the number of standbys that any
-        // commit is guaranteed to have reached.
-        _ => (Target::Batch { era, batch }, (exec.server.facts)().sure),
+        0 => {
+            let positions = Positions::of(exec.server, exec.core);
+            (Target::Index(applied), positions.count(applied))
+        }
+        // A standby applies a batch only after its commit.
+        _ => (Target::Batch { era, batch }, 0),
     };
     // No standby can have a script's writes before the script ends.
     let acknowledged = if exec.session.in_script {
