@@ -16,7 +16,8 @@ ROUNDS = 100
 
 @pytest.fixture(scope="module")
 def premium(tmp_path_factory):
-    cluster = Cluster(tmp_path_factory.mktemp("replies") / "cluster", "premium", ["--unrestricted"])
+    flags = ["--memory", 64, "--unrestricted"]
+    cluster = Cluster(tmp_path_factory.mktemp("replies") / "cluster", "premium", flags)
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.stop)
         cluster.start()
@@ -147,3 +148,15 @@ def test_concurrent_messages_arrive_between_the_confirmations(connections, mode)
         finally:
             stop.set()
     assert received == counted.result()
+
+
+def test_a_subscription_starts_although_its_transaction_was_undone(connections):
+    publisher = writer(connections, "ASYNC")
+    subscriber = connections.open(connections.cluster.primary())
+    too_large = encode("SETRANGE", "large", 400 << 20, "x")
+    commands = SET + PUBLISH + encode("SUBSCRIBE", "news") + too_large
+    subscriber.write(encode("MULTI") + commands + encode("EXEC"))
+    assert [subscriber.reply() for _ in range(6)][-1].startswith("-OOM")
+
+    assert publisher.call("PUBLISH", "news", "later") == ":1"
+    assert subscriber.reply() == ["message", "news", "later"]
