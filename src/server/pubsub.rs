@@ -1,8 +1,8 @@
 //! Publish/subscribe: this node's subscriptions. Only the primary has subscribers, because standbys
 //! forward their sessions to it.
 //!
-//! The engine releases messages only at commit, so nothing uncommitted is ever published. They still
-//! go to the clients that were subscribed when the command ran; see [`ordering`].
+//! The engine releases messages only at commit, so nothing uncommitted is ever published. They
+//! still go to the clients that were subscribed when the command ran; see [`ordering`].
 
 mod ordering;
 

@@ -1,8 +1,8 @@
 //! Keeps a transaction or script within the memory budget while it runs.
 //!
 //! Its commands can each be too small to check the budget, yet together hold any amount until the
-//! commit: new values, old ones for undo, rows, messages and commands for Redis replicas. Instead of
-//! estimating each of these, a [`Meter`] reads the allocator's counters for the current thread.
+//! commit: new values, old ones for undo, rows, messages and commands for Redis replicas. Instead
+//! of estimating each of these, a [`Meter`] reads the allocator's counters for the current thread.
 //!
 //! Invariant: the commands of one request allocate at most `UNCHECKED_BYTES` before the first check
 //! of the budget and `memory::STEP` between two checks, plus what one command takes.

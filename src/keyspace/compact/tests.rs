@@ -1,6 +1,6 @@
 //! Seeded property tests of the compact memory layout. They check that it behaves like the classic
-//! layout, that its memory accounting matches jemalloc's, also at the peak of a transaction, and that
-//! defragmentation frees pages.
+//! layout, that its memory accounting matches jemalloc's, also at the peak of a transaction, and
+//! that defragmentation frees pages.
 
 mod peaks;
 

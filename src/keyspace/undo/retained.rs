@@ -1,9 +1,10 @@
 //! Counts the old values that an undo log keeps in memory, and frees those that it does not need.
 //!
 //! A *temporary* is a value that was both created and removed after some savepoint. Rolling back to
-//! that savepoint would restore the value only to remove it again. Its image can be dropped, because
-//! every step between its creation and its removal does nothing to a missing key. Generations are
-//! assigned in order, so a value's generation shows whether it is older than a savepoint.
+//! that savepoint would restore the value only to remove it again. Its image can be dropped,
+//! because every step between its creation and its removal does nothing to a missing key.
+//! Generations are assigned in order, so a value's generation shows whether it is older than a
+//! savepoint.
 //!
 //! Invariant: `Undos::retained` and `Undos::names` are the sums of [`Step::retained`] and
 //! [`Step::name_bytes`] over all steps.
@@ -91,8 +92,8 @@ impl Step {
         }
     }
 
-    /// The bytes of a key name that the step has copied, where neither the log entry nor the store's
-    /// rows need to repeat that name.
+    /// The bytes of a key name that the step has copied, where neither the log entry nor the
+    /// store's rows need to repeat that name.
     #[inline]
     pub(super) fn name_bytes(&self) -> usize {
         match self {

@@ -1,5 +1,5 @@
-//! Compares the counted bytes with jemalloc's after every command of random transactions that create
-//! and remove large values, on a primary and on a standby.
+//! Compares the counted bytes with jemalloc's after every command of random transactions that
+//! create and remove large values, on a primary and on a standby.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
