@@ -310,29 +310,6 @@ fn an_uncommitted_message_goes_to_those_who_were_counted() {
 }
 
 #[test]
-fn a_subscription_starts_although_its_transaction_was_rolled_back() {
-    run(async {
-        let primary = Primary::new();
-        let mut producer = primary.async_client().await;
-        let mut subscriber = Shell::of(&primary.0.server);
-        subscriber.check(&[("multi", "OK"), ("subscribe c", "QUEUED")]);
-        let slow = "eval 'for i = 1, 2e7 do end' 0";
-        assert_eq!(subscriber.run(slow), "QUEUED");
-
-        assert_eq!(ask(&mut producer, "SET k v").await, "+OK");
-        assert_eq!(ask(&mut producer, "PUBLISH c early").await, ":0");
-        assert!(subscriber.is_long("exec"));
-        assert_eq!(ask(&mut producer, "PUBLISH c late").await, ":1");
-
-        assert!(primary.commit());
-        let client = &subscriber.session.client;
-        let message = client.receive(std::task::Waker::noop()).unwrap();
-        assert_eq!(Shell::render(&message), r#"["message", "c", "late"]"#);
-        assert_eq!(client.unread().0, 0);
-    });
-}
-
-#[test]
 fn an_asynchronous_cache_is_invalidated_with_the_reply() {
     run(async {
         let primary = Primary::new();

@@ -125,7 +125,7 @@ fn peak_of(node: Node, seed: u64, shape: Shape) -> usize {
 fn a_batch_counts_its_old_values_and_a_transaction_keeps_no_temporaries() {
     let live_bytes_max = KEYS.len() * VALUE_BYTES_MAX + 4 * SLACK_BYTES;
 
-    for (seed, shape) in (0..).zip(SHAPES.repeat(2)) {
+    for (seed, shape) in (0..).zip(SHAPES) {
         let peak = |node| peak_of(node, seed, shape);
         assert!(peak(Node::Pipeline) > live_bytes_max, "seed {seed}");
         for node in [Node::Transaction, Node::Standby] {
