@@ -154,47 +154,49 @@ impl Parser<'_> {
             next = self.input.next_key()?;
         }
 
-        self.remove_duplicates(start)?;
+        self.has_garbage |= remove_duplicates(&mut self.heap, start, &mut self.names, self.check)?;
         self.heap.close_container(Kind::Object, start);
         Ok(())
     }
+}
 
-    /// Gives a repeated name its first position and its last value. Sorting finds the repeats in
-    /// O(n log n) even if the hashes collide.
-    fn remove_duplicates(&mut self, start: usize) -> Result<(), Error> {
-        let heap = &self.heap;
-        self.names.clear();
-        for entry in entry_offsets(&heap.stack, Kind::Object, start..heap.stack.len()) {
-            check_growth(&self.names, self.check)?;
-            self.names
-                .push((name_hash(heap.string_at(entry)), entry as u32));
-        }
-
-        let name = |entry: u32| heap.string_at(entry as usize);
-        let order =
-            |a: &(u32, u32), b: &(u32, u32)| a.0.cmp(&b.0).then_with(|| name(a.1).cmp(name(b.1)));
-        self.names
-            .sort_unstable_by(|a, b| order(a, b).then(a.1.cmp(&b.1)));
-        let groups = || self.names.chunk_by(|a, b| order(a, b).is_eq());
-        if groups().all(|group| group.len() == 1) {
-            return Ok(());
-        }
-
-        (self.check)(size_of_val(self.names.as_slice()) + heap.stack.len() - start)?;
-        let mut kept: Vec<_> = groups()
-            .map(|group| (group[0].1, group[group.len() - 1].1))
-            .collect();
-        kept.sort_unstable();
-
-        let entries = self.heap.stack.split_off(start);
-        for (_, last) in kept {
-            let entry = last as usize - start;
-            let end = Kind::Object.entry_end(&entries, entry);
-            self.heap.stack.extend_from_slice(&entries[entry..end]);
-        }
-        self.has_garbage = true;
-        Ok(())
+/// Gives a repeated name among the members on the stack from `start` on its first position and its
+/// last value. Returns whether there was one. `names` is a reused buffer. Sorting finds the repeats
+/// in O(n log n) even if the hashes collide.
+pub(crate) fn remove_duplicates(
+    heap: &mut Heap<'_>,
+    start: usize,
+    names: &mut Vec<(u32, u32)>,
+    check: ScratchCheck,
+) -> Result<bool, Error> {
+    names.clear();
+    for entry in entry_offsets(&heap.stack, Kind::Object, start..heap.stack.len()) {
+        check_growth(names, check)?;
+        names.push((name_hash(heap.string_at(entry)), entry as u32));
     }
+
+    let name = |entry: u32| heap.string_at(entry as usize);
+    let order =
+        |a: &(u32, u32), b: &(u32, u32)| a.0.cmp(&b.0).then_with(|| name(a.1).cmp(name(b.1)));
+    names.sort_unstable_by(|a, b| order(a, b).then(a.1.cmp(&b.1)));
+    let groups = || names.chunk_by(|a, b| order(a, b).is_eq());
+    if groups().all(|group| group.len() == 1) {
+        return Ok(false);
+    }
+
+    check(size_of_val(names.as_slice()) + heap.stack.len() - start)?;
+    let mut kept: Vec<_> = groups()
+        .map(|group| (group[0].1, group[group.len() - 1].1))
+        .collect();
+    kept.sort_unstable();
+
+    let entries = heap.stack.split_off(start);
+    for (_, last) in kept {
+        let entry = last as usize - start;
+        let end = Kind::Object.entry_end(&entries, entry);
+        heap.stack.extend_from_slice(&entries[entry..end]);
+    }
+    Ok(true)
 }
 
 /// Encodes a number whose syntax is valid. An integer beyond 64 bits becomes a float, and so does

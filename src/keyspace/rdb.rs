@@ -9,6 +9,7 @@
 //! malformed input returns an [`Error`], and at most 64 KiB are allocated for a declared length
 //! before that many bytes have arrived.
 
+pub mod auxiliary;
 pub mod budget;
 pub mod crc64;
 pub mod decode;

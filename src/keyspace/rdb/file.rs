@@ -11,7 +11,8 @@ use super::dialect::Family;
 use super::input::Input;
 use super::output::{put_len, put_string};
 use super::{
-    Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, crc64, decode, encode, kind, payload,
+    Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, auxiliary, crc64, decode, encode, kind,
+    payload,
 };
 use crate::types::Limits;
 
@@ -50,7 +51,7 @@ pub enum Item {
         what: &'static str,
     },
     /// The name of a module that stored auxiliary data, which belongs to no key. The data is
-    /// skipped.
+    /// skipped. A record that is known to hold nothing is not reported.
     ModuleAux(String),
 }
 
@@ -254,6 +255,11 @@ impl<R: Read> Reader<R> {
                 kind::KEY_METADATA => {
                     prefix.has_metadata = decode::skip_key_metadata(&mut self.input)?;
                 }
+                kind::MODULE_AUX => {
+                    if let Some(name) = auxiliary::skip(&mut self.input)? {
+                        return Ok(Some(Item::ModuleAux(name)));
+                    }
+                }
                 kind::EOF => {
                     self.verify_checksum()?;
                     self.done = true;
@@ -283,7 +289,6 @@ impl<R: Read> Reader<R> {
             },
             kind::FUNCTION => Item::Function(self.input.string()?),
             kind::FUNCTION_OLD => Item::Function(self.read_old_function()?),
-            kind::MODULE_AUX => Item::ModuleAux(decode::module_aux(&mut self.input)?),
             // Fail before reading a key name: an unknown byte may be an opcode that has none.
             _ if kind > kind::ARRAY => return Err(Error::Unknown(kind)),
             _ => self.read_key(kind, prefix)?,

@@ -1,7 +1,7 @@
 //! JSON documents and Bloom filters, in the formats of Redis's modules (RDB type 7).
 //!
 //! A module's value is a type ID, a list of tagged fields and an end tag. A document has one field,
-//! its JSON text. `pontoon_bloom` defines the fields of a filter.
+//! its JSON text or, from Redis 8.8, CBOR. `pontoon_bloom` defines the fields of a filter.
 //!
 //! Invariant: the stored bytes of a value are never written or read. The commands trust those
 //! bytes, so only the crate that owns a type builds them, from fields that it has validated.
@@ -21,6 +21,8 @@ use crate::modules::{self, AsModule};
 
 /// The name `ReJSON-RL` with version 3.
 const JSON_ID: u64 = 0x45e2_5238_df91_2c03;
+/// The same name with version 4, which is only read.
+const CBOR_JSON_ID: u64 = JSON_ID + 1;
 /// The name `MBbloom--` with version 4.
 const BLOOM_ID: u64 = 0x3016_e5a2_89be_f804;
 /// The bits of a type ID that hold the version.
@@ -35,13 +37,13 @@ const CONVERSION_FACTOR: usize = 6;
 const INVALID_TAG: Error = Error::Corrupt("invalid module value");
 const UNEXPECTED_FIELDS: &str = "unexpected fields";
 
-mod tag {
-    pub(super) const END: u64 = 0;
+pub(super) mod tag {
+    pub(in crate::rdb) const END: u64 = 0;
     pub(super) const SIGNED: u64 = 1;
-    pub(super) const UNSIGNED: u64 = 2;
+    pub(in crate::rdb) const UNSIGNED: u64 = 2;
     pub(super) const FLOAT: u64 = 3;
     pub(super) const DOUBLE: u64 = 4;
-    pub(super) const STRING: u64 = 5;
+    pub(in crate::rdb) const STRING: u64 = 5;
 }
 
 impl<'a> AsModule<'a> for ValueRef<'a> {
@@ -124,7 +126,7 @@ pub(super) fn for_each_piece(value: (ValueType, &[u8]), mut visit: impl FnMut(Pi
 /// that was skipped. After an outer `Err`, the input cannot be read further.
 pub(super) fn read<R: Read>(input: &mut Input<R>) -> Result<Result<Value, Error>, Error> {
     let id = input.count()?;
-    if id != JSON_ID && id != BLOOM_ID {
+    if ![JSON_ID, CBOR_JSON_ID, BLOOM_ID].contains(&id) {
         skip_fields(input)?;
         return Ok(Err(unknown_type(id)));
     }
@@ -139,6 +141,10 @@ pub(super) fn read<R: Read>(input: &mut Input<R>) -> Result<Result<Value, Error>
         (JSON_ID, Some([Part::Bytes(text)])) => {
             budget::require(CONVERSION_FACTOR * text.len())?;
             pontoon_json::encode(text)
+        }
+        (CBOR_JSON_ID, Some([Part::Bytes(cbor)])) => {
+            budget::require(CONVERSION_FACTOR * cbor.len())?;
+            pontoon_json::encode_cbor(cbor)
         }
         (BLOOM_ID, Some(parts)) => {
             budget::require(fields.iter().map(Field::heap_bytes).sum())?;
@@ -237,7 +243,7 @@ pub(super) fn skip_fields<R: Read>(input: &mut Input<R>) -> Result<(), Error> {
     }
 }
 
-fn skip_field<R: Read>(input: &mut Input<R>, field_tag: u64) -> Result<(), Error> {
+pub(super) fn skip_field<R: Read>(input: &mut Input<R>, field_tag: u64) -> Result<(), Error> {
     match field_tag {
         tag::SIGNED | tag::UNSIGNED => input.skip_counts(1),
         tag::FLOAT => input.array::<4>().map(drop),
@@ -295,7 +301,8 @@ mod tests {
             (body(JSON_ID, &[&stored]), "ReJSON-RL", "invalid JSON"),
             (body(JSON_ID, &[deep.as_bytes()]), "ReJSON-RL", "128"),
             (body(JSON_ID, &[b"1", b"2"]), "ReJSON-RL", UNEXPECTED_FIELDS),
-            (body(JSON_ID + 1, &[b"1"]), "ReJSON-RL", "version 4"),
+            (body(CBOR_JSON_ID, &[b"[1]"]), "ReJSON-RL", "invalid CBOR"),
+            (body(JSON_ID + 2, &[b"1"]), "ReJSON-RL", "version 5"),
             (body(BLOOM_ID, &[b"1"]), "MBbloom--", "malformed"),
             (body(BLOOM_ID, &many), "MBbloom--", "size limit"),
         ] {

@@ -8,7 +8,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use pontoon_common::limits::BULK_LEN_MAX;
-use pontoon_keyspace::rdb::{Item, Value, file::Key, indexes};
+use pontoon_keyspace::rdb::{Item, Value, auxiliary, file::Key, indexes};
 use pontoon_term::progress::grouped;
 
 use crate::read::fetched::Fetched;
@@ -130,6 +130,10 @@ impl Report {
             Item::ModuleAux(name) if indexes::is_search_module(&name) => {
                 self.source_has_indexes = true;
             }
+            // Like an index's synonyms, these only configure a feature that Pontoon lacks.
+            Item::ModuleAux(name) if name == auxiliary::DICTIONARIES => self.note(
+                "the dictionaries of FT.DICTADD are not kept, because Pontoon has no FT.SPELLCHECK",
+            ),
             Item::ModuleAux(name) => self.leave_out(&format!("data of module {name}")),
             // An empty collection is not reported as lost, because Redis also skips it when
             // loading.
