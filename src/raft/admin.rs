@@ -30,6 +30,9 @@ use super::types::{Config, Member, NodeId};
 const LAG_MAX: u64 = 1000;
 /// How long the target of a switchover may take to become the leader.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a requested snapshot may take, and how often it is checked for.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a membership change that waits for its commit checks that there is still a majority.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -564,42 +567,41 @@ impl Admin for Service {
 
     async fn snapshot(&self, _: Request<Empty>) -> Result<Response<SnapshotReply>, Status> {
         let raft = &self.0.raft;
-        let position = self.0.store.flush().await;
-        if position
-            .map_err(|e| Status::internal(e.to_string()))?
-            .is_none()
-        {
+        let flushed = self.0.store.flush().await;
+        let flushed = flushed.map_err(|e| Status::internal(e.to_string()))?;
+        let Some(position) = flushed else {
             return Err(refused("this node has no data yet"));
-        }
+        };
 
-        let before = raft
-            .metrics()
-            .borrow_watched()
-            .snapshot
-            .as_ref()
-            .map_or(0, |id| id.index);
-        raft.trigger()
-            .snapshot()
-            .await
-            .map_err(|e| Status::internal(e.to_string()))?;
-
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
         loop {
-            let now = raft
+            // Without writes since the last snapshot, that one is already up to date.
+            let newest = raft
                 .metrics()
                 .borrow_watched()
                 .snapshot
                 .as_ref()
-                .map_or(0, |id| id.index);
-            if now > before || Instant::now() >= deadline {
-                let bytes = self.0.store.disk_bytes();
+                .map(|id| id.index);
+            if let Some(index) = newest.filter(|index| *index >= position.index) {
                 return Ok(Response::new(SnapshotReply {
-                    index: now,
-                    bytes,
+                    index,
+                    bytes: self.0.store.disk_bytes(),
                     path: String::new(),
                 }));
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            if Instant::now() >= deadline {
+                return Err(Status::deadline_exceeded(format!(
+                    "the snapshot at index {} was not complete after {} s; the node keeps trying, \
+                     so check its free disk space and its log",
+                    position.index,
+                    SNAPSHOT_TIMEOUT.as_secs()
+                )));
+            }
+
+            // Repeat the request, because Raft ignores it while it builds an earlier snapshot.
+            let triggered = raft.trigger().snapshot().await;
+            triggered.map_err(|e| Status::internal(e.to_string()))?;
+            tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
         }
     }
 
